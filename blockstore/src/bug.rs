@@ -62,8 +62,38 @@ world::seeded_bugs! {
             "the head does not check whether a session is fenced",
             Simulation
         ),
+        WriteIntoSnapshot(
+            "write-into-snapshot",
+            "the head applies a mutation to an epoch that a snapshot has ended",
+            Simulation
+        ),
+        SkipCopyOnWrite(
+            "skip-copy-on-write",
+            "the first write to a block in an epoch does not keep the rest of the block",
+            Simulation
+        ),
+        CollectSnapshotBlocks(
+            "collect-snapshot-blocks",
+            "garbage collection deletes versions that only a snapshot reads",
+            Simulation
+        ),
+        PurgeNeededWhiteout(
+            "purge-needed-whiteout",
+            "garbage collection deletes a whiteout that still hides an older version",
+            Simulation
+        ),
     }
     test_only {
+        PurgeBeforeSync(
+            "purge-before-sync",
+            "a version is purged before all members know that its snapshot was deleted",
+            Test("purge_waits_until_members_know_of_the_deletion")
+        ),
+        ReadPurgedBlock(
+            "read-purged-block",
+            "a read returns zeros for a version that was purged while it ran",
+            Test("read_is_repeated_after_a_purge")
+        ),
         FoundRecordUnsynced(
             "found-record-unsynced",
             "a journal record left by a killed block server is assumed to be synced",

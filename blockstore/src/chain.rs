@@ -15,7 +15,7 @@ pub(crate) mod reconcile;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) use dedup::DedupStatus;
 use dedup::DedupTable;
@@ -23,11 +23,12 @@ use dedup::DedupTable;
 use crate::{
     bug::{self, Bug},
     disk::{BLOCK, Fence},
-    ids::{BlockId, BlockVersion, ChainVersion, Incarnation, Order, ServerId, Volume},
+    ids::{BlockId, BlockVersion, ChainVersion, Incarnation, Order, ServerId, Target, Volume},
     protocol::{
         link::{Chain, Member, ReplicaState},
         message::{BlockContent, Change, DedupRecord, Refusal, Ticket, Tombstone, Write},
     },
+    snapshot::Catalog,
 };
 
 /// The server's role in the current chain version.
@@ -103,6 +104,11 @@ pub(crate) struct Machine {
     tombstones: Vec<Tombstone>,
     /// Blocks received during a resync and held back until it ends; see [`Machine::stage`].
     staged: BTreeMap<BlockId, BlockContent>,
+    /// The snapshots, from the same version of the map as `chain`. A member of a new chain version
+    /// therefore knows every epoch that earlier versions have used.
+    catalog: Arc<Catalog>,
+    /// The number of purges applied here.
+    purges: u64,
 }
 
 impl Machine {
@@ -119,7 +125,21 @@ impl Machine {
             dedup: DedupTable::default(),
             tombstones: Vec::new(),
             staged: BTreeMap::new(),
+            catalog: Arc::default(),
+            purges: 0,
         }
+    }
+
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalog)
+    }
+
+    pub(crate) fn set_catalog(&mut self, catalog: &Arc<Catalog>) {
+        self.catalog = Arc::clone(catalog);
+    }
+
+    pub(crate) const fn purges(&self) -> u64 {
+        self.purges
     }
 
     pub(crate) fn version(&self) -> ChainVersion {
@@ -299,6 +319,11 @@ impl Machine {
         self.dedup.lookup(ticket) != DedupStatus::New
     }
 
+    /// Whether [`Self::receive`] would apply the mutation at this position.
+    pub(crate) fn is_next(&self, chain: ChainVersion, order: Order) -> bool {
+        self.check_serving(chain).is_ok() && order.0 == self.applied.0 + 1
+    }
+
     /// At other members: receives a mutation from the predecessor.
     pub(crate) fn receive(
         &mut self,
@@ -332,6 +357,7 @@ impl Machine {
         self.tombstones.clear();
         self.dedup.mark_ordered(ticket, order);
         self.applied = order;
+        self.purges += u64::from(matches!(change.volume().target(), Target::Purge(_)));
         let (volume, span, discard) = match change {
             Change::Write(write) => {
                 let last = write.offset.saturating_add((write.body.len() as u64).saturating_sub(1));
@@ -339,7 +365,8 @@ impl Machine {
             }
             Change::Discard(discard) => {
                 let last = discard.offset.saturating_add(discard.length.saturating_sub(1));
-                (discard.volume, (discard.offset, last), true)
+                // After a snapshot, a discard leaves whiteouts, which have versions.
+                (discard.volume, (discard.offset, last), discard.volume.target() == Target::Base)
             }
         };
         self.pending.insert(order, Pending { ticket: *ticket, volume, span, discard });
@@ -386,7 +413,9 @@ impl Machine {
             .iter()
             .rev()
             .find(|(_, pending)| {
-                pending.volume == volume && pending.span.0 <= last && offset <= pending.span.1
+                pending.volume.base() == volume.base()
+                    && pending.span.0 <= last
+                    && offset <= pending.span.1
             })
             .map(|(order, _)| *order)
     }
@@ -432,7 +461,8 @@ impl Machine {
         let staged = std::mem::take(&mut self.staged);
         for (block, content) in &staged {
             let is_deleted = content.pages | content.lost == 0;
-            if is_deleted && content.version != BlockVersion::default() {
+            if is_deleted && content.version != BlockVersion::default() && !block.volume.is_epoch()
+            {
                 let (volume, first) = (block.volume, block.start());
                 let (last, version) = (first + (BLOCK - 1), content.version);
                 self.tombstones.push(Tombstone { volume, first, last, version });

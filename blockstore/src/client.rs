@@ -12,6 +12,7 @@ mod map_cache;
 mod read;
 mod routing;
 mod send;
+mod sync;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -489,6 +490,12 @@ impl VirtualDisk for Client {
         let core = &self.core;
         let session = core.config.session;
         core.map.reserve(session, request, core.deadline()).await.map_err(map_error)
+    }
+
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        let core = &self.core;
+        let catalog = core.map.catalog(core.deadline()).await.map_err(map_error)?;
+        Ok(!catalog.snapshots(core.config.volume).is_empty())
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {

@@ -181,6 +181,11 @@ pub trait VirtualDisk: Send + Sync {
     /// before it accepts data. The grant ends with the session.
     async fn reserve(&self, ask: SpaceRequest) -> Result<u64, Error>;
 
+    /// Whether the volume has a snapshot. An overwrite may then need new space.
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Returns the hosts known to store the chunk that contains `at`, as a locality hint.
     fn hosts(&self, _at: Offset) -> BTreeSet<String> {
         BTreeSet::new()

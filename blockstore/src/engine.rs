@@ -444,10 +444,15 @@ impl Store for Engine {
         self.core.fetch(block)
     }
 
+    fn has_pages(&self, block: BlockId) -> Result<bool, StoreError> {
+        self.core.has_pages(block)
+    }
+
     fn uncache(&self, blocks: &[BlockId]) {
         // Errors are ignored, because the next read reports them.
         let slot = |block: &BlockId| index::entry(&*self.core.index, Key::of(*block)).ok()?;
-        let slots: Vec<_> = blocks.iter().filter_map(slot).map(|entry| entry.slot).collect();
+        let stored = blocks.iter().filter_map(slot).filter(|entry| entry.valid != 0);
+        let slots: Vec<_> = stored.map(|entry| entry.slot).collect();
         let _ = self.core.files.uncache(&slots);
     }
 

@@ -1,13 +1,13 @@
 //! Identifiers of volumes, blocks, groups and servers, and the mapping from offsets to groups.
 
+mod volume;
+
 use std::fmt;
 
+pub(crate) use self::volume::Target;
+pub use self::volume::Volume;
 use crate::disk::{BLOCK, CHUNK};
 pub use crate::version::{BlockVersion, ChainVersion, Order};
-
-/// A volume: one virtual disk of 2^64 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Volume(pub u64);
 
 /// The configured number of a block server. Never zero.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -64,8 +64,12 @@ impl BlockId {
 /// so it is part of the on-disk format.
 #[must_use]
 pub fn chunk_hash(volume: Volume, chunk: u64) -> u64 {
-    // Two rounds of the SplitMix64 finalizer spread adjacent chunks over unrelated groups.
-    mix(mix(volume.0.wrapping_add(0x9e37_79b9_7f4a_7c15)) ^ chunk)
+    combine(volume.base().0, chunk)
+}
+
+/// Hashes two numbers. Two rounds of the SplitMix64 finalizer separate adjacent values.
+pub(crate) fn combine(first: u64, second: u64) -> u64 {
+    mix(mix(first.wrapping_add(0x9e37_79b9_7f4a_7c15)) ^ second)
 }
 
 fn mix(mut z: u64) -> u64 {

@@ -10,6 +10,7 @@
 //! - [`protocol`] defines the messages between these parts, and [`ids`] their identifiers.
 //! - [`rebuild`] makes a new volume map from the block servers after the coordinators are lost.
 //! - [`scrub`] verifies and repairs a server's data in the background.
+//! - [`snapshot`] is the catalog of snapshots, and [`usage`] measures their space.
 //! - [`testing`] has in-memory test doubles.
 
 pub mod bug;
@@ -41,8 +42,10 @@ pub mod protocol;
 pub mod rebuild;
 pub mod scrub;
 pub mod server;
+pub mod snapshot;
 pub mod store;
 pub mod testing;
+pub mod usage;
 mod version;
 
 #[doc(hidden)]

@@ -29,6 +29,7 @@ use crate::{
 };
 
 use backfill::Backfill;
+use collect::Collector;
 use fences::FenceState;
 use heartbeat::Reports;
 use lease::{Lease, UNREGISTERED};
@@ -38,12 +39,15 @@ use space::SpaceState;
 use stamps::Stamps;
 pub(crate) use verify::{Batch, Defect};
 
+mod admit;
 mod backfill;
+mod collect;
 mod fences;
 mod heartbeat;
 mod lease;
 mod monitoring;
 mod mutate;
+mod prepare;
 mod registration;
 mod repair;
 mod replica;
@@ -57,6 +61,7 @@ mod stamps;
 mod tests;
 mod updates;
 mod verify;
+mod views;
 
 /// The configuration of a [`Server`].
 #[derive(Clone, Debug)]
@@ -116,6 +121,9 @@ struct ServerCore {
     space: SpaceState,
     /// Limits the number of concurrent resyncs.
     resync_permits: Semaphore,
+    /// See [`prepare::MAX_LARGE_DISCARDS`].
+    large_discards: Arc<Semaphore>,
+    collector: Collector,
     /// Damaged blocks that are being repaired.
     repairing: Mutex<BTreeSet<BlockId>>,
     metrics: ServerMetrics,
@@ -172,6 +180,8 @@ impl Server {
             backfill: Backfill::new(),
             space: SpaceState::default(),
             resync_permits: Semaphore::new(resync::MAX_CONCURRENT_RESYNCS),
+            large_discards: Arc::new(Semaphore::new(prepare::MAX_LARGE_DISCARDS)),
+            collector: Collector::default(),
             repairing: Mutex::default(),
             metrics: ServerMetrics::default(),
             draining: AtomicBool::new(false),

@@ -10,6 +10,8 @@ use crate::{
     protocol::message::{BlockContent, Change},
 };
 
+pub(crate) mod copy_on_write;
+pub(crate) mod epochs;
 pub(crate) mod gather;
 pub(crate) mod overlay;
 
@@ -137,11 +139,21 @@ pub trait Store: Send + Sync {
     /// [`StoreError::Damaged`] if the block's index entry is damaged, or [`StoreError::Stopped`].
     fn fetch(&self, block: BlockId) -> Result<BlockContent, StoreError>;
 
+    /// Whether a block has any page. May block.
+    ///
+    /// # Errors
+    /// As for [`Store::fetch`].
+    fn has_pages(&self, block: BlockId) -> Result<bool, StoreError> {
+        self.fetch(block).map(|content| content.pages | content.lost != 0)
+    }
+
     /// Drops the blocks from the host's page cache, so that the next read reaches the disk. May
     /// block.
     fn uncache(&self, _blocks: &[BlockId]) {}
 
-    /// Replaces a block in memory. `content` must pass [`BlockContent::check`].
+    /// Replaces a block in memory. `content` must pass [`BlockContent::check`]. Content without
+    /// pages deletes the block, except that with a version it is kept as a whiteout in the epochs
+    /// after a snapshot.
     ///
     /// # Errors
     /// [`StoreError::Stopped`].

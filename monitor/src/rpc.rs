@@ -47,6 +47,7 @@ pub fn add_to(server: wire::Server, reporter: Arc<dyn Reporter>) -> wire::Server
     server.service(MonitorServer::new(ReportService(reporter))).rules(rules)
 }
 
+#[async_trait::async_trait]
 impl bulk::Extension for ReportService {
     const KIND: u16 = BULK_KIND;
 
@@ -54,7 +55,7 @@ impl bulk::Extension for ReportService {
         Ok(())
     }
 
-    fn answer(&self, _: &Message) -> Message {
+    async fn answer(&self, _: &Message) -> Message {
         Message::new(BULK_KIND, Vec::new(), self.encode())
     }
 }

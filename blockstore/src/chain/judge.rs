@@ -22,14 +22,20 @@ pub(crate) enum Judgement {
 ///
 /// `settled` is the last mutation applied here, provided that it had reached the tail before the
 /// copies were read and that no other has been applied since. A copy whose version is not above it
-/// then shows what this member must have too.
+/// then shows what this member must have too. With `has_whiteouts`, a version without pages is a
+/// block too.
 pub(crate) fn judge(
     own: &BlockContent,
     others: &[BlockContent],
     settled: Option<BlockVersion>,
+    has_whiteouts: bool,
 ) -> Judgement {
+    let exists = |it: &BlockContent| {
+        it.pages | it.lost != 0 || has_whiteouts && it.version != BlockVersion::default()
+    };
     let newest = others.iter().filter(|it| exists(it)).max_by_key(|it| it.version);
-    let has_same_data = |it: &BlockContent| (it.pages, &it.sums) == (own.pages, &own.sums);
+    let has_same_data =
+        |it: &BlockContent| (it.pages, &it.sums) == (own.pages, &own.sums) && exists(own);
     let Some(newest) = newest.filter(|it| it.version > own.version && !has_same_data(it)) else {
         return judge_pages(own, others);
     };
@@ -55,10 +61,6 @@ fn judge_pages(own: &BlockContent, others: &[BlockContent]) -> Judgement {
     } else {
         Judgement::Lost(repaired.lost)
     }
-}
-
-fn exists(content: &BlockContent) -> bool {
-    content.pages | content.lost != 0
 }
 
 /// Fills the lost pages of `content` from the copies of the same version.
@@ -90,7 +92,7 @@ mod tests {
 
     #[test]
     fn damaged_pages_come_from_the_same_version_only() {
-        let judge = |others: [BlockContent; 2]| judge(&copy(5, 0b11), &others, None);
+        let judge = |others: [BlockContent; 2]| judge(&copy(5, 0b11), &others, None, false);
         assert_eq!(judge([copy(5, 0b01), copy(5, 0b10)]), Judgement::Replace(copy(5, 0)));
         assert_eq!(judge([copy(5, 0b01), copy(5, 0b11)]), Judgement::Lost(0b01));
         assert_eq!(judge([copy(4, 0), copy(5, 0b11)]), Judgement::Changing);
@@ -98,7 +100,7 @@ mod tests {
 
     #[test]
     fn later_copy_is_taken_only_if_its_write_was_applied_here() {
-        let judge = |settled| judge(&copy(3, 0), &[copy(5, 0), copy(3, 0)], settled);
+        let judge = |settled| judge(&copy(3, 0), &[copy(5, 0), copy(3, 0)], settled, false);
         assert_eq!(judge(Some(version(5))), Judgement::Replace(copy(5, 0)));
         assert_eq!(judge(Some(version(4))), Judgement::Changing);
         assert_eq!(judge(None), Judgement::Changing);
@@ -107,7 +109,7 @@ mod tests {
     #[test]
     fn missing_block_needs_a_majority() {
         let (none, settled) = (BlockContent::default, Some(version(9)));
-        let judge = |others: &[BlockContent]| judge(&none(), others, settled);
+        let judge = |others: &[BlockContent]| judge(&none(), others, settled, false);
         assert_eq!(judge(&[copy(5, 0), copy(5, 0)]), Judgement::Replace(copy(5, 0)));
         assert_eq!(judge(&[copy(5, 0), none()]), Judgement::Conflict);
         assert_eq!(judge(&[copy(5, 0)]), Judgement::Conflict);
@@ -117,7 +119,16 @@ mod tests {
     fn readable_copy_is_never_deleted_or_reverted() {
         for other in [BlockContent::default(), copy(2, 0)] {
             let others = [other.clone(), other];
-            assert_eq!(judge(&copy(3, 0), &others, Some(version(9))), Judgement::Intact);
+            assert_eq!(judge(&copy(3, 0), &others, Some(version(9)), false), Judgement::Intact);
+        }
+    }
+
+    #[test]
+    fn missed_whiteout_is_installed() {
+        let whiteout = || BlockContent { version: version(5), ..BlockContent::default() };
+        for own in [copy(3, 0), none()] {
+            let judged = judge(&own, &[whiteout(), whiteout()], Some(version(9)), true);
+            assert_eq!(judged, Judgement::Replace(whiteout()));
         }
     }
 }

@@ -117,7 +117,8 @@ impl Checkpointer {
                         return false;
                     }
                     for discard in &range_discards {
-                        let mask = discard.covers(key) & entry.valid;
+                        let stored = if entry.valid == 0 { u16::MAX } else { entry.valid };
+                        let mask = discard.covers(key) & stored;
                         if mask != 0 && !changes.blocks.contains_key(&key) {
                             let dirty = found.entry(key).or_default();
                             dirty.cleared |= mask;
@@ -148,11 +149,16 @@ impl Checkpointer {
             Some(old) if !dirty.replaced => old.version.max(dirty.version),
             _ => dirty.version,
         };
+        let had_row = old.is_some();
+        let old = old.filter(|old| old.slot != Slot::NONE);
         if kept | changed == 0 {
-            if let Some(old) = old {
+            if dirty.whiteout {
+                let entry = Entry { slot: Slot::NONE, version, ..Entry::default() };
+                writes.batch.put(&rows::block_key(key), entry.encode());
+            } else if had_row {
                 writes.batch.delete(&rows::block_key(key));
-                self.release(old.slot);
             }
+            old.iter().for_each(|old| self.release(old.slot));
             return Ok(());
         }
         // Recovery can redo only journaled overwrites. Any other overwrite must go to a new slot.
@@ -255,7 +261,8 @@ impl EngineCore {
     /// An upper bound on the space that checkpointing `changes` needs beyond their dirty bytes. A
     /// new or relocated block takes a whole slot, and an old slot is freed only afterwards.
     pub(super) fn extra_space(&self, changes: BTreeMap<Key, PendingSpace>) -> u64 {
-        let has_slot = |key| matches!(index::entry(&*self.index, key), Ok(Some(_)));
+        let has_slot =
+            |key| matches!(index::entry(&*self.index, key), Ok(Some(entry)) if entry.valid != 0);
         let slots =
             changes.into_iter().filter(|(key, pending)| pending.relocate || !has_slot(*key));
         slots.map(|(_, pending)| BLOCK.saturating_sub(pending.dirty)).sum()

@@ -199,6 +199,17 @@ impl EngineCore {
         Ok(lost)
     }
 
+    pub(super) fn has_pages(&self, id: BlockId) -> Result<bool, StoreError> {
+        let addresses = Gather::new(id.volume, id.start(), BLOCK as u32).addresses();
+        let ReadSnapshot { whole, on_disk, rows, .. } = match self.snapshot(addresses) {
+            Err(StoreError::Damaged { .. }) => return Ok(true),
+            snapshot => snapshot?,
+        };
+        let Some(rows) = rows.filter(|_| whole.is_empty()) else { return Ok(!whole.is_empty()) };
+        let valid = index::entry(&*rows, Key::of(id))?.map_or(0, |entry| entry.valid);
+        Ok(on_disk.iter().any(|(at, parts)| !parts.is_empty() || valid & (1 << at.page) != 0))
+    }
+
     pub(super) fn version(&self, key: Key) -> Result<BlockVersion, StoreError> {
         // Read memory first, so that a concurrent commit is found in the index.
         let memory = {

@@ -25,7 +25,7 @@ pub(crate) struct Slot(pub(crate) u64);
 /// The row of a block.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Entry {
-    /// The slot that stores the block.
+    /// The slot that stores the block, or [`Slot::NONE`].
     pub(crate) slot: Slot,
     pub(crate) version: BlockVersion,
     /// Bitmap of the stored pages. The others read as zeros.
@@ -33,21 +33,43 @@ pub(crate) struct Entry {
     pub(crate) sums: [u32; PAGES],
 }
 
+impl Slot {
+    /// The slot of a whiteout, which has no pages.
+    pub(crate) const NONE: Self = Self(u64::MAX);
+}
+
+/// The key of a block's row. It ends with the epoch, unless that is the first.
+pub(crate) struct RowKey([u8; KEY_LENGTH + 4], usize);
+
+impl std::ops::Deref for RowKey {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0[..self.1]
+    }
+}
+
 /// The key of a block's row.
-pub(crate) fn block_key(of: Key) -> [u8; KEY_LENGTH] {
-    let mut bytes = [BLOCK_ROW; KEY_LENGTH];
+pub(crate) fn block_key(of: Key) -> RowKey {
+    let (volume, block, epoch) = of.position();
+    let mut bytes = [BLOCK_ROW; KEY_LENGTH + 4];
     bytes[1..9].copy_from_slice(&of.hash.to_be_bytes());
-    bytes[9..17].copy_from_slice(&of.id.volume.0.to_be_bytes());
-    bytes[17..].copy_from_slice(&of.id.block.to_be_bytes());
-    bytes
+    bytes[9..17].copy_from_slice(&volume.to_be_bytes());
+    bytes[17..KEY_LENGTH].copy_from_slice(&block.to_be_bytes());
+    bytes[KEY_LENGTH..].copy_from_slice(&epoch.to_be_bytes());
+    RowKey(bytes, if epoch == 0 { KEY_LENGTH } else { bytes.len() })
 }
 
 /// Decodes the key of a block row.
 pub(crate) fn key_of(bytes: &[u8]) -> Option<Key> {
     let hash = u64::from_be_bytes(bytes.get(1..9)?.try_into().ok()?);
     let volume = u64::from_be_bytes(bytes.get(9..17)?.try_into().ok()?);
-    let block = u64::from_be_bytes(bytes.get(17..25)?.try_into().ok()?);
-    Some(Key { hash, id: BlockId { volume: Volume(volume), block } })
+    let block = u64::from_be_bytes(bytes.get(17..KEY_LENGTH)?.try_into().ok()?);
+    let epoch = match &bytes[KEY_LENGTH..] {
+        [] => 0,
+        epoch => u32::from_be_bytes(epoch.try_into().ok()?),
+    };
+    Some(Key { hash, id: BlockId { volume: Volume(volume | u64::from(epoch)), block } })
 }
 
 /// The key of the bitmap row of a unit.
@@ -150,10 +172,13 @@ mod tests {
 
     #[test]
     fn encoded_keys_keep_their_order() {
-        let keys: Vec<_> =
-            (0..5000).map(|block| Key::of(BlockId { volume: Volume(1), block })).collect();
-        for pair in keys.windows(2) {
-            assert_eq!(pair[0] < pair[1], block_key(pair[0]) < block_key(pair[1]));
+        let key = |n: u64| {
+            let epoch = [0, 300, 1, 0, 7][n as usize % 5];
+            Key::of(BlockId { volume: Volume(1).in_epoch(epoch), block: n / 3 })
+        };
+        for pair in (0..5000).map(key).collect::<Vec<_>>().windows(2) {
+            assert_eq!(pair[0].cmp(&pair[1]), block_key(pair[0]).cmp(&block_key(pair[1])));
+            assert_eq!(key_of(&block_key(pair[0])), Some(pair[0]));
         }
     }
 }

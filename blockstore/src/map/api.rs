@@ -1,7 +1,7 @@
 //! The interface of the volume map. Block servers register and renew their leases; clients fetch
 //! the map and request fences.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use world::{Address, Time};
@@ -16,6 +16,7 @@ use crate::{
             Registration,
         },
     },
+    snapshot::{self, Catalog},
 };
 
 /// A client's snapshot of the volume map: the chain of each group.
@@ -235,6 +236,26 @@ pub trait MapService: Send + Sync {
     async fn mark_formatted(&self, _deadline: Time) -> Result<(), MapError> {
         Ok(())
     }
+
+    /// The current catalog of snapshots.
+    async fn catalog(&self, _deadline: Time) -> Result<Arc<Catalog>, MapError> {
+        Ok(Arc::default())
+    }
+
+    /// Changes the snapshots of `volume`, and returns a catalog that includes the change.
+    async fn snapshot(
+        &self,
+        _volume: Volume,
+        _command: snapshot::Command,
+        _deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        Err(no_snapshots())
+    }
+}
+
+/// The error of a coordinator that does not support snapshots.
+pub(super) fn no_snapshots() -> MapError {
+    MapError::Refused("a snapshot needs all coordinators to be upgraded and running".to_owned())
 }
 
 /// Executes a block server's call without checking a claim.

@@ -11,7 +11,7 @@ use world::{Time, World};
 use super::api::{Change, MapError, MapService, MapView, ServerInfo};
 use crate::{
     disk::{Fence, SpaceRequest},
-    ids::{Incarnation, ServerId},
+    ids::{Incarnation, ServerId, Volume},
     protocol::{
         identity::{Claim, MapStatus},
         link::{
@@ -19,6 +19,7 @@ use crate::{
             MapUpdate, Registration,
         },
     },
+    snapshot::{self, Catalog},
 };
 
 /// The pause after each round over all coordinators.
@@ -243,6 +244,34 @@ impl MapClient {
     pub async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.mark_formatted(limit).await
+        })
+        .await
+    }
+
+    /// The current catalog of snapshots.
+    ///
+    /// # Errors
+    /// When no leader answered.
+    pub async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.catalog(limit).await
+        })
+        .await
+    }
+
+    /// Changes the snapshots of `volume`, and returns a catalog that includes the change.
+    ///
+    /// # Errors
+    /// When no leader answered, or [`MapError::Refused`] if the change is not allowed.
+    pub async fn snapshot(
+        &self,
+        volume: Volume,
+        command: snapshot::Command,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
+            let command = command.clone();
+            async move { peer.snapshot(volume, command, limit).await }
         })
         .await
     }

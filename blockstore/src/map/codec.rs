@@ -19,6 +19,7 @@ use crate::{
         Chain, FenceWatermark, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Member,
         Registration, ReplicaState, RestartState,
     },
+    snapshot::{self, Catalog},
 };
 
 /// The first byte of each checkpoint and command. Independent of `wire::Version`.
@@ -439,4 +440,15 @@ pub(crate) fn from_change(x: pb::Change) -> Result<Change> {
         What::Remove(server) => Change::Remove(ServerId(server)),
         What::Replicate(copies) => Change::Replicate(from_copies(copies)?),
     })
+}
+
+pub(crate) fn from_catalog(x: pb::Catalog) -> Result<std::sync::Arc<Catalog>> {
+    let invalid = || Malformed("invalid catalog of snapshots".to_owned());
+    Catalog::from_message(x).map(std::sync::Arc::new).ok_or_else(invalid)
+}
+
+pub(crate) fn from_snapshot_command(
+    x: pb::SnapshotCommand,
+) -> Result<(crate::ids::Volume, snapshot::Command)> {
+    snapshot::Command::from_message(x).ok_or_else(|| Malformed::missing("the snapshot command"))
 }

@@ -10,7 +10,10 @@ mod placement;
 mod rows;
 mod servers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use world::Address;
 
@@ -19,6 +22,7 @@ use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
     protocol::link::{FenceWatermark, KnownVersions, MapUpdate, Registration, RestartState},
+    snapshot::{self, Catalog},
 };
 
 pub(crate) use fences::Fences;
@@ -85,6 +89,8 @@ pub(crate) enum Command {
     Split(GroupBits),
     /// The volume has a file system and must never be formatted again.
     MarkFormatted,
+    /// Changes the snapshots of a volume. Needs version 5.
+    Snapshot(Volume, snapshot::Command),
 }
 
 /// The map's record of a block server.
@@ -128,6 +134,7 @@ pub struct Map {
     pub(crate) history: Option<History>,
     /// The servers that had registered and were removed since the map has had a history.
     pub(crate) removed: BTreeSet<ServerId>,
+    pub(crate) catalog: Arc<Catalog>,
 }
 
 impl Map {
@@ -178,6 +185,10 @@ impl Map {
             Command::Change(Change::Replicate(copies)) => self.replicate(copies),
             Command::Fence(session) => {
                 self.grants.remove(&session);
+                for volume in self.catalog.unfinished_by(session) {
+                    // A failure leaves an incomplete snapshot, which the next one replaces.
+                    let _ = self.change_catalog(volume, &snapshot::Command::Abort { session });
+                }
                 Ok(self.fences.fence(session))
             }
             Command::PruneFences(watermark) => Ok(self.fences.prune(watermark)),
@@ -186,7 +197,24 @@ impl Map {
             }
             Command::Split(bits) => self.split(bits),
             Command::MarkFormatted => Ok(self.mark_formatted()),
+            Command::Snapshot(volume, command) => self.change_catalog(volume, &command),
         }
+    }
+
+    fn change_catalog(
+        &mut self,
+        volume: Volume,
+        command: &snapshot::Command,
+    ) -> Result<u64, MapError> {
+        if command.session().is_some_and(|session| self.fences.contains(session)) {
+            return Err(MapError::Refused("the session has lost its lease; try again".to_owned()));
+        }
+        let catalog = Arc::make_mut(&mut self.catalog);
+        if catalog.apply(volume, command).map_err(MapError::Refused)? {
+            self.version += 1;
+            catalog.changed = self.version;
+        }
+        Ok(self.version)
     }
 
     /// Creates the map. `domain` is `None` for [`Command::Format`].

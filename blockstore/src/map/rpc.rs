@@ -10,12 +10,12 @@ use tonic::{Request, Response, Status};
 use world::{Address, Time, World};
 
 use super::{
-    api::{Change, MapError, MapService, MapView, ServerInfo, status_from_view},
+    api::{Change, MapError, MapService, MapView, ServerInfo, no_snapshots, status_from_view},
     codec::{self, Malformed},
 };
 use crate::{
     disk::{Fence, SpaceRequest},
-    ids::{Incarnation, ServerId},
+    ids::{Incarnation, ServerId, Volume},
     pb::{
         self,
         answer::What as ReplyBody,
@@ -27,6 +27,7 @@ use crate::{
         identity::{Claim, MapStatus},
         link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
     },
+    snapshot::{self, Catalog},
 };
 
 pub use access::{RecoveringNode, rules};
@@ -120,6 +121,15 @@ impl MapRpc {
                 Some(ReplyBody::Status(codec::identity::status(map.status(deadline).await?)))
             }
             RequestBody::MarkFormatted(_) => map.mark_formatted(deadline).await.map(|()| None)?,
+            RequestBody::Catalog(_) => {
+                Some(ReplyBody::Catalog(map.catalog(deadline).await?.to_message()))
+            }
+            RequestBody::Snapshot(x) => {
+                let (volume, command) = codec::from_snapshot_command(x)?;
+                Some(ReplyBody::Catalog(
+                    map.snapshot(volume, command, deadline).await?.to_message(),
+                ))
+            }
         })
     }
 }
@@ -203,6 +213,13 @@ fn unpack(answer: pb::Answer) -> Result<Option<ReplyBody>, MapError> {
     match answer.what {
         Some(ReplyBody::Failure(x)) => Err(codec::from_failure(x)),
         body => Ok(body),
+    }
+}
+
+fn unpack_catalog(answer: pb::Answer) -> Result<Arc<Catalog>, MapError> {
+    match unpack(answer)? {
+        Some(ReplyBody::Catalog(x)) => Ok(codec::from_catalog(x)?),
+        _ => unexpected_reply(),
     }
 }
 
@@ -338,5 +355,24 @@ impl MapService for RemoteMap {
             return status_from_view(self, deadline).await.map(drop);
         }
         unpack(answer).map(drop)
+    }
+
+    async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
+        let answer = self.send(RequestBody::Catalog(pb::CatalogAsk {}), deadline).await?;
+        if !answer.checks_claims {
+            // Succeeds only at the leader, and a version 4 leader has no snapshots.
+            return status_from_view(self, deadline).await.map(|_| Arc::default());
+        }
+        unpack_catalog(answer)
+    }
+
+    async fn snapshot(
+        &self,
+        volume: Volume,
+        command: snapshot::Command,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        let answer = self.send(RequestBody::Snapshot(command.to_message(volume)), deadline).await?;
+        if answer.checks_claims { unpack_catalog(answer) } else { Err(no_snapshots()) }
     }
 }

@@ -10,6 +10,7 @@ mod leases;
 mod monitor;
 mod pending_fence;
 mod prune;
+mod snapshots;
 mod space;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -37,11 +38,12 @@ use super::{
 };
 use crate::{
     disk::{Fence, SpaceRequest},
-    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
     protocol::{
         identity::{Claim, MapStatus},
         link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
     },
+    snapshot::{self, Catalog},
 };
 
 /// The configuration of the volume map, which must be the same on all coordinators.
@@ -413,13 +415,18 @@ impl MapService for MapServer {
         let now = self.world.clock.now();
         let until = now + self.config.lease;
         self.leader.lock().backlog.record(heartbeat.server, heartbeat.owed, now);
+        let mut knows_epochs = false;
         self.update_lease(heartbeat.server, heartbeat.incarnation, |lease| {
             lease.until = until;
+            knows_epochs = lease.knows_epochs;
             lease.known = heartbeat.known;
             lease.confirmed = lease.confirmed.max(heartbeat.confirmed);
             (lease.space, lease.report.received) = (Some(heartbeat.space), received);
             lease.dirty = heartbeat.dirty_bytes;
         })?;
+        if !knows_epochs {
+            self.check_without_epochs(heartbeat.server)?;
+        }
         // Read the map after renewing the lease, so that the lease comes with every earlier fence.
         let news = self.with_map(|map| map.update_for(heartbeat.server, heartbeat.known));
         Ok(LeaseGrant { lease: self.config.lease, news, rate: self.config.rate })
@@ -550,6 +557,19 @@ impl MapService for MapServer {
 
     async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
         self.report(deadline).await
+    }
+
+    async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
+        self.read_catalog(deadline).await
+    }
+
+    async fn snapshot(
+        &self,
+        volume: Volume,
+        command: snapshot::Command,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        self.change_catalog(volume, command, deadline).await
     }
 
     async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {

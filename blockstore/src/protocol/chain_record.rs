@@ -4,15 +4,17 @@
 //!
 //! ```text
 //! bits 7
+//! snapshots 0803102a...
 //! seen 5e1f0c2a9b3d4e77 versions 3 41
 //! chain 12 version 5 synced 11:serving 13:serving 14:spare
 //! ```
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use crate::{
     ids::{ChainVersion, Group, GroupBits, ServerId},
     protocol::chains::{Chain, MapUpdate, ReplicaState},
+    snapshot::Catalog,
 };
 
 /// The number of epochs that a record keeps.
@@ -53,6 +55,7 @@ pub(crate) struct ChainRecord {
     pub(crate) chains: BTreeMap<Group, RecordedChain>,
     /// The lowest and the highest version of the map that the server has received from each epoch.
     pub(crate) epochs: BTreeMap<u64, (u64, u64)>,
+    pub(crate) catalog: Arc<Catalog>,
 }
 
 impl ChainRecord {
@@ -101,6 +104,9 @@ impl ChainRecord {
     pub(crate) fn encode(&self) -> String {
         let mut text = format!("bits {}\n", self.bits);
         // Writing to a string cannot fail.
+        if self.catalog.revision() > 0 {
+            let _ = writeln!(text, "snapshots {}", self.catalog.to_text());
+        }
         for (epoch, (first, last)) in &self.epochs {
             let _ = writeln!(text, "seen {epoch:016x} versions {first} {last}");
         }
@@ -118,15 +124,19 @@ impl ChainRecord {
 
     /// Returns `None` if `text` is not a valid record.
     pub(crate) fn decode(text: &str) -> Option<Self> {
-        let mut lines = text.lines();
+        let mut lines = text.lines().peekable();
         let bits: u8 = lines.next()?.strip_prefix("bits ")?.parse().ok()?;
+        let catalog = match lines.next_if(|line| line.starts_with("snapshots ")) {
+            Some(line) => Arc::new(Catalog::from_text(line.strip_prefix("snapshots ")?)?),
+            None => Arc::default(),
+        };
         let (epochs, chains): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with("seen "));
         let epochs = epochs.into_iter().map(decode_epoch).collect::<Option<BTreeMap<_, _>>>()?;
         let chains: BTreeMap<_, _> = chains.into_iter().map(decode_chain).collect::<Option<_>>()?;
         let is_valid = bits <= GroupBits::MAX.0
             && epochs.len() <= MAX_EPOCHS
             && chains.keys().all(|group| group.0 < GroupBits(bits).groups());
-        is_valid.then_some(Self { bits, chains, epochs })
+        is_valid.then_some(Self { bits, chains, epochs, catalog })
     }
 }
 

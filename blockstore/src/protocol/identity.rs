@@ -47,6 +47,8 @@ pub struct Claim {
     pub inventory: Option<Arc<Inventory>>,
     /// The part of the hash space that the server has listed so far, in units of 2^-16.
     pub scanned: u16,
+    /// The server supports snapshots.
+    pub knows_epochs: bool,
 }
 
 /// A running block server that refuses the map.

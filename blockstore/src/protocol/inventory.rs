@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use world::Address;
 
 use crate::{
-    ids::{BlockId, BlockVersion, ChainVersion, Group, GroupBits, Volume, chunk_hash},
+    ids::{BlockId, BlockVersion, ChainVersion, Group, GroupBits, combine},
     protocol::chain_record::ChainRecord,
 };
 
@@ -51,7 +51,7 @@ impl Inventory {
     /// Counts a stored block.
     pub(crate) fn add(&mut self, block: BlockId, version: BlockVersion) {
         let words = [block.block, version.chain.0, version.order.0];
-        let digest = words.iter().fold(block.volume.0, |sum, word| chunk_hash(Volume(sum), *word));
+        let digest = words.iter().fold(block.volume.0, |sum, word| combine(sum, *word));
         let summary = self.ranges.entry(RANGE_BITS.of_hash(block.hash())).or_default();
         *summary = summary.merge(&Summary { blocks: 1, newest: version.chain, digest });
     }

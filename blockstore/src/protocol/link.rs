@@ -13,7 +13,7 @@
 //! - Only a leader grants leases, after a read barrier. The server counts its lease from before it
 //!   sent the request.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use world::{Address, Time};
@@ -23,6 +23,7 @@ use crate::{
     disk::Space,
     ids::{ChainVersion, Group, Incarnation, ServerId},
     protocol::identity::{Claim, Stamp},
+    snapshot::Catalog,
 };
 
 /// How much of its acknowledged data a registering server still has.
@@ -131,6 +132,14 @@ impl Call {
             Self::News(server, ..) => *server,
         }
     }
+
+    /// The versions that the caller has applied.
+    pub(crate) fn known(&self) -> KnownVersions {
+        match self {
+            Self::Register(_) => KnownVersions::default(),
+            Self::Heartbeat(Heartbeat { known, .. }) | Self::News(.., known) => *known,
+        }
+    }
 }
 
 /// The result of a [`Call`].
@@ -160,11 +169,13 @@ pub struct Checked {
     /// The map is new and some of its servers have not registered. Those servers may hold the data
     /// of another map, so an empty server must not record the stamp yet.
     pub provisional: bool,
+    /// The catalog as of the answer's update, if it has changed since the caller's version.
+    pub catalog: Option<Arc<Catalog>>,
 }
 
 impl From<Answer> for Checked {
     fn from(answer: Answer) -> Self {
-        Self { answer, stamp: None, provisional: false }
+        Self { answer, stamp: None, provisional: false, catalog: None }
     }
 }
 

@@ -279,6 +279,17 @@ impl BlockContent {
 }
 
 impl Change {
+    pub(crate) const fn volume(&self) -> Volume {
+        match self {
+            Self::Write(Write { volume, .. }) | Self::Discard(Discard { volume, .. }) => *volume,
+        }
+    }
+
+    pub(crate) const fn set_volume(&mut self, new: Volume) {
+        let (Self::Write(Write { volume, .. }) | Self::Discard(Discard { volume, .. })) = self;
+        *volume = new;
+    }
+
     /// Validates alignment, bounds and checksums.
     ///
     /// # Errors

@@ -1,6 +1,9 @@
 //! Builds a new volume map from the reports of the block servers, as a pure function.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use world::Address;
 
@@ -15,6 +18,7 @@ use crate::{
         machine::{DEFAULT_WEIGHT, Epoch, Fences, History, Replica, Row, Server},
     },
     protocol::link::{FenceWatermark, ReplicaState},
+    snapshot::Catalog,
     store::HashRange,
 };
 
@@ -127,6 +131,7 @@ impl Plan {
                 .map(|(group, chosen)| row(group, chosen, &ids))
                 .collect(),
             volumes: BTreeMap::from([(MAIN, "main".to_owned())]),
+            catalog: newest_catalog(reports),
             ..survivor.cloned().unwrap_or_default()
         };
         let versions = reports.iter().map(Report::highest_version);
@@ -159,6 +164,9 @@ impl Plan {
             (row.version, row.intact, row.changed) = (version, version, first_version);
         }
         map.grants.clear();
+        if map.catalog.revision() > 0 {
+            Arc::make_mut(&mut map.catalog).changed = first_version;
+        }
         // The survivor may have a removal that was never committed.
         map.removed.retain(|server| !self.map.servers.contains_key(server));
         map.fences = Fences {
@@ -176,6 +184,13 @@ impl Plan {
         });
         map
     }
+}
+
+/// The newest catalog that a server has recorded. No server has blocks of a later epoch. A survivor's
+/// catalog may have uncommitted changes, so it is never used.
+fn newest_catalog(reports: &[Report]) -> Arc<Catalog> {
+    let catalogs = reports.iter().map(|report| &report.inventory.record.catalog);
+    catalogs.max_by_key(|catalog| catalog.changed).cloned().unwrap_or_default()
 }
 
 fn index(reports: &[Report]) -> Result<BTreeMap<ServerId, &Report>, PlanError> {

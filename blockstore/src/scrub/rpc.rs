@@ -21,6 +21,7 @@ fn command_of(request: &Message) -> Option<Command> {
     serde_json::from_slice(&request.head).ok()
 }
 
+#[async_trait::async_trait]
 impl bulk::Extension for ScrubService {
     const KIND: u16 = KIND;
 
@@ -32,7 +33,7 @@ impl bulk::Extension for ScrubService {
     }
 
     /// The reply to an unknown command is empty.
-    fn answer(&self, request: &Message) -> Message {
+    async fn answer(&self, request: &Message) -> Message {
         let status = command_of(request).map(|command| self.0.execute(command).encode());
         Message::new(KIND, Vec::new(), status.unwrap_or_default())
     }

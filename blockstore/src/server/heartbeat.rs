@@ -70,7 +70,7 @@ impl ServerCore {
                 .call(&*self.link, Call::Heartbeat(heartbeat), sent + MAP_TIMEOUT)
                 .await
             {
-                Ok(Answer::Granted(granted)) => {
+                Ok((Answer::Granted(granted), catalog)) => {
                     self.backfill.set_rate(granted.rate);
                     self.reports
                         .dropped
@@ -78,7 +78,7 @@ impl ServerCore {
                         .retain(|group, chain| dropped.get(group) != Some(chain));
                     // Apply the update before the lease that depends on it. 5% of the lease is a
                     // margin for clock drift.
-                    self.apply_update(incarnation, &granted.news);
+                    self.apply_update(incarnation, &granted.news, catalog);
                     let until = sent + (granted.lease - granted.lease / 20);
                     self.lease.extend(until);
                     pause = granted.lease / 3;

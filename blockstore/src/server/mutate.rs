@@ -9,12 +9,12 @@ use std::{
 use futures_util::{FutureExt, future::join};
 use world::Time;
 
-use super::{ChainReplica, ServerCore};
+use super::{ChainReplica, ServerCore, prepare::Prepared};
 use crate::{
     bug::{self, Bug},
     chain::{Admission, Delivery},
     disk::CHUNK,
-    ids::{BlockVersion, ChainVersion, Group, Order, chunk_hash},
+    ids::{BlockVersion, ChainVersion, Group, Order, Target, chunk_hash},
     protocol::message::{Change, Refusal, Reply, Request, Ticket},
     store::{HashRange, StoreError},
 };
@@ -59,10 +59,13 @@ impl ServerCore {
         self: &Arc<Self>,
         (group, chain): (Group, ChainVersion),
         ticket: Ticket,
-        change: Change,
+        mut change: Change,
         deadline: Time,
     ) -> Result<Reply, Refusal> {
         change.check()?;
+        if !matches!(change.volume().target(), Target::Base | Target::Sync(_)) {
+            return Err(Refusal::Invalid("a snapshot cannot be changed".to_owned()));
+        }
         let replica = self.replica(group)?;
         if let Change::Write(write) = &change {
             replica.check(chain, chunk_hash(write.volume, write.offset / CHUNK))?;
@@ -75,7 +78,7 @@ impl ServerCore {
             return Err(Refusal::NoSpace(self.config.server));
         }
         self.wait_for_memory(deadline).await?;
-        let admission = self.admit(&replica, chain, &ticket, &change)?;
+        let admission = self.admit_from_client((&replica, chain), &ticket, &mut change).await?;
         let order = match admission {
             Admission::Refused(Refusal::Changed(now)) => {
                 // The client may next read this version from any member, so wait until all have it.
@@ -93,13 +96,7 @@ impl ServerCore {
             }
             Admission::Wait(order) => order,
             Admission::New(order) => {
-                let mutation = OrderedMutation { chain, order, ticket, change };
-                let mut work = Arc::clone(self).replicate(Arc::clone(&replica), mutation).boxed();
-                // Often completes inline if all members are in this process. Otherwise spawn a
-                // task, because replication must continue if the caller is cancelled.
-                if (&mut work).now_or_never().is_none() {
-                    self.world.spawn("block-chain", work);
-                }
+                self.start_replication(&replica, (chain, order), ticket, change);
                 order
             }
         };
@@ -112,46 +109,21 @@ impl ServerCore {
         ready.map_err(|_| Refusal::Waiting(self.config.server))
     }
 
-    /// Orders and applies a mutation under one lock, so that the store sees mutations in order.
-    fn admit(
-        &self,
-        replica: &ChainReplica,
-        chain: ChainVersion,
-        ticket: &Ticket,
-        change: &Change,
-    ) -> Result<Admission, Refusal> {
-        // Store errors are handled after the lock is released, because they stop the server and
-        // wake the machine's waiters.
-        let mut lookup_error = None;
-        let (admission, applied) = {
-            let mut machine = replica.machine.lock();
-            // Checked under the lock, which the confirmation of a fence takes afterwards.
-            self.check_lease()?;
-            let fenced =
-                self.fences.contains(ticket.writer.session) && !bug::is_enabled(Bug::AdmitFenced);
-            let version = |block| {
-                self.store.version(block).map_err(|error| {
-                    lookup_error = Some(error);
-                    Refusal::Stopped(self.config.server)
-                })
-            };
-            let admission = machine.admit(chain, ticket, change, fenced, version);
-            let applied = match admission {
-                Admission::New(order) => {
-                    self.store.apply(replica.hashes, change, BlockVersion { chain, order })
-                }
-                _ => Ok(()),
-            };
-            (admission, applied)
-        };
-        if let Some(error) = lookup_error.or(applied.err()) {
-            return Err(self.refuse(&error));
+    /// Starts to replicate a mutation that the head has ordered.
+    pub(super) fn start_replication(
+        self: &Arc<Self>,
+        replica: &Arc<ChainReplica>,
+        (chain, order): (ChainVersion, Order),
+        ticket: Ticket,
+        change: Change,
+    ) {
+        let mutation = OrderedMutation { chain, order, ticket, change };
+        let mut work = Arc::clone(self).replicate(Arc::clone(replica), mutation).boxed();
+        // Often completes inline if all members are in this process. Otherwise spawn a task,
+        // because replication must continue if the caller is cancelled.
+        if (&mut work).now_or_never().is_none() {
+            self.world.spawn("block-chain", work);
         }
-        if let Admission::Refused(Refusal::Fenced(session)) = admission {
-            let (session, group) = (session.0, replica.group.0);
-            tracing::warn!(session, group, "refused a write from a fenced session");
-        }
-        Ok(admission)
     }
 
     /// Replicates an ordered mutation to all members, and commits it locally if it is durable.
@@ -248,7 +220,7 @@ impl ServerCore {
     }
 
     /// Waits until the head can acknowledge `order`.
-    async fn wait_for_ack(
+    pub(super) async fn wait_for_ack(
         &self,
         replica: &ChainReplica,
         chain: ChainVersion,
@@ -317,24 +289,29 @@ impl ServerCore {
     ) -> Result<bool, Refusal> {
         loop {
             let notified = replica.waiters_for(mutation.order).notified();
+            let prepared = self.prepare_if_next(replica, mutation).await?;
             let (delivery, applied) = {
                 let mut machine = replica.machine.lock();
                 self.check_lease()?;
+                if prepared.is_none() && machine.is_next(mutation.chain, mutation.order) {
+                    continue;
+                }
                 let delivery = machine.receive(
                     mutation.chain,
                     mutation.order,
                     &mutation.ticket,
                     &mutation.change,
                 );
-                let applied = match delivery {
-                    Delivery::Apply => {
-                        self.store.apply(replica.hashes, &mutation.change, mutation.version())
+                let applied = match (&delivery, &prepared) {
+                    (Delivery::Apply, Some(prepared)) => {
+                        self.apply(replica, (&mutation.change, prepared), mutation.version())
                     }
                     _ => Ok(()),
                 };
                 (delivery, applied)
             };
             applied.map_err(|error| self.refuse(&error))?;
+            self.finish_apply(replica, prepared.unwrap_or_default());
             match delivery {
                 Delivery::Refused(refusal) => return Err(refusal),
                 Delivery::Duplicate => return Ok(true),
@@ -350,5 +327,22 @@ impl ServerCore {
                 }
             }
         }
+    }
+
+    /// Prepares a forwarded mutation, or returns `None` until all earlier ones are applied.
+    async fn prepare_if_next(
+        &self,
+        replica: &ChainReplica,
+        mutation: &OrderedMutation,
+    ) -> Result<Option<Prepared>, Refusal> {
+        if mutation.change.volume().target() == Target::Base {
+            return Ok(Some(Prepared::default()));
+        }
+        let catalog = {
+            let machine = replica.machine.lock();
+            machine.is_next(mutation.chain, mutation.order).then(|| machine.catalog())
+        };
+        let Some(catalog) = catalog else { return Ok(None) };
+        self.prepare(replica, &catalog, &mutation.change).await.map(Some)
     }
 }

@@ -49,7 +49,7 @@ impl ServerCore {
             let (call, deadline) =
                 (Call::Register(registration.clone()), world.clock.now() + MAP_TIMEOUT);
             match self.stamps.call(&*self.link, call, deadline).await {
-                Ok(Answer::Registered(incarnation)) => return Ok(Some(incarnation)),
+                Ok((Answer::Registered(incarnation), _)) => return Ok(Some(incarnation)),
                 Ok(_) => return Err(unexpected_answer()),
                 Err(LinkError::Unreachable(_)) if self.stamps.is_refused() => return Ok(None),
                 Err(LinkError::Unreachable(reason)) => {

@@ -1,6 +1,6 @@
 //! A block server's state for one group.
 
-use std::sync::atomic::AtomicU64;
+use std::{collections::BTreeSet, sync::atomic::AtomicU64};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -21,6 +21,9 @@ pub(super) struct ChainReplica {
     /// The chunks of the group.
     pub(super) hashes: HashRange,
     pub(super) machine: Mutex<Machine>,
+    /// At the head: held from the preparation of a mutation until it is ordered.
+    pub(super) ordering: tokio::sync::Mutex<()>,
+    pub(super) garbage: Mutex<Garbage>,
     /// Tasks that wait for a mutation, sharded by its order to avoid spurious wake-ups. Notified
     /// when the machine reaches that mutation or changes its configuration.
     waiters: [Notify; WAIT_QUEUES],
@@ -38,7 +41,18 @@ impl ChainReplica {
         let (waiters, blocked_by) = (std::array::from_fn(|_| Notify::new()), Mutex::new(None));
         let (backfill_target, backlog) = (Mutex::new(None), AtomicU64::new(0));
         let (hashes, machine) = (HashRange { first, last }, Mutex::new(machine));
-        Self { group, hashes, machine, waiters, blocked_by, backfill_target, backlog }
+        let (ordering, garbage) = (tokio::sync::Mutex::new(()), Mutex::default());
+        Self {
+            group,
+            hashes,
+            machine,
+            ordering,
+            garbage,
+            waiters,
+            blocked_by,
+            backfill_target,
+            backlog,
+        }
     }
 
     /// Refuses a chunk of another group. A sender with a different number of groups has another
@@ -67,5 +81,34 @@ impl ChainReplica {
             (Refusal::NotReady, Some(server)) => Refusal::Waiting(server),
             _ => refusal,
         }
+    }
+}
+
+/// Where a group may have garbage.
+#[derive(Default)]
+pub(super) struct Garbage {
+    /// The chain version and the catalog's removals as of the last pass over the whole group.
+    scanned: Option<(ChainVersion, u64)>,
+    /// The hashes of the chunks that changed since.
+    chunks: BTreeSet<u64>,
+}
+
+impl Garbage {
+    pub(super) fn add_chunks(&mut self, chunks: Vec<u64>) {
+        self.chunks.extend(chunks);
+    }
+
+    /// Makes the next round examine the whole group.
+    pub(super) const fn reset(&mut self) {
+        self.scanned = None;
+    }
+
+    /// The hashes to examine. They count as examined from here on.
+    pub(super) fn take(&mut self, group: HashRange, state: (ChainVersion, u64)) -> Vec<HashRange> {
+        let chunks = std::mem::take(&mut self.chunks);
+        if self.scanned.replace(state) != Some(state) {
+            return vec![group];
+        }
+        chunks.into_iter().map(|hash| HashRange { first: hash, last: hash }).collect()
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     disk::{CHUNK, SECTOR},
     ids::{BlockId, ChainVersion, Group, Volume, chunk_hash},
     protocol::message::{BlockContent, DedupRecord, Freshness, MAX_BODY, Refusal, Reply, Request},
-    store::{ReadResult, StoreError},
+    store::{ReadResult, epochs::Piece},
 };
 
 /// The fields of a [`Request::Read`].
@@ -64,27 +64,8 @@ impl ServerCore {
         read.check()?;
         let replica = self.replica(read.group)?;
         replica.check(read.chain, chunk_hash(read.volume, read.offset / CHUNK))?;
-        replica
-            .machine
-            .lock()
-            .check_serving(read.chain)
-            .map_err(|refusal| replica.explain(refusal))?;
-        let found = match self.store.try_read(read.volume, read.offset, read.length) {
-            Some(found) => found,
-            None => {
-                let store = Arc::clone(&self.store);
-                let work = move || store.read(read.volume, read.offset, read.length);
-                match self.world.blocking(work).await {
-                    Ok(found) => found,
-                    Err(error) => {
-                        if let StoreError::Damaged { offset } = error {
-                            self.start_repair(&replica, BlockId::containing(read.volume, offset));
-                        }
-                        return Err(self.refuse(&error));
-                    }
-                }
-            }
-        };
+        let piece = Piece { volume: read.volume, offset: read.offset, length: read.length };
+        let found = self.read_view((&replica, read.chain), piece).await?;
         self.world.fault_point("chain: read").await;
         // Checked after the read, so that the tail must have every mutation that the data may
         // include.

@@ -207,6 +207,8 @@ impl ServerCore {
                 if let Reply::Block { content: other, .. } =
                     self.call_member(&members[position], request).await?
                     && other.check()
+                    // A member without the block reads an older epoch, not zeros.
+                    && !(transfer.block.volume.is_epoch() && other.version == BlockVersion::default())
                 {
                     content.fall_back(&other);
                 }
@@ -256,7 +258,7 @@ impl ServerCore {
                 Err(refused) => return Err(refused),
             }
         }
-        if best.pages | best.lost == 0 {
+        if best.pages | best.lost == 0 && !transfer.block.volume.is_epoch() {
             // A deleted block has no version of its own, so use the tombstone's.
             best.version = transfer.version;
         }

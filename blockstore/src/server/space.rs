@@ -45,6 +45,13 @@ impl ServerCore {
         self.space.exhausted.load(SeqCst) || full && !write.durable
     }
 
+    /// Whether a mutation may copy `bytes` from an older epoch. Copies may use the reserve, because
+    /// deleting a file needs some.
+    pub(super) fn has_space_to_copy(&self, bytes: u64) -> bool {
+        self.charge_space(bytes);
+        bytes == 0 || !self.space.exhausted.load(SeqCst)
+    }
+
     /// Accounts for `bytes` more, and returns whether only the reserve is left. Samples the disk
     /// again after each eighth of the reserve.
     pub(super) fn charge_space(&self, bytes: u64) -> bool {

@@ -4,7 +4,7 @@
 //! chain version, installs a block or drops a group. Receiving a version changes nothing on disk,
 //! so a server that could not recognize a wrong map still accepts the correct one afterwards.
 //!
-//! The stamp is followed by the server's chains, so that the map can be rebuilt if it is lost.
+//! The stamp is followed by the server's chains and the catalog of snapshots, so that the map can be rebuilt if it is lost.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,6 +20,7 @@ use crate::{
         link::{Answer, Call, Checked, LinkError, MapLink, MapUpdate},
         message::checksum,
     },
+    snapshot::Catalog,
     store::{HashRange, Store, StoreError},
 };
 
@@ -83,7 +84,8 @@ impl Stamps {
             tracing::warn!("the map file is damaged; checking the volume map against the blocks");
         }
         let samples = if recorded.is_some() { Vec::new() } else { sample(&*store)? };
-        let claim = Claim { directory: store.directory(), recorded, samples, ..Claim::default() };
+        let directory = store.directory();
+        let claim = Claim { directory, recorded, samples, knows_epochs: true, ..Claim::default() };
         let state =
             Mutex::new(State { claim, chains: chains.unwrap_or_default(), ..State::default() });
         let scan = InventoryScan::new(world.clone(), Arc::clone(&store), address);
@@ -97,10 +99,11 @@ impl Stamps {
         link: &dyn MapLink,
         call: Call,
         deadline: Time,
-    ) -> Result<Answer, LinkError> {
+    ) -> Result<(Answer, Option<Arc<Catalog>>), LinkError> {
         let claim = self.scan.attach(self.state.lock().claim.clone());
         let sent_inventory = claim.inventory.is_some();
-        let Checked { answer, stamp, provisional } = link.checked(claim, call, deadline).await?;
+        let Checked { answer, stamp, provisional, catalog } =
+            link.checked(claim, call, deadline).await?;
         let answer = if answer == Answer::SendInventory {
             let chains = self.state.lock().chains.clone();
             self.scan.start(chains);
@@ -129,7 +132,7 @@ impl Stamps {
         if stamp.map(|new| new.version) >= state.claim.received.map(|old| old.version) {
             (state.claim.received, state.provisional) = (stamp, provisional);
         }
-        Ok(answer)
+        Ok((answer, catalog))
     }
 
     /// Whether the last answer of the map was a refusal.
@@ -149,6 +152,18 @@ impl Stamps {
         let mut state = self.state.lock();
         let changed = state.chains.apply(update);
         state.chain_changes += u64::from(changed);
+    }
+
+    /// Notes a new catalog, which is recorded before the server stores blocks of its epochs.
+    pub(super) fn note_catalog(&self, catalog: Arc<Catalog>) {
+        let mut state = self.state.lock();
+        state.chain_changes += u64::from(state.chains.catalog != catalog);
+        state.chains.catalog = catalog;
+    }
+
+    /// The catalog that was noted last.
+    pub(super) fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.state.lock().chains.catalog)
     }
 
     /// Whether the stamp or the chains on disk are older than required.

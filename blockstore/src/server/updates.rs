@@ -9,12 +9,12 @@ use super::{
 use crate::{
     chain::{Machine, Phase},
     disk::PAGE,
-    ids::{BlockVersion, ChainVersion, Incarnation, Order},
-    map::MAIN,
+    ids::{BlockVersion, ChainVersion, Incarnation, Order, Volume},
     protocol::{
         link::{Answer, Call, Chain, LinkError, MapUpdate},
         message::{Change, Discard},
     },
+    snapshot::Catalog,
 };
 
 /// Duration of one long poll for updates.
@@ -36,9 +36,9 @@ impl ServerCore {
             let deadline = self.world.clock.now() + POLL_TIMEOUT;
             let call = Call::News(self.config.server, incarnation, known);
             match self.stamps.call(&*self.link, call, deadline).await {
-                Ok(Answer::News(update)) => {
+                Ok((Answer::News(update), catalog)) => {
                     if let Some(update) = update {
-                        self.apply_update(incarnation, &update);
+                        self.apply_update(incarnation, &update, catalog);
                     }
                     // The map ends a poll early when it wants to know the free space. An update can
                     // mean that another server has started on this disk.
@@ -65,7 +65,12 @@ impl ServerCore {
 
     /// Applies an update that was requested by `incarnation`. Ignores outdated chains, and updates
     /// for an earlier incarnation.
-    pub(super) fn apply_update(self: &Arc<Self>, incarnation: Incarnation, update: &MapUpdate) {
+    pub(super) fn apply_update(
+        self: &Arc<Self>,
+        incarnation: Incarnation,
+        update: &MapUpdate,
+        new_catalog: Option<Arc<Catalog>>,
+    ) {
         // Held throughout: a heartbeat and a poll can return concurrently, and the older update
         // must not overwrite the newer one.
         let mut known = self.known.lock();
@@ -74,13 +79,22 @@ impl ServerCore {
         }
         self.fences.apply(update);
         if update.known.map >= known.map {
-            if update.chains.iter().any(|chain| self.must_record(chain)) {
+            let has_catalog = new_catalog.is_some();
+            if has_catalog || update.chains.iter().any(|chain| self.must_record(chain)) {
                 self.stamps.require(update.known.map);
             }
             self.stamps.note_chains(update);
+            new_catalog.into_iter().for_each(|catalog| self.stamps.note_catalog(catalog));
+            let catalog = self.stamps.catalog();
             self.apply_split(update.bits);
             for chain in &update.chains {
-                self.apply_chain(chain);
+                self.apply_chain(chain, &catalog);
+            }
+            for replica in self.replicas.read().values().filter(|_| has_catalog) {
+                replica.machine.lock().set_catalog(&catalog);
+            }
+            if catalog.is_in_use() {
+                self.start_collection();
             }
             known.map = update.known.map;
         }
@@ -102,7 +116,7 @@ impl ServerCore {
     }
 
     /// Installs one chain's configuration, and starts the resync, backfill or drop that it requires.
-    fn apply_chain(self: &Arc<Self>, chain: &Chain) {
+    fn apply_chain(self: &Arc<Self>, chain: &Chain, catalog: &Arc<Catalog>) {
         let replica = {
             let (bits, mut replicas) = (*self.bits.read(), self.replicas.write());
             let machine = || Machine::new(self.config.server, self.incarnation());
@@ -113,6 +127,7 @@ impl ServerCore {
         };
         let mut machine = replica.machine.lock();
         let could_drop = machine.can_drop_blocks();
+        machine.set_catalog(catalog);
         let new = machine.install(chain.clone());
         let resync = new && machine.phase() == Phase::Resyncing && machine.is_head();
         let (version, can_drop) = (machine.version(), machine.can_drop_blocks());
@@ -167,7 +182,8 @@ impl ServerCore {
 
     /// Drops the blocks of a group that other servers serve without this one.
     fn drop_blocks(self: &Arc<Self>, replica: &Arc<ChainReplica>) {
-        let all = Discard { volume: MAIN, offset: 0, length: u64::MAX - (u64::MAX % PAGE) };
+        let all =
+            Discard { volume: Volume::EVERY, offset: 0, length: u64::MAX - (u64::MAX % PAGE) };
         // Use a version that no chain assigns. If the server rejoins before the commit, blocks that
         // are still listed must not match any real version.
         let chain = replica.machine.lock().version();

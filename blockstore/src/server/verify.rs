@@ -158,7 +158,7 @@ impl GroupVerifier {
             let (own, others) = self.fetch_copies(block).await?;
             let settled = before.filter(|_| self.settled() == before);
             lost = own.lost;
-            match judge(&own, &others, settled) {
+            match judge(&own, &others, settled, block.volume.is_epoch()) {
                 Judgement::Intact => return Ok(None),
                 Judgement::Lost(pages) => return Ok(Some(Defect::Lost(pages))),
                 Judgement::Conflict => return Ok(Some(Defect::Conflict)),

@@ -1,7 +1,7 @@
 //! Layers of changes in memory, stacked over a store's committed blocks. A layer holds dirty pages
 //! by block, and wide discards as ranges.
 
-use std::collections::BTreeMap;
+use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::{Bytes, BytesMut};
 
@@ -23,13 +23,32 @@ const SMALL_CHANGE_PAGES: u32 = 4;
 const RANGE_DISCARD_BLOCKS: u64 = 64;
 
 /// The sort key of a block. The chunk hash comes first, so that a group's blocks are adjacent.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Key {
     pub(crate) hash: u64,
     pub(crate) id: BlockId,
 }
 
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.hash.cmp(&other.hash).then_with(|| self.position().cmp(&other.position()))
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl Key {
+    /// The sort order within a chunk: volume, block and epoch. All epochs after the first share one
+    /// volume number here, so that one seek finds the versions of a block.
+    pub(crate) fn position(self) -> (u64, u64, u32) {
+        let epoch = self.id.volume.epoch();
+        (self.id.volume.0 - u64::from(epoch), self.id.block, epoch)
+    }
+
     pub(crate) fn of(id: BlockId) -> Self {
         Self { hash: id.hash(), id }
     }
@@ -65,6 +84,8 @@ pub(crate) struct DirtyBlock {
     pub(crate) version: BlockVersion,
     /// The block was installed whole, so `version` overrides even a higher version below.
     pub(crate) replaced: bool,
+    /// The block exists even if it has no pages.
+    pub(crate) whiteout: bool,
     /// Bitmap of the pages whose content in lower layers is discarded.
     pub(crate) cleared: u16,
     /// Bitmap of the changed pages that are durable in the journal, but not checkpointed.
@@ -85,16 +106,19 @@ pub(crate) struct RangeDiscard {
 impl RangeDiscard {
     /// Bitmap of the block's discarded pages.
     pub(crate) fn covers(&self, key: Key) -> u16 {
-        if key.id.volume != self.volume || !self.group.contains(key.hash) {
-            return 0;
+        match self.volume {
+            _ if !self.group.contains(key.hash) => 0,
+            Volume::EVERY => u16::MAX,
+            volume if volume == key.id.volume => covered(key.id, self.first, self.last),
+            _ => 0,
         }
-        covered(key.id, self.first, self.last)
     }
 
     /// Whether the range overlaps the chunk that contains `id`.
     pub(crate) fn overlaps_chunk(&self, id: BlockId) -> bool {
         let chunk = id.start() / CHUNK;
-        id.volume == self.volume && (self.first / CHUNK..=self.last / CHUNK).contains(&chunk)
+        let is_in_range = (self.first / CHUNK..=self.last / CHUNK).contains(&chunk);
+        self.volume == Volume::EVERY || id.volume.base() == self.volume.base() && is_in_range
     }
 }
 
@@ -226,6 +250,7 @@ impl Layer {
         self.bytes -= dirty.clear(u16::MAX, content.version);
         dirty.version = content.version;
         dirty.replaced = true;
+        dirty.whiteout = key.id.volume.is_epoch() && content.version != BlockVersion::default();
         let mut body = content.body.clone();
         let mut sums = content.sums.iter();
         for page in (0..PAGES).filter(|page| content.pages & (1 << page) != 0) {
@@ -358,6 +383,7 @@ impl DirtyBlock {
     /// Discards pages. Returns the bytes of memory freed.
     fn clear(&mut self, mask: u16, version: BlockVersion) -> u64 {
         self.version = self.version.max(version);
+        self.whiteout = false;
         self.cleared |= mask;
         self.journaled &= !mask;
         let mut shrunk = 0;
@@ -375,6 +401,7 @@ impl DirtyBlock {
             return;
         }
         self.version = self.version.max(newer.version);
+        self.whiteout &= newer.cleared == 0;
         self.cleared |= newer.cleared;
         self.journaled = self.journaled & !(newer.cleared | newer.mask()) | newer.journaled;
         for (page, change) in newer.pages.into_iter().enumerate() {

@@ -144,7 +144,8 @@ impl State {
         }
         self.blocks = under.blocks;
         for (key, block) in blocks {
-            if block.pages.iter().any(Option::is_some) {
+            let is_whiteout = under.dirty.blocks.get(&key).is_some_and(|dirty| dirty.whiteout);
+            if is_whiteout || block.pages.iter().any(Option::is_some) {
                 self.blocks.insert(key, block);
             } else {
                 self.blocks.remove(&key);

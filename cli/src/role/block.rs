@@ -10,6 +10,7 @@ use blockstore::{
     scrub::{ScrubConfig, Scrubber, rpc::ScrubService},
     server::{Server, ServerConfig},
     store::Store,
+    usage::UsageService,
 };
 use monitor::{Reporter, rpc::ReportService};
 use wire::{NodeId, Role, bulk::Extended};
@@ -77,6 +78,7 @@ impl BlockServer {
         let reporter = reporter(world.clone(), server.clone(), engine, scrubber.clone());
         let service = BulkService::new(world, server.clone());
         let service = Extended { service, extension: ScrubService(scrubber.clone()) };
+        let service = Extended { service, extension: UsageService::new(world, server.clone()) };
         let service = Arc::new(Extended { service, extension: ReportService(reporter.clone()) });
         let serving = wire::bulk::serve(world, me, listener, service);
         let (node, version) = (config.node, reporting::VERSION);

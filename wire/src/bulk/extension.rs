@@ -8,7 +8,8 @@ use crate::{
     identity::Identity,
 };
 
-/// Answers one kind of request at once, without blocking.
+/// Answers one kind of request.
+#[async_trait]
 pub trait Extension: Send + Sync {
     /// The kind of its requests.
     const KIND: u16;
@@ -20,7 +21,7 @@ pub trait Extension: Send + Sync {
     fn authorize(&self, principal: &Principal, request: &Message) -> Result<(), Denied>;
 
     /// Answers a request.
-    fn answer(&self, request: &Message) -> Message;
+    async fn answer(&self, request: &Message) -> Message;
 }
 
 /// A service with an [`Extension`].
@@ -35,7 +36,7 @@ pub struct Extended<S, E> {
 impl<S: Service, E: Extension> Service for Extended<S, E> {
     async fn call(&self, peer: Identity, request: Message) -> Message {
         if request.kind == E::KIND {
-            return self.extension.answer(&request);
+            return self.extension.answer(&request).await;
         }
         self.service.call(peer, request).await
     }
@@ -48,7 +49,7 @@ impl<S: Service, E: Extension> Service for Extended<S, E> {
     ) -> Result<Message, Denied> {
         if request.kind == E::KIND {
             self.extension.authorize(principal, &request)?;
-            return Ok(self.extension.answer(&request));
+            return Ok(self.extension.answer(&request).await);
         }
         self.service.call_as(peer, principal, request).await
     }

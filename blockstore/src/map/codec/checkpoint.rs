@@ -60,6 +60,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         grants: map.grants.iter().map(grant).collect(),
         history: map.history.as_ref().map(identity::history),
         removed: map.removed.iter().map(|id| id.0).collect(),
+        catalog: (map.catalog.revision() > 0).then(|| map.catalog.to_message()),
     })
 }
 
@@ -128,5 +129,6 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
         grants: x.grants.into_iter().map(|x| (Fence(x.session), x.bytes)).collect(),
         history: x.history.map(identity::from_history),
         removed: x.removed.into_iter().map(ServerId).collect(),
+        catalog: super::from_catalog(x.catalog.unwrap_or_default())?,
     })
 }

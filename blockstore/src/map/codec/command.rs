@@ -70,6 +70,7 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
         }),
         Command::Split(bits) => What::Split(u32::from(bits.0)),
         Command::MarkFormatted => What::MarkFormatted(pb::MarkFormatted {}),
+        Command::Snapshot(volume, x) => What::Snapshot(x.to_message(*volume)),
     };
     versioned(&pb::Command { what: Some(what), leadership: leadership.and_then(uuid) })
 }
@@ -125,6 +126,10 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
         },
         What::Split(bits) => Command::Split(from_bits(bits)?),
         What::MarkFormatted(_) => Command::MarkFormatted,
+        What::Snapshot(x) => {
+            let (volume, command) = super::from_snapshot_command(x)?;
+            Command::Snapshot(volume, command)
+        }
     })
 }
 

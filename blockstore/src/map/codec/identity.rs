@@ -31,6 +31,7 @@ pub(crate) fn claim(x: &Claim) -> pb::Claim {
         samples: x.samples.iter().map(sample).collect(),
         inventory: x.inventory.as_deref().map(inventory),
         scanned: u32::from(x.scanned),
+        knows_epochs: x.knows_epochs,
     }
 }
 
@@ -43,6 +44,7 @@ pub(crate) fn from_claim(x: &pb::Claim) -> Result<Claim> {
         samples: x.samples.iter().map(sample).collect(),
         inventory: x.inventory.as_ref().map(from_inventory).transpose()?.map(Arc::new),
         scanned: u16::try_from(x.scanned).unwrap_or(u16::MAX),
+        knows_epochs: x.knows_epochs,
     })
 }
 

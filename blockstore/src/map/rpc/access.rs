@@ -45,7 +45,10 @@ pub(super) async fn check(
             Call::Heartbeat(x) => x.server,
             Call::News(x) => x.server,
         },
-        Some(What::Chart(_) | What::Servers(_) | What::Status(_)) => return Ok(()),
+        Some(What::Chart(_) | What::Servers(_) | What::Status(_) | What::Catalog(_)) => {
+            return Ok(());
+        }
+        Some(What::Snapshot(x)) => return check_snapshot(principal, x),
         Some(What::Reserve(x)) => {
             return rights::require_writable_session(principal, x.session, "reserve space");
         }
@@ -60,6 +63,25 @@ pub(super) async fn check(
         return Ok(());
     }
     Err(Denied(format!("{principal} may not act as block server {server}")))
+}
+
+/// Any writer may take a snapshot that the schedule wants. All other changes need an operator, so a
+/// mount can neither delete nor displace a snapshot before its time.
+fn check_snapshot(principal: &Principal, command: &pb::SnapshotCommand) -> Result<(), Denied> {
+    use pb::snapshot_command::What;
+    let (needs_operator, has_session) = match &command.what {
+        Some(What::Begin(begin)) => (begin.period.is_none(), true),
+        Some(What::Complete(_) | What::Abort(_)) => (false, true),
+        Some(What::Revert(_)) => (true, true),
+        _ => (true, false),
+    };
+    if needs_operator {
+        principal.require(OPERATORS, "manage snapshots")?;
+    }
+    if has_session {
+        rights::require_writable_session(principal, command.session, "take snapshots")?;
+    }
+    Ok(())
 }
 
 /// A client may fence only a session whose recovery the lock service has assigned to its node. The

@@ -52,7 +52,8 @@ pub(super) fn answer(x: Checked) -> pb::CheckedAnswer {
         Answer::WrongMap(reason) => Some(ReplyBody::WrongMap(reason)),
         Answer::SendInventory => Some(ReplyBody::SendInventory(true)),
     };
-    pb::CheckedAnswer { stamp: x.stamp.map(identity::stamp), provisional: x.provisional, answer }
+    let (stamp, catalog) = (x.stamp.map(identity::stamp), x.catalog.map(|it| it.to_message()));
+    pb::CheckedAnswer { stamp, provisional: x.provisional, answer, catalog }
 }
 
 pub(super) fn from_answer(x: pb::CheckedAnswer) -> Result<Checked, Malformed> {
@@ -64,7 +65,8 @@ pub(super) fn from_answer(x: pb::CheckedAnswer) -> Result<Checked, Malformed> {
         Some(ReplyBody::SendInventory(_)) => Answer::SendInventory,
         None => Answer::News(None),
     };
-    Ok(Checked { answer, stamp: x.stamp.map(identity::from_stamp), provisional: x.provisional })
+    let (stamp, catalog) = (x.stamp.map(identity::from_stamp), x.catalog.map(codec::from_catalog));
+    Ok(Checked { answer, stamp, provisional: x.provisional, catalog: catalog.transpose()? })
 }
 
 /// Registers a version 4 block server. Its registration says whether it stores blocks, which is

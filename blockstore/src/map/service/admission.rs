@@ -87,10 +87,22 @@ impl MapServer {
         if let Some(reason) = self.suspension() {
             return Ok(Answer::WrongMap(reason).into());
         }
-        let answer = call_unchecked(self, call, deadline).await?;
+        if !claim.knows_epochs {
+            self.check_without_epochs(server)?;
+        }
+        let caller = (server, call.known());
+        if let Call::Heartbeat(heartbeat) = &call {
+            let (mut leader, until) = (self.leader.lock(), self.world.clock.now() + self.lease());
+            if self.check(server, heartbeat.incarnation).is_ok() {
+                leader.lease_mut(server, heartbeat.incarnation, until).knows_epochs =
+                    claim.knows_epochs;
+            }
+        }
+        let mut answer = call_unchecked(self, call, deadline).await?;
         Ok(self.with_map(|map| {
             let provisional = !map.is_formatted() && map.absent().next().is_some();
-            Checked { answer, stamp: map.stamp(), provisional }
+            let catalog = map.catalog_for(caller, &mut answer);
+            Checked { answer, stamp: map.stamp(), provisional, catalog }
         }))
     }
 

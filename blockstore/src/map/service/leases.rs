@@ -56,6 +56,8 @@ pub(super) struct Lease {
     pub(super) dirty: u64,
     /// The server has contacted this leader.
     pub(super) contacted: bool,
+    /// A heartbeat has said that the incarnation supports snapshots.
+    pub(super) knows_epochs: bool,
     /// The incarnation is being expired, and must not get another lease.
     pub(super) revoked: bool,
 }

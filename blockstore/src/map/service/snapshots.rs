@@ -1,0 +1,103 @@
+//! The leader's side of snapshots. Block servers of version 4 know no epochs, so the first snapshot
+//! waits until all have been upgraded, and afterwards such a server cannot join.
+
+use std::sync::Arc;
+
+use world::Time;
+
+use super::MapServer;
+use crate::{
+    ids::{ServerId, Volume},
+    map::{
+        api::MapError,
+        machine::{self, Map},
+    },
+    protocol::link::{Answer, KnownVersions},
+    snapshot::{Catalog, Command},
+};
+
+impl MapServer {
+    /// See [`crate::map::MapService::catalog`].
+    pub(super) async fn read_catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
+        self.check_leader_or_refuse(deadline).await?;
+        self.log.barrier(deadline).await?;
+        Ok(self.with_map(|map| Arc::clone(&map.catalog)))
+    }
+
+    /// See [`crate::map::MapService::snapshot`].
+    pub(super) async fn change_catalog(
+        &self,
+        volume: Volume,
+        mut command: Command,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        self.check_leader_or_refuse(deadline).await?;
+        if let Some(reason) = self.needs_upgrade("a snapshot") {
+            return Err(MapError::Refused(reason));
+        }
+        let begins = matches!(command, Command::Begin { .. });
+        if let Command::Begin { created, .. } = &mut command {
+            *created = self.world.clock.wall().seconds;
+        }
+        let is_first = begins && !self.with_map(|map| map.catalog.is_in_use());
+        if is_first {
+            self.check_servers_upgraded()?;
+        }
+        self.propose(&machine::Command::Snapshot(volume, command), deadline).await?;
+        if is_first {
+            // A server may have been started with the old release meanwhile.
+            self.check_servers_upgraded()?;
+        }
+        Ok(self.with_map(|map| Arc::clone(&map.catalog)))
+    }
+
+    fn check_servers_upgraded(&self) -> Result<(), MapError> {
+        let active = self.active_servers();
+        let leader = self.leader.lock();
+        for (server, incarnation) in active {
+            match leader.servers.get(&server).filter(|it| it.incarnation == incarnation) {
+                Some(lease) if lease.knows_epochs => {}
+                // A server reports its space with its first heartbeat to this leader.
+                Some(lease) if lease.report.received > Time::ZERO => {
+                    return Err(MapError::Refused(format!(
+                        "block server {server} runs a release without snapshots; upgrade it first"
+                    )));
+                }
+                _ => {
+                    let reason = format!("block server {server} has not reported its release yet");
+                    return Err(MapError::NotYet(reason));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a block server of version 4 once any volume has had a snapshot.
+    pub(super) fn check_without_epochs(&self, server: ServerId) -> Result<(), MapError> {
+        if !self.with_map(|map| map.catalog.is_in_use()) {
+            return Ok(());
+        }
+        Err(MapError::Refused(format!(
+            "the cluster uses snapshots, which block server {server} does not support; upgrade it"
+        )))
+    }
+}
+
+impl Map {
+    /// The catalog, if a server that has `known` lacks it. The update in `answer` is renewed too:
+    /// a server must get the catalog and the chains from the same version of the map.
+    pub(super) fn catalog_for(
+        &self,
+        (server, known): (ServerId, KnownVersions),
+        answer: &mut Answer,
+    ) -> Option<Arc<Catalog>> {
+        let update = match answer {
+            _ if self.catalog.changed <= known.map => return None,
+            Answer::Granted(granted) => &mut granted.news,
+            Answer::News(Some(update)) => update,
+            _ => return None,
+        };
+        *update = self.update_for(server, known);
+        Some(Arc::clone(&self.catalog))
+    }
+}

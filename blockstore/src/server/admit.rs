@@ -1,0 +1,145 @@
+//! The head's admission of a mutation: it stamps the mutation with the volume's current epoch, gives
+//! it the next position in the chain's order, and applies it.
+
+use super::{ChainReplica, ServerCore, prepare::Prepared};
+use crate::{
+    bug::{self, Bug},
+    chain::Admission,
+    ids::{BlockId, BlockVersion, ChainVersion, Target, Volume},
+    protocol::message::{Change, Refusal, Ticket},
+    snapshot::Catalog,
+    store::{StoreError, epochs},
+};
+
+/// Where a mutation comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Client,
+    /// The head's garbage collection, which has no session.
+    Collector,
+}
+
+impl ServerCore {
+    /// Admits a client's mutation, and replaces its volume number with the stamped one.
+    pub(super) async fn admit_from_client(
+        &self,
+        (replica, chain): (&ChainReplica, ChainVersion),
+        ticket: &Ticket,
+        change: &mut Change,
+    ) -> Result<Admission, Refusal> {
+        let volume = change.volume();
+        if volume.target() == Target::Base
+            && let Some(admission) =
+                self.admit((replica, chain), Origin::Client, ticket, (change, Prepared::default()))?
+        {
+            return Ok(admission);
+        }
+        let _turn = replica.ordering.lock().await;
+        loop {
+            let (catalog, is_duplicate) = {
+                let mut machine = replica.machine.lock();
+                machine.check_serving(chain).map_err(|refusal| replica.explain(refusal))?;
+                (machine.catalog(), machine.is_duplicate(ticket))
+            };
+            change.set_volume(catalog.stamp(volume));
+            let prepared = match is_duplicate {
+                true => Prepared::default(),
+                false => self.prepare(replica, &catalog, change).await?,
+            };
+            if !self.has_space_to_copy(prepared.copied_bytes()) {
+                return Err(Refusal::NoSpace(self.config.server));
+            }
+            let changed = chunks_to_collect(&catalog, change, &prepared);
+            if let Some(admission) =
+                self.admit((replica, chain), Origin::Client, ticket, (change, prepared))?
+            {
+                replica.garbage.lock().add_chunks(changed);
+                return Ok(admission);
+            }
+        }
+    }
+
+    /// Orders and applies a mutation under one lock, so that the store sees mutations in order.
+    /// Returns `None` if the mutation's epoch is not the current one.
+    pub(super) fn admit(
+        &self,
+        (replica, chain): (&ChainReplica, ChainVersion),
+        origin: Origin,
+        ticket: &Ticket,
+        (change, prepared): (&Change, Prepared),
+    ) -> Result<Option<Admission>, Refusal> {
+        // Store errors are handled after the lock is released, because they stop the server and
+        // wake the machine's waiters.
+        let mut lookup_error = None;
+        let (admission, applied) = {
+            let mut machine = replica.machine.lock();
+            // Checked under the lock, which the confirmation of a fence takes afterwards.
+            self.check_lease()?;
+            let catalog = machine.catalog();
+            if is_outdated(&catalog, change.volume()) {
+                return Ok(None);
+            }
+            let fenced = origin == Origin::Client
+                && self.fences.contains(ticket.writer.session)
+                && !bug::is_enabled(Bug::AdmitFenced);
+            let version = |block| {
+                self.current_version(&catalog, block).map_err(|error| {
+                    lookup_error = Some(error);
+                    Refusal::Stopped(self.config.server)
+                })
+            };
+            let admission = machine.admit(chain, ticket, change, fenced, version);
+            let applied = match admission {
+                Admission::New(order) => {
+                    self.apply(replica, (change, &prepared), BlockVersion { chain, order })
+                }
+                _ => Ok(()),
+            };
+            (admission, applied)
+        };
+        if let Some(error) = lookup_error.or(applied.err()) {
+            return Err(self.refuse(&error));
+        }
+        self.finish_apply(replica, prepared);
+        if let Admission::Refused(Refusal::Fenced(session)) = admission {
+            let (session, group) = (session.0, replica.group.0);
+            tracing::warn!(session, group, "refused a write from a fenced session");
+        }
+        Ok(Some(admission))
+    }
+
+    /// The version of a block of the volume's current content, for a conditional write.
+    fn current_version(
+        &self,
+        catalog: &Catalog,
+        block: BlockId,
+    ) -> Result<BlockVersion, StoreError> {
+        let stored = match catalog.view(block.volume.base()) {
+            Ok(Some(view)) => epochs::resolve(&*self.store, view, block)?,
+            _ => block,
+        };
+        let is_whiteout = stored.volume.is_epoch() && !self.store.has_pages(stored)?;
+        if is_whiteout { Ok(BlockVersion::default()) } else { self.store.version(stored) }
+    }
+}
+
+/// Whether a mutation of `volume` would change an epoch that has ended.
+fn is_outdated(catalog: &Catalog, volume: Volume) -> bool {
+    match volume.target() {
+        Target::Base if bug::is_enabled(Bug::WriteIntoSnapshot) => false,
+        Target::Base | Target::Epoch(_) => catalog.stamp(volume.base()) != volume,
+        _ => false,
+    }
+}
+
+/// The chunks in which a mutation may leave versions that no view reads.
+fn chunks_to_collect(catalog: &Catalog, change: &Change, prepared: &Prepared) -> Vec<u64> {
+    let Some(history) = catalog.history(change.volume()) else { return Vec::new() };
+    let mut chunks = match change {
+        Change::Write(_) if history.keeps_overwritten_blocks() => Vec::new(),
+        Change::Write(write) => vec![BlockId::containing(write.volume, write.offset).hash()],
+        Change::Discard(_) => prepared.chunks().collect(),
+    };
+    chunks.dedup();
+    chunks
+}

@@ -1,0 +1,235 @@
+//! Garbage collection: the head of each chain deletes the versions of blocks that no view reads.
+//!
+//! The deletions are mutations of the chain, so all members stay equal. Each chunk takes three
+//! steps, and each step is durable on all members before the next one starts:
+//!
+//! 1. A sync. The versions that hide the garbage must survive a power loss, and every member must
+//!    refuse to read the snapshots that were deleted.
+//! 2. A purge of the unreferenced versions.
+//! 3. A purge of the whiteouts that have nothing left to hide.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{ChainReplica, ServerCore, admit::Origin};
+use crate::{
+    bug::{self, Bug},
+    chain::{Admission, Phase},
+    disk::{BLOCK, Fence, SECTOR},
+    ids::{ChainVersion, Sequence, Target},
+    protocol::message::{Change, Refusal, Ticket, Write, Writer, page_sums},
+    snapshot::{Catalog, History},
+    store::{
+        HashRange, Store, StoreError,
+        epochs::{self, Blocks},
+    },
+};
+
+/// How long garbage accumulates before it is collected.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
+/// The pause after each chunk with garbage, which leaves the disks time for clients.
+const CHUNK_PAUSE: Duration = Duration::from_millis(20);
+/// Timeout of one step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The low bits of a sequence number count the mutations of one incarnation.
+const SEQUENCE_BITS: u32 = 40;
+
+/// The state of a server's collection task.
+#[derive(Default)]
+pub(super) struct Collector {
+    is_running: AtomicBool,
+    mutations: AtomicU64,
+}
+
+/// The blocks of one chunk to delete, by epoch.
+type Purges = BTreeMap<u32, Vec<u64>>;
+
+impl ServerCore {
+    /// Starts a round of collection, unless one is running. Every update from the map calls this,
+    /// so a round that failed or missed something is repeated within a heartbeat.
+    pub(super) fn start_collection(self: &Arc<Self>) {
+        if self.collector.is_running.swap(true, SeqCst) {
+            return;
+        }
+        let (core, delay) = (Arc::downgrade(self), self.world.clock.sleep(BATCH_DELAY));
+        self.world.spawn("block-collect", async move {
+            delay.await;
+            let Some(core) = Weak::upgrade(&core) else { return };
+            let replicas: Vec<_> = core.replicas.read().values().cloned().collect();
+            for replica in replicas {
+                if let Err(refusal) = core.collect_group(&replica).await {
+                    let group = replica.group.0;
+                    tracing::debug!(group, %refusal, "garbage collection failed; retrying");
+                    replica.garbage.lock().reset();
+                }
+            }
+            core.collector.is_running.store(false, SeqCst);
+        });
+    }
+
+    async fn collect_group(self: &Arc<Self>, replica: &Arc<ChainReplica>) -> Result<(), Refusal> {
+        let (chain, catalog) = {
+            let machine = replica.machine.lock();
+            if machine.phase() != Phase::Serving || !machine.is_head() {
+                return Ok(());
+            }
+            (machine.version(), machine.catalog())
+        };
+        let ranges = replica.garbage.lock().take(replica.hashes, (chain, catalog.removals()));
+        for range in ranges {
+            let mut rest = Some(range);
+            while rest.is_some() {
+                self.check_lease()?;
+                let (store, known) = (Arc::clone(&self.store), Arc::clone(&catalog));
+                let found = self.world.blocking(move || next_garbage(&*store, &known, rest)).await;
+                let garbage;
+                (garbage, rest) = found.map_err(|error| self.refuse(&error))?;
+                if let Some((chunk, unreferenced)) = garbage {
+                    self.collect_chunk((replica, chain), &catalog, chunk, unreferenced).await?;
+                    self.world.clock.sleep(CHUNK_PAUSE).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn collect_chunk(
+        self: &Arc<Self>,
+        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
+        catalog: &Arc<Catalog>,
+        chunk: Blocks,
+        unreferenced: Purges,
+    ) -> Result<(), Refusal> {
+        let sync = (Target::Sync(catalog.revision()), Vec::new());
+        let sync = (!bug::is_enabled(Bug::PurgeBeforeSync)).then_some(sync);
+        self.run_step((replica, chain), chunk, async || Ok(Vec::from_iter(sync))).await?;
+        self.run_step((replica, chain), chunk, async || Ok(as_mutations(unreferenced))).await?;
+        let (store, catalog) = (Arc::clone(&self.store), Arc::clone(catalog));
+        let find = move || match catalog.history(chunk.volume) {
+            Some(history) => find_garbage(&*store, history, chunk).map(|(_, whiteouts)| whiteouts),
+            None => Ok(Purges::new()),
+        };
+        // A client may write to a whiteout, so they are listed while no mutation is ordered.
+        let whiteouts = async || {
+            self.world.blocking(find).await.map(as_mutations).map_err(|error| self.refuse(&error))
+        };
+        self.run_step((replica, chain), chunk, whiteouts).await
+    }
+
+    /// Orders the mutations that `plan` returns, and waits until they are durable on all members.
+    async fn run_step<F>(
+        self: &Arc<Self>,
+        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
+        chunk: Blocks,
+        plan: impl FnOnce() -> F,
+    ) -> Result<(), Refusal>
+    where
+        F: Future<Output = Result<Vec<(Target, Vec<u64>)>, Refusal>>,
+    {
+        let deadline = self.world.clock.now() + STEP_TIMEOUT;
+        let turn = replica.ordering.lock().await;
+        let catalog = {
+            let machine = replica.machine.lock();
+            machine.check_serving(chain)?;
+            machine.catalog()
+        };
+        let mutations = plan().await?;
+        let mut last = None;
+        for (index, (target, blocks)) in mutations.iter().enumerate() {
+            if self.draining.load(SeqCst) {
+                return Err(Refusal::NotReady);
+            }
+            let change = encode(chunk, *target, blocks, index + 1 == mutations.len());
+            let (prepared, ticket) =
+                (self.prepare(replica, &catalog, &change).await?, self.ticket());
+            match self.admit((replica, chain), Origin::Collector, &ticket, (&change, prepared))? {
+                Some(Admission::New(order)) => {
+                    self.start_replication(replica, (chain, order), ticket, change);
+                    last = Some(order);
+                }
+                Some(Admission::Refused(refusal)) => return Err(refusal),
+                _ => return Err(Refusal::NotReady),
+            }
+        }
+        drop(turn);
+        match last {
+            Some(order) => self.wait_for_ack(replica, chain, order, deadline).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// A ticket that no chain has seen. A mutation of the collector is never retried.
+    fn ticket(&self) -> Ticket {
+        let count = self.collector.mutations.fetch_add(1, SeqCst);
+        let sequence = Sequence((self.incarnation().0 << SEQUENCE_BITS) + count);
+        let writer = Writer { session: Fence(0), client: self.config.server.0 };
+        Ticket { writer, sequence, floor: sequence }
+    }
+}
+
+/// A chunk that has garbage, and its unreferenced versions.
+type Found = (Blocks, Purges);
+
+/// Examines the next chunk in `hashes`. Also returns the remaining hashes. Blocks.
+fn next_garbage(
+    store: &dyn Store,
+    catalog: &Catalog,
+    mut hashes: Option<HashRange>,
+) -> Result<(Option<Found>, Option<HashRange>), StoreError> {
+    let chunk = epochs::next_chunk(store, &mut hashes)?;
+    let Some((chunk, history)) = chunk.and_then(|it| Some((it, catalog.history(it.volume)?)))
+    else {
+        return Ok((None, hashes));
+    };
+    let (unreferenced, whiteouts) = find_garbage(store, history, chunk)?;
+    let has_garbage = !unreferenced.is_empty() || !whiteouts.is_empty();
+    Ok((has_garbage.then_some((chunk, unreferenced)), hashes))
+}
+
+/// The unreferenced versions of a chunk, and its whiteouts that hide nothing. Blocks.
+fn find_garbage(
+    store: &dyn Store,
+    history: &History,
+    chunk: Blocks,
+) -> Result<(Purges, Purges), StoreError> {
+    let (mut unreferenced, mut whiteouts) = (Purges::new(), Purges::new());
+    // Most blocks of a chunk were written in the same epochs.
+    let mut verdicts = BTreeMap::new();
+    for (block, epochs) in chunk.versions(store)? {
+        let (unread, oldest) = verdicts
+            .entry(epochs)
+            .or_insert_with_key(|it| (history.unreferenced(it), history.oldest_versions(it)));
+        for epoch in unread {
+            unreferenced.entry(*epoch).or_default().push(block);
+        }
+        for epoch in oldest.iter().filter(|epoch| **epoch > 0) {
+            if !store.has_pages(chunk.version(block, *epoch))? {
+                whiteouts.entry(*epoch).or_default().push(block);
+            }
+        }
+    }
+    Ok((unreferenced, whiteouts))
+}
+
+fn as_mutations(purges: Purges) -> Vec<(Target, Vec<u64>)> {
+    purges.into_iter().map(|(epoch, blocks)| (Target::Purge(epoch), blocks)).collect()
+}
+
+/// A write to `target` whose body is the bitmap of `blocks`.
+fn encode(chunk: Blocks, target: Target, blocks: &[u64], durable: bool) -> Change {
+    let mut bitmap = vec![0_u8; SECTOR as usize];
+    for bit in blocks.iter().map(|block| (block - chunk.first) as usize) {
+        bitmap[bit / 8] |= 1 << (bit % 8);
+    }
+    let (volume, offset) = (chunk.volume.with(target), chunk.first * BLOCK);
+    let (sums, body) = (page_sums(offset, &bitmap), Bytes::from(bitmap));
+    Change::Write(Write { volume, offset, durable, condition: None, sums, body })
+}

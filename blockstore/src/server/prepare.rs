@@ -1,0 +1,121 @@
+//! Prepares a mutation for the store. After a volume's first snapshot that may read the disk, so it
+//! happens before the machine is locked, while no other mutation of the group can be applied.
+
+use std::sync::Arc;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{ChainReplica, ServerCore};
+use crate::{
+    disk::{BLOCK, CHUNK},
+    ids::{BlockVersion, Target},
+    protocol::message::{Change, Refusal},
+    snapshot::{Catalog, Lineage},
+    store::{StoreError, copy_on_write::Edit},
+};
+
+/// Limit on the discards of more than one chunk whose whiteouts are in memory at a time.
+pub(super) const MAX_LARGE_DISCARDS: usize = 2;
+
+/// How a mutation changes the store.
+#[derive(Default)]
+pub(super) struct Prepared {
+    /// `None` if the store takes the mutation as it is.
+    edit: Option<Edit>,
+    /// Held until the edit is committed.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Prepared {
+    /// The disk space that the mutation takes beyond its own data.
+    pub(super) fn copied_bytes(&self) -> u64 {
+        self.edit.as_ref().map_or(0, Edit::copied_bytes)
+    }
+
+    /// The hashes of the chunks in which the mutation replaces blocks, with repetitions.
+    pub(super) fn chunks(&self) -> impl Iterator<Item = u64> {
+        self.edit.iter().flat_map(Edit::chunks)
+    }
+}
+
+impl ServerCore {
+    /// Prepares a stamped mutation. Refuses with [`Refusal::NotReady`] if `catalog` is too old.
+    pub(super) async fn prepare(
+        &self,
+        replica: &ChainReplica,
+        catalog: &Catalog,
+        change: &Change,
+    ) -> Result<Prepared, Refusal> {
+        let edit = match (change.volume().target(), change) {
+            (Target::Base, _) => return Ok(Prepared::default()),
+            (Target::Epoch(epoch), _) => {
+                let history = catalog.history(change.volume());
+                let view = history.and_then(|it| it.lineage_of(epoch)).ok_or(Refusal::NotReady)?;
+                return self.prepare_copies(replica, view, change).await;
+            }
+            (Target::Sync(revision), _) if revision > catalog.revision() => {
+                return Err(Refusal::NotReady);
+            }
+            (Target::Sync(_), _) => {
+                self.stamps.record().await;
+                Edit::default()
+            }
+            (Target::Purge(epoch), Change::Write(write)) => Edit::purge(write, epoch),
+            _ => return Err(Refusal::Invalid("the volume cannot be changed".to_owned())),
+        };
+        Ok(Prepared { edit: Some(edit), permit: None })
+    }
+
+    async fn prepare_copies(
+        &self,
+        replica: &ChainReplica,
+        view: Lineage,
+        change: &Change,
+    ) -> Result<Prepared, Refusal> {
+        // A rebuilt map finds the blocks of an epoch only through the servers' copies of the catalog.
+        self.stamps.record().await;
+        let (store, group, mut permit) = (Arc::clone(&self.store), replica.hashes, None);
+        let edit = match change.clone() {
+            Change::Write(write) => match Edit::sources(&*store, &view, &write) {
+                Ok(sources) if sources.is_empty() => Edit::write(&*store, &write, &sources),
+                Ok(sources) => {
+                    self.world.blocking(move || Edit::write(&*store, &write, &sources)).await
+                }
+                Err(error) => Err(error),
+            },
+            Change::Discard(discard) => {
+                if discard.length > CHUNK {
+                    permit = Arc::clone(&self.large_discards).acquire_owned().await.ok();
+                }
+                self.world.blocking(move || Edit::discard(&*store, &view, group, discard)).await
+            }
+        };
+        let edit = edit.map_err(|error| self.refuse(&error))?;
+        let is_large = edit.chunks().count() as u64 > CHUNK / BLOCK;
+        Ok(Prepared { edit: Some(edit), permit: permit.filter(|_| is_large) })
+    }
+
+    /// Applies a prepared mutation. The caller holds the machine's lock.
+    pub(super) fn apply(
+        &self,
+        replica: &ChainReplica,
+        (change, prepared): (&Change, &Prepared),
+        version: BlockVersion,
+    ) -> Result<(), StoreError> {
+        match &prepared.edit {
+            None => self.store.apply(replica.hashes, change, version),
+            Some(edit) => edit.apply(&*self.store, replica.hashes, version),
+        }
+    }
+
+    /// Commits the whiteouts of a large discard in the background, to free their memory.
+    pub(super) fn finish_apply(&self, replica: &ChainReplica, prepared: Prepared) {
+        let Some(permit) = prepared.permit else { return };
+        let commit = self.store.commit(vec![replica.hashes]);
+        self.world.spawn("block-commit-discard", async move {
+            // A failure stops the store, which the next request reports.
+            let _ = commit.await;
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,205 @@
+//! The changes of the catalog. Each can be repeated, because a client retries after a lost reply.
+
+use super::{Catalog, History, Period, Schedule, Snapshot};
+use crate::{
+    disk::Fence,
+    ids::{Target, Volume},
+};
+
+/// Limit on the snapshots of one volume. Every block server keeps the catalog in memory.
+pub const MAX_SNAPSHOTS: usize = 1000;
+const MAX_NAME_BYTES: usize = 100;
+
+/// A change of one volume's snapshots.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Command {
+    /// Ends the current epoch, and adds an incomplete snapshot in place of any other.
+    Begin {
+        /// The session that takes the snapshot.
+        session: Fence,
+        /// See [`check_name`].
+        name: String,
+        /// Set for a scheduled snapshot, which must be due.
+        period: Option<Period>,
+        /// Seconds since 1970. The leader replaces the value with its own time.
+        created: i64,
+    },
+    /// Completes the session's snapshot, and deletes the scheduled ones that have expired.
+    Complete {
+        /// The session of [`Command::Begin`].
+        session: Fence,
+        /// The snapshot.
+        id: u32,
+    },
+    /// Deletes the session's incomplete snapshot.
+    Abort {
+        /// The session of [`Command::Begin`].
+        session: Fence,
+    },
+    /// Deletes a snapshot.
+    Delete {
+        /// The snapshot.
+        id: u32,
+    },
+    /// Replaces the current content with that of a snapshot. A session can revert only once.
+    Revert {
+        /// The session that has stopped all users of the volume.
+        session: Fence,
+        /// The snapshot.
+        id: u32,
+        /// The catalog's revision, so that a delayed command has no effect.
+        revision: u32,
+    },
+    /// Sets the schedule.
+    Schedule(Schedule),
+}
+
+impl Command {
+    /// The session that sends the command, if it needs one.
+    pub(crate) const fn session(&self) -> Option<Fence> {
+        match self {
+            Self::Begin { session, .. }
+            | Self::Complete { session, .. }
+            | Self::Abort { session }
+            | Self::Revert { session, .. } => Some(*session),
+            Self::Delete { .. } | Self::Schedule(_) => None,
+        }
+    }
+}
+
+/// Checks that `name` can name a snapshot.
+///
+/// # Errors
+/// The rule that the name breaks.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._:+-".contains(c);
+    let starts_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
+    if starts_well && name.len() <= MAX_NAME_BYTES && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!(
+        "a snapshot's name has up to {MAX_NAME_BYTES} ASCII letters, digits and the characters \
+         ._:+-, and starts with a letter or a digit"
+    ))
+}
+
+impl Catalog {
+    /// Applies a command, and returns whether anything changed.
+    pub(crate) fn apply(&mut self, volume: Volume, command: &Command) -> Result<bool, String> {
+        if volume > Volume::MAX_WITH_SNAPSHOTS {
+            return Err(format!(
+                "volume {} cannot have snapshots: its number is too high",
+                volume.0
+            ));
+        }
+        let before = self.volumes.get(&volume).cloned().unwrap_or_default();
+        let mut history = before.clone();
+        let id = self.revision.checked_add(1).ok_or("the catalog has no revision left")?;
+        match *command {
+            Command::Begin { session, ref name, period, created } => {
+                let is_retry = |it: &Snapshot| it.session == session && it.name == *name;
+                if history.snapshots.iter().any(is_retry) {
+                    return Ok(false);
+                }
+                if period.is_some_and(|period| !self.is_due(volume, period, created)) {
+                    return Err("the schedule wants no snapshot now".to_owned());
+                }
+                history.add(Snapshot {
+                    id,
+                    name: name.clone(),
+                    created,
+                    period,
+                    is_complete: false,
+                    handle: volume.with(Target::Snapshot(id)),
+                    session,
+                    lineage: before.live.clone(),
+                })?;
+            }
+            Command::Complete { session, id } => history.complete(session, id)?,
+            Command::Abort { session } => history.abort(session),
+            Command::Delete { id } => history.snapshots.retain(|it| it.id != id),
+            Command::Revert { session, .. } if history.reverted_by == session => {}
+            Command::Revert { revision, .. } if revision != self.revision => {
+                return Err("the snapshots have changed meanwhile; try again".to_owned());
+            }
+            Command::Revert { session, id, .. } => history.revert(session, id)?,
+            Command::Schedule(schedule) => history.set_schedule(schedule)?,
+        }
+        if history == before {
+            return Ok(false);
+        }
+        let remains = |old: &Snapshot| history.snapshots.iter().any(|it| it.id == old.id);
+        let has_removal =
+            !before.snapshots.iter().all(remains) || history.reverted_by != before.reverted_by;
+        self.removals = self.removals.wrapping_add(has_removal.into());
+        self.revision = id;
+        self.volumes.insert(volume, history);
+        Ok(true)
+    }
+
+    /// The volumes of which `session` has an incomplete snapshot.
+    pub(crate) fn unfinished_by(&self, session: Fence) -> Vec<Volume> {
+        let is_unfinished = |it: &Snapshot| it.session == session && !it.is_complete;
+        let volumes = self.volumes.iter().filter(|(_, it)| it.snapshots.iter().any(is_unfinished));
+        volumes.map(|(volume, _)| *volume).collect()
+    }
+}
+
+impl History {
+    fn next_epoch(&self) -> Result<u32, &'static str> {
+        self.live.last().checked_add(1).ok_or("the volume has no epoch left")
+    }
+
+    fn add(&mut self, snapshot: Snapshot) -> Result<(), String> {
+        check_name(&snapshot.name)?;
+        self.snapshots.retain(|it| it.is_complete);
+        if self.snapshots.iter().any(|it| it.name == snapshot.name) {
+            return Err(format!(
+                "snapshot {} exists; choose another name, or delete it first",
+                snapshot.name
+            ));
+        }
+        if self.snapshots.len() >= MAX_SNAPSHOTS {
+            return Err(format!("a volume can have {MAX_SNAPSHOTS} snapshots; delete one first"));
+        }
+        self.live = self.live.followed_by(self.next_epoch()?);
+        self.snapshots.push(snapshot);
+        Ok(())
+    }
+
+    fn complete(&mut self, session: Fence, id: u32) -> Result<(), &'static str> {
+        let own = self.snapshots.iter_mut().find(|it| it.id == id && it.session == session);
+        let snapshot = own.ok_or("the snapshot was deleted or replaced before it was complete")?;
+        if std::mem::replace(&mut snapshot.is_complete, true) {
+            return Ok(());
+        }
+        let Some(period) = snapshot.period else { return Ok(()) };
+        let keep = self.schedule.keep(period) as usize;
+        let series = self.snapshots.iter().filter(|it| it.period == Some(period)).rev();
+        let expired: Vec<u32> = series.skip(keep).filter(|_| keep > 0).map(|it| it.id).collect();
+        self.snapshots.retain(|it| !expired.contains(&it.id));
+        Ok(())
+    }
+
+    fn abort(&mut self, session: Fence) {
+        self.snapshots.retain(|it| it.is_complete || it.session != session);
+    }
+
+    fn revert(&mut self, session: Fence, id: u32) -> Result<(), &'static str> {
+        let snapshot = self.snapshots.iter().find(|it| it.id == id && it.is_complete);
+        let lineage = &snapshot.ok_or("the snapshot was deleted")?.lineage;
+        (self.live, self.reverted_by) = (lineage.followed_by(self.next_epoch()?), session);
+        Ok(())
+    }
+
+    fn set_schedule(&mut self, schedule: Schedule) -> Result<(), String> {
+        let total: u64 = Period::ALL.iter().map(|it| u64::from(schedule.keep(*it))).sum();
+        // A new snapshot is taken before the oldest one is deleted.
+        if total >= MAX_SNAPSHOTS as u64 {
+            return Err(format!("a schedule must keep fewer than {MAX_SNAPSHOTS} snapshots"));
+        }
+        self.schedule = schedule;
+        Ok(())
+    }
+}

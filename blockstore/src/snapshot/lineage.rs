@@ -1,0 +1,63 @@
+//! The epochs whose blocks one view of a volume reads.
+
+/// A set of epochs that includes 0. Each revert leaves a gap.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Lineage {
+    /// The first and the last epoch of each range, ascending. The first range starts at 0.
+    ranges: Vec<(u32, u32)>,
+}
+
+impl Default for Lineage {
+    fn default() -> Self {
+        Self { ranges: vec![(0, 0)] }
+    }
+}
+
+impl Lineage {
+    /// The inverse of [`Self::bounds`]. Returns `None` for an invalid list.
+    pub(super) fn from_bounds(bounds: &[u32]) -> Option<Self> {
+        let (pairs, []) = bounds.as_chunks() else { return None };
+        let ranges = pairs.iter().map(|&[first, last]| (first, last)).collect();
+        (bounds.first() == Some(&0) && bounds.is_sorted()).then_some(Self { ranges })
+    }
+
+    /// The first and the last epoch of each range.
+    pub(super) fn bounds(&self) -> Vec<u32> {
+        self.ranges.iter().flat_map(|&(first, last)| [first, last]).collect()
+    }
+
+    pub(crate) fn contains(&self, epoch: u32) -> bool {
+        let after = self.ranges.partition_point(|(first, _)| *first <= epoch);
+        self.ranges[..after].last().is_some_and(|(_, last)| epoch <= *last)
+    }
+
+    /// The newest epoch.
+    pub(crate) fn last(&self) -> u32 {
+        self.ranges.last().map_or(0, |(_, last)| *last)
+    }
+
+    /// The epoch before the newest.
+    pub(super) fn parent(&self) -> Option<u32> {
+        match self.ranges[..] {
+            [.., (first, last)] if first < last => Some(last - 1),
+            [.., (_, last), _] => Some(last),
+            _ => None,
+        }
+    }
+
+    /// This lineage and `epoch`, which must be newer than all of it.
+    pub(super) fn followed_by(&self, epoch: u32) -> Self {
+        let mut ranges = self.ranges.clone();
+        match ranges.last_mut() {
+            Some((_, last)) if *last + 1 == epoch => *last = epoch,
+            _ => ranges.push((epoch, epoch)),
+        }
+        Self { ranges }
+    }
+
+    /// The part of this lineage that is not newer than `epoch`.
+    pub(super) fn up_to(&self, epoch: u32) -> Self {
+        let older = self.ranges.iter().filter(|(first, _)| *first <= epoch);
+        Self { ranges: older.map(|&(first, last)| (first, last.min(epoch))).collect() }
+    }
+}
