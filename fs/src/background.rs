@@ -145,6 +145,7 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     }
     while fs.state.lock().cache.sweep_clock() {}
     fs.review_space_grant();
+    fs.snapshots.close_idle(fs.world.clock.now());
     // A safety net: a missing wake-up delays a call until the next tick, not until its deadline.
     fs.signals.state_changed.notify_waiters();
 }

@@ -12,6 +12,16 @@ world::seeded_bugs! {
             "a lock is released before its data is written back",
             Test("concurrent_appends_do_not_overwrite")
         ),
+        SnapshotUnwritten(
+            "snapshot-unwritten",
+            "the snapshot barrier is released before file data is written back",
+            Test("snapshot_has_all_completed_changes")
+        ),
+        SnapshotUnflushed(
+            "snapshot-unflushed",
+            "the snapshot barrier is released before the journal is checkpointed",
+            Test("snapshot_has_all_completed_changes")
+        ),
         KeepOldLoads(
             "keep-old-loads",
             "a load is cached although its lock was revoked during the read",

@@ -1,7 +1,8 @@
 //! Keeps mounts coherent: lock revocation, invalidation of the kernel's caches, files that are open
-//! on several mounts, advisory locks, and the handover to a new session after a lost lease.
+//! on several mounts, advisory locks, the snapshot barrier, and the handover to a new session after a lost lease.
 
 mod advisory;
+mod barrier;
 mod invalidate;
 mod open_files;
 mod reconnect;

@@ -9,10 +9,11 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{Durability, PAGE, VirtualDisk};
 use bytes::Bytes;
 use lockservice::{
-    Mode, Span,
+    Locks, Mode, Span,
     message::{Kind, SessionRow},
 };
 use tokio::sync::oneshot;
+use world::World;
 
 use crate::{
     error::Error,
@@ -46,6 +47,32 @@ pub(crate) fn check_supported(features: Features, write: bool) -> Result<(), Err
         "the volume uses features that this program does not know ({unknown}): \
          upgrade the program{alternative}"
     )))
+}
+
+/// Fails while a client of version 4 is connected. Dead sessions do not count: their leases have
+/// ended, and any client can replay their journals.
+pub(crate) async fn check_no_version_4(world: &World, locks: &dyn Locks) -> Result<(), Error> {
+    // A tool uses the volume only if it can recover other sessions.
+    let uses_volume = |row: &&SessionRow| row.client.able || row.client.kind != Kind::Tool;
+    let describe = |row: &SessionRow| {
+        format!("session {} ({:?} on {:?})", row.session.0, row.client.owner, row.client.host)
+    };
+    let deadline = world.clock.now() + SESSION_GRACE;
+    loop {
+        let is_last = world.clock.now() >= deadline;
+        let sessions = locks.sessions_without(LOCK_KNOWS_FEATURES).await?;
+        let old: Vec<String> = sessions.iter().filter(uses_volume).map(describe).collect();
+        if old.is_empty() {
+            return Ok(());
+        }
+        if is_last {
+            return Err(Error::Format(format!(
+                "version 4 clients are connected: {}; upgrade or stop them, then try again",
+                old.join(", ")
+            )));
+        }
+        world.clock.sleep(RETRY_INTERVAL).await;
+    }
 }
 
 impl Tx<'_> {
@@ -162,39 +189,13 @@ impl Fs {
     /// A client opens its session before it reads the superblock. The second check therefore finds
     /// any client that read the old format after the first check.
     async fn exclude_version_4(&self, page: &[u8]) -> Result<(), Error> {
-        self.check_no_version_4().await?;
+        check_no_version_4(&self.world, &*self.locks).await?;
         self.write_superblock(page, FORMAT_WITH_FEATURES, Features::NONE).await?;
-        let checked = self.check_no_version_4().await;
+        let checked = check_no_version_4(&self.world, &*self.locks).await;
         if checked.is_err() {
             self.write_superblock(page, FORMAT, Features::NONE).await?;
         }
         checked
-    }
-
-    /// Dead sessions do not count: their leases have ended, and any client can replay their
-    /// journals.
-    async fn check_no_version_4(&self) -> Result<(), Error> {
-        // A tool uses the volume only if it can recover other sessions.
-        let uses_volume = |row: &&SessionRow| row.client.able || row.client.kind != Kind::Tool;
-        let describe = |row: &SessionRow| {
-            format!("session {} ({:?} on {:?})", row.session.0, row.client.owner, row.client.host)
-        };
-        let deadline = self.world.clock.now() + SESSION_GRACE;
-        loop {
-            let is_last = self.world.clock.now() >= deadline;
-            let sessions = self.locks.sessions_without(LOCK_KNOWS_FEATURES).await?;
-            let old: Vec<String> = sessions.iter().filter(uses_volume).map(describe).collect();
-            if old.is_empty() {
-                return Ok(());
-            }
-            if is_last {
-                return Err(Error::Format(format!(
-                    "version 4 clients are connected: {}; upgrade or stop them, then try again",
-                    old.join(", ")
-                )));
-            }
-            self.world.clock.sleep(RETRY_INTERVAL).await;
-        }
     }
 
     async fn write_superblock(

@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use world::World;
 
 use crate::{
+    cache::snapshots::Snapshots,
     config::{Config, Stats},
     error::Error,
     journal::{Journal, Trim},
@@ -55,6 +56,9 @@ pub struct Fs {
     pub(crate) updates_atime: AtomicBool,
     /// Whether a mount that started read-only may claim a journal at its first change.
     pub(crate) may_upgrade: AtomicBool,
+    /// Whether the disk is a snapshot, which no remount makes writable.
+    pub(crate) is_snapshot: AtomicBool,
+    pub(crate) snapshots: Snapshots,
     pub(crate) latencies: Latencies,
 }
 
@@ -90,6 +94,8 @@ impl Fs {
             journal: OnceLock::new(),
             updates_atime: AtomicBool::new(true),
             may_upgrade: AtomicBool::new(false),
+            is_snapshot: AtomicBool::new(false),
+            snapshots: Snapshots::default(),
             latencies: Latencies::default(),
         })
     }
@@ -118,6 +124,7 @@ impl Fs {
         for slot in 0..slots {
             let span = Span::one(journal_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
+                self.acquire_barrier().await?;
                 let disk = Arc::clone(&self.disk);
                 let journal = Journal::start(disk, self.locks.session(), slot).await?;
                 // If the caller starts the file system twice, the first journal stays in use.

@@ -22,6 +22,7 @@ pub mod inline;
 pub mod inode;
 pub mod journal_header;
 pub mod record;
+mod snapshot_inodes;
 pub mod superblock;
 pub mod text;
 pub mod version;

@@ -18,6 +18,7 @@
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
+//! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
 //! | `background` | The periodic tasks |
@@ -40,6 +41,7 @@ mod config;
 mod disk;
 mod error;
 mod features;
+pub mod freeze;
 mod fs;
 #[doc(hidden)]
 pub mod fuzz;
@@ -60,6 +62,7 @@ mod txn;
 mod types;
 mod writeback;
 
+pub use cache::snapshots::SnapshotSource;
 pub use config::{Config, Stats};
 pub use error::Error;
 pub use fs::Fs;

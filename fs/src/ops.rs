@@ -13,6 +13,7 @@ mod lookup;
 mod readdir;
 mod remove;
 mod rename;
+mod snapshots;
 mod statfs;
 mod sync;
 mod xattr;

@@ -9,6 +9,7 @@
 
 pub(crate) mod advisory;
 pub(crate) mod allocator;
+pub(crate) mod barrier;
 pub(crate) mod cache;
 pub(crate) mod contention;
 pub(crate) mod credit;
@@ -28,6 +29,7 @@ use world::Time;
 use self::{
     advisory::AdvisoryLocks,
     allocator::Allocator,
+    barrier::Barrier,
     cache::{Cache, file_pages::FilePages},
     contention::Contention,
     credit::SpaceCredit,
@@ -62,6 +64,7 @@ pub(crate) struct State {
     /// The volume's key for hashing directory entry names.
     pub hash_key: HashKey,
     pub status: Status,
+    pub barrier: Barrier,
     pub cache: Cache,
     pub journal: JournalState,
     pub writeback: Writeback,
@@ -83,6 +86,7 @@ impl State {
         Self {
             hash_key: HashKey([0, 0]),
             status: Status::default(),
+            barrier: Barrier::default(),
             cache: Cache::default(),
             journal: JournalState::default(),
             writeback: Writeback::default(),

@@ -19,7 +19,7 @@ use crate::{
         Damaged,
         bitmap::Bitmap,
         dirpage::DirPage,
-        geometry::{Extent, InodeNo, LOCK_INODES},
+        geometry::{Extent, InodeNo, LOCK_INODES, LOCK_SNAPSHOT_FILES},
         hash::NameHash,
         inode::{FileType, InodeBlock, Timestamp},
         text::TextPage,
@@ -27,6 +27,7 @@ use crate::{
     state::{
         State,
         allocator::ExtentClass,
+        barrier::Barrier,
         cache::entry::{CachedPage, Content},
     },
 };
@@ -60,6 +61,8 @@ pub(crate) enum Need {
     MetadataCredit(u64),
     /// A journal, for the first change after a read-only start.
     Journal,
+    /// The snapshot barrier.
+    Barrier,
     /// A commit, which makes space in the next journal record.
     Commit,
     /// A segment with free inodes.
@@ -235,6 +238,9 @@ impl<'a> Tx<'a> {
         if self.used_locks.iter().any(|(used, held_mode)| *used == name && *held_mode >= mode) {
             return Ok(());
         }
+        if name == LOCK_SNAPSHOT_FILES {
+            return Err(Error::ReadOnly.into());
+        }
         self.used_locks.push((name, mode));
         if self.is_held(name, mode) {
             return Ok(());
@@ -268,7 +274,7 @@ impl<'a> Tx<'a> {
 
     /// The inode, which must not be free.
     pub(crate) fn live(&mut self, ino: InodeNo) -> Result<&InodeBlock, Stop> {
-        if !ino.is_valid() {
+        if !ino.is_valid() && !ino.is_in_snapshots() {
             return Err(Error::Stale.into());
         }
         let inode = self.inode(ino)?;
@@ -390,12 +396,21 @@ impl<'a> Tx<'a> {
         Ok(&mut self.pages.last_mut().expect("just pushed").2)
     }
 
+    /// Stops an operation while a snapshot is taken. Write-back passes, because the snapshot waits
+    /// for it.
+    pub(crate) fn need_barrier(&self) -> Result<(), Stop> {
+        let may_change = self.state.barrier == Barrier::Held
+            || matches!(self.access, Access::Plan | Access::Finish);
+        if may_change { Ok(()) } else { Err(Need::Barrier.into()) }
+    }
+
     /// Stops the attempt unless the mount is writable and the next record and the cache have space
     /// for a change.
     pub(crate) fn prepare_change(&self) -> Result<(), Stop> {
         if self.fs.config.read_only {
             self.fs.check_upgraded()?;
         }
+        self.need_barrier()?;
         if self.state.journal.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES {
             return Err(Need::Commit.into());
         }

@@ -67,6 +67,10 @@ impl Fs {
         cancel: impl Future<Output = ()> + Send,
     ) -> Result<LockOutcome, Error> {
         let ino = InodeNo(request.file);
+        if ino.is_in_snapshots() {
+            // Nothing changes the file, so a lock has nothing to protect.
+            return Ok(LockOutcome::Done);
+        }
         let is_shared = self.locks.held(ino.lock(), Mode::Shared).is_some();
         let mut outcome = self.try_advisory_lock(request, wait_mode, cancel).await?;
         if !is_shared

@@ -16,7 +16,10 @@ use crate::{
     error::Error,
     fs::Fs,
     journal::Trim,
-    layout::geometry::{InodeNo, journal_lock},
+    layout::{
+        features::LOCK_IN_USE,
+        geometry::{InodeNo, LOCK_BARRIER, journal_lock},
+    },
     span::has_only_open_locks,
     state::{State, cache::entry::CachedInode, gates::Stage},
 };
@@ -38,6 +41,15 @@ impl Holder for Fs {
             if keep.is_some() {
                 self.release_unused_open_locks(span);
             }
+            return;
+        }
+        if span.contains(LOCK_IN_USE) {
+            self.leave_for_revert().await;
+        }
+        if span.contains(LOCK_BARRIER) {
+            self.release_barrier().await;
+        }
+        if span == Span::one(LOCK_BARRIER) {
             return;
         }
         let started = self.world.clock.now();

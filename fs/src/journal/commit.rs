@@ -18,6 +18,7 @@ use crate::{
     },
     state::{
         State,
+        barrier::Barrier,
         cache::entry::CachedInode,
         journal::{JournalState, record::Grants},
     },
@@ -47,6 +48,8 @@ enum Append {
     LeaseExpiring,
     /// Files that were renamed while dirty must be written back first.
     RenamesPending,
+    /// A snapshot may be in progress, which must find the journal empty.
+    BarrierReleased,
 }
 
 impl Fs {
@@ -115,6 +118,10 @@ impl Fs {
                     drop(guard);
                     self.write_back_renamed(round).await?;
                     round += 1;
+                }
+                Append::BarrierReleased => {
+                    drop(guard);
+                    self.wait_for_snapshot().await?;
                 }
                 Append::LeaseExpiring => {
                     drop(guard);
@@ -199,6 +206,9 @@ impl Fs {
         if state.journal.uncommitted_bytes() == 0 {
             state.journal.mark_committed(last_change);
             return Ok(Append::NothingToDo);
+        }
+        if state.barrier == Barrier::Released {
+            return Ok(Append::BarrierReleased);
         }
         if journal.available(Purpose::Operation) < MAX_RECORD as u64 {
             return Ok(Append::JournalFull);

@@ -168,6 +168,12 @@ impl Journal {
         state.end() - state.tail
     }
 
+    /// Whether a recovery would find no record.
+    pub(crate) fn is_empty(&self) -> bool {
+        let state = self.state.lock();
+        state.end() == state.tail
+    }
+
     /// The position after the newest record.
     #[must_use]
     pub fn end(&self) -> Lsn {

@@ -15,6 +15,8 @@ const READ_ONLY_LOCKS: u32 = 64;
 const INCOMPATIBLE_LOCKS: u32 = READ_ONLY_LOCKS + u64::BITS;
 /// Held shared by every client that knows feature bits. Version 4 clients never hold this lock.
 pub const LOCK_KNOWS_FEATURES: Name = Name::new(LOCK_VOLUME, 0, INCOMPATIBLE_LOCKS + u64::BITS);
+/// Held shared by the same clients. A revert revokes it, which makes them drop all cached state.
+pub const LOCK_IN_USE: Name = Name(LOCK_KNOWS_FEATURES.0 + 1);
 
 /// A set of features. The class of a bit says what a program that does not know the bit must do.
 /// Within a class, bits are assigned from 0 upwards without gaps.
@@ -74,7 +76,8 @@ impl Features {
     }
 
     /// The locks that a client of this program holds shared while it is connected: those of all
-    /// features that would be [unsupported](Self::unsupported), and [`LOCK_KNOWS_FEATURES`].
+    /// features that would be [unsupported](Self::unsupported), [`LOCK_KNOWS_FEATURES`] and
+    /// [`LOCK_IN_USE`].
     pub fn client_locks(write: bool) -> impl Iterator<Item = Span> {
         let span = |from: u32, to: u32| {
             Span::new(Name::new(LOCK_VOLUME, 0, from), Name::new(LOCK_VOLUME, 0, to))
@@ -82,7 +85,7 @@ impl Features {
         let read_only = READ_ONLY_LOCKS + Self::KNOWN.read_only.trailing_ones();
         let incompatible = INCOMPATIBLE_LOCKS + Self::KNOWN.incompatible.trailing_ones();
         let read_only = span(read_only, INCOMPATIBLE_LOCKS).filter(|_| write);
-        read_only.into_iter().chain(span(incompatible, LOCK_KNOWS_FEATURES.index() + 1))
+        read_only.into_iter().chain(span(incompatible, LOCK_IN_USE.index() + 1))
     }
 }
 

@@ -72,6 +72,13 @@ pub const LOCK_INODES: u8 = 1;
 pub const LOCK_SPACE: u8 = 2;
 /// Lock kind for journal slots: the segment is 0, and the index is the slot.
 pub const LOCK_JOURNALS: u8 = 3;
+/// Held shared by each mount while it changes the volume, and exclusively for a snapshot. Read-only
+/// sessions cannot take locks of this kind.
+pub const LOCK_BARRIER: Name = Name::new(LOCK_JOURNALS, 1, 0);
+/// Held by the one client that takes a scheduled snapshot.
+pub const LOCK_SCHEDULE: Name = Name::new(LOCK_JOURNALS, 2, 0);
+/// The lock of all inodes below `.snapshots`. It is never held, so they cannot be changed.
+pub(crate) const LOCK_SNAPSHOT_FILES: Name = Name::new(LOCK_VOLUME, 1, 0);
 
 /// Lock kind for open files. A mount that has an inode open but gives up the inode's lock holds
 /// this lock shared. Freeing the inode requires it exclusively.
@@ -161,6 +168,8 @@ pub struct InodeNo(pub u64);
 impl InodeNo {
     /// The root directory.
     pub const ROOT: Self = Self(1);
+    /// The bits of a valid number.
+    pub(crate) const BITS: u32 = 40;
 
     /// Inode `index` of `segment`. Returns `None` if `index` is out of range.
     #[must_use]
@@ -175,6 +184,12 @@ impl InodeNo {
     pub const fn is_valid(self) -> bool {
         let index = self.0 & 0x00ff_ffff;
         self.0 >> 24 < SEGMENTS as u64 && index > 0 && index < BITMAP_BITS as u64
+    }
+
+    /// Whether the number belongs to `.snapshots` or a file below it.
+    #[must_use]
+    pub const fn is_in_snapshots(self) -> bool {
+        self.0 >> Self::BITS != 0 && self.0 >> 63 == 0
     }
 
     /// The inode's segment.
@@ -192,6 +207,9 @@ impl InodeNo {
     /// The lock that covers the inode's data, attributes and directory entries.
     #[must_use]
     pub const fn lock(self) -> Name {
+        if self.is_in_snapshots() {
+            return LOCK_SNAPSHOT_FILES;
+        }
         Name::new(LOCK_INODES, self.segment().get(), self.index())
     }
 

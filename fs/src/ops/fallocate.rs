@@ -88,6 +88,9 @@ impl Fs {
     /// # Errors
     /// [`Error::NoSuchPlace`] if there is no more data, or `offset` is not before the end.
     pub async fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<u64, Error> {
+        if ino.is_in_snapshots() {
+            return self.seek_in_snapshot(ino, offset, hole).await;
+        }
         self.run_io(|tx| {
             tx.regular(ino)?;
             let cached = &tx.state.cache[ino];
@@ -113,6 +116,9 @@ impl Fs {
         from: u64,
         to: u64,
     ) -> Result<BTreeMap<String, u64>, Error> {
+        if ino.is_in_snapshots() {
+            return self.hosts_in_snapshot(ino, from, to).await;
+        }
         let ranges = self.run_io(|tx| {
             tx.regular(ino)?;
             let cached = &tx.state.cache[ino];

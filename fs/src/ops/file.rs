@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use blockstore::PAGE;
+use blockstore::{BLOCK, PAGE};
 use bytes::Bytes;
 use lockservice::Mode;
 
@@ -34,6 +34,9 @@ impl Fs {
     /// # Errors
     /// [`Error::IsDirectory`].
     pub async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, Error> {
+        if ino.is_in_snapshots() {
+            return self.read_in_snapshot(ino, offset, length).await;
+        }
         let mut prefetch = None;
         let pieces = self
             .run_io(|tx| {
@@ -254,14 +257,24 @@ impl Tx<'_> {
     }
 
     /// The disk space that a write may need: for pages that are neither allocated nor already
-    /// dirty. In a sparse file, any page may be a hole.
+    /// dirty. In a sparse file, any page may be a hole. With snapshots, overwrites need space too.
     fn new_space(&self, ino: InodeNo, offset: u64, end: u64) -> u64 {
         let cached = &self.state.cache[ino];
         let is_dirty = |page| cached.data.get(page).is_some_and(|page| page.dirty.is_some());
         let is_sparse = cached.inode.blocks < cached.inode.size.div_ceil(PAGE) * (PAGE / 512);
         let is_allocated = |page| !is_sparse && cached.on_disk(page);
         let pages = offset / PAGE..end.div_ceil(PAGE);
-        pages.filter(|page| !is_dirty(*page) && !is_allocated(*page)).count() as u64 * PAGE
+        let space = |page: u64| match page {
+            _ if is_dirty(page) => 0,
+            // The block servers copy the whole block, unless the page before has caused that.
+            _ if self.state.credit.has_snapshots() && cached.on_disk(page) => {
+                let follows = page > offset / PAGE || page > 0 && is_dirty(page - 1);
+                if follows { PAGE } else { BLOCK }
+            }
+            _ if is_allocated(page) => 0,
+            _ => PAGE,
+        };
+        pages.map(space).sum()
     }
 
     /// Updates the access time if it is older than the last change or than a day (`relatime`), and

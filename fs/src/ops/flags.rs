@@ -20,6 +20,9 @@ impl Fs {
     /// # Errors
     /// [`Error::Stale`] if the inode is gone.
     pub async fn statx(&self, ino: InodeNo) -> Result<Statx, Error> {
+        if ino.is_in_snapshots() {
+            return self.statx_in_snapshots(ino).await;
+        }
         self.run(|tx| {
             let entry = tx.entry(ino, self.valid_until())?;
             let inode = tx.inode(ino)?;

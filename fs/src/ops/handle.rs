@@ -7,7 +7,7 @@ use crate::{
     fs::Fs,
     layout::{geometry::InodeNo, inode::FileType, version::Version},
     txn::{Effect, Stop, Tx},
-    types::Entry,
+    types::{Entry, Lookup},
 };
 
 impl Fs {
@@ -21,6 +21,9 @@ impl Fs {
         ino: InodeNo,
         generation: Option<u64>,
     ) -> Result<Entry, Error> {
+        if ino.is_in_snapshots() {
+            return self.getattr(ino).await;
+        }
         let mut never_used = false;
         let found = self
             .run(|tx| {
@@ -51,6 +54,12 @@ impl Fs {
     /// # Errors
     /// [`Error::NotDirectory`]; [`Error::Stale`] if the directory was removed.
     pub async fn lookup_parent(&self, ino: InodeNo) -> Result<Entry, Error> {
+        if ino.is_in_snapshots() {
+            let Lookup::Found(entry) = self.lookup(ino, b"..").await? else {
+                return Err(Error::Stale);
+            };
+            return Ok(entry);
+        }
         self.run(|tx| {
             let inode = tx.live(ino)?;
             if inode.file_type() != Some(FileType::Directory) {

@@ -47,7 +47,10 @@ impl Fs {
         if !is_dot {
             check_name(name)?;
         }
-        self.run(|tx| {
+        if parent.is_in_snapshots() {
+            return self.lookup_in_snapshots(parent, name).await;
+        }
+        let lookup = self.run(|tx| {
             let valid_until = self.valid_until();
             let found = match name {
                 b"." => Some(parent),
@@ -59,8 +62,13 @@ impl Fs {
             tx.effects.push(Effect::Referenced(ino));
             tx.effects.extend(open.then_some(Effect::Opened(ino)));
             Ok(Lookup::Found(entry))
-        })
-        .await
+        });
+        match lookup.await? {
+            Lookup::Absent { .. } if self.is_snapshots_name(parent, name) => {
+                self.lookup_in_snapshots(parent, name).await
+            }
+            found => Ok(found),
+        }
     }
 
     /// What `name` in `directory` resolves to, for comparison with the kernel's cache. Unlike
@@ -73,6 +81,14 @@ impl Fs {
         directory: InodeNo,
         name: &[u8],
     ) -> Result<Option<(InodeNo, Kind)>, Error> {
+        if directory.is_in_snapshots() || self.is_snapshots_name(directory, name) {
+            let Lookup::Found(Entry { attributes, .. }) = self.lookup(directory, name).await?
+            else {
+                return Ok(None);
+            };
+            self.forget(attributes.ino, 1);
+            return Ok(Some((attributes.ino, attributes.kind)));
+        }
         self.run(|tx| Ok(tx.find(directory, name)?.map(|(ino, kind)| (ino, kind_of(kind))))).await
     }
 
@@ -87,6 +103,9 @@ impl Fs {
     /// # Errors
     /// [`Error::Stale`] if the inode was freed.
     pub async fn getattr(&self, ino: InodeNo) -> Result<Entry, Error> {
+        if ino.is_in_snapshots() {
+            return Ok(self.statx_in_snapshots(ino).await?.entry);
+        }
         self.run(|tx| tx.entry(ino, self.valid_until())).await
     }
 
@@ -96,6 +115,9 @@ impl Fs {
     /// # Errors
     /// As [`Fs::getattr`].
     pub async fn getattr_for_read(&self, ino: InodeNo) -> Result<Entry, Error> {
+        if ino.is_in_snapshots() {
+            return self.getattr(ino).await;
+        }
         self.run(|tx| {
             if tx.state.open_files.is_mapped(ino) && !tx.is_held(ino.lock(), Mode::Shared) {
                 tx.hold(ino.lock(), Mode::Exclusive)?;
@@ -110,6 +132,9 @@ impl Fs {
     /// # Errors
     /// [`Error::Invalid`] if `ino` is not a symbolic link.
     pub async fn readlink(&self, ino: InodeNo) -> Result<Bytes, Error> {
+        if ino.is_in_snapshots() {
+            return self.readlink_in_snapshot(ino).await;
+        }
         self.run(|tx| {
             let inode = tx.live(ino)?;
             if inode.file_type() != Some(FileType::Symlink) {
@@ -139,6 +164,9 @@ impl Fs {
     /// # Errors
     /// [`Error::Stale`].
     pub async fn open(&self, ino: InodeNo, truncate: bool) -> Result<(), Error> {
+        if ino.is_in_snapshots() && !truncate {
+            return self.getattr(ino).await.map(drop);
+        }
         if truncate {
             self.setattr(ino, SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
         }

@@ -39,6 +39,9 @@ impl Fs {
         max: usize,
         plus: bool,
     ) -> Result<Vec<DirEntry>, Error> {
+        if ino.is_in_snapshots() {
+            return self.readdir_in_snapshots(ino, (cookie, max, plus)).await;
+        }
         let mut entries = self.list_entries(ino, cookie, max).await?;
         if plus {
             self.add_attributes(ino, &mut entries).await?;

@@ -17,6 +17,9 @@ impl Fs {
     /// # Errors
     /// An unreported write-back error of the file, or a disk error.
     pub async fn fsync(&self, ino: InodeNo) -> Result<(), Error> {
+        if ino.is_in_snapshots() {
+            return Ok(());
+        }
         self.acquire_shared(ino).await?;
         let mut deadline = self.new_deadline();
         let write_back = async {
@@ -35,6 +38,9 @@ impl Fs {
     /// # Errors
     /// If the disk fails.
     pub async fn fsyncdir(&self, ino: InodeNo) -> Result<(), Error> {
+        if ino.is_in_snapshots() {
+            return Ok(());
+        }
         self.acquire_shared(ino).await?;
         self.sync_metadata().await
     }

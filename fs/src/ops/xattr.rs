@@ -32,6 +32,9 @@ impl Fs {
     /// # Errors
     /// [`Error::NoAttribute`].
     pub async fn getxattr(&self, ino: InodeNo, name: &[u8]) -> Result<Bytes, Error> {
+        if ino.is_in_snapshots() {
+            return self.getxattr_in_snapshot(ino, name).await;
+        }
         let mut prefetched = false;
         loop {
             let attempt = self.run(|tx| {
@@ -58,6 +61,9 @@ impl Fs {
     /// # Errors
     /// Only the general errors.
     pub async fn listxattr(&self, ino: InodeNo) -> Result<Vec<Vec<u8>>, Error> {
+        if ino.is_in_snapshots() {
+            return self.listxattr_in_snapshot(ino).await;
+        }
         self.run(|tx| tx.xattr_names(ino)).await
     }
 

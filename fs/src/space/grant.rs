@@ -36,7 +36,14 @@ impl Fs {
             };
             result?;
         }
-        self.request_credit(bytes).await
+        let result = self.request_credit(bytes).await;
+        let had_snapshots = self.state.lock().credit.has_snapshots();
+        if result.is_err() && had_snapshots && self.disk.has_snapshots().await == Ok(false) {
+            // The last snapshot was deleted, so the write may need less.
+            self.state.lock().credit.set_has_snapshots(false);
+            return Ok(());
+        }
+        result
     }
 
     /// Raises the space credit to at least `bytes` for new metadata. A full disk still allows a

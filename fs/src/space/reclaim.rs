@@ -88,6 +88,7 @@ impl Fs {
     /// bitmaps, so that a revocation waits until the batch is done.
     async fn claim_victims(&self, batch: &[InodeNo]) -> Result<(Vec<InodeNo>, Vec<Victim>), Error> {
         self.run(|tx| {
+            tx.need_barrier()?;
             let mut victims = Vec::new();
             for ino in batch {
                 victims.extend(tx.victim(*ino)?);

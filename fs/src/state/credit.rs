@@ -26,6 +26,8 @@ pub(crate) struct SpaceCredit {
     ticks_since_review: u32,
     /// Overdrafts since the last request for space that succeeded.
     overdrafts: u32,
+    /// A snapshot may keep the old version of a block, so an overwrite takes space too.
+    has_snapshots: bool,
 }
 
 impl SpaceCredit {
@@ -55,6 +57,14 @@ impl SpaceCredit {
 
     pub(crate) const fn record_spent(&mut self, bytes: u64) {
         self.spent += bytes;
+    }
+
+    pub(crate) const fn has_snapshots(&self) -> bool {
+        self.has_snapshots
+    }
+
+    pub(crate) const fn set_has_snapshots(&mut self, has_snapshots: bool) {
+        self.has_snapshots = has_snapshots;
     }
 
     pub(crate) const fn has_grant(&self) -> bool {

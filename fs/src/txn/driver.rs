@@ -211,6 +211,11 @@ impl Fs {
             Need::Journal => {
                 self.with_deadline(deadline, "a journal", self.upgrade_to_writable()).await
             }
+            Need::Barrier => {
+                // The flush of another mount may wait for a pinned lock.
+                retry.pins.clear();
+                self.await_write_back(retry, "a snapshot", self.acquire_barrier()).await
+            }
             Need::InodeSegment => {
                 // To find out whether a segment is free, the clerk releases its shared locks there.
                 // That waits for pins, including those of this operation.
@@ -327,6 +332,7 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
     match need {
         Need::Lock(name, _) => (Cause::Lock, InodeNo::of_lock(*name)),
         Need::Entry(found, _) => (Cause::Lock, Some(found.ino)),
+        Need::Barrier => (Cause::Lock, None),
         Need::IoResumed(_) => (Cause::Kernel, None),
         Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),
         Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),

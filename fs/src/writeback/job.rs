@@ -93,6 +93,7 @@ impl Fs {
     }
 
     async fn run_job(&self, inos: &[InodeNo]) -> Result<(), Error> {
+        self.wait_for_snapshot().await?;
         let mut plans = Vec::with_capacity(inos.len());
         for batch in inos.chunks(MAX_BATCH_FILES) {
             match self.plan_batch(batch).await {

@@ -170,7 +170,9 @@ impl Tx<'_> {
 
     /// Marks the written pages as clean, and counts their space as spent. Takes effect at once.
     pub(crate) fn mark_clean(&mut self, plan: &Plan) {
-        self.state.credit.record_spent(plan.new_pages * PAGE);
+        let credit = &mut self.state.credit;
+        let pages = if credit.has_snapshots() { plan.pages.len() as u64 } else { plan.new_pages };
+        credit.record_spent(pages * PAGE);
         let Some(cached) = self.state.cache.inode_mut(plan.ino) else { return };
         if !plan.discards.is_empty() {
             cached.stale_past_eof = false;

@@ -1,0 +1,122 @@
+//! A mount's side of snapshots and reverts; `freeze` is the other side.
+//!
+//! A mount holds [`LOCK_BARRIER`] shared while it changes the volume. When a snapshot revokes it, the
+//! mount flushes everything but keeps all other locks and its cache. Its next change takes the lock
+//! again, and so waits for the end of the snapshot.
+
+use lockservice::{Mode, Name, Span};
+
+use crate::{
+    bug::{self, Bug},
+    disk::RETRY_INTERVAL,
+    error::Error,
+    fs::Fs,
+    journal::{Journal, Trim},
+    layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_SPACE},
+    state::{State, barrier::Barrier},
+};
+
+/// All locks.
+const EVERYTHING: Span = Span::new(Name(0), Name(u64::MAX)).expect("the span is not empty");
+
+impl Fs {
+    /// Waits until the mount holds the barrier.
+    pub(crate) async fn acquire_barrier(&self) -> Result<(), Error> {
+        let _guard = self.mutexes.barrier.lock().await;
+        if self.state.lock().barrier == Barrier::Held {
+            return Ok(());
+        }
+        let span = Span::one(LOCK_BARRIER);
+        let _pin = self.locks.acquire(span, span, Mode::Shared).await?;
+        // Without an answer, overwrites are charged as if there were snapshots.
+        let has_snapshots = self.disk.has_snapshots().await.unwrap_or(true);
+        let mut state = self.state.lock();
+        state.credit.set_has_snapshots(has_snapshots);
+        state.barrier = Barrier::Held;
+        Ok(())
+    }
+
+    /// Lets a write-back or commit proceed. Only a retry after a failure finds the barrier released.
+    pub(crate) async fn wait_for_snapshot(&self) -> Result<(), Error> {
+        let is_released = self.state.lock().barrier == Barrier::Released;
+        if is_released { Box::pin(self.acquire_barrier()).await } else { Ok(()) }
+    }
+
+    /// Stops all changes, and flushes those that were made.
+    pub(super) async fn release_barrier(&self) {
+        {
+            let mut state = self.state.lock();
+            if state.barrier == Barrier::Released || state.status.is_stopped() {
+                return;
+            }
+            state.barrier = Barrier::Draining;
+        }
+        if let Err(error) = self.drain().await {
+            self.fail(error);
+        }
+    }
+
+    async fn drain(&self) -> Result<(), Error> {
+        loop {
+            let dirty = writable(&self.state.lock());
+            if !bug::is_enabled(Bug::SnapshotUnwritten) {
+                self.write_back(dirty).await?;
+            }
+            self.wait_until(|state| state.is_idle(EVERYTHING)).await?;
+            match self.commit_journal().await {
+                Ok(()) | Err(Error::NoSpace) => {}
+                Err(error) => return Err(error),
+            }
+            if !bug::is_enabled(Bug::SnapshotUnflushed) {
+                self.checkpoint(Trim::Now).await?;
+            }
+            {
+                let mut state = self.state.lock();
+                if self.is_drained(&state) {
+                    state.barrier = Barrier::Released;
+                    return Ok(());
+                }
+            }
+            self.world.clock.sleep(RETRY_INTERVAL / 20).await;
+        }
+    }
+
+    fn is_drained(&self, state: &State) -> bool {
+        let is_written = writable(state).is_empty() || bug::is_enabled(Bug::SnapshotUnwritten);
+        let is_checkpointed =
+            !state.needs_checkpoint(EVERYTHING) && self.journal.get().is_none_or(Journal::is_empty);
+        is_written
+            && state.is_idle(EVERYTHING)
+            && state.journal.is_committed()
+            && (is_checkpointed || bug::is_enabled(Bug::SnapshotUnflushed))
+    }
+
+    /// Stops the file system as a lost lease would, because the volume is about to be reverted. A
+    /// mount then reconnects, and a worker restarts.
+    pub(super) async fn leave_for_revert(&self) {
+        {
+            let state = self.state.lock();
+            if state.status.is_closing() || state.status.is_stopped() {
+                return;
+            }
+        }
+        tracing::warn!("the volume is being reverted to a snapshot; dropping all cached state");
+        self.release_barrier().await;
+        self.fail(Error::Expired);
+        // Recovering this session would write to these segments, possibly during the revert.
+        let held = self.locks.all_held().into_iter().map(|held| held.span);
+        for span in held.filter(|span| span.start().kind() == LOCK_SPACE) {
+            if self.locks.give_up(span).await.is_err() {
+                return self.locks.abandon();
+            }
+        }
+    }
+}
+
+/// The files that need write-back, except those whose last write-back failed. Such a file reports
+/// its error, and a snapshot has the content that is on the disk.
+fn writable(state: &State) -> Vec<InodeNo> {
+    let has_failed =
+        |ino| state.cache.inode(ino).is_none_or(|it| it.error.is_some() || it.hit_enospc);
+    state.writeback.files().filter(|ino| !has_failed(*ino)).collect()
+}

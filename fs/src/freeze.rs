@@ -1,0 +1,91 @@
+//! Holds a volume still, for a snapshot or a revert. `coherence::barrier` is the side of the mounts.
+
+use lockservice::{Locks, Mode, Name, Pin, Span, message::Kind};
+use world::World;
+
+use crate::{
+    error::Error,
+    features::check_no_version_4,
+    layout::{
+        features::{Features, LOCK_IN_USE},
+        geometry::{LOCK_BARRIER, LOCK_SCHEDULE},
+    },
+};
+
+/// The locks with which one session holds the volume still. They are released with the session.
+pub struct Freeze<'a> {
+    world: &'a World,
+    locks: &'a dyn Locks,
+    pins: Vec<Pin>,
+}
+
+impl<'a> Freeze<'a> {
+    /// Checks that all clients can be stopped. Stops none yet.
+    ///
+    /// # Errors
+    /// [`Error::Format`], which names the clients, while one of version 4 is connected.
+    pub async fn prepare(world: &'a World, locks: &'a dyn Locks) -> Result<Self, Error> {
+        for span in Features::client_locks(false) {
+            drop(locks.acquire(span, span, Mode::Shared).await?);
+        }
+        check_no_version_4(world, locks).await?;
+        Ok(Self { world, locks, pins: Vec::new() })
+    }
+
+    /// Whether this session is the only one that takes scheduled snapshots from now on.
+    ///
+    /// # Errors
+    /// If the lock service fails.
+    pub async fn claim_schedule(&mut self) -> Result<bool, Error> {
+        let pin = self.locks.try_acquire(Span::one(LOCK_SCHEDULE), Mode::Exclusive).await?;
+        Ok(pin.map(|pin| self.pins.push(pin)).is_some())
+    }
+
+    /// Waits until every mount has flushed its changes and makes no more, and every dead one is
+    /// recovered. The disk then holds a file system that needs no replay.
+    ///
+    /// # Errors
+    /// As for [`Self::check`].
+    pub async fn stop_writers(&mut self) -> Result<(), Error> {
+        self.acquire(LOCK_BARRIER).await?;
+        self.check().await
+    }
+
+    /// Makes every worker drop its cache and restart, and keeps new clients out.
+    ///
+    /// # Errors
+    /// [`Error::Format`], which names the clients, while a mount or another command uses the volume.
+    pub async fn evict_clients(&mut self) -> Result<(), Error> {
+        let sessions = self.locks.sessions_without(Name(u64::MAX - 1)).await?;
+        let users = sessions.iter().filter(|row| match row.client.kind {
+            Kind::Mount => true,
+            Kind::Tool => row.client.able && row.session != self.locks.session(),
+            Kind::Worker => false,
+        });
+        let users: Vec<String> =
+            users.map(|row| format!("{:?} on {:?}", row.client.owner, row.client.host)).collect();
+        if !users.is_empty() {
+            let users = users.join(", ");
+            return Err(Error::Format(format!(
+                "the volume is in use by {users}; unmount it first"
+            )));
+        }
+        self.acquire(LOCK_IN_USE).await?;
+        self.stop_writers().await
+    }
+
+    /// Checks that no client has written since [`Self::stop_writers`].
+    ///
+    /// # Errors
+    /// [`Error::Expired`] if this session has lost its lease, or as for [`Self::prepare`].
+    pub async fn check(&self) -> Result<(), Error> {
+        check_no_version_4(self.world, self.locks).await?;
+        self.locks.held(LOCK_BARRIER, Mode::Exclusive).map(drop).ok_or(Error::Expired)
+    }
+
+    async fn acquire(&mut self, name: Name) -> Result<(), Error> {
+        let span = Span::one(name);
+        self.pins.push(self.locks.acquire(span, span, Mode::Exclusive).await?);
+        Ok(())
+    }
+}
