@@ -11,6 +11,7 @@ mod parse;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
+pub(crate) mod snapshot;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -127,11 +128,14 @@ pub(crate) enum Command {
     /// Show the volume or change its number of replicas.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Take, list, delete and schedule snapshots, or revert to one.
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Check the file system for damage. Blocks writers while it runs.
     ///
     /// The volume may be mounted. The check takes shared locks, which forces every mount to write
     /// back its changes and makes writers wait until the check ends. It may replay the journal of a
-    /// dead mount. It repairs nothing, and exits with 4 if it finds damage.
+    /// dead mount. With --snapshot, writers do not wait for it. It repairs nothing, and exits with 4 if it finds damage.
     Fsck(check::Fsck),
     /// Show and change the coordinators' Raft groups.
     #[command(subcommand)]

@@ -23,6 +23,7 @@ mod scrub;
 pub(crate) mod server;
 pub(crate) mod sessions;
 pub(crate) mod setup;
+pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod sync;

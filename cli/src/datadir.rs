@@ -101,6 +101,19 @@ impl DataDir {
         Ok(Self { root, layout, sockets, _lock: lock })
     }
 
+    /// Opens `dir` if it is the data directory of a `dev` cluster that is not running.
+    pub(crate) fn open_stopped(world: &World, dir: &Path) -> Outcome<Option<Self>> {
+        let file = dir.join("plumeria.toml");
+        if !file.is_file() || in_use(world, dir) {
+            return Ok(None);
+        }
+        let root = dir.canonicalize();
+        let root = root.or_fail(Kind::Failed, || format!("cannot open {}", dir.display()))?;
+        let (lock, layout) = (lock(world, &root)?, read_layout(&file)?);
+        let sockets = socket_dir(&root, layout.cluster)?;
+        Ok(Some(Self { root, layout, sockets, _lock: lock }))
+    }
+
     /// The directory of pid files, logs, sockets and generated configuration.
     pub(crate) fn run(&self) -> PathBuf {
         self.root.join("run")

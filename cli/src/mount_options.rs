@@ -24,6 +24,8 @@ pub(crate) struct MountOptions {
     pub(crate) nonempty: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
     pub(crate) http: Option<Address>,
+    /// The snapshot to mount instead of the volume.
+    pub(crate) snapshot: Option<String>,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
     without: Vec<Restriction>,
     extra: ExtraOptions,
@@ -40,6 +42,7 @@ impl Default for MountOptions {
             remount: false,
             nonempty: false,
             http: None,
+            snapshot: None,
             without: Vec::new(),
             extra,
         }
@@ -69,7 +72,7 @@ impl MountOptions {
     pub(crate) fn for_kernel(&self, source: &Path) -> (mount::Options, ExtraOptions) {
         let options = mount::Options {
             source: mount_table::encode_source(source),
-            read_only: self.read_only,
+            read_only: self.read_only || self.snapshot.is_some(),
             synchronous: self.synchronous,
             without: self.without.clone(),
             hide: true,
@@ -112,6 +115,7 @@ impl MountOptions {
             Some(("http", address)) => {
                 self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
             }
+            Some(("snapshot", name)) => self.snapshot = Some(name.to_owned()),
             Some(("log_slow", "off")) => self.extra.log_slower_than = None,
             Some(("log_slow", limit)) => {
                 let limit = humantime::parse_duration(limit).or_fail(Kind::Usage, invalid)?;

@@ -49,9 +49,9 @@ pub struct Config {
 #[derive(Clone)]
 pub struct Connector {
     pub(crate) world: World,
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
     pub(crate) config: Config,
-    hooks: Arc<dyn Hooks>,
+    pub(crate) hooks: Arc<dyn Hooks>,
 }
 
 impl Connector {
@@ -76,6 +76,7 @@ impl Connector {
         let (world, map) = (&self.world, &self.cluster.map);
         let (clerk, disk, deadline) = abort_if_suspended(world, map, self.open_volume()).await?;
         let fs = Fs::new(world.clone(), disk.clone(), clerk.clone(), self.config.fs.clone());
+        fs.show_snapshots(Arc::new(self.clone()));
         let recovery = Recovery::new(world.clone(), disk.clone());
         let holder = self.hooks.wrap_holder(fs.clone());
         clerk.attach(holder, Some(self.hooks.wrap_recoverer(clerk.session(), recovery)));
@@ -121,7 +122,7 @@ impl Connector {
         }
     }
 
-    async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
+    pub(crate) async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
         let clerk = self.cluster.open_session_until(&self.world, config, deadline).await?;
         self.hooks.session_opened(&clerk);

@@ -3,6 +3,7 @@
 //! A [`Connector`] opens a lock-service session, opens the virtual disk under that session's fence,
 //! formats the volume if it is new, and starts a file system on both. The result is a
 //! [`Connection`]. [`keep_connected`] replaces the connection of a mount that has lost its lease.
+//! A [`SnapshotSession`] takes a snapshot or reverts to one.
 //!
 //! All I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
 //! simulator runs the same code as the `plumeria` binary.
@@ -14,6 +15,10 @@ mod error;
 mod fences;
 mod hooks;
 mod reconnect;
+mod schedule;
+mod snapshot_names;
+mod snapshot_source;
+mod snapshots;
 mod status;
 mod volume;
 
@@ -24,4 +29,7 @@ pub use error::Error;
 pub use fences::fence_watermark;
 pub use hooks::{Hooks, NoHooks};
 pub use reconnect::{Frontend, keep_connected};
+pub use schedule::run_schedule;
+pub use snapshot_names::unused_name;
+pub use snapshots::{SnapshotSession, find as find_snapshot};
 pub use status::abort_if_suspended;

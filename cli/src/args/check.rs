@@ -12,6 +12,11 @@ pub(crate) struct Fsck {
     /// Also read every file, and name those that cannot be read. Writers do not wait for this part.
     #[arg(long)]
     pub(crate) data: bool,
+    /// Take a temporary snapshot and check that, so that writers do not wait for the check. With
+    /// `--snapshot=NAME`, check an existing snapshot.
+    #[arg(long, value_name = "NAME", require_equals = true)]
+    #[expect(clippy::option_option, reason = "the flag's value is optional")]
+    pub(crate) snapshot: Option<Option<String>>,
 }
 
 #[derive(Args, Debug)]

@@ -14,6 +14,7 @@ Mount options (-o):
   allow_other            let other users access a mount made by an ordinary user
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
   nonempty               do not warn if the mount point is not empty
+  snapshot=NAME          mount a snapshot, read-only
   http=ADDRESS           serve /metrics, /livez and /readyz there
   log_slow=D             log operations that take D or longer (default 1s), or `off`
   remount                replace the flags of an existing mount with the given ones
@@ -30,6 +31,9 @@ pub(crate) struct Mount {
     /// MOUNTPOINT`.
     #[arg(long)]
     pub(crate) detach: bool,
+    /// Mount this snapshot, read-only and without locks. Same as `-o snapshot=NAME`.
+    #[arg(long, value_name = "NAME", value_parser = super::snapshot::parse_name)]
+    pub(crate) snapshot: Option<String>,
     /// Mount options, separated by commas; --help lists them.
     #[arg(short = 'o', value_name = "OPTS", value_delimiter = ',')]
     pub(crate) options: Vec<String>,

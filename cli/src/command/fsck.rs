@@ -3,15 +3,18 @@
 //! The check holds shared locks on everything it reads. So live mounts write back their changes,
 //! dead mounts are recovered, and writers wait until the check of the metadata ends.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
+use blockstore::VirtualDisk;
 use fs::check::{Counts, Report};
+use lockservice::Locks;
 use world::World;
 
+use super::snapshot;
 use crate::{
     args::check::Fsck,
     config::Client,
-    failure::{Failure, Kind, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output, count},
     role,
 };
@@ -24,21 +27,21 @@ struct Contents {
 
 pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&fsck.cluster)?;
-    let checked = role::read_volume(world, &client, ("fsck", timeout), async |disk, locks| {
-        let mut report = fs::check::check(disk.clone(), Some(locks)).await?;
-        if !fsck.data {
-            return Ok((report, None));
+    let (report, contents) = match &fsck.snapshot {
+        Some(name) => {
+            let connector = snapshot::connector(world, &client, timeout)?;
+            let check = async |disk| {
+                let checked = check(&disk, None, fsck, output).await;
+                checked.or_fail(Kind::Failed, || "cannot check the snapshot".into())
+            };
+            snapshot::read(world, &connector, (name.as_deref(), "fsck"), check).await?
         }
-        let (bar, bytes) = (output::bytes_bar(report.counts.bytes, !output.json), Cell::new(0));
-        let progress = |length| {
-            bytes.set(bytes.get() + length);
-            bar.inc(length);
-        };
-        let damaged_files = fs::salvage::find_unreadable_files(disk, progress).await?;
-        report.damage += damaged_files.len() as u64;
-        Ok((report, Some(Contents { bytes: bytes.get(), damaged_files })))
-    });
-    let (report, contents) = checked.await?;
+        None => {
+            let check =
+                async |disk: &_, locks: &dyn Locks| check(disk, Some(locks), fsck, output).await;
+            role::read_volume(world, &client, ("fsck", timeout), check).await?
+        }
+    };
     print_report(&report, contents.as_ref(), output);
     if report.is_clean() {
         return Ok(());
@@ -47,6 +50,26 @@ pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: O
         Kind::Damage,
         format!("the check found {}; nothing was repaired", count(report.damage, "damaged item")),
     ))
+}
+
+async fn check(
+    disk: &Arc<dyn VirtualDisk>,
+    locks: Option<&dyn Locks>,
+    fsck: &Fsck,
+    output: Output,
+) -> Result<(Report, Option<Contents>), fs::Error> {
+    let mut report = fs::check::check(disk.clone(), locks).await?;
+    if !fsck.data {
+        return Ok((report, None));
+    }
+    let (bar, bytes) = (output::bytes_bar(report.counts.bytes, !output.json), Cell::new(0));
+    let progress = |length| {
+        bytes.set(bytes.get() + length);
+        bar.inc(length);
+    };
+    let damaged_files = fs::salvage::find_unreadable_files(disk, progress).await?;
+    report.damage += damaged_files.len() as u64;
+    Ok((report, Some(Contents { bytes: bytes.get(), damaged_files })))
 }
 
 fn print_report(report: &Report, contents: Option<&Contents>, output: Output) {

@@ -20,7 +20,7 @@ use crate::{
     mount_options::MountOptions,
     mountpoint,
     output::Output,
-    role::{ClientIdentity, Endpoints, Mounted, Remote},
+    role::{self, ClientIdentity, Endpoints, Mounted, Remote},
 };
 
 /// After `--timeout`, a background mount gets this long to find and report the cause.
@@ -43,7 +43,8 @@ pub(crate) async fn run(
     (exposed, timeout): (bool, Duration),
     output: Output,
 ) -> Outcome {
-    let options = MountOptions::read(&mount.options, mount.sloppy)?;
+    let mut options = MountOptions::read(&mount.options, mount.sloppy)?;
+    options.snapshot = mount.snapshot.clone().or(options.snapshot);
     let output = if mount.quiet { output.quiet() } else { output };
     if options.remount {
         return remount(mount, &options, timeout, output);
@@ -78,6 +79,7 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     let mut arguments: Vec<OsString> =
         vec!["mount".into(), plan.source.clone().into(), plan.mountpoint.clone().into()];
     arguments.extend(mount.options.iter().map(|option| format!("-o={option}").into()));
+    arguments.extend(mount.snapshot.iter().map(|name| format!("--snapshot={name}").into()));
     arguments.extend(mount.sloppy.then(|| "--sloppy".into()));
     arguments.extend(plan.exposed.then(|| "--exposure=insecure".into()));
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());
@@ -109,13 +111,25 @@ async fn serve(
     let remote = Remote::new(world, client, wire::Role::Mount, 0)?;
     let access = remote.access(world);
     let identity = ClientIdentity::mount(mountpoint, of_dev);
+    let report_ready = || {
+        launch::report_ready();
+        if !launch::is_background() {
+            output.line(&format!("mounted on {}; Ctrl-C unmounts", mountpoint.display()));
+        }
+    };
+    if let Some(name) = &options.snapshot {
+        let connector = identity.connector(world, &access, true, timeout);
+        let ready = |mount: &mount::Mount| {
+            endpoints.attach(&role::snapshot_reporter(world, mount));
+            report_ready();
+        };
+        let place = (&**source, &**mountpoint, options);
+        return role::serve_snapshot(world, (&connector, name), place, timeout, ready).await;
+    }
     let (mounted, mut shutdown) =
         Mounted::start(world, &access, source, mountpoint, identity, options, timeout).await?;
     endpoints.attach(&mounted.reporter());
-    launch::report_ready();
-    if !launch::is_background() {
-        output.line(&format!("mounted on {}; Ctrl-C unmounts", mountpoint.display()));
-    }
+    report_ready();
     tokio::select! {
         biased;
         () = shutdown.requested() => {}

@@ -27,6 +27,8 @@ pub(crate) struct Mounted {
     /// The registry handle of the first session.
     registry: Registry,
     reconnect_task: Task,
+    /// `None` for a read-only mount.
+    schedule_task: Option<Task>,
 }
 
 /// The FUSE mount and the session that it currently uses.
@@ -112,11 +114,13 @@ impl Mounted {
         let frontend =
             Arc::new(FuseFrontend { world: world.clone(), mount, session: Mutex::new(None) });
         frontend.replace_connection(connection);
+        let schedule = || world.spawn("snapshot schedule", client::run_schedule(connector.clone()));
+        let schedule_task = (!options.read_only).then(schedule);
         let reconnect_task = world.spawn("reconnect", {
             let frontend = frontend.clone();
             async move { client::keep_connected(&connector, &*frontend).await }
         });
-        Ok((Self { frontend, registry, reconnect_task }, shutdown))
+        Ok((Self { frontend, registry, reconnect_task, schedule_task }, shutdown))
     }
 
     /// The file system, for workers that use it as a library in this process.
@@ -145,6 +149,7 @@ impl Mounted {
     /// Writes everything back and unmounts, even if files are still open.
     pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
         self.reconnect_task.abort();
+        self.schedule_task.iter().for_each(Task::abort);
         let unmounted = self.frontend.mount.unmount(timeout, true).await;
         let session = self.frontend.session.lock().take();
         if let Some(session) = session {

@@ -33,6 +33,8 @@ pub(crate) struct Worker {
     worker: Arc<mapreduce::Worker>,
     /// `None` if the worker shares the file system of this process's mount.
     connection: Option<Connection>,
+    /// Takes scheduled snapshots, if the worker has its own connection.
+    schedule_task: Option<world::Task>,
     pub(crate) reporter: Arc<dyn Reporter>,
     _lock: Arc<dyn File>,
 }
@@ -50,7 +52,8 @@ impl Worker {
         let host = Endpoint::of_worker(config).await?.advertise.host();
         workers::check_not_running(world, access, config.node, timeout).await?;
         let identity = ClientIdentity::worker(config.node, Some(host));
-        let connection = identity.connector(world, access, false, timeout).connect().await?;
+        let connector = identity.connector(world, access, false, timeout);
+        let connection = connector.connect().await?;
         let registry = connection.clerk().registry();
         let client = (connection.fs().clone(), &registry);
         let settings = Settings { programs, exposed, has_own_fs: true };
@@ -60,6 +63,7 @@ impl Worker {
             serving,
             worker,
             connection: Some(connection),
+            schedule_task: Some(world.spawn("snapshot schedule", client::run_schedule(connector))),
             reporter,
             _lock: lock,
         })
@@ -76,7 +80,15 @@ impl Worker {
         let lock = lock_dir(world, &config.scratch)?;
         let settings = Settings { programs: JobRegistry::builtin(), exposed, has_own_fs: false };
         let (worker, serving, reporter) = serve(world, config, access, client, settings).await?;
-        Ok(Self { world: world.clone(), serving, worker, connection: None, reporter, _lock: lock })
+        Ok(Self {
+            world: world.clone(),
+            serving,
+            worker,
+            connection: None,
+            schedule_task: None,
+            reporter,
+            _lock: lock,
+        })
     }
 
     /// Waits until the worker has lost its lease. It does not reconnect, because a restart loses
@@ -88,7 +100,7 @@ impl Worker {
         }
         Failure::new(
             Kind::Unreachable,
-            "the lease is lost: the worker is exiting and must be restarted",
+            "the lease is lost, or the volume was reverted: the worker is exiting and must be restarted",
         )
     }
 
@@ -105,6 +117,7 @@ impl Worker {
     /// Stops the worker. Its running tasks are abandoned and run again elsewhere.
     pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
         self.worker.leave();
+        self.schedule_task.iter().for_each(world::Task::abort);
         self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
         match self.connection {
             Some(connection) => Ok(connection.close(&self.world, timeout).await?),

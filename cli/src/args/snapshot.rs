@@ -1,0 +1,67 @@
+//! The arguments of `plumeria snapshot`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum SnapshotCommand {
+    /// Take a snapshot, with every change that any mount has completed.
+    ///
+    /// Writers wait while the mounts write their changes back. Each mount then shows the snapshot
+    /// in the hidden directory .snapshots at its root.
+    Create(Named),
+    /// List the snapshots, with the space that deleting each would free.
+    Ls(List),
+    /// Delete a snapshot. Its space is freed in the background.
+    Delete(Named),
+    /// Replace the whole file system with a snapshot. Refused while the volume is mounted.
+    ///
+    /// First takes a snapshot of the current content, to which another revert returns. Workers
+    /// restart. Stop a `plumeria dev` cluster first, and pass its data directory. To get single files back, copy them from .snapshots instead.
+    Revert(Named),
+    /// Show or set how many hourly, daily and weekly snapshots are taken and kept.
+    ///
+    /// With 0, no more snapshots of that period are taken, and the existing ones stay.
+    Schedule(Schedule),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Named {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// The snapshot's name: ASCII letters, digits and the characters ._:+-
+    #[arg(value_parser = parse_name)]
+    pub(crate) name: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// Do not measure the space, for which the block servers scan their indexes.
+    #[arg(long)]
+    pub(crate) no_space: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Schedule {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// Keep this many hourly snapshots.
+    #[arg(long, value_name = "N")]
+    pub(crate) hourly: Option<u32>,
+    /// Keep this many daily snapshots. A day starts at midnight UTC.
+    #[arg(long, value_name = "N")]
+    pub(crate) daily: Option<u32>,
+    /// Keep this many weekly snapshots. A week starts on Monday.
+    #[arg(long, value_name = "N")]
+    pub(crate) weekly: Option<u32>,
+}
+
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
+    blockstore::snapshot::check_name(text).map(|()| text.to_owned())
+}

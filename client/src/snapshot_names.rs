@@ -1,0 +1,53 @@
+//! The names of automatic snapshots. They sort by time, which is UTC, and have no colons, which
+//! `tar` and `rsync` would take for host names.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use blockstore::{
+    ids::Volume,
+    snapshot::{Catalog, Period},
+};
+
+/// The last second that has a year of four digits.
+const MAX_TIME: i64 = 253_402_300_799;
+
+/// Formats seconds since 1970 as `2030-01-31-235959`.
+fn timestamp(time: i64) -> String {
+    let time = UNIX_EPOCH + Duration::from_secs(time.clamp(0, MAX_TIME).unsigned_abs());
+    let text = humantime::format_rfc3339_seconds(time).to_string();
+    text.replace('T', "-").replace([':', 'Z'], "")
+}
+
+/// The name of the snapshot of `period` that is taken at `time`.
+pub(crate) fn scheduled_name(period: Period, time: i64) -> String {
+    let length = if period == Period::Hourly { "2030-01-31-23" } else { "2030-01-31" }.len();
+    format!("{}-{:.length$}", period.name(), timestamp(period.start(time)))
+}
+
+/// `prefix` and `time`, with a number if `volume` has a snapshot of that name.
+#[must_use]
+pub fn unused_name(catalog: &Catalog, volume: Volume, prefix: &str, time: i64) -> String {
+    let plain = format!("{prefix}-{}", timestamp(time));
+    let mut name = plain.clone();
+    for number in 2.. {
+        if catalog.find(volume, &name).is_none() {
+            break;
+        }
+        name = format!("{plain}.{number}");
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_show_the_start_of_their_period() {
+        // A Thursday, 2030-01-31 23:59:59.
+        let names = Period::ALL.map(|period| scheduled_name(period, 1_896_134_399));
+        assert_eq!(names, ["hourly-2030-01-31-23", "daily-2030-01-31", "weekly-2030-01-28"]);
+        let name = unused_name(&Catalog::default(), Volume(1), "manual", 1_896_134_399);
+        assert_eq!(name, "manual-2030-01-31-235959");
+    }
+}
