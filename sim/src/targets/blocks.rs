@@ -38,6 +38,10 @@ pub const INVARIANTS: [&str; 10] = [
     replicas::NAME,
 ];
 
+/// The invariants of the schedules that have snapshots.
+pub const SNAPSHOT_INVARIANTS: [&str; 2] =
+    [schedule::snapshots::UNCHANGED, schedule::snapshots::COLLECTED];
+
 /// The block store simulation.
 pub struct Blockstore;
 

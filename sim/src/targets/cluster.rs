@@ -25,6 +25,7 @@ mod mount;
 mod observers;
 mod recorder;
 mod schedule;
+mod snapshots;
 mod view;
 mod workload;
 

@@ -2,7 +2,7 @@
 
 use sim::{
     Report, Simulation,
-    targets::blocks::{Blockstore, Fault, INVARIANTS, Options},
+    targets::blocks::{Blockstore, Fault, INVARIANTS, Options, SNAPSHOT_INVARIANTS},
 };
 
 #[test]
@@ -22,6 +22,10 @@ fn block_schedules_pass_with_full_coverage() {
         let n = total.judged.get(invariant).copied().unwrap_or_default();
         assert!(n > 20, "{invariant} was checked only {n} times");
     }
+    for invariant in SNAPSHOT_INVARIANTS {
+        assert!(total.judged.get(invariant).is_some_and(|n| *n > 10), "{invariant}: {total:?}");
+    }
+    assert!(total.of("snapshots") > 50 && total.of("reverts") > 5, "{total:?}");
     // Little is unsynced between operations, so `engine.rs` covers torn writes instead.
     for fault in Fault::ALL.into_iter().filter(|fault| *fault != Fault::TornWrites) {
         let n = total.faults.get(fault.name()).copied().unwrap_or_default();

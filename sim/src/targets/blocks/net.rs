@@ -13,7 +13,7 @@ use std::{
 use async_trait::async_trait;
 use blockstore::{
     Fence, SpaceRequest,
-    ids::{Incarnation, ServerId},
+    ids::{Incarnation, ServerId, Volume},
     map::{Change, MapError, MapServer, MapService, MapView, ServerInfo},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
@@ -21,6 +21,7 @@ use blockstore::{
         link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
         message::{Dial, Reply, Request, Service, Unanswered},
     },
+    snapshot::{Catalog, Command},
 };
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -378,6 +379,22 @@ impl MapService for MapConnection {
 
     async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
         self.relay(deadline, |map, until| async move { map.mark_formatted(until).await }).await
+    }
+
+    async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
+        self.relay(deadline, |map, until| async move { map.catalog(until).await }).await
+    }
+
+    async fn snapshot(
+        &self,
+        volume: Volume,
+        command: Command,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        let ask = move |map: Arc<MapServer>, until| async move {
+            map.snapshot(volume, command, until).await
+        };
+        self.relay(deadline, ask).await
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {

@@ -1,6 +1,6 @@
 //! B1 at rest: when nothing is being written, all members of a chain hold the same data.
 
-use blockstore::{map::MAIN, store::Store as _};
+use blockstore::map::MAIN;
 use bytes::Bytes;
 
 use super::{
@@ -25,7 +25,7 @@ pub(crate) fn violation(
         let is_member = |id: NodeAddr| chain.members.iter().any(|member| member.server.0 == id);
         let members = running.iter().filter(|(id, _)| is_member(*id));
         let body = |one: &Running| {
-            let body = one.engine.read(MAIN, at, length).ok()?.body;
+            let body = one.server.read_stored(MAIN, at, length).ok()?.body;
             // An unwritten range equals a range of zeros.
             Some(if body.iter().all(|byte| *byte == 0) { Bytes::new() } else { body })
         };

@@ -8,11 +8,12 @@
 mod checks;
 mod coordinators;
 mod nemesis;
+pub(super) mod snapshots;
 mod worker;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use blockstore::{Offset, VirtualDisk, client::Client};
+use blockstore::{Offset, VirtualDisk, client::Client, map::MAIN};
 use parking_lot::Mutex;
 use world::Clock;
 
@@ -21,13 +22,14 @@ use super::{
     cluster::{CAPACITY, Cluster, LEASE},
     faults::{Fault, choose},
     history::{self, History, OpId, Value},
-    net::NodeAddr,
+    net::{Dialer, NodeAddr},
 };
 use crate::{
     Error, Report,
     runtime::{event_queue::EventQueue, rng::Rng, simulation::Trace},
 };
 use coordinators::CoordinatorMachine;
+use snapshots::{OWN_VOLUME, Snapshotter};
 use worker::Worker;
 
 /// The minimum number of task polls in a valid schedule.
@@ -40,6 +42,9 @@ const MAX_ROUNDS: u64 = 120;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 /// The maximum number of task polls in a schedule.
 const MAX_POLLS: u64 = 3_000_000;
+
+/// The network address of the first client that takes snapshots.
+const SNAPSHOTTERS: NodeAddr = 950;
 
 /// The state that a schedule shares with its clients.
 #[derive(Default)]
@@ -193,6 +198,9 @@ impl Schedule {
         for _ in 0..self.rng.between(2, 4) {
             self.add_session();
         }
+        if self.has_snapshots() {
+            self.add_snapshotters();
+        }
         let min_rounds = self.rng.between(8, 20);
         let mut rounds = 0;
         // Add rounds while too few faults have had an effect.
@@ -212,6 +220,27 @@ impl Schedule {
             return Err(Error::Tame { seed: self.seed, events: self.steps, kinds });
         }
         Ok(())
+    }
+
+    /// Every fourth schedule has snapshots.
+    const fn has_snapshots(&self) -> bool {
+        self.seed % 4 == 1
+    }
+
+    fn add_snapshotters(&mut self) {
+        for (local, volume) in (SNAPSHOTTERS..).zip([MAIN, OWN_VOLUME]) {
+            let (world, net) = (self.cluster.helper_machine(), self.cluster.net.clone());
+            let snapshotter = Snapshotter {
+                clock: Arc::clone(&self.clock),
+                shared: Arc::clone(&self.shared),
+                map: self.cluster.map_client(local, &world),
+                dial: Arc::new(Dialer { net, local, world: world.clone() }),
+                rng: self.rng.fork(),
+                world: world.clone(),
+                volume,
+            };
+            world.spawn("snapshots", snapshotter.work());
+        }
     }
 
     fn is_too_quiet(&self) -> bool {
@@ -401,6 +430,9 @@ impl Schedule {
             }
         }
         self.compare_replicas()?;
+        if self.has_snapshots() {
+            self.check_collected()?;
+        }
         self.check_history()
     }
 }

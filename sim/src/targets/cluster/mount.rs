@@ -15,6 +15,7 @@ use super::{
     lock_transport::LockConnection,
     observers::{ObserverHooks, Observers},
     recorder::Recorder,
+    snapshots,
     view::View,
 };
 use crate::{
@@ -61,6 +62,8 @@ pub(super) struct MountParams<'a> {
     pub(super) config: fs::Config,
     /// Whether a caching kernel sits above the file system.
     pub(super) kernel_caches: bool,
+    /// Whether the process also takes snapshots.
+    pub(super) takes_snapshots: bool,
     pub(super) observers: Observers,
     pub(super) recorder: Arc<Mutex<Recorder>>,
 }
@@ -70,11 +73,16 @@ impl Mount {
     pub(super) fn start(addr: NodeAddr, skew: ClockSkew, params: MountParams<'_>) -> Self {
         let (machine, world) = params.servers.executor.machine(skew);
         let connector = connector(&world, addr, &params);
-        let MountParams { client, kernel_caches, observers, recorder, .. } = params;
+        let MountParams { client, kernel_caches, takes_snapshots, observers, recorder, .. } =
+            params;
         let running = SessionSlot::default();
         let (slot, task_world) = (Arc::clone(&running), world.clone());
         let connect_task = world.spawn("mount", async move {
             let (connection, view) = mount(&task_world, &connector, kernel_caches).await;
+            if takes_snapshots {
+                let take = snapshots::take(task_world.clone(), connector.clone(), recorder.clone());
+                task_world.spawn("snapshots", take);
+            }
             let clerk = Arc::clone(connection.clerk());
             *slot.lock() = Some(Running { view: view.clone(), clerk, is_final: false });
             let (view, connection) = (Mutex::new(view), Mutex::new(connection));

@@ -138,6 +138,10 @@ impl VirtualDisk for ObservedDisk {
         self.disk.reserve(ask).await
     }
 
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        self.disk.has_snapshots().await
+    }
+
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
         self.disk.hosts(at)
     }

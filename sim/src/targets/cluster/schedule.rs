@@ -391,6 +391,7 @@ impl Schedule {
             client,
             config: self.config.clone(),
             kernel_caches: self.kernel_caches,
+            takes_snapshots: self.seed % 4 == 1,
             observers: self.observers.clone(),
             recorder: Arc::clone(&self.recorder),
         };

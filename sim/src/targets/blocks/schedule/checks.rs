@@ -4,16 +4,19 @@ use blockstore::{
     CHUNK,
     ids::chunk_hash,
     map::MAIN,
-    store::{Store, StoreError},
+    store::{HashRange, Store as _, StoreError},
 };
 
-use super::{MAX_POLLS, Schedule, at};
+use super::{
+    MAX_POLLS, RECOVERY_TIMEOUT, Schedule, at,
+    snapshots::{COLLECTED, OWN_VOLUME},
+};
 use crate::{
     Error,
     linearizability::{self, Verdict},
     targets::blocks::{
         authority,
-        cluster::Running,
+        cluster::{LEASE, Running},
         history::{self, Registers, Sector, Value},
         replicas,
     },
@@ -27,7 +30,7 @@ const SEARCH_BUDGET: u64 = 2_000_000;
 /// Reads a sector directly from a server's engine. Returns `None` if the sector is damaged or the
 /// engine has stopped.
 fn value(running: &Running, sector: Sector) -> Option<Value> {
-    match running.engine.read(MAIN, sector, SECTOR) {
+    match running.server.read_stored(MAIN, sector, SECTOR) {
         Ok(found) => Some(found.body.first_chunk::<8>().map_or(0, |b| u64::from_le_bytes(*b))),
         Err(StoreError::Damaged { .. } | StoreError::Stopped(_) | StoreError::Unusable(_)) => None,
     }
@@ -97,6 +100,32 @@ impl Schedule {
         let violation = replicas::violation(&self.cluster, sectors, SECTOR);
         violation.map_or(Ok(()), |what| Err(self.violated(replicas::NAME, what)))?;
         self.shared.lock().count_check(replicas::NAME);
+        Ok(())
+    }
+
+    /// Waits until no server has a block of the volume whose data and snapshots were all deleted.
+    pub(super) fn check_collected(&mut self) -> Result<(), Error> {
+        let end = self.now() + RECOVERY_TIMEOUT;
+        loop {
+            let left = self.cluster.running().into_iter().find_map(|(id, one)| {
+                let (blocks, _) = one.engine.list(HashRange::ALL, None, usize::MAX / 2).ok()?;
+                let is_served =
+                    |hash| one.server.serving_groups().iter().any(|it| it.0.contains(hash));
+                let mut blocks = blocks.into_iter().map(|(block, _)| block);
+                Some((
+                    id,
+                    blocks.find(|it| it.volume.base() == OWN_VOLUME && is_served(it.hash()))?,
+                ))
+            });
+            match left {
+                None => break,
+                Some((id, block)) if self.now() > end => {
+                    return Err(self.violated(COLLECTED, format!("server {id} has {block:x?}")));
+                }
+                Some(_) => self.run_for(LEASE)?,
+            }
+        }
+        self.shared.lock().count_check(COLLECTED);
         Ok(())
     }
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use blockstore::{
     Fence, PAGE,
     client::{Client, ClientConfig},
+    map::MAIN,
 };
 use parking_lot::Mutex;
 use std::time::Duration;
 
-use super::Schedule;
+use super::{RECOVERY_TIMEOUT, Schedule};
 use crate::{
     Error,
     linearizability::Verdict,
@@ -21,6 +22,7 @@ use crate::{
         cluster::{
             check::{atomic, fsck, latest, synced},
             observers::ObservedDisk,
+            snapshots,
         },
     },
 };
@@ -50,6 +52,7 @@ impl Schedule {
         self.run_under_cache_pressure()?;
         self.close_all()?;
         self.check_volume()?;
+        self.check_snapshots()?;
         self.compare_replicas()?;
         self.check_histories()
     }
@@ -121,6 +124,35 @@ impl Schedule {
         let violation = replicas::violation(&self.servers, pages, PAGE as u32);
         self.count_check(replicas::NAME);
         violation.map_or(Ok(()), |what| Err(self.violated(replicas::NAME, what)))
+    }
+
+    /// Checks F6 for each snapshot that is left.
+    fn check_snapshots(&mut self) -> Result<(), Error> {
+        let found = Arc::new(Mutex::new(None));
+        let (slot, world) = (Arc::clone(&found), self.servers.helper_machine());
+        let (map, net) = (self.servers.map_client(FSCK_ADDR, &world), self.servers.net.clone());
+        let dialer = Arc::new(Dialer { net, local: FSCK_ADDR, world: world.clone() });
+        world.clone().spawn("fsck of snapshots", async move {
+            let Ok(catalog) = map.catalog(world.clock.now() + RECOVERY_TIMEOUT).await else {
+                return;
+            };
+            let mut results = Vec::new();
+            for snapshot in catalog.snapshots(MAIN).iter().filter(|it| it.is_complete) {
+                let config =
+                    ClientConfig { volume: snapshot.handle, ..ClientConfig::new(NO_SESSION) };
+                let opened = Client::open(&world, map.clone(), dialer.clone(), config).await;
+                let Ok(disk) = opened else { return };
+                results.push(snapshots::violation(disk).await);
+            }
+            *slot.lock() = Some(results);
+        });
+        self.until("the snapshots are checked", |_| found.lock().is_some())?;
+        let results = found.lock().take().unwrap_or_default();
+        for violation in results {
+            self.count_check(snapshots::NAME);
+            violation.map_or(Ok(()), |what| Err(self.violated(snapshots::NAME, what)))?;
+        }
+        Ok(())
     }
 
     /// Checks F2: the volume needs no repair.

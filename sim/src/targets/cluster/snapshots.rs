@@ -1,0 +1,50 @@
+//! A client that takes and deletes snapshots while the workers run, and the check of those snapshots.
+
+use std::{sync::Arc, time::Duration};
+
+use blockstore::{VirtualDisk, map::MAIN, snapshot::Command};
+use client::Connector;
+use fs::check::{self, Finding};
+use parking_lot::Mutex;
+use world::World;
+
+use super::recorder::Recorder;
+
+/// The invariant's name in reports.
+pub(super) const NAME: &str = "F6 a snapshot passes fsck without replay";
+
+/// The most snapshots that are kept.
+const MAX_SNAPSHOTS: usize = 3;
+/// Limit on the pause between two snapshots of one client.
+const MAX_PAUSE_MILLIS: u64 = 15_000;
+
+/// Takes snapshots until the workers are stopped.
+pub(super) async fn take(world: World, connector: Connector, recorder: Arc<Mutex<Recorder>>) {
+    loop {
+        let number = world.rng().next_u64();
+        world.clock.sleep(Duration::from_millis(number % MAX_PAUSE_MILLIS)).await;
+        if recorder.lock().stop {
+            return;
+        }
+        let Ok(mut session) = connector.snapshot_session().await else { continue };
+        let taken = session.create(&number.to_string()).await;
+        session.close().await;
+        tracing::info!(?taken, "snapshot");
+        if let Ok(catalog) = connector.catalog().await
+            && let snapshots = catalog.snapshots(MAIN)
+            && snapshots.len() > MAX_SNAPSHOTS
+        {
+            let id = snapshots[number as usize % snapshots.len()].id;
+            let _ = connector.change_snapshots(MAIN, Command::Delete { id }).await;
+        }
+    }
+}
+
+/// Describes the damage or the journal records in a snapshot, if there are any.
+pub(super) async fn violation(disk: Arc<dyn VirtualDisk>) -> Option<String> {
+    let is_violation = |it: &Finding| it.is_damage() || matches!(it, Finding::LogInUse { .. });
+    match check::check(disk, None).await {
+        Ok(report) => report.findings.iter().any(is_violation).then(|| format!("{report:#?}")),
+        Err(error) => Some(error.to_string()),
+    }
+}
