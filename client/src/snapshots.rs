@@ -148,9 +148,9 @@ impl SnapshotSession {
     /// that failed or timed out.
     pub async fn revert(&mut self, name: &str) -> Result<Snapshot, Error> {
         let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
+        let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
         let catalog = self.check_chains().await?;
         let id = find(&catalog, self.volume, name)?.id;
-        let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
         let evicted = world.until(self.pause_deadline(), freeze.evict_clients()).await;
         evicted.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
         let undo = unused_name(&catalog, self.volume, "before-revert", world.clock.wall().seconds);

@@ -45,10 +45,9 @@ impl<'a> Freeze<'a> {
     /// recovered. The disk then holds a file system that needs no replay.
     ///
     /// # Errors
-    /// As for [`Self::check`].
+    /// If the lock service fails.
     pub async fn stop_writers(&mut self) -> Result<(), Error> {
-        self.acquire(LOCK_BARRIER).await?;
-        self.check().await
+        self.acquire(LOCK_BARRIER).await
     }
 
     /// Makes every worker drop its cache and restart, and keeps new clients out.
@@ -71,7 +70,8 @@ impl<'a> Freeze<'a> {
             )));
         }
         self.acquire(LOCK_IN_USE).await?;
-        self.stop_writers().await
+        self.stop_writers().await?;
+        self.check().await
     }
 
     /// Checks that no client has written since [`Self::stop_writers`].

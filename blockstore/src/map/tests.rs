@@ -5,6 +5,7 @@ mod identity;
 mod machine;
 mod placement;
 mod service;
+mod snapshots;
 mod space;
 
 use std::collections::BTreeSet;

@@ -4,6 +4,7 @@
 mod damage;
 mod harness;
 mod scrub;
+mod snapshots;
 
 #[cfg(feature = "engine")]
 use std::time::Duration;

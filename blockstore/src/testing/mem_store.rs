@@ -1,7 +1,10 @@
 //! A [`Store`] in memory, for tests of chains and servers. A restart loses exactly the uncommitted
 //! changes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Barrier},
+};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, future::BoxFuture};
@@ -32,6 +35,7 @@ struct State {
     clean: bool,
     stopped: bool,
     map_stamp: Option<Vec<u8>>,
+    read_gate: Option<Arc<Barrier>>,
 }
 
 /// A [`Store`] in memory. Clones share the data.
@@ -74,6 +78,12 @@ impl MemStore {
             *bytes = damaged.freeze();
             true
         })
+    }
+
+    /// Makes the next read wait at `gate` twice before it looks at the data.
+    #[cfg(test)]
+    pub(crate) fn pause_next_read(&self, gate: Arc<Barrier>) {
+        self.state.lock().read_gate = Some(gate);
     }
 
     /// The number of commits so far.
@@ -183,10 +193,16 @@ impl Store for MemStore {
     }
 
     fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
-        self.read(volume, offset, length).ok()
+        let would_block = self.state.lock().read_gate.is_some();
+        if would_block { None } else { self.read(volume, offset, length).ok() }
     }
 
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError> {
+        let gate = self.state.lock().read_gate.take();
+        if let Some(gate) = gate {
+            gate.wait();
+            gate.wait();
+        }
         let state = self.state.lock();
         state.check_open()?;
         let mut gather = Gather::new(volume, offset, length);

@@ -18,7 +18,8 @@ pub(crate) enum SnapshotCommand {
     /// Replace the whole file system with a snapshot. Refused while the volume is mounted.
     ///
     /// First takes a snapshot of the current content, to which another revert returns. Workers
-    /// restart. Stop a `plumeria dev` cluster first, and pass its data directory. To get single files back, copy them from .snapshots instead.
+    /// restart. Stop a `plumeria dev` cluster first, and pass its data directory. To get single
+    /// files back, copy them from .snapshots instead.
     Revert(Named),
     /// Show or set how many hourly, daily and weekly snapshots are taken and kept.
     ///

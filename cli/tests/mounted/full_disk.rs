@@ -138,6 +138,34 @@ fn deleted_space_returns_to_the_host() {
 }
 
 #[test]
+fn deleting_a_snapshot_frees_a_full_disk() {
+    let cluster = Cluster::new();
+    let _disk = SmallDisk::mount(cluster.path("data"), "540m");
+    cluster.start(&[]);
+    let (data, file) = (cluster.text("data"), cluster.path("mnt/file"));
+    fs::write(&file, vec![1; 40 * MIB]).unwrap();
+    cluster.run(&["snapshot", "create", &data, "one"]);
+    write_until_full(&cluster.path("mnt/filler"));
+
+    let mut overwritten = fs::File::options().write(true).open(&file).unwrap();
+    let error = (0..40).find_map(|_| overwritten.write_all(&vec![2; MIB]).err());
+    assert_eq!(error.expect("copies need space").raw_os_error(), Some(ENOSPC));
+    overwritten.sync_all().unwrap();
+    drop(overwritten);
+    fs::remove_file(&file).unwrap();
+    assert!(fs::read(cluster.path("mnt/.snapshots/one/file")).unwrap() == vec![1; 40 * MIB]);
+
+    cluster.run(&["snapshot", "delete", &data, "one"]);
+    eventually(Duration::from_secs(60), || {
+        let available = available_mib(&cluster.path("mnt"));
+        if available >= 32 { Ok(()) } else { Err(format!("{available} MiB are free")) }
+    });
+    assert!(write_until_full(&file) >= 30);
+    cluster.run(&["fsck", &data]);
+    cluster.stop();
+}
+
+#[test]
 fn disk_without_fallocate_is_rejected() {
     for flags in [&[][..], &["--processes"]] {
         let cluster = Cluster::new();

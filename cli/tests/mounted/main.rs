@@ -41,6 +41,7 @@ mod secured_jobs;
 mod security;
 mod shell;
 mod signals;
+mod snapshots;
 mod stalls;
 mod streaming;
 mod tls;

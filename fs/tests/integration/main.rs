@@ -24,4 +24,5 @@ mod reconnect;
 mod recovery;
 mod salvage;
 mod slow_commit;
+mod snapshots;
 mod timeouts;

@@ -32,7 +32,7 @@ pub(super) fn pattern(length: u64, seed: u8) -> Vec<u8> {
 
 pub(super) struct Cluster {
     world: World,
-    map: MapClient,
+    pub(super) map: MapClient,
     pool: ConnectionPool,
     dir: Option<PathBuf>,
     memory: BTreeMap<u64, MemStore>,

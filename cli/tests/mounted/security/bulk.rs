@@ -18,7 +18,8 @@ use bytes::Bytes;
 use wire::bulk::{Client, Message};
 
 use super::callers::{
-    ANY_NODE, Caller, Callers, Mismatches, NOBODY, OPERATORS, Outcome, WRITERS, classify, contains,
+    ANY_NODE, Caller, Callers, Mismatches, NOBODY, OPERATORS, Outcome, READERS, WRITERS, classify,
+    contains,
 };
 
 /// A volume that no file system uses.
@@ -121,6 +122,7 @@ pub(super) async fn check_table(callers: &Callers) {
             ("scrub status", scrub::rpc::request(scrub::Command::Status), ANY_NODE),
             ("start scrub", scrub::rpc::request(scrub::Command::Start), OPERATORS),
             ("cancel scrub", scrub::rpc::request(scrub::Command::Cancel), OPERATORS),
+            ("usage", Message::new(blockstore::usage::KIND, Bytes::new(), Bytes::new()), READERS),
         ] {
             let mut outcome = Err(String::new());
             for client in &clients {

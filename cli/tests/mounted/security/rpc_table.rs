@@ -68,6 +68,10 @@ fn map_rows(own: u64, foreign: u64) -> Vec<Row> {
     let server = |field, id| Message::nested(field, Message::number(1, id));
     let checked = |field, id| Message::nested(11, server(field, id));
     let reserve = |session| Message::nested(10, Message::number(1, session));
+    let snapshot = |session, what| Message::nested(15, Message::number(2, session).and(what));
+    // Without a name, no snapshot is taken.
+    let (manual, scheduled) =
+        (Message::nested(3, empty()), Message::nested(3, Message::number(2, 0)));
     let [member, other] = BLOCK_SERVERS;
     vec![
         (MAP, "Call register", server(2, member), "block"),
@@ -87,6 +91,15 @@ fn map_rows(own: u64, foreign: u64) -> Vec<Row> {
         (MAP, "Call checked news", checked(4, member), "block"),
         (MAP, "Call status", Message::nested(12, empty()), ANY_NODE),
         (MAP, "Call mark_formatted", Message::nested(13, empty()), WRITERS),
+        (MAP, "Call catalog", Message::nested(14, empty()), ANY_NODE),
+        (MAP, "Call snapshot begin", snapshot(own, manual), "admin"),
+        (MAP, "Call snapshot scheduled", snapshot(own, scheduled.clone()), WRITERS),
+        (MAP, "Call snapshot scheduled foreign", snapshot(foreign, scheduled), NOBODY),
+        (MAP, "Call snapshot complete", snapshot(own, Message::number(4, 9)), WRITERS),
+        (MAP, "Call snapshot abort foreign", snapshot(foreign, Message::number(5, 1)), NOBODY),
+        (MAP, "Call snapshot delete", snapshot(own, Message::number(6, 9)), OPERATORS),
+        (MAP, "Call snapshot revert", snapshot(own, Message::nested(7, empty())), "admin"),
+        (MAP, "Call snapshot schedule", snapshot(own, Message::nested(8, empty())), OPERATORS),
     ]
 }
 

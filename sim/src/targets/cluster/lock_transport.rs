@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures_util::StreamExt;
 use lockservice::{
     Error, Grant, SessionId,
-    message::{Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
+    message::{Assignment, Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     service::{Events, Service},
 };
@@ -190,6 +190,11 @@ impl Service for LockConnection {
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
         self.relay(deadline, |service_slot, until| async move { service_slot.locks(until).await })
+            .await
+    }
+
+    async fn groups(&self, deadline: Time) -> Result<Assignment, Error> {
+        self.relay(deadline, |service_slot, until| async move { service_slot.groups(until).await })
             .await
     }
 }

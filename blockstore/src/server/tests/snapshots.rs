@@ -1,0 +1,134 @@
+//! Snapshots on three servers: copy-on-write, and garbage collection that races with reads.
+#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
+
+use std::{sync::Arc, time::Duration};
+
+use world::Time;
+
+use super::harness::{Cluster, VOLUME, pattern};
+use crate::{
+    disk::{BLOCK, PAGE},
+    ids::{BlockId, BlockVersion, Volume},
+    protocol::message::{Change, Discard, Freshness, Reply, Request},
+    server::ChainReplica,
+    snapshot::{Command, Snapshot},
+    store::Store,
+};
+
+async fn wait_until(condition: impl Fn() -> bool) {
+    for _ in 0..10_000 {
+        if condition() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    panic!("timed out");
+}
+
+/// The replica at `position` in the chain of offset 0.
+fn replica(cluster: &Cluster, position: usize) -> Arc<ChainReplica> {
+    let server = cluster.server(cluster.member(position, 0));
+    Arc::clone(&server.core.replicas.read()[&cluster.group(0)])
+}
+
+/// Changes the catalog, and waits until the chain of offset 0 has the change.
+async fn change(cluster: &Cluster, command: Command) -> Option<Snapshot> {
+    let catalog = cluster.map.snapshot(VOLUME, command, Time::NEVER).await.unwrap();
+    let revision = |position| replica(cluster, position).machine.lock().catalog().revision();
+    wait_until(|| (0..3).all(|position| revision(position) == catalog.revision())).await;
+    catalog.snapshots(VOLUME).last().cloned()
+}
+
+async fn take(cluster: &Cluster) -> Snapshot {
+    let (session, name) = (crate::Fence(5), "snapshot".to_owned());
+    change(cluster, Command::Begin { session, name, period: None, created: 0 }).await.unwrap()
+}
+
+async fn read(cluster: &Cluster, position: usize, volume: Volume) -> Vec<u8> {
+    let (group, chain, freshness) = (cluster.group(0), cluster.chain(0), Freshness::Strong);
+    let request = Request::Read { group, chain, volume, offset: 0, length: 1 << 16, freshness };
+    match cluster.call(position, 0, request).await {
+        Reply::Data { body, .. } if body.is_empty() => vec![0; BLOCK as usize],
+        Reply::Data { body, .. } => body.to_vec(),
+        other => panic!("the read failed: {other:?}"),
+    }
+}
+
+/// Whether the member at `position` stores the first block as it was before the snapshot.
+fn has_first_version(cluster: &Cluster, position: usize) -> bool {
+    let store = cluster.store(cluster.member(position, 0));
+    store.version(BlockId::containing(VOLUME, 0)).unwrap() != BlockVersion::default()
+}
+
+#[cfg(feature = "engine")]
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_and_whiteouts_survive_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
+    let (old, page) = (pattern(BLOCK, 1), pattern(PAGE, 2));
+    cluster.write(1, 0, &old, true).await;
+    let snapshot = take(&cluster).await;
+    let discard = Change::Discard(Discard { volume: VOLUME, offset: 0, length: BLOCK });
+    for expected in [[&page[..], &old[page.len()..]].concat(), vec![0; old.len()]] {
+        match expected[..page.len()] == page {
+            true => cluster.write(2, 0, &page, true).await,
+            false => cluster.mutate(3, cluster.group(0), discard.clone()).await,
+        };
+        cluster.flush(0).await;
+        for server in 1..=3 {
+            cluster.crash(server);
+            cluster.restart(server).await;
+        }
+        cluster.serving().await;
+        for position in 0..3 {
+            assert!(read(&cluster, position, VOLUME).await == expected);
+            assert!(read(&cluster, position, snapshot.handle).await == old);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn purge_waits_until_members_know_of_the_deletion() {
+    let cluster = Cluster::start().await;
+    cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
+    let snapshot = take(&cluster).await;
+    cluster.write(2, 0, &pattern(BLOCK, 2), true).await;
+    let (head, tail) = (replica(&cluster, 0), replica(&cluster, 2));
+    let (old_catalog, applied) = (tail.machine.lock().catalog(), head.machine.lock().applied());
+
+    let turn = head.ordering.lock().await;
+    change(&cluster, Command::Delete { id: snapshot.id }).await;
+    // Lets the repetitions of the map's update arrive first.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let new_catalog = tail.machine.lock().catalog();
+    tail.machine.lock().set_catalog(&old_catalog);
+    drop(turn);
+
+    wait_until(|| head.machine.lock().applied() > applied).await;
+    assert!(has_first_version(&cluster, 0), "the tail can still read the snapshot");
+    assert!(read(&cluster, 1, VOLUME).await == pattern(BLOCK, 2));
+    tail.machine.lock().set_catalog(&new_catalog);
+    wait_until(|| (0..3).all(|position| !has_first_version(&cluster, position))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_is_repeated_after_a_purge() {
+    let cluster = Cluster::start().await;
+    cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
+    let id = take(&cluster).await.id;
+    change(&cluster, Command::Delete { id }).await;
+    let gate = Arc::new(std::sync::Barrier::new(2));
+    let pass_gate = async || {
+        let gate = Arc::clone(&gate);
+        tokio::task::spawn_blocking(move || gate.wait()).await.unwrap();
+    };
+    cluster.store(cluster.member(2, 0)).pause_next_read(Arc::clone(&gate));
+    let overwrite = async {
+        pass_gate().await;
+        cluster.write(2, 0, &pattern(BLOCK, 2), true).await;
+        wait_until(|| !has_first_version(&cluster, 2)).await;
+        pass_gate().await;
+    };
+    let (found, ()) = tokio::join!(read(&cluster, 2, VOLUME), overwrite);
+    assert!(found == pattern(BLOCK, 2));
+}

@@ -1,0 +1,157 @@
+//! `plumeria snapshot`, `.snapshots` and mounts of snapshots, on real mounts.
+
+use std::{fs, io, os::unix::fs::FileExt as _, time::Duration};
+
+use serde_json::Value;
+
+use crate::harness::{Cluster, assert_rejected, eventually};
+
+const MIB: usize = 1 << 20;
+
+fn snapshot(cluster: &Cluster, verb: &str, name: &str) -> Value {
+    cluster.json(&["snapshot", verb, &cluster.text("data"), name]).remove(0)
+}
+
+fn list(cluster: &Cluster) -> Vec<Value> {
+    let listed = cluster.json(&["snapshot", "ls", &cluster.text("data")]).remove(0);
+    listed["snapshots"].as_array().unwrap().clone()
+}
+
+fn names(cluster: &Cluster, dir: &str) -> Vec<String> {
+    let entries = fs::read_dir(cluster.path(dir)).unwrap();
+    let mut names: Vec<_> =
+        entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+fn text(cluster: &Cluster, path: &str) -> String {
+    fs::read_to_string(cluster.path(path)).unwrap()
+}
+
+#[test]
+fn snapshot_keeps_the_unsynced_files_of_all_mounts() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes"]);
+    cluster.mount_second();
+    let (path, data) = (|name: &str| cluster.path(name), cluster.text("data"));
+    fs::create_dir(path("mnt/dir")).unwrap();
+    fs::write(path("mnt/dir/words"), "a b a\n").unwrap();
+    let mut large = fs::File::create(path("mnt2/large")).unwrap();
+    io::Write::write_all(&mut large, &vec![1; 8 * MIB]).unwrap();
+    assert!(!path("mnt/.snapshots/one").exists());
+    snapshot(&cluster, "create", "one");
+    assert_rejected(&["snapshot", "create", &data, "one"], 1, "exists");
+
+    large.write_all_at(&vec![2; 2 * MIB], MIB as u64 + 100).unwrap();
+    large.sync_all().unwrap();
+    fs::remove_dir_all(path("mnt/dir")).unwrap();
+    assert_eq!(names(&cluster, "mnt"), ["large"]);
+    for mount in ["mnt", "mnt2"] {
+        assert_eq!(names(&cluster, &format!("{mount}/.snapshots")), ["one"]);
+        assert_eq!(text(&cluster, &format!("{mount}/.snapshots/one/dir/words")), "a b a\n");
+        assert!(fs::read(path(mount).join(".snapshots/one/large")).unwrap() == vec![1; 8 * MIB]);
+    }
+    let frees = list(&cluster)[0]["frees_bytes"].as_u64().unwrap() as usize;
+    assert!((2 * MIB..4 * MIB).contains(&frees), "{frees}");
+    cluster.run(&["fsck", &data, "--snapshot=one", "--data"]);
+    cluster.run(&["fsck", &data, "--snapshot"]);
+
+    let (input, output) = (cluster.text("mnt/.snapshots/one/dir"), cluster.text("mnt/out"));
+    cluster.run(&["mr", "run", "wordcount", "--reduces", "1", &input, &output]);
+    let part = names(&cluster, "mnt/out").into_iter().find(|it| it.starts_with("part")).unwrap();
+    assert_eq!(text(&cluster, &format!("mnt/out/{part}")), "a\t2\nb\t1\n");
+
+    snapshot(&cluster, "delete", "one");
+    assert_eq!(list(&cluster), [] as [Value; 0]);
+    assert!(!path("mnt2/.snapshots/one").exists());
+    drop(large);
+    cluster.stop();
+}
+
+#[test]
+fn snapshots_cannot_be_changed() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let path = |name: &str| cluster.path(name);
+    fs::write(path("mnt/file"), "old").unwrap();
+    snapshot(&cluster, "create", "one");
+    fs::write(path("mnt/file"), "new").unwrap();
+    let (data, mnt2) = (cluster.text("data"), cluster.text("mnt2"));
+    cluster.run(&["mount", &data, &mnt2, "--snapshot", "one", "--detach"]);
+    for root in [path("mnt/.snapshots/one"), path("mnt2")] {
+        let file = root.join("file");
+        for refused in [
+            fs::write(&file, "x"),
+            fs::write(root.join("new"), "x"),
+            fs::create_dir(root.join("dir")),
+            fs::remove_file(&file),
+            fs::rename(&file, root.join("other")),
+            fs::set_permissions(&file, fs::metadata(&root).unwrap().permissions()),
+        ] {
+            assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::ReadOnlyFilesystem, "{root:?}");
+        }
+        assert_eq!(fs::read_to_string(file).unwrap(), "old");
+    }
+    let output = cluster.text("mnt/out");
+    assert_rejected(&["mr", "run", "wordcount", &cluster.text("mnt2/file"), &output], 2, "");
+    cluster.run(&["umount", &mnt2]);
+    cluster.stop();
+}
+
+#[test]
+fn existing_entry_hides_the_snapshots() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    fs::write(cluster.path("mnt/.snapshots"), "mine").unwrap();
+    snapshot(&cluster, "create", "one");
+    cluster.mount_second();
+    assert_eq!(text(&cluster, "mnt2/.snapshots"), "mine");
+    fs::remove_file(cluster.path("mnt2/.snapshots")).unwrap();
+    assert_eq!(text(&cluster, "mnt/.snapshots/one/.snapshots"), "mine");
+    cluster.stop();
+}
+
+#[test]
+fn revert_needs_an_unmounted_volume_and_can_be_undone() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    fs::write(cluster.path("mnt/file"), "old").unwrap();
+    snapshot(&cluster, "create", "one");
+    fs::write(cluster.path("mnt/file"), "new").unwrap();
+    fs::write(cluster.path("mnt/later"), vec![3; MIB]).unwrap();
+    assert_rejected(&["snapshot", "revert", &cluster.text("data"), "one"], 1, "unmount it first");
+    cluster.stop();
+    let undo = snapshot(&cluster, "revert", "one")["previous_content"].clone();
+
+    cluster.start(&[]);
+    assert_eq!(names(&cluster, "mnt"), ["file"]);
+    assert_eq!(text(&cluster, "mnt/file"), "old");
+    fs::write(cluster.path("mnt/discarded"), vec![4; MIB]).unwrap();
+    cluster.run(&["fsck", &cluster.text("data"), "--snapshot"]);
+    cluster.stop();
+    snapshot(&cluster, "revert", undo.as_str().unwrap());
+
+    cluster.start(&[]);
+    assert_eq!(names(&cluster, "mnt"), ["file", "later"]);
+    assert_eq!(text(&cluster, "mnt/file"), "new");
+    assert!(fs::read(cluster.path("mnt/later")).unwrap() == vec![3; MIB]);
+    cluster.run(&["fsck", &cluster.text("data"), "--snapshot"]);
+    cluster.stop();
+}
+
+#[test]
+fn schedule_is_followed_by_a_mount() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    cluster.run(&["snapshot", "schedule", &cluster.text("data"), "--daily", "2", "--weekly", "1"]);
+    // A client reads the schedule when it starts, and then once a minute.
+    cluster.mount_second();
+    eventually(Duration::from_secs(90), || {
+        let complete = list(&cluster).into_iter().filter(|it| it["complete"] == true);
+        let periods: Vec<Value> = complete.map(|it| it["period"].clone()).collect();
+        let has_both = ["daily", "weekly"].iter().all(|it| periods.contains(&(*it).into()));
+        if has_both { Ok(()) } else { Err(format!("{periods:?}")) }
+    });
+    cluster.stop();
+}

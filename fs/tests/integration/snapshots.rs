@@ -1,0 +1,53 @@
+//! The barrier that holds the volume still for a snapshot.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use fs::freeze::Freeze;
+use lockservice::{Locks as _, clerk::NoopHolder};
+
+use crate::common::{ROOT, Volume, close, two};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_has_all_completed_changes() {
+    let (volume, a, b) = two().await;
+    let (content, dir) = (vec![7; 300_000], b.dir(ROOT, "dir").await);
+    let files = [a.file(ROOT, "one", &content).await, b.file(dir, "two", &content).await];
+    let clerk = volume.locks.open("snapshot").await.unwrap();
+    clerk.attach(Arc::new(NoopHolder), None);
+    let mut freeze = Freeze::prepare(&volume.world, &*clerk).await.unwrap();
+    freeze.stop_writers().await.unwrap();
+
+    // Only what is durable counts, and no recovery runs.
+    volume.disk.crash_to_flushed();
+    let report =
+        fs::check::check(volume.disk.open(blockstore::Fence(u64::MAX)), None).await.unwrap();
+    let needs_replay = |it: &fs::check::Finding| matches!(it, fs::check::Finding::LogInUse { .. });
+    assert!(!report.findings.iter().any(|it| it.is_damage() || needs_replay(it)), "{report:#?}");
+    let snapshot = Volume::on(volume.disk).await.mount().await;
+    assert_eq!(snapshot.find(dir, "two").await.unwrap().attributes.ino, files[1]);
+    for ino in files {
+        assert!(snapshot.content(ino).await == content);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn barrier_stops_writers_but_not_readers() {
+    let (volume, a, b) = two().await;
+    let ino = a.file(ROOT, "file", b"old").await;
+    let clerk = volume.locks.open("snapshot").await.unwrap();
+    clerk.attach(Arc::new(NoopHolder), None);
+    let mut freeze = Freeze::prepare(&volume.world, &*clerk).await.unwrap();
+    freeze.stop_writers().await.unwrap();
+
+    let fs = Arc::clone(&a.fs);
+    let write = tokio::spawn(async move { fs.write(ino, 0, Bytes::from("new")).await });
+    volume.world.clock.sleep(Duration::from_millis(100)).await;
+    assert_eq!(b.content(ino).await, b"old");
+    assert!(!write.is_finished());
+    drop(freeze);
+    clerk.close().await.unwrap();
+    write.await.unwrap().unwrap();
+    assert_eq!(b.content(ino).await, b"new");
+    close(volume, a, b).await;
+}
