@@ -156,6 +156,7 @@ class Run:
         programs.sqlite(local, remote)
         programs.fio(local, remote, fio_size, self._latency, rng)
         programs.word_count(local, remote, self._source, self._cluster.program)
+        programs.restore_from_snapshot(local, remote, self._cluster)
         programs.remove_all(remote)
         expect_equal("the removed tree exists", (local / "tree").exists(), False)
         return fio_size

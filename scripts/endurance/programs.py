@@ -7,6 +7,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from cluster import Cluster
 from commands import expect_equal, run
 from latency import Latency
 
@@ -115,6 +116,18 @@ def fio(local: Path, remote: Path, size: int, latency: Latency, rng: random.Rand
             # of threads still finds a long wait in such a run.
             if slowest <= elapsed:
                 latency.record(f"{call} of fio", slowest)
+
+
+def restore_from_snapshot(local: Path, remote: Path, cluster: Cluster) -> None:
+    """Deletes the git repository after a snapshot, and copies it back on the other mount."""
+    run(cluster.program, "snapshot", "create", cluster.data, "endurance")
+    run("rm", "-r", local / "tree")
+    mount = next(mount for mount in cluster.mounts if remote.is_relative_to(mount))
+    saved = mount / ".snapshots/endurance" / remote.relative_to(mount)
+    run("cp", "-a", saved / "tree", remote)
+    run(cluster.program, "snapshot", "delete", cluster.data, "endurance")
+    run("git", "-C", local / "tree", "fsck", "--strict")
+    expect_equal("git status", run("git", "-C", local / "tree", "status", "--porcelain"), "")
 
 
 def word_count(local: Path, remote: Path, source: SourceTree, program: Path) -> None:
