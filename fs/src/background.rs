@@ -20,6 +20,8 @@ use crate::{
 
 /// How often the background tasks check for due work.
 const TICK: Duration = Duration::from_secs(1);
+/// The ticks that committed quota usage waits for a checkpoint, after which other mounts see it.
+const MAX_LEDGER_TICKS: u64 = 3;
 /// How often a mount looks for orphans that dead mounts left in its inode segment.
 const ORPHAN_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// How long orphans accumulate before they are freed together.
@@ -193,9 +195,13 @@ async fn orphan_scan_task(fs: Arc<Fs>, _signalled: bool) {
 
 async fn checkpoint_task(fs: Arc<Fs>, signalled: bool) {
     let used = fs.journal.get().map_or(0, Journal::used);
+    let mut max_age = fs.config.data_push_after.as_secs().max(1);
+    if fs.state.lock().journal.ledger_needs_checkpoint() {
+        max_age = max_age.min(MAX_LEDGER_TICKS);
+    }
     let tick = CheckpointTick {
         requested: signalled,
-        max_age: fs.config.data_push_after.as_secs().max(1),
+        max_age,
         has_records: used > 0,
         is_filling_up: used > CHECKPOINT_THRESHOLD,
     };

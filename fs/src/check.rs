@@ -10,6 +10,7 @@
 
 mod inodes;
 mod quiesce;
+mod quotas;
 mod space;
 pub(crate) mod tree;
 mod xattrs;
@@ -231,6 +232,7 @@ struct Check<'a> {
     /// The extents of each directory, indexed by trie depth.
     directories: BTreeMap<InodeNo, Vec<Option<Extent>>>,
     pending: xattrs::Pending,
+    charges: quotas::Charges,
 }
 
 /// Checks the volume on `disk` without modifying it.
@@ -252,6 +254,7 @@ pub async fn check(disk: Arc<dyn VirtualDisk>, locks: Option<&dyn Locks>) -> Res
         extents: BTreeMap::new(),
         directories: BTreeMap::new(),
         pending: xattrs::Pending::default(),
+        charges: quotas::Charges::default(),
     };
     let result = check.run_passes().await;
     check.locks.release().await?;
@@ -267,6 +270,7 @@ impl Check<'_> {
         self.inodes().await?;
         self.xattrs().await?;
         self.tree().await?;
+        self.quotas().await?;
         self.locks.block_new_segments(LOCK_NEW_SPACE_SEGMENT).await?;
         self.space().await?;
         // Check the journals last, after the mounts have written everything back.

@@ -67,7 +67,9 @@ pub enum Error {
     /// A structure on the disk is corrupt.
     #[error("damaged: {0}; run fsck")]
     Damaged(String),
-    /// The volume has no file system, or one that this program cannot use.
+    /// The volume has no file system, or one that this program cannot use. This variant also
+    /// carries the errors of quotas, such as [`Error::quota_exceeded`], because a released enum
+    /// cannot get new variants.
     #[error("{0}")]
     Format(String),
     /// The virtual disk failed.
@@ -84,7 +86,23 @@ impl From<crate::layout::Damaged> for Error {
     }
 }
 
+const QUOTA_EXCEEDED: &str =
+    "disk quota exceeded: delete files, or raise the limit with `plumeria quota set`";
+const CROSSES_QUOTA: &str = "cannot move or link across a quota's boundary: copy instead";
+
 impl Error {
+    /// A change would exceed a limit of a directory quota (`EDQUOT`).
+    #[must_use]
+    pub fn quota_exceeded() -> Self {
+        Self::Format(QUOTA_EXCEEDED.to_owned())
+    }
+
+    /// A rename or link would take an inode into or out of a directory quota (`EXDEV`).
+    #[must_use]
+    pub fn crosses_quota() -> Self {
+        Self::Format(CROSSES_QUOTA.to_owned())
+    }
+
     /// Whether a retry may succeed. A full disk counts, because files may be deleted.
     pub(crate) const fn is_transient(&self) -> bool {
         matches!(
@@ -105,7 +123,11 @@ impl Error {
     /// The errno for the kernel.
     #[must_use]
     pub const fn errno(&self) -> i32 {
+        const EDQUOT_TEXT: &[u8] = QUOTA_EXCEEDED.as_bytes();
+        const EXDEV_TEXT: &[u8] = CROSSES_QUOTA.as_bytes();
         match self {
+            Self::Format(text) if matches!(text.as_bytes(), EDQUOT_TEXT) => 122,
+            Self::Format(text) if matches!(text.as_bytes(), EXDEV_TEXT) => 18,
             Self::NotPermitted => 1,
             Self::NotFound => 2,
             Self::NoSuchPlace => 6,

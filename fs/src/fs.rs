@@ -114,10 +114,18 @@ impl Fs {
 
     /// Checks that the features allow writing, and starts a journal in the first free slot.
     pub(crate) async fn claim_journal(&self, slots: u32) -> Result<(), Error> {
-        self.check_features(true).await?;
         for slot in 0..slots {
             let span = Span::one(journal_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
+                // The features are read under the slot's lock, because the slot's previous holder
+                // may have enabled quotas and left a ledger.
+                if let Err(error) = self.check_features(true).await {
+                    self.locks.give_up(span).await?;
+                    return Err(error);
+                }
+                if self.journal.get().is_none() {
+                    self.load_ledger(slot).await?;
+                }
                 let disk = Arc::clone(&self.disk);
                 let journal = Journal::start(disk, self.locks.session(), slot).await?;
                 // If the caller starts the file system twice, the first journal stays in use.

@@ -12,6 +12,7 @@ use crate::{
         hash::{HashKey, NameHash},
         inode::{FileType, Inode, InodeBlock, Timestamp},
         journal_header::JournalHeader,
+        quota::{LedgerEntry, LedgerPage, Limits, QuotaId, QuotaRecord, Usage},
         record::{Change, Lsn, Record},
         superblock::{self, Superblock},
         text::TextPage,
@@ -39,6 +40,8 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| Index::decode(input).ok()?.find_free(1).map(drop),
         samples: || vec![b"\x01\x20\0\0\x10\0\0a".into()],
     },
+    Decoder { name: "quota record", decode: quota_record, samples: quota_records },
+    Decoder { name: "quota ledger", decode: quota_ledger, samples: quota_ledgers },
     Decoder { name: "ACL", decode: acl, samples: acls },
     Decoder {
         name: "allocation map",
@@ -140,6 +143,33 @@ fn xattr_page(input: &[u8]) -> Option<()> {
 fn xattr_pages() -> Vec<Vec<u8>> {
     let text = xattrs::encode(&Xattrs::from([(b"user.a".into(), b"value".into())]));
     text.into_iter().map(|text| TextPage::of(&text).bytes()[..64].into()).collect()
+}
+
+fn quota_record(input: &[u8]) -> Option<()> {
+    let record = QuotaRecord::decode(&TextPage::of(input)).ok()??;
+    assert_eq!(QuotaRecord::decode(&record.encode()), Ok(Some(record)));
+    Some(())
+}
+
+fn quota_records() -> Vec<Vec<u8>> {
+    let (limits, grants) = (Limits::default(), vec![(3, Usage::ONE_INODE)]);
+    let record = QuotaRecord { root: InodeNo::ROOT, limits, is_complete: true, grants };
+    vec![record.encode().text().into()]
+}
+
+fn quota_ledger(input: &[u8]) -> Option<()> {
+    let page = LedgerPage::decode(&TextPage::of(input)).ok()?;
+    assert_eq!(LedgerPage::decode(&page.encode()), Ok(page));
+    Some(())
+}
+
+fn quota_ledgers() -> Vec<Vec<u8>> {
+    let sample = |quota| {
+        let mut page = LedgerPage::new(SESSION);
+        page.put(quota, LedgerEntry { used: Usage::ONE_INODE, unwritten_bytes: 5 });
+        page.encode().text().into()
+    };
+    QuotaId::new(1).into_iter().map(sample).collect()
 }
 
 fn acl(input: &[u8]) -> Option<()> {

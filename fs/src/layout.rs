@@ -21,6 +21,7 @@ pub mod hash;
 pub mod inline;
 pub mod inode;
 pub mod journal_header;
+pub mod quota;
 pub mod record;
 pub mod superblock;
 pub mod text;

@@ -17,6 +17,7 @@
 //! | `writeback` | Writing dirty file data to its extents |
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
+//! | [`quota`] | Directory quotas |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
@@ -50,6 +51,7 @@ pub mod mkfs;
 mod monitoring;
 mod ops;
 pub mod path;
+pub mod quota;
 mod remount;
 pub mod salvage;
 mod space;

@@ -125,6 +125,7 @@ impl Tx<'_> {
             return Ok(());
         }
         let has_no_extents = inode.extents().next().is_none() && !inode.has_xattrs();
+        self.unlink_from_quota(ino)?;
         let is_busy = self.state.cache.is_busy(ino);
         let is_open = self.state.open_files.is_open(ino);
         if has_no_extents && !is_busy && !is_open && self.fs.is_sole_user(ino) {

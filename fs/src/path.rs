@@ -16,6 +16,10 @@ use crate::{
 
 /// The most bytes in one read or write call.
 const MAX_IO_BYTES: usize = 1 << 20;
+/// The most components in the result of [`of_directory`]. A damaged tree may have a cycle.
+const MAX_DEPTH: usize = 4096;
+/// The entries that [`of_directory`] lists at a time.
+const SEARCH_BATCH: usize = 1024;
 
 /// The components of `path`.
 fn components(path: &str) -> impl Iterator<Item = &str> {
@@ -70,6 +74,33 @@ pub async fn exists(fs: &Fs, path: &str) -> Result<bool, Error> {
 /// As [`stat`].
 pub async fn resolve(fs: &Fs, path: &str) -> Result<InodeNo, Error> {
     Ok(stat(fs, path).await?.ino)
+}
+
+/// The path of the directory `dir`. This searches each directory above it.
+///
+/// # Errors
+/// [`Error::Stale`] if the directory was removed; [`Error::NotFound`] if it was moved meanwhile.
+pub async fn of_directory(fs: &Fs, mut dir: InodeNo) -> Result<String, Error> {
+    let mut names = Vec::new();
+    while dir != InodeNo::ROOT {
+        if names.len() == MAX_DEPTH {
+            return Err(Error::NameTooLong);
+        }
+        let parent = fs.lookup_parent(dir).await?.attributes.ino;
+        fs.forget(parent, 1);
+        let mut cookie = 0;
+        let name = loop {
+            let entries = fs.readdir(parent, cookie, SEARCH_BATCH, false).await?;
+            cookie = entries.last().ok_or(Error::NotFound)?.cookie;
+            if let Some(entry) = entries.into_iter().find(|entry| entry.ino == dir) {
+                break entry.name;
+            }
+        };
+        names.push(escape(&name).to_string());
+        dir = parent;
+    }
+    names.reverse();
+    Ok(format!("/{}", names.join("/")))
 }
 
 /// Creates the directory `path` and its missing ancestors.

@@ -115,6 +115,10 @@ impl State {
     pub(crate) fn drop_inode(&mut self, ino: InodeNo) {
         let Some(mut cached) = self.cache.remove_inode(ino) else { return };
         self.writeback.dequeue(&mut cached);
+        // A closing mount may have released its journal slot already.
+        if !self.status.is_closing() {
+            self.journal.drop_unwritten_charge(&mut cached);
+        }
         if let Some(error) = cached.error {
             self.open_files.keep_error(ino, error);
         }
@@ -127,6 +131,7 @@ impl State {
         let Some(cached) = cached else { return };
         cached.size = cached.inode.size;
         cached.error = None;
+        self.journal.update_charge(cached);
         self.writeback.dequeue(cached);
         self.cache.update_pages(ino, FilePages::clear);
     }

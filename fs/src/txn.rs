@@ -8,6 +8,8 @@ mod cancel;
 mod driver;
 pub(crate) mod wait;
 
+use std::collections::BTreeMap;
+
 use blockstore::{Offset, PAGE, SECTOR};
 use lockservice::{Mode, Name};
 use world::Wall;
@@ -22,12 +24,14 @@ use crate::{
         geometry::{Extent, InodeNo, LOCK_INODES},
         hash::NameHash,
         inode::{FileType, InodeBlock, Timestamp},
+        quota::{QuotaId, Usage},
         text::TextPage,
     },
     state::{
         State,
         allocator::ExtentClass,
         cache::entry::{CachedPage, Content},
+        gates::GateSnapshot,
     },
 };
 
@@ -66,6 +70,18 @@ pub(crate) enum Need {
     InodeSegment,
     /// A segment with free extents.
     SpaceSegment,
+    /// The exclusive lock of this quota, and the usage of the other mounts.
+    QuotaUsage(QuotaId),
+}
+
+/// The answer to [`Need::QuotaUsage`]. Valid until the quota's lock is revoked.
+#[derive(Clone)]
+pub(crate) struct RecalledUsage {
+    pub quota: QuotaId,
+    /// The usage in the ledger of each journal slot.
+    pub by_slot: BTreeMap<u32, Usage>,
+    /// The gates before the ledgers were read.
+    pub gates: GateSnapshot,
 }
 
 /// A directory entry: the directory, the hash of the name, and the inode.
@@ -176,6 +192,8 @@ pub(crate) struct Tx<'a> {
     access: Access,
     /// The throttle has admitted this write, so the write does not wait again.
     pub admitted: bool,
+    /// The usage of a quota that an earlier attempt asked for.
+    pub recalled: Option<Box<RecalledUsage>>,
     /// Extents reserved in this attempt, by bitmap address and bit.
     pub reservations: Vec<(Offset, u32)>,
     /// Where the next search for a free extent of each class starts.
@@ -197,6 +215,7 @@ impl<'a> Tx<'a> {
             now: None,
             access,
             admitted: false,
+            recalled: None,
             reservations: Vec::new(),
             hints: Vec::new(),
         }

@@ -91,6 +91,7 @@ impl Check<'_> {
         self.count(&inode, kind, orphan);
         self.record_extents(ino, &inode, kind);
         self.pending.add(ino, &inode);
+        self.charges.add(ino, &inode);
         let node = InodeSummary {
             kind,
             links: inode.links,

@@ -16,7 +16,10 @@ use crate::{
     error::Error,
     fs::Fs,
     journal::Trim,
-    layout::geometry::{InodeNo, journal_lock},
+    layout::{
+        geometry::{InodeNo, journal_lock},
+        quota::has_quota_locks,
+    },
     span::has_only_open_locks,
     state::{State, cache::entry::CachedInode, gates::Stage},
 };
@@ -48,6 +51,10 @@ impl Holder for Fs {
         if revocation.scan_detected && !revocation.is_closing {
             self.start_flush_for_scan();
         }
+        let releases_quota = !is_downgrade && has_quota_locks(span);
+        if releases_quota && !revocation.is_closing {
+            self.free_deleted_files(span).await;
+        }
         self.flush_early(span).await;
         if !is_downgrade {
             self.acquire_open_locks(span).await;
@@ -60,7 +67,8 @@ impl Holder for Fs {
             }
         }
         self.state.lock().gates.advance(revocation.gate, Stage::Closed);
-        if let Err(error) = self.flush_span(span).await {
+        let published = if releases_quota { self.publish_usage().await } else { Ok(()) };
+        if let Err(error) = published.and(self.flush_span(span).await) {
             // Unflushed changes cannot be handed over. Recovery must replay the journal instead.
             self.fail(error);
         }

@@ -35,8 +35,10 @@ impl Features {
     pub const INODE_FLAGS: Self = Self { read_only: 1, ..Self::NONE };
     /// Inodes may have an overflow extent for extended attributes.
     pub const LARGE_XATTRS: Self = Self { incompatible: 1, ..Self::NONE };
+    /// Inodes may be charged to directory quotas, whose usage a writer must keep up to date.
+    pub const QUOTAS: Self = Self { read_only: 2, ..Self::NONE };
     /// All features of this program.
-    pub const KNOWN: Self = Self::INODE_FLAGS.union(Self::LARGE_XATTRS);
+    pub const KNOWN: Self = Self::INODE_FLAGS.union(Self::LARGE_XATTRS).union(Self::QUOTAS);
 
     /// The features of either set.
     #[must_use]
@@ -88,7 +90,11 @@ impl Features {
 
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = [(Self::INODE_FLAGS, "inode_flags"), (Self::LARGE_XATTRS, "large_xattrs")];
+        let named = [
+            (Self::INODE_FLAGS, "inode_flags"),
+            (Self::LARGE_XATTRS, "large_xattrs"),
+            (Self::QUOTAS, "quotas"),
+        ];
         let named = named.into_iter().filter(|(feature, _)| self.contains(*feature));
         let mut names: Vec<String> = named.map(|(_, name)| name.to_owned()).collect();
         for (class, bits) in [

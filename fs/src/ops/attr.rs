@@ -154,6 +154,7 @@ impl Tx<'_> {
             Some(FileType::Directory) => return Err(Error::IsDirectory.into()),
             _ => return Err(Error::Invalid.into()),
         }
+        self.admit_size(ino, size)?;
         let cached = &self.state.cache[ino];
         if cached.busy && size < cached.size {
             return Err(Need::Idle(ino).into());

@@ -154,6 +154,7 @@ impl Fs {
             }
             tx.check_vacant(parent, name)?;
             tx.check_unprotected(ino)?;
+            tx.check_quota_link(ino, parent)?;
             if unnamed {
                 tx.link_unnamed(ino, &mut written_back)?;
             }
@@ -242,6 +243,7 @@ impl Tx<'_> {
         let kind = type_of(node.kind);
         let is_directory = kind == FileType::Directory;
         let new = self.inherit(parent, kind, node.mode & PERMISSIONS, caller.umask)?;
+        let quota = self.admit_inode(parent)?;
         let ino = self.allocate_inode()?;
         let (now, parent_inode) = (self.now(), self.inode(parent)?);
         let mut inode =
@@ -257,6 +259,7 @@ impl Tx<'_> {
         }
         (inode.atime, inode.mtime, inode.ctime, inode.btime) = (now, now, now, now);
         inode.links = if is_directory { 2 } else { 1 };
+        inode.quota = quota;
         inode.generation =
             self.state.cache.next_sequence() as u32 ^ (self.fs.locks.newest().0 as u32) << 16;
         match node.kind {

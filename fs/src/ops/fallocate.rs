@@ -57,8 +57,15 @@ impl Fs {
         }
         let end = offset.checked_add(length).filter(|end| *end <= MAX_SIZE);
         let end = end.ok_or(Error::TooLarge)?;
-        let mode_changed =
-            self.run_io(|tx| tx.begin_allocate(ino, what, has_fsetid, groups)).await?;
+        let begin = |tx: &mut Tx<'_>| {
+            let mode_changed = tx.begin_allocate(ino, what, has_fsetid, groups)?;
+            // A request beyond the quota must fail before it zeroes anything.
+            if matches!(what, Allocate::Reserve { .. } | Allocate::Zero { keep_size: false }) {
+                tx.admit_size(ino, end.max(tx.state.cache[ino].size))?;
+            }
+            Ok(mode_changed)
+        };
+        let mode_changed = self.run_io(begin).await?;
         let keep_size = match what {
             Allocate::Reserve { keep_size } => {
                 let deadline = self.new_deadline();

@@ -80,8 +80,8 @@ impl Fs {
     /// Writes all of `data` at `offset`.
     ///
     /// # Errors
-    /// [`Error::TooLarge`], [`Error::NoSpace`], or an unreported error of an earlier write-back of
-    /// this file.
+    /// [`Error::TooLarge`], [`Error::NoSpace`], [`Error::quota_exceeded`], or an unreported
+    /// error of an earlier write-back of this file.
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
         self.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
@@ -211,6 +211,7 @@ impl Tx<'_> {
         }
         self.need_allocation_map(ino)?;
         if end > size {
+            self.admit_size(ino, end)?;
             self.need_last_page(ino)?;
         }
         self.need_partial_pages(ino, offset, end)?;

@@ -120,12 +120,14 @@ impl Tx<'_> {
             Some(target) => self.check_unlink(to.dir, target.0)?,
             None => self.check_mutable(to.dir)?,
         }
+        self.check_quota_rename(source.0, from.dir, to.dir)?;
         self.order_data_before_name(source.0, written_back)?;
         match (mode, target) {
             (RenameMode::Exchange, Some(target)) => {
                 if target.1 == FileType::Directory {
                     self.check_not_within(target.0, from.dir)?;
                 }
+                self.check_quota_rename(target.0, to.dir, from.dir)?;
                 self.order_data_before_name(target.0, written_back)?;
                 self.exchange(from, source, to, target)?;
             }

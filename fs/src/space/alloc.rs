@@ -14,6 +14,7 @@ use crate::{
             BITMAP_BITS, Extent, ExtentKind, InodeNo, LOCK_NEW_INODE_SEGMENT,
             LOCK_NEW_SPACE_SEGMENT, MAX_CLASS, SEGMENTS, SegmentNo, class_slots,
         },
+        quota::RESERVED_SEGMENT,
         version::Version,
     },
     state::cache::entry::Content,
@@ -241,7 +242,7 @@ impl Fs {
         let current = self.state.lock().allocator.space_segment();
         // The current segment is full, or was lost to a mount that freed an extent in it.
         let from = current.map_or(0, |segment| segment.get() + 1);
-        for number in (from..SEGMENTS).chain(0..from) {
+        for number in (from..RESERVED_SEGMENT).chain(0..from) {
             let Some(segment) = SegmentNo::new(number) else { break };
             let lock = segment.space_lock();
             let span = Span::one(lock);

@@ -6,6 +6,7 @@
 
 pub(crate) mod blocks;
 pub(crate) mod inline;
+pub(crate) mod ledger;
 pub(crate) mod record;
 
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ use blockstore::Offset;
 use bytes::Bytes;
 use lockservice::{Name, Span};
 
-use self::{blocks::JournaledBlocks, inline::InlinePages};
+use self::{blocks::JournaledBlocks, inline::InlinePages, ledger::Ledger};
 use crate::{
     layout::{
         geometry::InodeNo,
@@ -63,6 +64,8 @@ pub(crate) struct JournalState {
     checkpointing: JournaledBlocks,
     /// File pages that are journaled with the metadata.
     inline: InlinePages,
+    /// The quota usage that is journaled with the inodes.
+    ledger: Ledger,
     /// The number of finished checkpoints. A metadata load that overlaps one discards its result.
     checkpoints: u64,
     /// Ticks for which something has awaited a checkpoint.
@@ -75,9 +78,9 @@ impl JournalState {
     /// Records a change of the cached inode `ino`.
     pub(crate) fn inode_changed(&mut self, cache: &mut Cache, ino: InodeNo) {
         self.last_change += 1;
-        if let Some(cached) = cache.inode_mut(ino)
-            && !cached.changed
-        {
+        let Some(cached) = cache.inode_mut(ino) else { return };
+        self.update_charge(cached);
+        if !cached.changed {
             cached.changed = true;
             self.changed_inodes.push(ino);
             self.uncommitted_bytes += INODE_RECORD_BYTES;

@@ -14,8 +14,8 @@ use crate::{
     cache::load::CacheAs,
     error::Error,
     fs::Fs,
-    layout::geometry::InodeNo,
-    txn::{Access, Need, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
+    layout::{geometry::InodeNo, quota::QuotaId},
+    txn::{Access, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
 };
 
 /// What a timeout error names as the cause of the wait.
@@ -43,6 +43,7 @@ struct RetryState<'a> {
     admitted: bool,
     /// The operation has waited for a read from the disk.
     is_cache_miss: bool,
+    recalled: Option<Box<RecalledUsage>>,
     pause: Option<WriteBackPause<'a>>,
 }
 
@@ -125,6 +126,7 @@ impl Fs {
         self.admit_writers(state);
         let mut tx = Tx::new(self, state, access);
         tx.admitted = retry.as_ref().is_some_and(|retry| retry.admitted);
+        tx.recalled = retry.as_ref().and_then(|retry| retry.recalled.clone());
         match op(&mut tx).and_then(|result| tx.charge_space().map(|()| result)) {
             Ok(result) => {
                 tx.apply();
@@ -221,7 +223,26 @@ impl Fs {
                 retry.pins.clear();
                 self.with_deadline(deadline, "the lock service", self.take_space_segment()).await
             }
+            Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
         }
+    }
+
+    /// Stops all other mounts from adding to `quota`, and reads their usage.
+    async fn recall_usage(
+        &self,
+        quota: QuotaId,
+        retry: &mut RetryState<'_>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        // Freeing may need a lock that this operation has pinned.
+        retry.pins.clear();
+        self.free_deleted_files(Span::one(quota.lock())).await;
+        let lock = self.lock(retry, quota.lock(), Mode::Exclusive);
+        self.with_deadline(deadline, LOCK_HOLDER, lock).await?;
+        let gates = self.state.lock().gates.snapshot();
+        let by_slot = self.with_deadline(deadline, DISK, self.read_usage(quota)).await?;
+        retry.recalled = Some(Box::new(RecalledUsage { quota, by_slot, gates }));
+        Ok(())
     }
 
     /// Once per operation, takes the locks of the open files that the program will use next.
@@ -331,6 +352,7 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
         Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),
         Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
         Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
+        Need::QuotaUsage(_) => (Cause::Space, None),
         Need::DataCredit(_) | Need::MetadataCredit(_) | Need::InodeSegment | Need::SpaceSegment => {
             (Cause::Space, None)
         }

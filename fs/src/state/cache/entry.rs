@@ -12,6 +12,7 @@ use crate::{
         dirpage::DirPage,
         geometry::ExtentKind,
         inode::{FileType, InodeBlock},
+        quota::Charge,
         text::TextPage,
         version::Version,
     },
@@ -46,14 +47,21 @@ pub(crate) struct CachedInode {
     pub error: Option<Error>,
     /// The last write-back failed for lack of space. Reporting the error does not reset this.
     pub hit_enospc: bool,
+    /// What the mount's ledger counts for the inode now. Maintained by `JournalState`.
+    pub charge: Option<Charge>,
+    /// What the ledger counts for the inode as last journaled. Maintained by `JournalState`.
+    pub(in crate::state) journaled_charge: Option<Charge>,
     /// The number of cached metadata pages of this inode. They are evicted before the inode.
     pub(super) metadata_pages: u32,
 }
 
 impl CachedInode {
     pub(super) fn new(inode: InodeBlock, is_new: bool, disk_epoch: u64) -> Self {
+        let charge = Charge::of(&inode, inode.size).filter(|_| !is_new);
         Self {
             size: inode.size,
+            charge,
+            journaled_charge: charge,
             stale_past_eof: !is_new && inode.extents().next().is_some(),
             inode,
             data: FilePages::default(),

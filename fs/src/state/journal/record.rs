@@ -26,7 +26,7 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    fn of(&self, lock: Name) -> Option<Grant> {
+    pub(super) fn of(&self, lock: Name) -> Option<Grant> {
         self.by_lock.get(&lock).copied()
     }
 }
@@ -36,7 +36,8 @@ impl JournalState {
     pub(crate) fn changed_locks(&self, cache: &Cache) -> impl Iterator<Item = Name> {
         let inodes = self.changed_inodes.iter().filter(|ino| cache.has_inode(**ino));
         let pages = self.changed_pages.iter().filter_map(|at| cache.page(*at));
-        inodes.map(|ino| ino.lock()).chain(pages.map(|page| page.lock)).chain(self.inline.locks())
+        let blocks = inodes.map(|ino| ino.lock()).chain(pages.map(|page| page.lock));
+        blocks.chain(self.inline.locks()).chain(self.ledger.changed_lock())
     }
 
     /// Turns all uncommitted changes into the record that will start at `lsn`.
@@ -45,7 +46,8 @@ impl JournalState {
         let pages = std::mem::take(&mut self.changed_pages);
         self.overestimated_pages.clear();
         self.uncommitted_bytes = 0;
-        let changes = self.take_changes(cache, inodes, pages, lsn, grants);
+        let mut changes = self.take_changes(cache, inodes, pages, lsn, grants);
+        changes.extend(self.take_ledger_changes(lsn, grants));
         Record { changes, inline: self.inline.take_entries(lsn, |lock| grants.of(lock)) }
     }
 
@@ -93,6 +95,7 @@ impl JournalState {
                 tracing::error!(%ino, "inode was changed without its lock; dropping the change");
                 continue;
             };
+            self.ledger.inode_journaled(cached);
             cached.inode.version = self.next_version(grants);
             let image = cached.inode.encode();
             changes.push(Change::whole(at, lock, grant, &image));
@@ -125,7 +128,7 @@ impl JournalState {
         changes
     }
 
-    const fn next_version(&mut self, grants: &Grants) -> Version {
+    pub(super) const fn next_version(&mut self, grants: &Grants) -> Version {
         self.last_version += 1;
         Version { grant: grants.newest.0, counter: self.last_version }
     }

@@ -63,7 +63,7 @@ async fn first_feature_use_raises_the_format() {
     // The other mount started before the feature was enabled.
     b.fs.setxattr(ino, b"user.large", &[2; 3000], XattrMode::Set, ME).await.unwrap();
     b.fs.set_flags(ino, InodeFlags::NOATIME).await.unwrap();
-    assert_eq!(stored(&volume).await, (2, Features::KNOWN));
+    assert_eq!(stored(&volume).await, (2, Features::INODE_FLAGS.union(Features::LARGE_XATTRS)));
     assert_eq!(a.fs.getxattr(ino, b"user.large").await.unwrap(), vec![2; 3000]);
     close(volume, a, b).await;
 }
@@ -161,7 +161,7 @@ async fn unaware_mount_blocks_a_feature() {
     };
     let _reader = volume.mount_with(Config { read_only: true, ..Config::default() }).await;
     assert!(!can_enable(Features { incompatible: 2, ..Features::NONE }).await);
-    let read_only = Features { read_only: 2, ..Features::NONE };
+    let read_only = Features { read_only: Features::KNOWN.read_only + 1, ..Features::NONE };
     assert!(can_enable(read_only).await);
     other.give_up(lock(read_only)).await.unwrap();
     let writer = volume.mount().await;

@@ -1,0 +1,269 @@
+//! Sets and removes quotas. A new quota is incomplete until a scan has charged the existing tree to
+//! it. The scan is a series of ordinary transactions, so it can be interrupted and repeated.
+
+use lockservice::Mode;
+
+use crate::{
+    error::Error,
+    fs::Fs,
+    journal::Trim,
+    layout::{
+        features::Features,
+        geometry::InodeNo,
+        hash::NameHash,
+        inode::FileType,
+        quota::{ID_LIMIT, INDEX_LOCK, Limits, QuotaId, QuotaRecord, Usage, index_address},
+    },
+    path,
+    txn::{Stop, Tx},
+};
+
+/// The most directory entries that one transaction of a scan charges.
+const SCAN_BATCH: usize = 256;
+/// Bounds a walk towards the root, because a damaged tree may have a cycle.
+const MAX_DEPTH: usize = 1 << 16;
+
+/// What one transaction of a scan found.
+#[derive(Default)]
+struct Batch {
+    entries: u64,
+    subdirectories: Vec<InodeNo>,
+    /// A subdirectory that has another quota.
+    nested: Option<InodeNo>,
+    /// Where the directory continues.
+    next: Option<NameHash>,
+}
+
+impl Fs {
+    /// Gives the directory `dir` a quota, or replaces the limits of its quota. For a new or
+    /// incomplete quota this scans the tree, which may be in use, and calls `progress` with the
+    /// number of entries in each batch. The result is durable when the call returns.
+    ///
+    /// # Errors
+    /// [`Error::NotDirectory`]. [`Error::Format`] with the reason if quotas would be nested, the
+    /// volume has no free quota number, or a connected client does not know quotas.
+    pub async fn set_quota(
+        &self,
+        dir: InodeNo,
+        limits: Limits,
+        mut progress: impl FnMut(u64) + Send,
+    ) -> Result<(), Error> {
+        let (quota, is_complete) = match self.run(|tx| tx.change_limits(dir, limits)).await? {
+            Some(existing) => existing,
+            None => {
+                self.check_not_nested(dir).await?;
+                self.enable_features(Features::QUOTAS).await?;
+                (self.create_quota(dir, limits).await?, false)
+            }
+        };
+        if !is_complete {
+            self.scan_tree(quota, dir, &mut progress).await?;
+            self.run(|tx| {
+                tx.hold(quota.lock(), Mode::Exclusive)?;
+                let record = tx.scanned_quota(quota, dir)?;
+                tx.put_quota(quota, &QuotaRecord { is_complete: true, ..record })
+            })
+            .await?;
+        }
+        self.publish_quota_change().await
+    }
+
+    /// Removes the quota of the directory `dir`, in constant time. Returns whether it had one.
+    ///
+    /// # Errors
+    /// [`Error::Stale`] and the general errors.
+    pub async fn remove_quota(&self, dir: InodeNo) -> Result<bool, Error> {
+        let remove = |tx: &mut Tx<'_>| {
+            tx.live(dir)?;
+            match tx.quota_of(dir)? {
+                Some((quota, record)) if record.root == dir => {
+                    tx.delete_quota(quota).map(|()| true)
+                }
+                _ => Ok(false),
+            }
+        };
+        let existed = self.run(remove).await?;
+        self.publish_quota_change().await?;
+        Ok(existed)
+    }
+
+    /// Writes the change in place, where `statfs` on other mounts reads it.
+    async fn publish_quota_change(&self) -> Result<(), Error> {
+        self.sync_metadata().await?;
+        let checkpoint = self.checkpoint(Trim::IfWorthwhile);
+        self.with_deadline(self.new_deadline(), "the virtual disk", checkpoint).await
+    }
+
+    async fn check_not_nested(&self, dir: InodeNo) -> Result<(), Error> {
+        for ancestor in self.run(|tx| tx.ancestors(dir)).await? {
+            if let Some((_, record)) = self.run(|tx| tx.quota_of(ancestor)).await? {
+                return Err(self.nesting_error(record.root).await);
+            }
+        }
+        if self.run(|tx| Ok(tx.live(dir)?.size == 0)).await? {
+            return Ok(());
+        }
+        for other in self.quotas().await? {
+            match self.run(|tx| tx.ancestors(other.root)).await {
+                Ok(above) if above.contains(&dir) => {
+                    return Err(self.nesting_error(other.root).await);
+                }
+                Ok(_) | Err(Error::Stale) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn nesting_error(&self, other: InodeNo) -> Error {
+        let name = match path::of_directory(self, other).await {
+            Ok(path) => format!("{path:?}"),
+            Err(_) => format!("directory {other}"),
+        };
+        Error::Format(format!(
+            "quotas cannot be nested, and {name} of the volume has one: change or remove that quota"
+        ))
+    }
+
+    /// Creates an incomplete quota under the lowest number that no record and no inode has.
+    async fn create_quota(&self, dir: InodeNo, limits: Limits) -> Result<QuotaId, Error> {
+        let record = QuotaRecord { root: dir, limits, is_complete: false, grants: Vec::new() };
+        for quota in (1..ID_LIMIT).filter_map(QuotaId::new) {
+            let created = self.run(|tx| tx.try_create_quota(quota, &record)).await;
+            match created {
+                Ok(true) => return Ok(quota),
+                // A number with a damaged ledger is skipped.
+                Ok(false) | Err(Error::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Error::Format(format!(
+            "all {} quota numbers are in use: remove a quota and delete its tree",
+            ID_LIMIT - 1
+        )))
+    }
+
+    /// Charges the tree from the top down. A new inode in a charged directory is charged when it is
+    /// created, so one pass suffices.
+    async fn scan_tree(
+        &self,
+        quota: QuotaId,
+        root: InodeNo,
+        progress: &mut (impl FnMut(u64) + Send),
+    ) -> Result<(), Error> {
+        let mut pending = vec![(root, NameHash(0))];
+        while let Some((dir, from)) = pending.pop() {
+            let entries = self.run(|tx| tx.scan_entries(quota, dir, from)).await?;
+            let inos: Vec<InodeNo> = entries.iter().map(|(_, ino)| *ino).collect();
+            self.fetch_inodes(&inos, Mode::Exclusive).await?;
+            let batch = self.run(|tx| tx.scan_batch((quota, root), dir, from)).await?;
+            if let Some(nested) = batch.nested {
+                return Err(self.nesting_error(nested).await);
+            }
+            pending.extend(batch.next.map(|next| (dir, next)));
+            pending.extend(batch.subdirectories.into_iter().map(|dir| (dir, NameHash(0))));
+            progress(batch.entries);
+        }
+        Ok(())
+    }
+}
+
+impl Tx<'_> {
+    /// If `dir` has its own quota, replaces the limits, and returns the quota and whether it is
+    /// complete. All grants end, because they were computed from the old limits.
+    fn change_limits(
+        &mut self,
+        dir: InodeNo,
+        limits: Limits,
+    ) -> Result<Option<(QuotaId, bool)>, Stop> {
+        if self.live(dir)?.file_type() != Some(FileType::Directory) {
+            return Err(Error::NotDirectory.into());
+        }
+        let own = self.quota_of(dir)?.filter(|(_, record)| record.root == dir);
+        let Some((quota, record)) = own else { return Ok(None) };
+        let is_complete = record.is_complete;
+        self.put_quota(quota, &QuotaRecord { limits, grants: Vec::new(), ..record })?;
+        Ok(Some((quota, is_complete)))
+    }
+
+    /// The directory `dir` and all directories above it.
+    fn ancestors(&mut self, dir: InodeNo) -> Result<Vec<InodeNo>, Stop> {
+        let (mut ancestors, mut at) = (vec![dir], dir);
+        while at != InodeNo::ROOT {
+            if ancestors.len() > MAX_DEPTH {
+                return Err(Error::Damaged("a directory is its own ancestor".into()).into());
+            }
+            at = self.live(at)?.parent;
+            ancestors.push(at);
+        }
+        Ok(ancestors)
+    }
+
+    /// Stores `record` under the number `quota`, unless that number is in use.
+    fn try_create_quota(&mut self, quota: QuotaId, record: &QuotaRecord) -> Result<bool, Stop> {
+        self.hold(record.root.lock(), Mode::Exclusive)?;
+        self.hold(INDEX_LOCK, Mode::Exclusive)?;
+        let inode = self.live(record.root)?;
+        if inode.links == 0 || inode.file_type() != Some(FileType::Directory) {
+            return Err(Error::NotFound.into());
+        }
+        if self.bitmap(index_address(), INDEX_LOCK)?.get(quota.get())
+            || self.usage_by_slot(quota)?.into_values().sum::<Usage>() != Usage::ZERO
+        {
+            return Ok(false);
+        }
+        if self.quota_of(record.root)?.is_some() {
+            let message = "another quota was set on the directory meanwhile: try again";
+            return Err(Error::Format(message.into()).into());
+        }
+        self.inode_mut(record.root)?.quota = quota.get();
+        self.bitmap_mut(index_address(), INDEX_LOCK)?.put(quota.get(), true);
+        self.put_quota(quota, record)?;
+        Ok(true)
+    }
+
+    /// The record of the quota that a scan of `root` works for.
+    fn scanned_quota(&mut self, quota: QuotaId, root: InodeNo) -> Result<QuotaRecord, Stop> {
+        let record = self.quota_record(quota)?.filter(|record| record.root == root);
+        let removed = || Error::Format("the quota was removed while its tree was counted".into());
+        Ok(record.ok_or_else(removed)?)
+    }
+
+    /// The next batch of entries of `dir`. There are none if the directory was removed.
+    fn scan_entries(
+        &mut self,
+        quota: QuotaId,
+        dir: InodeNo,
+        mut from: NameHash,
+    ) -> Result<Vec<(NameHash, InodeNo)>, Stop> {
+        let inode = self.inode(dir)?;
+        if inode.file_type() != Some(FileType::Directory) || inode.quota != quota.get() {
+            return Ok(Vec::new());
+        }
+        let entries = self.list(dir, &mut from, SCAN_BATCH)?;
+        Ok(entries.into_iter().map(|entry| (entry.hash, entry.ino)).collect())
+    }
+
+    fn scan_batch(
+        &mut self,
+        (quota, root): (QuotaId, InodeNo),
+        dir: InodeNo,
+        from: NameHash,
+    ) -> Result<Batch, Stop> {
+        let entries = self.scan_entries(quota, dir, from)?;
+        self.scanned_quota(quota, root)?;
+        let mut batch = Batch { entries: entries.len() as u64, ..Batch::default() };
+        for (_, ino) in &entries {
+            // A file with a hard link in the tree of another quota stays charged to that one.
+            let owner = self.adopt(*ino, quota)?;
+            match self.live(*ino)?.file_type() {
+                Some(FileType::Directory) if owner == quota => batch.subdirectories.push(*ino),
+                Some(FileType::Directory) => batch.nested = Some(*ino),
+                _ => {}
+            }
+        }
+        let last = entries.get(SCAN_BATCH - 1).filter(|(hash, _)| *hash < NameHash::LAST);
+        batch.next = last.map(|(hash, _)| NameHash(hash.0 + 1));
+        Ok(batch)
+    }
+}

@@ -1,0 +1,147 @@
+//! Reports the limits and the usage of quotas, to tools and to `statfs`.
+
+use std::time::Duration;
+
+use blockstore::{Offset, PAGE};
+use bytes::Bytes;
+use lockservice::{Mode, Span};
+
+use crate::{
+    error::Error,
+    fs::Fs,
+    layout::{
+        bitmap::Bitmap,
+        geometry::{INODE_BYTES, InodeNo},
+        inode::Inode,
+        quota::{Limits, QuotaId, QuotaRecord, Usage, index_address},
+        text::TextPage,
+    },
+    types::Statfs,
+};
+
+/// How long `statfs` waits for an inode that is not cached, before it reports the whole volume.
+const INODE_READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A quota and its usage.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Quota {
+    /// The directory at the top of the tree.
+    pub root: InodeNo,
+    /// The limits.
+    pub limits: Limits,
+    /// The sum of the sizes of the regular files.
+    pub used_bytes: u64,
+    /// The number of inodes.
+    pub used_inodes: u64,
+    /// `false` until [`Fs::set_quota`] has counted the whole tree. No limit applies before that.
+    pub is_complete: bool,
+}
+
+impl Fs {
+    /// The quota that `ino` is charged to. The usage is exact, because every mount is made to
+    /// publish its part. A session with a read-only certificate cannot do that, and gets the usage
+    /// of [`Fs::statfs_at`].
+    ///
+    /// # Errors
+    /// [`Error::Stale`] and the general errors.
+    pub async fn quota(&self, ino: InodeNo) -> Result<Option<Quota>, Error> {
+        match QuotaId::new(self.run(|tx| Ok(tx.live(ino)?.quota)).await?) {
+            Some(quota) => self.exact_quota(quota).await,
+            None => Ok(None),
+        }
+    }
+
+    /// All quotas of the volume, each as [`Fs::quota`] reports it.
+    ///
+    /// # Errors
+    /// The general errors.
+    pub async fn quotas(&self) -> Result<Vec<Quota>, Error> {
+        let index = self.read_unlocked(index_address(), PAGE);
+        let index = self.with_deadline(self.new_deadline(), "the virtual disk", index).await?;
+        let numbers: Vec<u32> = Bitmap::decode(&index)?.ones().collect();
+        let mut quotas = Vec::new();
+        for quota in numbers.into_iter().filter_map(QuotaId::new) {
+            quotas.extend(self.exact_quota(quota).await?);
+        }
+        Ok(quotas)
+    }
+
+    /// As [`Fs::statfs`], but a limit of the quota of `ino` takes the place of the volume's size.
+    /// Takes no lock, so the changes of other mounts count only after their next checkpoint.
+    ///
+    /// # Errors
+    /// As [`Fs::statfs`], or if the quota cannot be read.
+    pub async fn statfs_at(&self, ino: InodeNo) -> Result<Statfs, Error> {
+        let mut stat = self.statfs().await?;
+        let Some(quota) = self.quota_number(ino).await else { return Ok(stat) };
+        let read = self.published_quota(quota);
+        let quota = self.with_deadline(self.new_deadline(), "the virtual disk", read).await?;
+        let Some(quota) = quota.filter(|quota| quota.is_complete) else { return Ok(stat) };
+        if let Some(limit) = quota.limits.bytes {
+            // `df` hides a file system without blocks.
+            stat.blocks = (limit / PAGE).max(1);
+            stat.free = stat.free.min(limit.saturating_sub(quota.used_bytes) / PAGE);
+        }
+        if let Some(limit) = quota.limits.inodes {
+            stat.inodes = limit;
+            stat.free_inodes = stat.free_inodes.min(limit.saturating_sub(quota.used_inodes));
+        }
+        Ok(stat)
+    }
+
+    /// The quota in the inode `ino`, read without its lock.
+    async fn quota_number(&self, ino: InodeNo) -> Option<QuotaId> {
+        let cached = self.state.lock().cache.inode(ino).map(|cached| cached.inode.quota);
+        if cached.is_some() || !ino.is_valid() {
+            return QuotaId::new(cached?);
+        }
+        let read = self.read_unlocked(ino.address(), INODE_BYTES);
+        let block = self.world.until(self.world.clock.now() + INODE_READ_TIMEOUT, read).await;
+        QuotaId::new(Inode::decode(&block.ok()?.ok()?).ok()??.quota)
+    }
+
+    async fn exact_quota(&self, quota: QuotaId) -> Result<Option<Quota>, Error> {
+        let read = async {
+            if self.locks.session().is_read_only() {
+                return self.published_quota(quota).await;
+            }
+            let span = Span::one(quota.lock());
+            self.free_deleted_files(span).await;
+            let _pin = self.acquire(span, Mode::Exclusive).await?;
+            self.published_quota(quota).await
+        };
+        self.with_deadline(self.new_deadline(), "the usage of other mounts", read).await
+    }
+
+    /// The quota with this mount's current usage and the published usage of the others.
+    async fn published_quota(&self, quota: QuotaId) -> Result<Option<Quota>, Error> {
+        let page = TextPage::decode(&self.read_unlocked(quota.address(), PAGE).await?)?;
+        let Some(record) = QuotaRecord::decode(&page)? else { return Ok(None) };
+        let mut by_slot = self.read_usage(quota).await?;
+        let state = self.state.lock();
+        let ledger = state.journal.ledger();
+        by_slot.extend(ledger.slot().map(|slot| (slot, ledger.usage(quota))));
+        let total: Usage = by_slot.into_values().sum();
+        Ok(Some(Quota {
+            root: record.root,
+            limits: record.limits,
+            used_bytes: total.bytes.clamp(0, u64::MAX.into()) as u64,
+            used_inodes: total.inodes.try_into().unwrap_or(0),
+            is_complete: record.is_complete,
+        }))
+    }
+
+    /// The newest version of a metadata block that this mount can see without a lock.
+    async fn read_unlocked(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
+        let in_memory = {
+            let state = self.state.lock();
+            let cached = state.cache.page(at).map(|it| Bytes::copy_from_slice(it.content.bytes()));
+            cached.or_else(|| state.journal.image(at).cloned())
+        };
+        match in_memory {
+            Some(bytes) => Ok(bytes),
+            None => Ok(self.disk.read(at, length).await?),
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Exchanges usage between mounts. Each mount writes only the ledger of its own journal slot, and
+//! reads the others from the disk. A mount publishes its ledger before it gives up a quota's lock.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use blockstore::{PAGE, SECTOR, VirtualDisk};
+use futures_util::future::try_join_all;
+use lockservice::{SessionId, Span};
+
+use crate::{
+    disk::RETRY_INTERVAL,
+    error::Error,
+    fs::Fs,
+    journal::Trim,
+    layout::{
+        Damaged,
+        features::Features,
+        geometry::{InodeNo, JOURNAL_SLOTS, journal_start},
+        journal_header::JournalHeader,
+        quota::{LEDGER_PAGES, LedgerPage, QuotaId, Usage, ledger_address},
+        text::TextPage,
+    },
+    state::{State, journal::ledger::Ledger},
+};
+
+/// Bounds the wait for deleted files. Freeing them may need a lock that the waiting mount holds.
+const FREE_DELETED_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most deleted files that are awaited.
+const MAX_AWAITED_FILES: usize = 4096;
+
+/// Reads page `number` of every ledger. The result is indexed by journal slot.
+async fn read_ledgers(disk: &dyn VirtualDisk, number: u32) -> Result<Vec<LedgerPage>, Error> {
+    let bytes = disk.read(ledger_address(number, 0), u64::from(JOURNAL_SLOTS) * PAGE).await?;
+    let decode = |page| LedgerPage::decode(&TextPage::decode(page)?);
+    Ok(bytes.chunks_exact(PAGE as usize).map(decode).collect::<Result<_, Damaged>>()?)
+}
+
+impl Fs {
+    /// Loads the ledger of `slot`, whose lock was taken before the features were read.
+    pub(crate) async fn load_ledger(&self, slot: u32) -> Result<(), Error> {
+        let mut ledger = Ledger::new(slot, self.locks.session());
+        let pages = if self.features.lock().contains(Features::QUOTAS) { LEDGER_PAGES } else { 0 };
+        let read = |number| async move {
+            let page = async {
+                let stored = self.disk.read(ledger_address(number, slot), PAGE).await?;
+                let stored = TextPage::decode(&stored)?;
+                Ok((number, LedgerPage::decode(&stored)?, stored))
+            };
+            match page.await {
+                // Damage to a quota must not keep the volume from being mounted.
+                Err(
+                    error @ (Error::Damaged(_) | Error::Disk(blockstore::Error::Damaged { .. })),
+                ) => {
+                    tracing::error!(%error, "quota usage is wrong; fsck names the quotas to set again");
+                    Ok(None)
+                }
+                result => result.map(Some),
+            }
+        };
+        for (number, page, stored) in
+            try_join_all((0..pages).map(read)).await?.into_iter().flatten()
+        {
+            ledger.load(number, stored, &page);
+        }
+        self.state.lock().journal.set_ledger(ledger);
+        Ok(())
+    }
+
+    /// The usage of `quota` that each journal slot has published. While this mount holds the
+    /// quota's lock exclusively, no other slot's actual usage is higher.
+    pub(crate) async fn read_usage(&self, quota: QuotaId) -> Result<BTreeMap<u32, Usage>, Error> {
+        let mut ledgers = read_ledgers(&*self.disk, quota.ledger_page()).await?;
+        let writers = (0..).zip(&ledgers).filter(|(_, page)| page.get(quota).unwritten_bytes > 0);
+        let checks = writers.map(|(slot, page)| self.ended_session(slot, page.session));
+        let ended: Vec<SessionId> = try_join_all(checks).await?.into_iter().flatten().collect();
+        if !ended.is_empty() {
+            // A recovery since the first read may have turned unwritten bytes into used ones.
+            ledgers = read_ledgers(&*self.disk, quota.ledger_page()).await?;
+        }
+        let usage = |page: &LedgerPage| {
+            let entry = page.get(quota);
+            let unwritten = if ended.contains(&page.session) { 0 } else { entry.unwritten_bytes };
+            entry.used + Usage::of_bytes(unwritten)
+        };
+        Ok((0..).zip(ledgers.iter().map(usage)).filter(|(_, it)| *it != Usage::ZERO).collect())
+    }
+
+    /// Returns `session` if it no longer has a journal in `slot`.
+    async fn ended_session(
+        &self,
+        slot: u32,
+        session: SessionId,
+    ) -> Result<Option<SessionId>, Error> {
+        let header = JournalHeader::decode(&self.disk.read(journal_start(slot), SECTOR).await?)?;
+        Ok(header.is_none_or(|header| header.session != session).then_some(session))
+    }
+
+    /// Makes this mount's ledger readable on the disk. On a full disk this waits for space, as any
+    /// revocation does.
+    pub(crate) async fn publish_usage(&self) -> Result<(), Error> {
+        while self.state.lock().journal.ledger_needs_commit() {
+            match self.commit_journal().await {
+                Ok(()) => break,
+                Err(Error::NoSpace) => self.world.clock.sleep(RETRY_INTERVAL).await,
+                Err(error) => return Err(error),
+            }
+        }
+        if self.state.lock().journal.ledger_needs_checkpoint() {
+            self.checkpoint(Trim::IfWorthwhile).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits a limited time until the files that this mount has deleted from the quotas of `locks`
+    /// are freed. A file counts until then, and a write must not fail right after an `rm`.
+    pub(crate) async fn free_deleted_files(&self, locks: Span) {
+        let is_pending = |state: &State, ino: InodeNo| {
+            let may_count = state.cache.inode(ino).is_none_or(|cached| {
+                cached.charge.is_some_and(|charge| locks.contains(charge.quota.lock()))
+            });
+            may_count && state.reclaim.is_orphan(ino)
+        };
+        let mut files = {
+            let state = self.state.lock();
+            let mut queued = state.reclaim.batch(MAX_AWAITED_FILES);
+            queued.retain(|ino| is_pending(&state, *ino));
+            queued
+        };
+        if files.is_empty() || self.spawn_reclaim().is_err() {
+            return;
+        }
+        let freed = self.wait_until(|state| {
+            files.retain(|ino| is_pending(state, *ino));
+            files.is_empty()
+        });
+        let timeout = FREE_DELETED_TIMEOUT.min(self.config.patience / 4);
+        // After the timeout the files still count, which errs on the side of the limit.
+        let _ = self.world.until(self.world.clock.now() + timeout, freed).await;
+    }
+}
