@@ -8,6 +8,7 @@ mod mount;
 mod mr;
 pub(crate) mod node;
 mod parse;
+pub(crate) mod quota;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
@@ -127,6 +128,9 @@ pub(crate) enum Command {
     /// Show the volume or change its number of replicas.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Limit the bytes and inodes of directory trees, and show their usage.
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
     /// Check the file system for damage. Blocks writers while it runs.
     ///
     /// The volume may be mounted. The check takes shared locks, which forces every mount to write

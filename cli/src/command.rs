@@ -14,6 +14,7 @@ pub(crate) mod manual;
 pub(crate) mod mount;
 pub(crate) mod mr;
 pub(crate) mod node;
+pub(crate) mod quota;
 pub(crate) mod raft;
 pub(crate) mod recover;
 pub(crate) mod registry;

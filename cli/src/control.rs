@@ -29,6 +29,8 @@ pub(crate) enum Error {
     Unsupported,
     #[error("the mount belongs to another user and was made without allow_other")]
     Denied,
+    #[error("the mounted directory was removed, or the cluster is unreachable")]
+    SubdirGone,
     #[error("write-back failed: {0}")]
     WriteBack(Errno),
 }
@@ -83,6 +85,17 @@ pub(crate) fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Err
 /// Makes the daemon of `mountpoint` write back its whole cache.
 pub(crate) fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
     read_attribute(mountpoint, mount::control::SYNC, timeout).map(drop)
+}
+
+/// The directory of the volume that `mountpoint` shows, or `None` if it shows the whole volume.
+pub(crate) fn subdir(mountpoint: &Path, timeout: Duration) -> Result<Option<String>, Error> {
+    match read_attribute(mountpoint, mount::control::SUBDIR, timeout) {
+        Ok(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
+        Err(Error::WriteBack(Errno::STALE)) => Err(Error::SubdirGone),
+        // An earlier release looks the name up as a stored attribute, which can fail with EIO.
+        Err(Error::Unsupported | Error::WriteBack(Errno::IO)) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Asks where the file `path` is stored. A symbolic link is not followed.

@@ -121,7 +121,7 @@ async fn run(arguments: Arguments, cluster: Option<std::path::PathBuf>, output: 
     let explains_itself = match &arguments.command {
         Command::Mount(mount) => mount.detach,
         Command::Status(_) | Command::Health(_) | Command::Top(_) | Command::Doctor(_) => true,
-        other => matches!(other, Command::Mr(Mr::Run(_))),
+        other => matches!(other, Command::Mr(Mr::Run(_)) | Command::Quota(_)),
     };
     let command = Box::pin(dispatch(world.clone(), arguments, output));
     match cluster.filter(|_| !explains_itself) {
@@ -171,6 +171,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Doctor(doctor) => command::doctor::run(&world, &doctor, timeout, output).await,
         Command::Bench(bench) => command::bench::run(&world, &bench, output).await,
         Command::Fsck(fsck) => command::fsck::run(&world, &fsck, timeout, output).await,
+        Command::Quota(quota) => command::quota::run(&world, &quota, timeout, output).await,
         Command::Raft(raft) => command::raft::run(&world, &raft, timeout, output).await,
         Command::Locks(locks) => command::lock_groups::run(&world, locks, timeout, output).await,
         Command::Sessions(cluster) => {

@@ -24,6 +24,8 @@ pub(crate) struct MountOptions {
     pub(crate) nonempty: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
     pub(crate) http: Option<Address>,
+    /// The directory of the volume to mount instead of its root.
+    pub(crate) subdir: Option<String>,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
     without: Vec<Restriction>,
     extra: ExtraOptions,
@@ -40,6 +42,7 @@ impl Default for MountOptions {
             remount: false,
             nonempty: false,
             http: None,
+            subdir: None,
             without: Vec::new(),
             extra,
         }
@@ -112,6 +115,13 @@ impl MountOptions {
             Some(("http", address)) => {
                 self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
             }
+            Some(("subdir", "")) => {
+                return Err(Failure::usage(format!(
+                    "{}: name a directory of the volume",
+                    invalid()
+                )));
+            }
+            Some(("subdir", path)) => self.subdir = Some(path.to_owned()),
             Some(("log_slow", "off")) => self.extra.log_slower_than = None,
             Some(("log_slow", limit)) => {
                 let limit = humantime::parse_duration(limit).or_fail(Kind::Usage, invalid)?;

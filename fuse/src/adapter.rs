@@ -26,6 +26,7 @@ use crate::{
     response::{
         Created, IoctlOutput, Listing, Offset, OpenDirectory, OpenFile, Reply as _, Written, Xattr,
     },
+    root::Root,
     runner::Runner,
     types::{FileLock, Found, Ino, Kind, LockKind, RenameFlags, SetAttributes},
 };
@@ -40,6 +41,7 @@ pub(crate) struct Adapter<F> {
     pub(crate) fs: Arc<F>,
     pub(crate) runner: Runner,
     pub(crate) raw: Arc<RawDevice>,
+    pub(crate) root: Root,
 }
 
 // Skipped because rustfmt would put each of fuser's many parameters on its own line, and a trait
@@ -61,18 +63,21 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (parent, name) = (Ino(parent.0), name.as_bytes().to_vec());
+        let root = self.root;
+        let (parent, name) = (Ino(root.resolve(parent).0), name.as_bytes().to_vec());
         self.run(Op::Lookup, parent.0, request, reply, |fs| async move {
             // The kernel looks up `.` and `..` only to resolve a file handle.
-            match name.as_slice() {
-                b"." => Box::pin(fs.lookup_inode(parent)).await.map(Found::Entry),
-                b".." => Box::pin(fs.lookup_parent(parent)).await.map(Found::Entry),
-                name => fs.lookup(parent, name).await,
-            }
+            let entry = match name.as_slice() {
+                b"." => Box::pin(fs.lookup_inode(parent)).await?,
+                b".." => Box::pin(fs.lookup_parent(parent)).await?,
+                name => return fs.lookup(parent, name).await,
+            };
+            root.entry(entry).map(Found::Entry)
         });
     }
 
     fn forget(&self, request: &Request, ino: INodeNo, count: u64) {
+        let ino = self.root.resolve(ino);
         self.fs.forget(Ino(ino.0), count);
         self.runner.readers().after_forget(request.request_id().0);
     }
@@ -80,6 +85,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn getattr(
         &self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr,
     ) {
+        let ino = self.root.resolve(ino);
         let handle = handle.map(|handle| handle.0);
         self.run(Op::Getattr, ino.0, request, reply, |fs| async move {
             fs.getattr(Ino(ino.0), handle).await
@@ -90,6 +96,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, _flags: u32,
         _: fuser::StatxMask, reply: fuser::ReplyStatx,
     ) {
+        let ino = self.root.resolve(ino);
         let handle = handle.map(|handle| handle.0);
         self.run(Op::Getattr, ino.0, request, reply, |fs| async move {
             fs.statx(Ino(ino.0), handle).await
@@ -103,6 +110,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>,
         _: Option<fuser::BsdFileFlags>, kill_suid_gid: bool, reply: ReplyAttr,
     ) {
+        let ino = self.root.resolve(ino);
         let mode = mode.map(|mode| (mode & 0o7777) as u16);
         let (atime, mtime) = (atime.map(time_in), mtime.map(time_in));
         let set = SetAttributes { mode, uid, gid, size, atime, mtime };
@@ -134,6 +142,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let parent = self.root.resolve(parent);
         let name = name.as_bytes().to_vec();
         self.run(Op::Unlink, parent.0, request, reply, |fs| async move {
             fs.unlink(Ino(parent.0), &name).await
@@ -141,6 +150,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let parent = self.root.resolve(parent);
         let name = name.as_bytes().to_vec();
         self.run(Op::Rmdir, parent.0, request, reply, |fs| async move {
             fs.rmdir(Ino(parent.0), &name).await
@@ -151,6 +161,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner,
         reply: ReplyEntry,
     ) {
+        let parent = self.root.resolve(parent);
         let (name, target) = (name.as_bytes().to_vec(), target.as_os_str().as_bytes().to_vec());
         let caller = caller(request);
         self.run(Op::Symlink, parent.0, request, reply, |fs| async move {
@@ -162,6 +173,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, parent: INodeNo, name: &OsStr, new_parent: INodeNo,
         new_name: &OsStr, flags: fuser::RenameFlags, _: Option<Owner>, reply: ReplyEmpty,
     ) {
+        let parent = self.root.resolve(parent);
+        let new_parent = self.root.resolve(new_parent);
         let whiteout = flags.contains(fuser::RenameFlags::RENAME_WHITEOUT).then(|| caller(request));
         let flags = RenameFlags {
             no_replace: flags.contains(fuser::RenameFlags::RENAME_NOREPLACE),
@@ -180,6 +193,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn link(
         &self, request: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry,
     ) {
+        let parent = self.root.resolve(parent);
         let name = name.as_bytes().to_vec();
         self.run(Op::Link, ino.0, request, reply, |fs| async move {
             fs.link(Ino(ino.0), Ino(parent.0), &name).await
@@ -202,6 +216,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32,
         _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
     ) {
+        let parent = self.root.resolve(parent);
         let (name, flags) = (name.as_bytes().to_vec(), flags_in(flags));
         let new = new_node(request, Kind::File, mode, umask, 0);
         self.run(Op::Create, parent.0, request, reply, |fs| async move {
@@ -213,6 +228,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, parent: INodeNo, mode: u32, umask: u32, flags: i32,
         _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
     ) {
+        let parent = self.root.resolve(parent);
         let (new, flags) = (new_node(request, Kind::File, mode, umask, 0), flags_in(flags));
         self.run(Op::Create, parent.0, request, reply, |fs| async move {
             Ok(Created(fs.create_unnamed(Ino(parent.0), new, flags).await?, flags))
@@ -269,6 +285,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, _: FileHandle, owner: LockOwner, first: u64,
         last: u64, kind: i32, pid: u32, reply: ReplyLock,
     ) {
+        let ino = self.root.resolve(ino);
         let lock = lock_in(owner, pid, (first, last), kind);
         self.run(Op::Lock, ino.0, request, reply, |fs| async move {
             let lock = lock.ok_or(Errno::INVAL)?;
@@ -306,6 +323,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        let ino = self.root.resolve(ino);
         self.run(Op::Opendir, ino.0, request, reply, |fs| async move {
             Ok(OpenDirectory(Ino(ino.0), fs.opendir(Ino(ino.0)).await?))
         });
@@ -314,6 +332,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn readdir(
         &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory,
     ) {
+        let ino = self.root.resolve(ino);
         self.run(Op::Readdir, ino.0, request, reply, |fs| async move {
             fs.readdir(Ino(ino.0), offset, READDIR_BATCH, false).await
         });
@@ -323,6 +342,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
+        let ino = self.root.resolve(ino);
         let (raw, id) = (self.raw.clone(), request.request_id().0);
         self.run(Op::Readdir, ino.0, request, reply, |fs| async move {
             let entries = fs.readdir(Ino(ino.0), offset, READDIRPLUS_BATCH, true).await?;
@@ -333,6 +353,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn releasedir(
         &self, request: &Request, ino: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty,
     ) {
+        let ino = self.root.resolve(ino);
         self.run(Op::Releasedir, ino.0, request, reply, |fs| async move {
             fs.releasedir(Ino(ino.0), handle.0).await
         });
@@ -341,18 +362,21 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn fsyncdir(
         &self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty,
     ) {
+        let ino = self.root.resolve(ino);
         self.run(Op::Fsync, ino.0, request, reply, |fs| async move {
             fs.fsyncdir(Ino(ino.0)).await
         });
     }
 
-    fn statfs(&self, request: &Request, _: INodeNo, reply: ReplyStatfs) {
-        self.run(Op::Statfs, Ino::ROOT.0, request, reply, |fs| async move { fs.space().await });
+    fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let ino = Ino(self.root.resolve(ino).0);
+        self.run(Op::Statfs, ino.0, request, reply, |fs| async move { fs.space_at(ino).await });
     }
 
     fn getxattr(
         &self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr,
     ) {
+        let ino = self.root.resolve(ino);
         let name = name.as_bytes().to_vec();
         self.run(Op::Getxattr, ino.0, request, reply, |fs| async move {
             Ok(Xattr(fs.getxattr(Ino(ino.0), &name).await?, size))
@@ -360,6 +384,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let ino = self.root.resolve(ino);
         self.run(Op::Listxattr, ino.0, request, reply, |fs| async move {
             let names = fs.listxattr(Ino(ino.0)).await?;
             let list = names.into_iter().flat_map(|name| name.into_iter().chain([0]));
@@ -371,6 +396,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, name: &OsStr, value: &[u8], flags: i32,
         _position: u32, reply: ReplyEmpty,
     ) {
+        let ino = self.root.resolve(ino);
         let Some(mode) = xattr_mode_in(flags) else { return reply.fail(Errno::INVAL) };
         let (name, value, process) = (name.as_bytes().to_vec(), value.to_vec(), process(request));
         self.run(Op::Setxattr, ino.0, request, reply, |fs| async move {
@@ -379,6 +405,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let ino = self.root.resolve(ino);
         let name = name.as_bytes().to_vec();
         self.run(Op::Removexattr, ino.0, request, reply, |fs| async move {
             fs.removexattr(Ino(ino.0), &name).await
@@ -416,6 +443,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, _: FileHandle, _: fuser::IoctlFlags, command: u32,
         input: &[u8], _output_size: u32, reply: fuser::ReplyIoctl,
     ) {
+        let ino = self.root.resolve(ino);
         let command = Command::decode(command, input);
         self.run(Op::Ioctl, ino.0, request, reply, |fs| async move {
             command?.run(&*fs, Ino(ino.0)).await.map(IoctlOutput)

@@ -265,6 +265,12 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Returns the space usage, for `statfs`.
     fn space(&self) -> impl Future<Output = Result<Space>> + Send;
 
+    /// As [`FileSystem::space`], for a `statfs` of the inode `ino`.
+    fn space_at(&self, ino: Ino) -> impl Future<Output = Result<Space>> + Send {
+        let _ = ino;
+        self.space()
+    }
+
     /// The value of an extended attribute; `ENODATA` if there is none.
     fn getxattr(&self, ino: Ino, name: &[u8]) -> impl Future<Output = Result<Bytes>> + Send {
         let _ = (ino, name);

@@ -30,6 +30,7 @@ mod readdir;
 mod readers;
 mod reply_barrier;
 mod response;
+mod root;
 mod runner;
 mod session;
 mod types;

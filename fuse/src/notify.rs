@@ -26,7 +26,7 @@ use self::{
     queue::{Queue, Refused},
 };
 pub use self::{names::StaleName, version::KernelVersion};
-use crate::{readers::Readers, reply_barrier::ReplyBarrier, types::Ino};
+use crate::{readers::Readers, reply_barrier::ReplyBarrier, root::Root, types::Ino};
 
 /// An invalidation timed out: the kernel holds a page or directory lock for a request that has no
 /// reply yet.
@@ -68,6 +68,7 @@ struct Shared {
     barrier: Arc<ReplyBarrier>,
     readers: Arc<Readers>,
     kernel: KernelVersion,
+    root: Root,
 }
 
 /// A lower bound on a file's size, for [`Notifier::send_size_hint`].
@@ -154,6 +155,7 @@ impl Notifier {
         device: &OwnedFd,
         barrier: Arc<ReplyBarrier>,
         readers: Arc<Readers>,
+        root: Root,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             world: world.clone(),
@@ -163,6 +165,7 @@ impl Notifier {
             barrier,
             readers,
             kernel: KernelVersion::detect(),
+            root,
         });
         for _ in 0..THREADS_PER_QUEUE {
             let (pages, for_pages) = (device.try_clone()?, shared.clone());
@@ -294,7 +297,7 @@ impl Shared {
                 started.store(true, Ordering::Relaxed);
             }
             let mut payload = [0; 24];
-            payload[..8].copy_from_slice(&ino.0.to_ne_bytes());
+            payload[..8].copy_from_slice(&self.root.node(*ino).0.to_ne_bytes());
             payload[8..16].copy_from_slice(&offset.to_ne_bytes());
             payload[16..].copy_from_slice(&length.to_ne_bytes());
             let sent = send(device, NOTIFY_INVAL_INODE, &payload);

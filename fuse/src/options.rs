@@ -70,4 +70,6 @@ pub struct ExtraOptions {
     pub lazy_time: bool,
     /// Log the requests that take at least this long. The file system must implement this.
     pub log_slower_than: Option<Duration>,
+    /// The directory to mount instead of [`Ino::ROOT`](crate::Ino::ROOT).
+    pub root: Option<crate::Ino>,
 }

@@ -23,6 +23,7 @@ use crate::{
     readdir::RawDevice,
     readers::Readers,
     reply_barrier::ReplyBarrier,
+    root::Root,
     runner::{PendingOperations, Runner},
 };
 
@@ -91,7 +92,8 @@ pub async fn serve_with<F: FileSystem>(
         readers.clone(),
         options.answer_within,
     );
-    let adapter = Adapter { fs, runner, raw: raw.clone() };
+    let root = Root(extra.root.unwrap_or(crate::Ino::ROOT));
+    let adapter = Adapter { fs, runner, raw: raw.clone(), root };
     let request = MountRequest { options: options.clone(), extra };
     let (at, for_attach) = (path.clone(), world.clone());
     let session = world.blocking(move || request.attach(&for_attach, adapter, &at)).await?;
@@ -99,7 +101,7 @@ pub async fn serve_with<F: FileSystem>(
     let own = Arc::new(OwnMount::find(&path, duplicate(&device)?)?);
     let watcher = FlagWatcher::start(world, own.clone())
         .map_err(|error| Error::io("watching the mount table", error))?;
-    let notifier = Notifier::start(world, &device, barrier, readers.clone())
+    let notifier = Notifier::start(world, &device, barrier, readers.clone(), root)
         .map_err(|error| Error::io("duplicating the FUSE descriptor", error))?;
     readers.set_device(duplicate(&device)?);
     raw.set(Some(device));

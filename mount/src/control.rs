@@ -17,6 +17,10 @@ pub const SYNC: &str = "system.plumeria.sync";
 /// The value is the description that was given to [`serve_with`](crate::serve_with).
 pub const DAEMON: &str = "system.plumeria.daemon";
 
+/// The value is the current path, within the volume, of the directory that is mounted. A mount of
+/// the whole volume does not have this attribute.
+pub const SUBDIR: &str = "system.plumeria.subdir";
+
 /// The value says where the file is stored; see [`decode_layout`]. Reading it takes the file's lock
 /// in shared mode.
 pub const LAYOUT: &str = "system.plumeria.layout";

@@ -61,6 +61,8 @@ pub(crate) struct MountedFs {
     pub(crate) teardown: Teardown,
     /// The value of [`control::DAEMON`].
     pub(crate) description: Bytes,
+    /// The directory of the volume that is mounted.
+    pub(crate) root: fs::InodeNo,
     /// Set once the file system is mounted.
     pub(crate) notifier: RwLock<Option<Notifier>>,
 }
@@ -442,7 +444,11 @@ impl FileSystem for MountedFs {
     }
 
     async fn space(&self) -> Result<Space> {
-        let stat = self.fs().statfs().await.map_err(error_out)?;
+        self.space_at(ino_out(self.root)).await
+    }
+
+    async fn space_at(&self, ino: Ino) -> Result<Space> {
+        let stat = self.fs().statfs_at(ino_in(ino)).await.map_err(error_out)?;
         Ok(Space {
             block_size: stat.block_size,
             blocks: stat.blocks,

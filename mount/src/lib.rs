@@ -18,6 +18,7 @@ mod monitoring;
 mod names;
 mod paths;
 mod size_hints;
+mod subdir;
 mod teardown;
 
 #[doc(hidden)]
@@ -26,3 +27,4 @@ pub use error::Error;
 pub use fuse::{Ended, ExtraOptions, Options, Restriction, abort, mounted, mounts, unmount};
 pub use lifecycle::{Mount, Stats, serve, serve_with};
 pub use monitoring::Monitor;
+pub use subdir::open_subdir;

@@ -10,8 +10,9 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    error::Error, filesystem::MountedFs, in_flight::InFlightIo, invalidate::Invalidator,
-    lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor, teardown::Teardown,
+    convert::ino_in, error::Error, filesystem::MountedFs, in_flight::InFlightIo,
+    invalidate::Invalidator, lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor,
+    teardown::Teardown,
 };
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
@@ -73,7 +74,9 @@ pub async fn serve_with(
         synchronous: options.synchronous,
         teardown: Teardown::new(extra.fuseblk),
         description: description.into(),
+        root: extra.root.map_or(fs::InodeNo::ROOT, ino_in),
     });
+    mounted.reference_root().await?;
     let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;
     world.spawn("mount flags", follow_flags(mounted.clone(), session.flags()));
     let notifier = session.notifier();

@@ -7,6 +7,7 @@ use clap::Args;
 pub(super) const MOUNT_OPTIONS: &str = "\
 Mount options (-o):
   ro, rw                 read-only or read-write
+  subdir=PATH            mount this directory of the volume instead of its root
   sync                   every change is on stable storage when its call returns
   nosuid, nodev, noexec  as in mount(8); `user` implies all three
   noatime                reads do not update access times

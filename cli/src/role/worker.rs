@@ -13,7 +13,7 @@ use wire::{NodeId, Role, ServerHandle};
 use world::{File, World};
 
 use crate::{
-    config,
+    config, control,
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
     role::{
@@ -184,6 +184,7 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
         let mounts = mount_table::all().unwrap_or_default().into_iter();
         let own = mounts.filter(|mount| {
             config::Client::find(&mount.source).is_ok_and(|client| client.cluster == cluster)
+                && shows_whole_volume(&mount.mountpoint)
         });
         own.map(|mount| mount.mountpoint).collect()
     });
@@ -194,6 +195,13 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
         Some((user, dir)) => options.with_task_user(user, dir),
         None => options,
     })
+}
+
+/// Whether a mount answers in time and was made without the option `subdir`.
+fn shows_whole_volume(mountpoint: &std::path::Path) -> bool {
+    let subdir = control::subdir(mountpoint, std::time::Duration::from_secs(2));
+    // The task's user may be able to use a mount that the worker cannot ask.
+    matches!(subdir, Ok(None) | Err(control::Error::Denied))
 }
 
 /// Aborts the process after user code has crashed with a signal. Its memory may be corrupted, so

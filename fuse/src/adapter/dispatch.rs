@@ -46,7 +46,7 @@ impl<F: FileSystem> Adapter<F> {
         new: NewNode,
         reply: ReplyEntry,
     ) {
-        let (parent, name) = (Ino(parent.0), name.as_bytes().to_vec());
+        let (parent, name) = (Ino(self.root.resolve(parent).0), name.as_bytes().to_vec());
         let operation =
             if new.kind == Kind::Directory { Operation::Mkdir } else { Operation::Mknod };
         self.run(operation, parent.0, request, reply, |fs| async move {
@@ -64,6 +64,7 @@ impl<F: FileSystem> Adapter<F> {
         reply: ReplyEmpty,
     ) {
         let Some(lock) = lock else { return reply.fail(Errno::INVAL) };
+        let ino = self.root.resolve(ino);
         let id = request.request_id().0;
         let wait = sleep.then(|| self.runner.interrupts().register(id, process(request)));
         let operation = if sleep { Operation::LockWait } else { Operation::Lock };

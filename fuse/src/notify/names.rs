@@ -80,7 +80,7 @@ impl Shared {
         let expire = stale.expire_only && self.kernel >= EXPIRE_SINCE;
         let flags = if expire { FLAG_EXPIRE_ONLY } else { 0 };
         let length = stale.name.len() as u32;
-        let parent = directory.0.to_ne_bytes();
+        let parent = self.root.node(directory).0.to_ne_bytes();
         [&parent[..], &length.to_ne_bytes(), &flags.to_ne_bytes(), &stale.name, &[0]].concat()
     }
 }

@@ -35,6 +35,11 @@ impl MountedFs {
             let layout = self.check_stale(self.fs().file_layout(ino_in(ino)).await)?;
             return Ok(control::encode_layout(&layout).into());
         }
+        if name == control::SUBDIR.as_bytes() && self.root != fs::InodeNo::ROOT {
+            // Callers take `EIO` for the answer of an earlier release, which has no such mounts.
+            let path = fs::path::of_directory(&self.fs(), self.root).await;
+            return path.map(Bytes::from).map_err(|_| Errno::STALE);
+        }
         if name == control::DAEMON.as_bytes() {
             return Ok(self.description.clone());
         }

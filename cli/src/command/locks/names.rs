@@ -66,6 +66,7 @@ impl Names {
                 format!("(inodes of segment {segment})")
             }
             (geometry::LOCK_SPACE, _) => format!("(free space of segment {segment})"),
+            (fs::layout::quota::LOCK_QUOTAS, _) => "(a directory quota)".to_owned(),
             (geometry::LOCK_JOURNALS, _) => format!("(journal {index})"),
             _ => "(the whole volume)".to_owned(),
         }

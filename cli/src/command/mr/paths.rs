@@ -5,14 +5,19 @@ use std::{
     ffi::OsStr,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 
 use crate::{
+    control,
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
+
+/// How long a mount gets to say which directory of the volume it shows.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The paths of a job. Bytes that are not UTF-8 are escaped with [`fs::path::escape`].
 pub(super) struct JobPaths {
@@ -72,6 +77,12 @@ fn locate(path: &Path) -> Outcome<Located> {
             "{shown} is not inside a Plumeria mount (use --local to run a job on local files)"
         )));
     };
+    let subdir = control::subdir(&mount.mountpoint, MOUNT_TIMEOUT);
+    if subdir.or_fail(Kind::Failed, || format!("cannot find {shown}"))?.is_some() {
+        return Err(Failure::usage(format!(
+            "{shown} is in a mount with the option subdir: jobs need a mount of the whole volume"
+        )));
+    }
     let inside = resolved.strip_prefix(&mount.mountpoint).unwrap_or(&resolved);
     let inside = format!("/{}", escape(inside));
     Ok(Located { inside, mount })

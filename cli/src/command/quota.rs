@@ -1,0 +1,239 @@
+//! `plumeria quota`: sets, shows, lists and removes directory quotas.
+//!
+//! The command opens its own session. A mount serves only to name the cluster and the directory.
+
+use std::{
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use fs::{
+    Fs, InodeNo,
+    quota::{Limits, Quota},
+};
+use indicatif::ProgressBar;
+use serde_json::{Value, json};
+use world::World;
+
+use crate::{
+    args::quota::{QuotaCommand, SetQuota},
+    config::Client,
+    control, diagnose,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
+    output::{self, Output},
+    role::{ClientIdentity, Remote},
+    signals,
+};
+
+/// A path inside a mount.
+struct Target {
+    /// The client configuration file of the mount's cluster.
+    source: PathBuf,
+    /// The path within the volume.
+    inside: String,
+    /// The path as the user gave it, safe to print.
+    shown: String,
+}
+
+/// A quota, and the path of its directory within the volume.
+struct Row {
+    path: String,
+    quota: Quota,
+}
+
+pub(crate) async fn run(
+    world: &World,
+    command: &QuotaCommand,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    match command {
+        QuotaCommand::Set(request) => {
+            let target = locate(&request.dir, timeout)?;
+            let work = async |fs: &Fs| set(fs, &target, request, output).await;
+            print_one(&with_fs(world, &target.source, false, timeout, work).await?, output);
+        }
+        QuotaCommand::Get { path } => {
+            let target = locate(path, timeout)?;
+            let work = async |fs: &Fs| get(fs, &target).await;
+            print_one(&with_fs(world, &target.source, true, timeout, work).await?, output);
+        }
+        QuotaCommand::Ls { cluster } => {
+            let rows = with_fs(world, cluster, true, timeout, list).await?;
+            output.json(&json!({ "quotas": rows.iter().map(Row::json).collect::<Value>() }));
+            print_table(&rows, output);
+        }
+        QuotaCommand::Rm { dir } => {
+            let target = locate(dir, timeout)?;
+            let work = async |fs: &Fs| remove(fs, &target).await;
+            with_fs(world, &target.source, false, timeout, work).await?;
+            output.json(&json!({ "removed": fs::path::display(&target.inside) }));
+            output.line(&format!("removed the quota of {}", target.shown));
+        }
+    }
+    Ok(())
+}
+
+fn locate(path: &Path, timeout: Duration) -> Outcome<Target> {
+    let (shown, owned) = (output::printable(&path.to_string_lossy()), path.to_owned());
+    let cannot = || format!("cannot find {shown}");
+    let resolved = control::with_timeout(timeout, move || owned.canonicalize());
+    let resolved = resolved.or_fail(Kind::Unreachable, cannot)?.or_fail(Kind::Usage, cannot)?;
+    let mount = mount_table::containing(&resolved)?
+        .ok_or_else(|| Failure::usage(format!("{shown} is not inside a Plumeria mount")))?;
+    let root = control::subdir(&mount.mountpoint, timeout).or_fail(Kind::Failed, cannot)?;
+    let rest = resolved.strip_prefix(&mount.mountpoint).unwrap_or(&resolved);
+    let rest = fs::path::escape(rest.as_os_str().as_bytes());
+    let inside = format!("{}/{rest}", root.unwrap_or_default());
+    let inside = format!("/{}", inside.trim_matches('/'));
+    Ok(Target { source: mount.source, inside, shown })
+}
+
+/// Runs `work` on a new connection. The session is closed after a signal too, so that no mount has
+/// to wait for its lease.
+async fn with_fs<T>(
+    world: &World,
+    cluster: &Path,
+    read_only: bool,
+    timeout: Duration,
+    work: impl AsyncFnOnce(&Fs) -> Outcome<T>,
+) -> Outcome<T> {
+    let client = Client::find(cluster)?;
+    let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
+    let connector = ClientIdentity::tool("quota").connector(world, &access, read_only, timeout);
+    let connect = async { Ok(connector.connect().await?) };
+    let connection = diagnose::explain_failure(world, &client, connect).await?;
+    let result = tokio::select! {
+        biased;
+        signal = signals::interrupted() => signal.and(Err(Failure::new(
+            Kind::Interrupted,
+            "interrupted; run the command again to finish",
+        ))),
+        result = work(connection.fs()) => result,
+    };
+    let closed = connection.close(world, timeout).await;
+    let value = result?;
+    closed?;
+    Ok(value)
+}
+
+/// The inode of `target` and the quota that it is charged to.
+async fn find(fs: &Fs, target: &Target) -> Outcome<(InodeNo, Option<Quota>)> {
+    let cannot = || format!("cannot read the quota of {}", target.shown);
+    let ino = fs::path::resolve(fs, &target.inside).await.or_fail(Kind::Failed, cannot)?;
+    Ok((ino, fs.quota(ino).await.or_fail(Kind::Failed, cannot)?))
+}
+
+async fn set(fs: &Fs, target: &Target, request: &SetQuota, output: Output) -> Outcome<Row> {
+    let (dir, existing) = find(fs, target).await?;
+    let old = existing.filter(|quota| quota.root == dir).map(|it| it.limits).unwrap_or_default();
+    let limits = Limits {
+        bytes: request.bytes.map_or(old.bytes, |limit| limit.0),
+        inodes: request.inodes.map_or(old.inodes, |limit| limit.0),
+    };
+    if limits == Limits::default() {
+        return Err(Failure::usage(
+            "a quota needs a limit: give --bytes or --inodes, or use `plumeria quota rm`",
+        ));
+    }
+    // The size of the tree is unknown in advance, so there is no time left to show.
+    let template = "counting the tree: {human_pos} entries, {per_sec}, {elapsed}";
+    let bar = if output.json { ProgressBar::hidden() } else { output::progress_bar(0, template) };
+    let result = fs.set_quota(dir, limits, |entries| bar.inc(entries)).await;
+    drop(bar);
+    let kind = if result == Err(fs::Error::NotDirectory) { Kind::Usage } else { Kind::Failed };
+    result.or_fail(kind, || format!("cannot set a quota on {}", target.shown))?;
+    get(fs, target).await
+}
+
+async fn get(fs: &Fs, target: &Target) -> Outcome<Row> {
+    let (_, quota) = find(fs, target).await?;
+    let missing = || Failure::new(Kind::Failed, format!("{} has no quota", target.shown));
+    Row::new(fs, quota.ok_or_else(missing)?).await
+}
+
+async fn list(fs: &Fs) -> Outcome<Vec<Row>> {
+    let mut rows = Vec::new();
+    for quota in fs.quotas().await.or_fail(Kind::Failed, || "cannot list the quotas".into())? {
+        rows.push(Row::new(fs, quota).await?);
+    }
+    rows.sort_by(|one, other| one.path.cmp(&other.path));
+    Ok(rows)
+}
+
+async fn remove(fs: &Fs, target: &Target) -> Outcome {
+    let cannot = || format!("cannot remove the quota of {}", target.shown);
+    let dir = fs::path::resolve(fs, &target.inside).await.or_fail(Kind::Failed, cannot)?;
+    if fs.remove_quota(dir).await.or_fail(Kind::Failed, cannot)? {
+        return Ok(());
+    }
+    let path = output::printable(&get(fs, target).await?.path);
+    let message =
+        format!("{} has no quota of its own, but belongs to that of {path}", target.shown);
+    Err(Failure::new(Kind::Failed, message))
+}
+
+impl Row {
+    async fn new(fs: &Fs, quota: Quota) -> Outcome<Self> {
+        let path = match fs::path::of_directory(fs, quota.root).await {
+            Ok(path) => fs::path::display(&path),
+            // The directory was moved or removed during the search.
+            Err(fs::Error::NotFound | fs::Error::Stale) => format!("(inode {})", quota.root.0),
+            Err(error) => {
+                return Err(error).or_fail(Kind::Failed, || "cannot find a quota's path".into());
+            }
+        };
+        Ok(Self { path, quota })
+    }
+
+    const fn state(&self) -> &'static str {
+        let Quota { limits, used_bytes, used_inodes, is_complete, .. } = self.quota;
+        if !is_complete {
+            "incomplete"
+        } else if matches!(limits.bytes, Some(limit) if used_bytes >= limit)
+            || matches!(limits.inodes, Some(limit) if used_inodes >= limit)
+        {
+            "full"
+        } else {
+            "ok"
+        }
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "path": self.path,
+            "used_bytes": self.quota.used_bytes,
+            "max_bytes": self.quota.limits.bytes,
+            "used_inodes": self.quota.used_inodes,
+            "max_inodes": self.quota.limits.inodes,
+            "state": self.state(),
+        })
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let Quota { limits, used_bytes, used_inodes, .. } = self.quota;
+        vec![
+            self.path.clone(),
+            output::bytes(used_bytes),
+            limits.bytes.map_or_else(|| "none".to_owned(), output::bytes),
+            used_inodes.to_string(),
+            limits.inodes.map_or_else(|| "none".to_owned(), |limit| limit.to_string()),
+            self.state().to_owned(),
+        ]
+    }
+}
+
+fn print_one(row: &Row, output: Output) {
+    output.json(&row.json());
+    print_table(std::slice::from_ref(row), output);
+}
+
+fn print_table(rows: &[Row], output: Output) {
+    let header = ["directory", "size", "size limit", "inodes", "inode limit", "state"];
+    output.table(&header, rows.iter().map(Row::cells).collect());
+    if rows.iter().any(|row| !row.quota.is_complete) {
+        output.line("an incomplete quota has no effect; `plumeria quota set DIR` finishes it");
+    }
+}
