@@ -199,7 +199,7 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
 
 /// Whether a mount answers in time and was made without the option `subdir`.
 fn shows_whole_volume(mountpoint: &std::path::Path) -> bool {
-    let subdir = control::subdir(mountpoint, std::time::Duration::from_secs(2));
+    let subdir = control::subdir(mountpoint, Duration::from_secs(2));
     // The task's user may be able to use a mount that the worker cannot ask.
     matches!(subdir, Ok(None) | Err(control::Error::Denied))
 }

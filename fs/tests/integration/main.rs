@@ -20,6 +20,7 @@ mod holes;
 mod operations;
 mod posix;
 mod prefetch;
+mod quota;
 mod reconnect;
 mod recovery;
 mod salvage;
