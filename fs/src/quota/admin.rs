@@ -82,7 +82,13 @@ impl Fs {
                 _ => Ok(false),
             }
         };
-        let existed = self.run(remove).await?;
+        let existed = match self.run(remove).await {
+            // Otherwise nothing could be created or deleted in the tree any more.
+            Err(Error::Damaged(_) | Error::Disk(blockstore::Error::Damaged { .. })) => {
+                self.run(|tx| tx.delete_unreadable_quota(dir)).await?
+            }
+            result => result?,
+        };
         self.publish_quota_change().await?;
         Ok(existed)
     }
@@ -128,19 +134,20 @@ impl Fs {
     /// Creates an incomplete quota under the lowest number that no record and no inode has.
     async fn create_quota(&self, dir: InodeNo, limits: Limits) -> Result<QuotaId, Error> {
         let record = QuotaRecord { root: dir, limits, is_complete: false, grants: Vec::new() };
+        let mut damage = None;
         for quota in (1..ID_LIMIT).filter_map(QuotaId::new) {
             let created = self.run(|tx| tx.try_create_quota(quota, &record)).await;
             match created {
                 Ok(true) => return Ok(quota),
-                // A number with a damaged ledger is skipped.
-                Ok(false) | Err(Error::Damaged(_)) => {}
+                Ok(false) => {}
+                // A damaged ledger page affects only some of the numbers.
+                Err(error @ Error::Damaged(_)) => damage = Some(error),
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::Format(format!(
-            "all {} quota numbers are in use: remove a quota and delete its tree",
-            ID_LIMIT - 1
-        )))
+        let count = ID_LIMIT - 1;
+        let full = format!("all {count} quota numbers are in use: remove a quota and its tree");
+        Err(damage.unwrap_or(Error::Format(full)))
     }
 
     /// Charges the tree from the top down. A new inode in a charged directory is charged when it is
@@ -184,6 +191,19 @@ impl Tx<'_> {
         let is_complete = record.is_complete;
         self.put_quota(quota, &QuotaRecord { limits, grants: Vec::new(), ..record })?;
         Ok(Some((quota, is_complete)))
+    }
+
+    /// Deletes the quota of `dir` without reading its record, if `dir` is the top of its tree.
+    fn delete_unreadable_quota(&mut self, dir: InodeNo) -> Result<bool, Stop> {
+        let inode = self.live(dir)?;
+        let (number, parent) = (inode.quota, inode.parent);
+        let Some(quota) = QuotaId::new(number).filter(|_| parent.is_valid()) else {
+            return Ok(false);
+        };
+        if dir != InodeNo::ROOT && self.live(parent)?.quota == number {
+            return Ok(false);
+        }
+        self.delete_quota(quota).map(|()| true)
     }
 
     /// The directory `dir` and all directories above it.

@@ -14,6 +14,7 @@ use crate::{
         quota::{INDEX_LOCK, QuotaId, QuotaRecord, Usage, index_address},
         text::TextPage,
     },
+    state::cache::entry::Content,
     txn::{Need, Stop, Tx},
 };
 
@@ -33,16 +34,15 @@ impl Tx<'_> {
     }
 
     pub(super) fn put_quota(&mut self, quota: QuotaId, record: &QuotaRecord) -> Result<(), Stop> {
-        self.replace_quota_page(quota, record.encode())
+        *self.text_mut(quota.address(), quota.lock())? = record.encode();
+        Ok(())
     }
 
+    /// Deletes the record without reading it.
     pub(super) fn delete_quota(&mut self, quota: QuotaId) -> Result<(), Stop> {
         self.bitmap_mut(index_address(), INDEX_LOCK)?.put(quota.get(), false);
-        self.replace_quota_page(quota, TextPage::of(&[]))
-    }
-
-    fn replace_quota_page(&mut self, quota: QuotaId, page: TextPage) -> Result<(), Stop> {
-        *self.text_mut(quota.address(), quota.lock())? = page;
+        self.hold(quota.lock(), Mode::Exclusive)?;
+        self.overwrite(quota.address(), quota.lock(), Content::Text(TextPage::of(&[])));
         Ok(())
     }
 

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use blockstore::{Durability, Fence, VirtualDisk as _};
+use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk as _};
 use bytes::Bytes;
 use fs::{
     InodeNo,
     check::{Finding, check},
-    layout::inode::InodeBlock,
+    layout::{
+        geometry::{Extent, ExtentKind, SegmentNo},
+        inode::InodeBlock,
+    },
 };
 
 use lockservice::Locks as _;
@@ -140,5 +143,32 @@ async fn fsck_reports_wrong_usage_and_its_remedy_works() {
         edit_inode(&volume, outside, |inode| inode.quota = number).await;
         let found = texts().await;
         assert!(found.len() == 1 && found[0].contains(text), "{found:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quota_with_a_damaged_page_can_be_set_again() {
+    let extent = Extent::new(ExtentKind::Metadata, 28, SegmentNo::new(65_535).unwrap(), 1).unwrap();
+    // The record of quota 1, and the first ledger page of journal slot 0.
+    for page in [1, 4096] {
+        let volume = Volume::new().await;
+        let m = volume.mount().await;
+        let dir = limited(&m, "q", limits(100, 10)).await;
+        let file = m.file(dir, "f", &[1; 60]).await;
+        m.fs.close().await.unwrap();
+        let at = Offset(extent.address().0 + page * PAGE);
+        let noise = vec![Bytes::from(vec![0xa5; PAGE as usize])];
+        volume.disk.open(Fence(u64::MAX)).write(at, noise, Durability::Now).await.unwrap();
+        let is_reported =
+            |it: &Finding| matches!(it, Finding::BadBlock { at: bad, .. } if *bad == at);
+        assert!(findings(&volume).await.iter().any(is_reported), "page {page}");
+
+        let m = volume.mount().await;
+        assert!(m.fs.remove_quota(dir).await.unwrap());
+        set(&m, dir, limits(100, 10)).await;
+        assert_eq!(usage(&m, dir).await, (60, 2));
+        assert_eq!(errno(append(&m, file, 41).await), EDQUOT);
+        m.fs.close().await.unwrap();
+        assert_eq!(findings(&volume).await, [], "page {page}");
     }
 }
