@@ -223,4 +223,12 @@ async fn reclaim_task(fs: Arc<Fs>, signalled: bool) {
     if has_work && let Err(error) = fs.reclaim().await {
         tracing::warn!(%error, "cannot free deleted files; will retry");
     }
+    if fs.state.lock().journal.take_reclaim_awaited() {
+        // A separate task, because on a full disk the commit waits for further reclaim.
+        fs.world.clone().spawn("publish quota usage", async move {
+            if let Err(error) = fs.publish_usage().await {
+                tracing::debug!(%error, "cannot publish quota usage");
+            }
+        });
+    }
 }

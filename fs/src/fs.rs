@@ -194,6 +194,7 @@ impl Fs {
         // A running batch may still acquire locks and change bitmaps. A closing mount starts no
         // further batch.
         self.wait_until(|state| !state.reclaim.has_running_batch()).await?;
+        self.state.lock().update_deleted_usage();
         self.sync().await?;
         self.checkpoint(Trim::Now).await
     }

@@ -166,7 +166,7 @@ fn quota_ledger(input: &[u8]) -> Option<()> {
 fn quota_ledgers() -> Vec<Vec<u8>> {
     let sample = |quota| {
         let mut page = LedgerPage::new(SESSION);
-        page.put(quota, LedgerEntry { used: Usage::ONE_INODE, unwritten_bytes: 5 });
+        page.put(quota, LedgerEntry { used: Usage::ONE_INODE, ..LedgerEntry::default() });
         page.encode().text().into()
     };
     QuotaId::new(1).into_iter().map(sample).collect()

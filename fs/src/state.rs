@@ -17,6 +17,7 @@ pub(crate) mod journal;
 mod memory;
 pub(crate) mod open_files;
 pub(crate) mod prefetch;
+mod quota;
 pub(crate) mod reclaim;
 pub(crate) mod revocation;
 pub(crate) mod status;

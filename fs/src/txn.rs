@@ -8,8 +8,6 @@ mod cancel;
 mod driver;
 pub(crate) mod wait;
 
-use std::collections::BTreeMap;
-
 use blockstore::{Offset, PAGE, SECTOR};
 use lockservice::{Mode, Name};
 use world::Wall;
@@ -24,7 +22,7 @@ use crate::{
         geometry::{Extent, InodeNo, LOCK_INODES},
         hash::NameHash,
         inode::{FileType, InodeBlock, Timestamp},
-        quota::{QuotaId, Usage},
+        quota::{QuotaId, UsageBySlot},
         text::TextPage,
     },
     state::{
@@ -72,14 +70,17 @@ pub(crate) enum Need {
     SpaceSegment,
     /// The exclusive lock of this quota, and the usage of the other mounts.
     QuotaUsage(QuotaId),
+    /// The freeing of deleted files, on any mount, that makes room in a quota.
+    QuotaReclaim,
 }
 
 /// The answer to [`Need::QuotaUsage`]. Valid until the quota's lock is revoked.
 #[derive(Clone)]
 pub(crate) struct RecalledUsage {
     pub quota: QuotaId,
-    /// The usage in the ledger of each journal slot.
-    pub by_slot: BTreeMap<u32, Usage>,
+    pub by_slot: UsageBySlot,
+    /// The operation may still wait for [`Need::QuotaReclaim`].
+    pub may_wait: bool,
     /// The gates before the ledgers were read.
     pub gates: GateSnapshot,
 }

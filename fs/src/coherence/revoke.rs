@@ -51,10 +51,6 @@ impl Holder for Fs {
         if revocation.scan_detected && !revocation.is_closing {
             self.start_flush_for_scan();
         }
-        let releases_quota = !is_downgrade && has_quota_locks(span);
-        if releases_quota && !revocation.is_closing {
-            self.free_deleted_files(span).await;
-        }
         self.flush_early(span).await;
         if !is_downgrade {
             self.acquire_open_locks(span).await;
@@ -67,6 +63,7 @@ impl Holder for Fs {
             }
         }
         self.state.lock().gates.advance(revocation.gate, Stage::Closed);
+        let releases_quota = !is_downgrade && has_quota_locks(span);
         let published = if releases_quota { self.publish_usage().await } else { Ok(()) };
         if let Err(error) = published.and(self.flush_span(span).await) {
             // Unflushed changes cannot be handed over. Recovery must replay the journal instead.

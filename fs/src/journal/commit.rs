@@ -195,6 +195,7 @@ impl Fs {
             return Ok(Append::RenamesPending);
         }
         state.journal.set_renames_must_wait(false);
+        state.update_deleted_usage();
         let last_change = state.journal.last_change();
         if state.journal.uncommitted_bytes() == 0 {
             state.journal.mark_committed(last_change);

@@ -5,6 +5,7 @@
 //! can still replay a journal that changes them.
 
 use std::{
+    collections::BTreeMap,
     iter::Sum,
     ops::{Add, Sub},
 };
@@ -27,10 +28,10 @@ pub(crate) const INDEX_LOCK: Name = Name::new(LOCK_QUOTAS, 0, 0);
 /// The space segment that holds the quota pages. No mount allocates from this segment.
 pub(crate) const RESERVED_SEGMENT: u32 = SEGMENTS - 1;
 /// The number of pages in the ledger of one journal slot.
-pub(crate) const LEDGER_PAGES: u32 = 32;
+pub(crate) const LEDGER_PAGES: u32 = 48;
 /// The most grants in a record.
 pub(crate) const MAX_GRANTS: usize = 128;
-const ENTRIES_PER_PAGE: u32 = 126;
+const ENTRIES_PER_PAGE: u32 = 84;
 /// Quota numbers are below this. Number 0 is unused.
 pub(crate) const ID_LIMIT: u32 = LEDGER_PAGES * ENTRIES_PER_PAGE;
 /// The position of the first ledger page in the reserved extent.
@@ -236,6 +237,32 @@ pub(crate) struct LedgerEntry {
     pub used: Usage,
     /// Growth of files that is only in the mount's cache. Void once the session has ended.
     pub unwritten_bytes: u64,
+    /// The usage of the deleted files that the mount is about to free. Void likewise.
+    pub deleted: Usage,
+}
+
+/// The usage of one quota over all ledgers.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct UsageBySlot(BTreeMap<u32, LedgerEntry>);
+
+impl UsageBySlot {
+    pub(crate) fn insert(&mut self, slot: u32, entry: LedgerEntry) {
+        self.0.insert(slot, entry);
+    }
+
+    /// The usage in the ledger of `slot`, including unwritten data.
+    pub(crate) fn get(&self, slot: u32) -> Usage {
+        self.0.get(&slot).map_or(Usage::ZERO, |it| it.used + Usage::of_bytes(it.unwritten_bytes))
+    }
+
+    pub(crate) fn total(&self) -> Usage {
+        self.0.keys().map(|slot| self.get(*slot)).sum()
+    }
+
+    /// The total once the deleted files are freed.
+    pub(crate) fn total_without_deleted(&self) -> Usage {
+        self.total() - self.0.values().map(|entry| entry.deleted).sum()
+    }
 }
 
 /// One page of a ledger.
@@ -267,6 +294,8 @@ impl LedgerPage {
         for entry in &self.entries {
             entry.used.encode(&mut text);
             text.extend(entry.unwritten_bytes.to_le_bytes());
+            text.extend(u64::try_from(entry.deleted.bytes).unwrap_or(u64::MAX).to_le_bytes());
+            text.extend(entry.deleted.inodes.to_le_bytes());
         }
         TextPage::of(&text)
     }
@@ -279,7 +308,10 @@ impl LedgerPage {
         let mut ledger = Self::new(SessionId(cursor.u64()?));
         while !cursor.rest().is_empty() {
             let used = Usage::decode(&mut cursor)?;
-            ledger.entries.push(LedgerEntry { used, unwritten_bytes: cursor.u64()? });
+            let unwritten_bytes = cursor.u64()?;
+            let deleted =
+                Usage { bytes: cursor.u64()?.into(), inodes: cursor.u64()?.cast_signed() };
+            ledger.entries.push(LedgerEntry { used, unwritten_bytes, deleted });
         }
         Ok(ledger)
     }
@@ -306,7 +338,11 @@ mod tests {
     #[test]
     fn last_ledger_entry_round_trips_in_a_replayable_page() {
         let last = QuotaId::new(ID_LIMIT - 1).unwrap();
-        let entry = LedgerEntry { used: EXTREME, unwritten_bytes: 9 };
+        let entry = LedgerEntry {
+            used: EXTREME,
+            unwritten_bytes: 9,
+            deleted: Usage { bytes: 7, inodes: 2 },
+        };
         let mut page = LedgerPage::new(SessionId(4));
         page.put(last, entry);
         assert_eq!(LedgerPage::decode(&page.encode()).unwrap().get(last), entry);

@@ -228,7 +228,7 @@ impl Tx<'_> {
             return Err(Error::NotFound.into());
         }
         if self.bitmap(index_address(), INDEX_LOCK)?.get(quota.get())
-            || self.usage_by_slot(quota)?.into_values().sum::<Usage>() != Usage::ZERO
+            || self.usage_by_slot(quota)?.total() != Usage::ZERO
         {
             return Ok(false);
         }

@@ -1,8 +1,6 @@
 //! The quota checks of operations. For an inode without a quota, each check reads one field of the
 //! inode and takes no further lock.
 
-use std::collections::BTreeMap;
-
 use lockservice::Mode;
 
 use super::grants;
@@ -11,7 +9,7 @@ use crate::{
     layout::{
         geometry::InodeNo,
         inode::FileType,
-        quota::{INDEX_LOCK, QuotaId, QuotaRecord, Usage, index_address},
+        quota::{INDEX_LOCK, QuotaId, QuotaRecord, Usage, UsageBySlot, index_address},
         text::TextPage,
     },
     state::cache::entry::Content,
@@ -79,21 +77,27 @@ impl Tx<'_> {
             return Ok(());
         }
         let usage = self.usage_by_slot(quota)?;
-        record.grants =
-            grants::divide(&record, &usage, slot, wanted).ok_or_else(Error::quota_exceeded)?;
+        let Some(grants) = grants::divide(&record, &usage, slot, wanted) else {
+            // A write must not fail right after an `rm` that made room for it.
+            let may_wait = self.recalled.as_ref().is_some_and(|recalled| recalled.may_wait);
+            if may_wait && grants::has_room(&record, usage.total_without_deleted(), wanted) {
+                return Err(Need::QuotaReclaim.into());
+            }
+            return Err(Error::quota_exceeded().into());
+        };
+        record.grants = grants;
         self.put_quota(quota, &record)
     }
 
     /// The usage in each ledger, after all other mounts have stopped adding to `quota`.
-    pub(super) fn usage_by_slot(&mut self, quota: QuotaId) -> Result<BTreeMap<u32, Usage>, Stop> {
+    pub(super) fn usage_by_slot(&mut self, quota: QuotaId) -> Result<UsageBySlot, Stop> {
         let gates = &self.state.gates;
         let recalled = self.recalled.as_ref().filter(|recalled| {
             recalled.quota == quota && gates.untouched_since(&recalled.gates, quota.lock())
         });
         let mut usage = recalled.ok_or(Need::QuotaUsage(quota))?.by_slot.clone();
         self.hold(quota.lock(), Mode::Exclusive)?;
-        let ledger = self.state.journal.ledger();
-        usage.extend(ledger.slot().map(|slot| (slot, ledger.usage(quota))));
+        self.state.add_own_usage(quota, &mut usage);
         Ok(usage)
     }
 

@@ -4,9 +4,7 @@
 //! Invariant: the ceilings, together with the usage of the slots without a grant, do not exceed a
 //! limit unless the usage already did when the limit was set.
 
-use std::collections::BTreeMap;
-
-use crate::layout::quota::{Limits, MAX_GRANTS, QuotaRecord, Usage};
+use crate::layout::quota::{Limits, MAX_GRANTS, QuotaRecord, Usage, UsageBySlot};
 
 /// Whether adding `wanted` to `used` stays within `ceiling`. Only what grows and has a limit is
 /// compared, so a tree with too many bytes can still get an empty file.
@@ -22,33 +20,42 @@ pub(super) fn covers(record: &QuotaRecord, slot: u32, used: Usage, wanted: Usage
     fits(record.limits, used, wanted, grant.map_or(used, |(_, ceiling)| *ceiling))
 }
 
+/// Whether the limits allow adding `wanted` to a total usage of `total`.
+pub(super) fn has_room(record: &QuotaRecord, total: Usage, wanted: Usage) -> bool {
+    fits(record.limits, total, wanted, limit(record))
+}
+
+/// The limits, with 0 for an absent one.
+fn limit(record: &QuotaRecord) -> Usage {
+    Usage {
+        bytes: record.limits.bytes.unwrap_or(0).into(),
+        inodes: record.limits.inodes.unwrap_or(0).try_into().unwrap_or(i64::MAX),
+    }
+}
+
 /// New grants that cover `wanted` for `slot`, or `None` if that would exceed a limit. `usage` has
 /// the ledger of each slot. Half of the remainder goes to `slot` and half to the other holders of
 /// grants, so the number of divisions is logarithmic in the size of the quota.
 pub(super) fn divide(
     record: &QuotaRecord,
-    usage: &BTreeMap<u32, Usage>,
+    usage: &UsageBySlot,
     slot: u32,
     wanted: Usage,
 ) -> Option<Vec<(u32, Usage)>> {
-    let limit = Usage {
-        bytes: record.limits.bytes.unwrap_or(0).into(),
-        inodes: record.limits.inodes.unwrap_or(0).try_into().unwrap_or(i64::MAX),
-    };
-    let total: Usage = usage.values().copied().sum();
-    if !fits(record.limits, total, wanted, limit) {
+    if !has_room(record, usage.total(), wanted) {
         return None;
     }
-    let left = limit - total - wanted;
+    let left = limit(record) - usage.total() - wanted;
     let left = Usage { bytes: left.bytes.max(0), inodes: left.inodes.max(0) };
     let others = record.grants.iter().map(|(holder, _)| *holder).filter(|other| *other != slot);
     let others: Vec<u32> = others.take(MAX_GRANTS - 1).collect();
     let parts = 2 * others.len().max(1) as i64;
     let share = Usage { bytes: left.bytes / i128::from(parts), inodes: left.inodes / parts };
     let own_share = left - others.iter().map(|_| share).sum();
-    let used = |slot: u32| usage.get(&slot).copied().unwrap_or_default();
-    let own = (slot, used(slot) + wanted + own_share);
-    Some([own].into_iter().chain(others.into_iter().map(|it| (it, used(it) + share))).collect())
+    let own = (slot, usage.get(slot) + wanted + own_share);
+    Some(
+        [own].into_iter().chain(others.into_iter().map(|it| (it, usage.get(it) + share))).collect(),
+    )
 }
 
 #[cfg(test)]
@@ -56,26 +63,30 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::layout::geometry::InodeNo;
+    use crate::layout::{geometry::InodeNo, quota::LedgerEntry};
 
     fn record(bytes: u64) -> QuotaRecord {
         let limits = Limits { bytes: Some(bytes), inodes: None };
         QuotaRecord { root: InodeNo::ROOT, limits, is_complete: true, grants: Vec::new() }
     }
 
+    fn set(usage: &mut UsageBySlot, slot: u32, used: Usage) {
+        usage.insert(slot, LedgerEntry { used, ..LedgerEntry::default() });
+    }
+
     /// Returns whether the grants were divided, or `None` if the request was refused.
     fn request(
         record: &mut QuotaRecord,
-        usage: &mut BTreeMap<u32, Usage>,
+        usage: &mut UsageBySlot,
         slot: u32,
         wanted: Usage,
     ) -> Option<bool> {
-        let used = usage.get(&slot).copied().unwrap_or_default();
+        let used = usage.get(slot);
         let is_covered = covers(record, slot, used, wanted);
         if !is_covered {
             record.grants = divide(record, usage, slot, wanted)?;
         }
-        usage.insert(slot, used + wanted);
+        set(usage, slot, used + wanted);
         Some(!is_covered)
     }
 
@@ -84,11 +95,11 @@ mod tests {
         fn request_succeeds_exactly_if_it_fits(
             requests in prop::collection::vec((0..200_u32, 1..300_u64, any::<bool>()), 0..600),
         ) {
-            let (mut record, mut usage, mut total) = (record(5000), BTreeMap::new(), 0);
+            let (mut record, mut usage, mut total) = (record(5000), UsageBySlot::default(), 0);
             for (slot, bytes, frees) in requests {
                 if frees && bytes * 4 <= total {
-                    let used: &mut Usage = usage.entry(slot).or_default();
-                    *used = *used - Usage::of_bytes(bytes);
+                    let used = usage.get(slot) - Usage::of_bytes(bytes);
+                    set(&mut usage, slot, used);
                     total -= bytes;
                     continue;
                 }
@@ -101,7 +112,7 @@ mod tests {
 
     #[test]
     fn eight_busy_mounts_rarely_divide() {
-        let (mut record, mut usage) = (record(100_000), BTreeMap::new());
+        let (mut record, mut usage) = (record(100_000), UsageBySlot::default());
         let divides =
             |turn: &u32| request(&mut record, &mut usage, turn % 8, Usage::of_bytes(1)).unwrap();
         assert!((0..100_000).filter(divides).count() < 50);

@@ -13,7 +13,7 @@ use crate::{
         bitmap::Bitmap,
         geometry::{INODE_BYTES, InodeNo},
         inode::Inode,
-        quota::{Limits, QuotaId, QuotaRecord, Usage, index_address},
+        quota::{Limits, QuotaId, QuotaRecord, index_address},
         text::TextPage,
     },
     types::Statfs,
@@ -106,23 +106,20 @@ impl Fs {
             if self.locks.session().is_read_only() {
                 return self.published_quota(quota).await;
             }
-            let span = Span::one(quota.lock());
-            self.free_deleted_files(span).await;
-            let _pin = self.acquire(span, Mode::Exclusive).await?;
+            let _pin = self.acquire(Span::one(quota.lock()), Mode::Exclusive).await?;
             self.published_quota(quota).await
         };
         self.with_deadline(self.new_deadline(), "the usage of other mounts", read).await
     }
 
-    /// The quota with this mount's current usage and the published usage of the others.
+    /// The quota with this mount's current usage and the published usage of the others. Deleted
+    /// files that no longer are open count as freed.
     async fn published_quota(&self, quota: QuotaId) -> Result<Option<Quota>, Error> {
         let page = TextPage::decode(&self.read_unlocked(quota.address(), PAGE).await?)?;
         let Some(record) = QuotaRecord::decode(&page)? else { return Ok(None) };
         let mut by_slot = self.read_usage(quota).await?;
-        let state = self.state.lock();
-        let ledger = state.journal.ledger();
-        by_slot.extend(ledger.slot().map(|slot| (slot, ledger.usage(quota))));
-        let total: Usage = by_slot.into_values().sum();
+        self.state.lock().add_own_usage(quota, &mut by_slot);
+        let total = by_slot.total_without_deleted();
         Ok(Some(Quota {
             root: record.root,
             limits: record.limits,

@@ -1,11 +1,9 @@
 //! Exchanges usage between mounts. Each mount writes only the ledger of its own journal slot, and
 //! reads the others from the disk. A mount publishes its ledger before it gives up a quota's lock.
 
-use std::{collections::BTreeMap, time::Duration};
-
 use blockstore::{PAGE, SECTOR, VirtualDisk};
 use futures_util::future::try_join_all;
-use lockservice::{SessionId, Span};
+use lockservice::SessionId;
 
 use crate::{
     disk::RETRY_INTERVAL,
@@ -15,18 +13,13 @@ use crate::{
     layout::{
         Damaged,
         features::Features,
-        geometry::{InodeNo, JOURNAL_SLOTS, journal_start},
+        geometry::{JOURNAL_SLOTS, journal_start},
         journal_header::JournalHeader,
-        quota::{LEDGER_PAGES, LedgerPage, QuotaId, Usage, ledger_address},
+        quota::{LEDGER_PAGES, LedgerEntry, LedgerPage, QuotaId, UsageBySlot, ledger_address},
         text::TextPage,
     },
-    state::{State, journal::ledger::Ledger},
+    state::journal::ledger::Ledger,
 };
-
-/// Bounds the wait for deleted files. Freeing them may need a lock that the waiting mount holds.
-const FREE_DELETED_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most deleted files that are awaited.
-const MAX_AWAITED_FILES: usize = 4096;
 
 /// Reads page `number` of every ledger. The result is indexed by journal slot.
 async fn read_ledgers(disk: &dyn VirtualDisk, number: u32) -> Result<Vec<LedgerPage>, Error> {
@@ -68,21 +61,27 @@ impl Fs {
 
     /// The usage of `quota` that each journal slot has published. While this mount holds the
     /// quota's lock exclusively, no other slot's actual usage is higher.
-    pub(crate) async fn read_usage(&self, quota: QuotaId) -> Result<BTreeMap<u32, Usage>, Error> {
+    pub(crate) async fn read_usage(&self, quota: QuotaId) -> Result<UsageBySlot, Error> {
+        let durable_part =
+            |entry: LedgerEntry| LedgerEntry { used: entry.used, ..LedgerEntry::default() };
         let mut ledgers = read_ledgers(&*self.disk, quota.ledger_page()).await?;
-        let writers = (0..).zip(&ledgers).filter(|(_, page)| page.get(quota).unwritten_bytes > 0);
-        let checks = writers.map(|(slot, page)| self.ended_session(slot, page.session));
+        let active =
+            (0..).zip(&ledgers).filter(|(_, it)| it.get(quota) != durable_part(it.get(quota)));
+        let checks = active.map(|(slot, page)| self.ended_session(slot, page.session));
         let ended: Vec<SessionId> = try_join_all(checks).await?.into_iter().flatten().collect();
         if !ended.is_empty() {
             // A recovery since the first read may have turned unwritten bytes into used ones.
             ledgers = read_ledgers(&*self.disk, quota.ledger_page()).await?;
         }
-        let usage = |page: &LedgerPage| {
+        let mut usage = UsageBySlot::default();
+        for (slot, page) in (0..).zip(&ledgers) {
             let entry = page.get(quota);
-            let unwritten = if ended.contains(&page.session) { 0 } else { entry.unwritten_bytes };
-            entry.used + Usage::of_bytes(unwritten)
-        };
-        Ok((0..).zip(ledgers.iter().map(usage)).filter(|(_, it)| *it != Usage::ZERO).collect())
+            if entry != LedgerEntry::default() {
+                let has_ended = ended.contains(&page.session);
+                usage.insert(slot, if has_ended { durable_part(entry) } else { entry });
+            }
+        }
+        Ok(usage)
     }
 
     /// Returns `session` if it no longer has a journal in `slot`.
@@ -98,6 +97,11 @@ impl Fs {
     /// Makes this mount's ledger readable on the disk. On a full disk this waits for space, as any
     /// revocation does.
     pub(crate) async fn publish_usage(&self) -> Result<(), Error> {
+        {
+            let mut state = self.state.lock();
+            state.update_deleted_usage();
+            state.journal.expect_wait_for_reclaim();
+        }
         while self.state.lock().journal.ledger_needs_commit() {
             match self.commit_journal().await {
                 Ok(()) => break,
@@ -109,32 +113,5 @@ impl Fs {
             self.checkpoint(Trim::IfWorthwhile).await?;
         }
         Ok(())
-    }
-
-    /// Waits a limited time until the files that this mount has deleted from the quotas of `locks`
-    /// are freed. A file counts until then, and a write must not fail right after an `rm`.
-    pub(crate) async fn free_deleted_files(&self, locks: Span) {
-        let is_pending = |state: &State, ino: InodeNo| {
-            let may_count = state.cache.inode(ino).is_none_or(|cached| {
-                cached.charge.is_some_and(|charge| locks.contains(charge.quota.lock()))
-            });
-            may_count && state.reclaim.is_orphan(ino)
-        };
-        let mut files = {
-            let state = self.state.lock();
-            let mut queued = state.reclaim.batch(MAX_AWAITED_FILES);
-            queued.retain(|ino| is_pending(&state, *ino));
-            queued
-        };
-        if files.is_empty() || self.spawn_reclaim().is_err() {
-            return;
-        }
-        let freed = self.wait_until(|state| {
-            files.retain(|ino| is_pending(state, *ino));
-            files.is_empty()
-        });
-        let timeout = FREE_DELETED_TIMEOUT.min(self.config.patience / 4);
-        // After the timeout the files still count, which errs on the side of the limit.
-        let _ = self.world.until(self.world.clock.now() + timeout, freed).await;
     }
 }

@@ -4,7 +4,7 @@
 //! locked therefore completes at its first poll, and a miss runs the same code with waits in
 //! between. Every wait has a deadline.
 
-use std::{collections::BTreeMap, future::Future};
+use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use lockservice::{Mode, Name, Pin, Span};
 use metrics::waits::Cause;
@@ -25,6 +25,11 @@ const LOCK_HOLDER: &str = "a lock holder";
 /// After this many attempts, an operation pins every lock that it uses.
 const PIN_ALL_AFTER: u32 = 2;
 
+/// How long an operation at a quota's limit waits for deleted files to be freed, and how often it
+/// checks.
+const QUOTA_RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
+const QUOTA_RECLAIM_INTERVAL: Duration = Duration::from_millis(50);
+
 /// What an operation keeps between attempts.
 #[derive(Default)]
 struct RetryState<'a> {
@@ -44,6 +49,8 @@ struct RetryState<'a> {
     /// The operation has waited for a read from the disk.
     is_cache_miss: bool,
     recalled: Option<Box<RecalledUsage>>,
+    /// Set at the first [`Need::QuotaReclaim`].
+    reclaim_deadline: Option<Time>,
     pause: Option<WriteBackPause<'a>>,
 }
 
@@ -224,6 +231,10 @@ impl Fs {
                 self.with_deadline(deadline, "the lock service", self.take_space_segment()).await
             }
             Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
+            Need::QuotaReclaim => {
+                self.pause_for_reclaim(retry).await;
+                Ok(())
+            }
         }
     }
 
@@ -234,15 +245,22 @@ impl Fs {
         retry: &mut RetryState<'_>,
         deadline: Time,
     ) -> Result<(), Error> {
-        // Freeing may need a lock that this operation has pinned.
-        retry.pins.clear();
-        self.free_deleted_files(Span::one(quota.lock())).await;
         let lock = self.lock(retry, quota.lock(), Mode::Exclusive);
         self.with_deadline(deadline, LOCK_HOLDER, lock).await?;
         let gates = self.state.lock().gates.snapshot();
         let by_slot = self.with_deadline(deadline, DISK, self.read_usage(quota)).await?;
-        retry.recalled = Some(Box::new(RecalledUsage { quota, by_slot, gates }));
+        let may_wait = retry.reclaim_deadline.is_none_or(|end| self.world.clock.now() < end);
+        retry.recalled = Some(Box::new(RecalledUsage { quota, by_slot, may_wait, gates }));
         Ok(())
+    }
+
+    /// Waits before the usage is read again. No lock stays pinned, because reclaim may need any.
+    async fn pause_for_reclaim(&self, retry: &mut RetryState<'_>) {
+        retry.pins.clear();
+        retry.recalled = None;
+        let timeout = QUOTA_RECLAIM_TIMEOUT.min(self.config.patience / 2);
+        retry.reclaim_deadline.get_or_insert_with(|| self.world.clock.now() + timeout);
+        self.world.clock.sleep(QUOTA_RECLAIM_INTERVAL).await;
     }
 
     /// Once per operation, takes the locks of the open files that the program will use next.
@@ -352,7 +370,7 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
         Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),
         Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
         Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
-        Need::QuotaUsage(_) => (Cause::Space, None),
+        Need::QuotaUsage(_) | Need::QuotaReclaim => (Cause::Space, None),
         Need::DataCredit(_) | Need::MetadataCredit(_) | Need::InodeSegment | Need::SpaceSegment => {
             (Cause::Space, None)
         }

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-type UsageByQuota = BTreeMap<QuotaId, Usage>;
+pub(crate) type UsageByQuota = BTreeMap<QuotaId, Usage>;
 
 /// What the mounts of one journal slot have added to each quota.
 ///
@@ -36,6 +36,10 @@ pub(crate) struct Ledger {
     journaled: UsageByQuota,
     /// The usage that programs see, with uncommitted changes and dirty data.
     current: UsageByQuota,
+    /// The usage of the deleted files that wait for reclaim.
+    deleted: UsageByQuota,
+    /// Another mount may be waiting for `deleted` to be freed.
+    is_reclaim_awaited: bool,
     /// The pages as last loaded or journaled, which the next record holds a delta against.
     bases: BTreeMap<u32, TextPage>,
     /// The pages that the next record changes.
@@ -69,6 +73,16 @@ impl Ledger {
         self.current.get(&quota).copied().unwrap_or_default()
     }
 
+    /// Whether the slot has changed, or is about to change, the usage of any quota.
+    pub(crate) fn is_used(&self) -> bool {
+        !self.current.is_empty()
+    }
+
+    /// Records that the mount has deleted a file of `quota`, which reclaim will free.
+    fn open_entry(&mut self, quota: QuotaId) {
+        self.current.entry(quota).or_default();
+    }
+
     /// The lock that the next record needs for the ledger, if the ledger has changed.
     pub(super) fn changed_lock(&self) -> Option<Name> {
         self.slot().filter(|_| !self.changed.is_empty()).map(journal_lock)
@@ -81,12 +95,17 @@ impl Ledger {
         replace_charge(&mut self.journaled, old, charge);
     }
 
+    fn entry(&self, quota: QuotaId) -> LedgerEntry {
+        let [used, deleted] =
+            [&self.journaled, &self.deleted].map(|it| it.get(&quota).copied().unwrap_or_default());
+        let unwritten = (self.usage(quota) - used).bytes.clamp(0, u64::MAX.into());
+        LedgerEntry { used, unwritten_bytes: unwritten as u64, deleted }
+    }
+
     fn encode(&self, number: u32, session: SessionId) -> TextPage {
         let mut page = LedgerPage::new(session);
         for quota in QuotaId::in_ledger_page(number).filter(|it| self.current.contains_key(it)) {
-            let used = self.journaled.get(&quota).copied().unwrap_or_default();
-            let unwritten = (self.usage(quota) - used).bytes.clamp(0, u64::MAX.into());
-            page.put(quota, LedgerEntry { used, unwritten_bytes: unwritten as u64 });
+            page.put(quota, self.entry(quota));
         }
         page.encode()
     }
@@ -118,6 +137,8 @@ impl JournalState {
         let is_journaled = Charge::of(&cached.inode, cached.inode.size) == cached.journaled_charge;
         if charge != cached.charge || !is_journaled {
             self.set_charge(cached, charge);
+        } else if let Some(charge) = charge.filter(|_| cached.inode.links == 0) {
+            self.ledger.open_entry(charge.quota);
         }
     }
 
@@ -131,11 +152,36 @@ impl JournalState {
     fn set_charge(&mut self, cached: &mut CachedInode, charge: Option<Charge>) {
         let old = std::mem::replace(&mut cached.charge, charge);
         replace_charge(&mut self.ledger.current, old, charge);
-        self.last_change += 1;
         for charge in [old, charge, cached.journaled_charge].into_iter().flatten() {
-            if self.ledger.changed.insert(charge.quota.ledger_page()) {
-                self.uncommitted_bytes += PAGE_RECORD_BYTES;
+            self.entry_changed(charge.quota);
+        }
+    }
+
+    /// Replaces the usage of the deleted files that wait for reclaim.
+    pub(crate) fn set_deleted_usage(&mut self, deleted: UsageByQuota) {
+        if deleted != self.ledger.deleted {
+            let old = std::mem::replace(&mut self.ledger.deleted, deleted.clone());
+            for quota in old.into_keys().chain(deleted.into_keys()) {
+                self.ledger.open_entry(quota);
+                self.entry_changed(quota);
             }
+        }
+    }
+
+    /// Notes that another mount is about to see the deleted files in the ledger.
+    pub(crate) fn expect_wait_for_reclaim(&mut self) {
+        self.ledger.is_reclaim_awaited = !self.ledger.deleted.is_empty();
+    }
+
+    /// Whether another mount may wait for reclaim. Reading the flag clears it.
+    pub(crate) fn take_reclaim_awaited(&mut self) -> bool {
+        std::mem::take(&mut self.ledger.is_reclaim_awaited)
+    }
+
+    fn entry_changed(&mut self, quota: QuotaId) {
+        self.last_change += 1;
+        if self.ledger.changed.insert(quota.ledger_page()) {
+            self.uncommitted_bytes += PAGE_RECORD_BYTES;
         }
     }
 
@@ -147,7 +193,7 @@ impl JournalState {
 
     /// Whether the journal has a ledger page that other mounts cannot read yet.
     pub(crate) fn ledger_needs_checkpoint(&self) -> bool {
-        let slot = self.ledger.slot().filter(|_| !self.ledger.current.is_empty());
+        let slot = self.ledger.slot().filter(|_| self.ledger.is_used());
         slot.is_some_and(|slot| self.has_blocks_in(Span::one(journal_lock(slot))))
     }
 

@@ -1,0 +1,38 @@
+//! The part of quota usage that needs both the ledger and the reclaim queue.
+
+use crate::{
+    layout::quota::{LedgerEntry, QuotaId, UsageBySlot},
+    state::{State, journal::ledger::UsageByQuota},
+};
+
+/// The most deleted files that are examined. Further ones count as in use.
+const MAX_DELETED_FILES: usize = 4096;
+
+impl State {
+    /// Records in the ledger which usage ends with the next reclaim.
+    pub(crate) fn update_deleted_usage(&mut self) {
+        self.journal.set_deleted_usage(self.deleted_usage());
+    }
+
+    /// Replaces the published entry of this mount's slot in `usage` by the current one.
+    pub(crate) fn add_own_usage(&self, quota: QuotaId, usage: &mut UsageBySlot) {
+        let ledger = self.journal.ledger();
+        let Some(slot) = ledger.slot() else { return };
+        let deleted = self.deleted_usage().remove(&quota).unwrap_or_default();
+        usage.insert(slot, LedgerEntry { used: ledger.usage(quota), unwritten_bytes: 0, deleted });
+    }
+
+    fn deleted_usage(&self) -> UsageByQuota {
+        let mut usage = UsageByQuota::new();
+        if !self.journal.ledger().is_used() || self.status.is_closing() {
+            return usage;
+        }
+        let queued = self.reclaim.batch(MAX_DELETED_FILES).into_iter();
+        let orphans = queued.filter(|ino| self.reclaim.is_orphan(*ino));
+        for charge in orphans.filter_map(|ino| self.cache.inode(ino)?.charge) {
+            let total = usage.entry(charge.quota).or_default();
+            *total = *total + charge.usage();
+        }
+        usage
+    }
+}
