@@ -4,7 +4,9 @@
 //! locked therefore completes at its first poll, and a miss runs the same code with waits in
 //! between. Every wait has a deadline.
 
-use std::{collections::BTreeMap, future::Future, time::Duration};
+mod quota;
+
+use std::{collections::BTreeMap, future::Future};
 
 use lockservice::{Mode, Name, Pin, Span};
 use metrics::waits::Cause;
@@ -14,7 +16,7 @@ use crate::{
     cache::load::CacheAs,
     error::Error,
     fs::Fs,
-    layout::{geometry::InodeNo, quota::QuotaId},
+    layout::geometry::InodeNo,
     txn::{Access, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
 };
 
@@ -24,11 +26,6 @@ const LOCK_HOLDER: &str = "a lock holder";
 
 /// After this many attempts, an operation pins every lock that it uses.
 const PIN_ALL_AFTER: u32 = 2;
-
-/// How long an operation at a quota's limit waits for deleted files to be freed, and how often it
-/// checks.
-const QUOTA_RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
-const QUOTA_RECLAIM_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What an operation keeps between attempts.
 #[derive(Default)]
@@ -231,36 +228,8 @@ impl Fs {
                 self.with_deadline(deadline, "the lock service", self.take_space_segment()).await
             }
             Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
-            Need::QuotaReclaim => {
-                self.pause_for_reclaim(retry).await;
-                Ok(())
-            }
+            Need::QuotaReclaim => self.pause_for_reclaim(retry).await,
         }
-    }
-
-    /// Stops all other mounts from adding to `quota`, and reads their usage.
-    async fn recall_usage(
-        &self,
-        quota: QuotaId,
-        retry: &mut RetryState<'_>,
-        deadline: Time,
-    ) -> Result<(), Error> {
-        let lock = self.lock(retry, quota.lock(), Mode::Exclusive);
-        self.with_deadline(deadline, LOCK_HOLDER, lock).await?;
-        let gates = self.state.lock().gates.snapshot();
-        let by_slot = self.with_deadline(deadline, DISK, self.read_usage(quota)).await?;
-        let may_wait = retry.reclaim_deadline.is_none_or(|end| self.world.clock.now() < end);
-        retry.recalled = Some(Box::new(RecalledUsage { quota, by_slot, may_wait, gates }));
-        Ok(())
-    }
-
-    /// Waits before the usage is read again. No lock stays pinned, because reclaim may need any.
-    async fn pause_for_reclaim(&self, retry: &mut RetryState<'_>) {
-        retry.pins.clear();
-        retry.recalled = None;
-        let timeout = QUOTA_RECLAIM_TIMEOUT.min(self.config.patience / 2);
-        retry.reclaim_deadline.get_or_insert_with(|| self.world.clock.now() + timeout);
-        self.world.clock.sleep(QUOTA_RECLAIM_INTERVAL).await;
     }
 
     /// Once per operation, takes the locks of the open files that the program will use next.
