@@ -8,6 +8,7 @@ mod mount;
 mod mr;
 pub(crate) mod node;
 mod parse;
+pub(crate) mod quota;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
@@ -131,6 +132,9 @@ pub(crate) enum Command {
     /// Take, list, delete and schedule snapshots, or revert to one.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Limit the bytes and inodes of directory trees, and show their usage.
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
     /// Check the file system for damage. Blocks writers while it runs.
     ///
     /// The volume may be mounted. The check takes shared locks, which forces every mount to write

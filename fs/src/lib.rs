@@ -17,6 +17,7 @@
 //! | `writeback` | Writing dirty file data to its extents |
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
+//! | [`quota`] | Directory quotas |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
@@ -52,6 +53,7 @@ pub mod mkfs;
 mod monitoring;
 mod ops;
 pub mod path;
+pub mod quota;
 mod remount;
 pub mod salvage;
 mod space;

@@ -4,6 +4,8 @@
 //! locked therefore completes at its first poll, and a miss runs the same code with waits in
 //! between. Every wait has a deadline.
 
+mod quota;
+
 use std::{collections::BTreeMap, future::Future};
 
 use lockservice::{Mode, Name, Pin, Span};
@@ -15,7 +17,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
-    txn::{Access, Need, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
+    txn::{Access, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
 };
 
 /// What a timeout error names as the cause of the wait.
@@ -43,6 +45,9 @@ struct RetryState<'a> {
     admitted: bool,
     /// The operation has waited for a read from the disk.
     is_cache_miss: bool,
+    recalled: Option<Box<RecalledUsage>>,
+    /// Set at the first [`Need::QuotaReclaim`].
+    reclaim_deadline: Option<Time>,
     pause: Option<WriteBackPause<'a>>,
 }
 
@@ -125,6 +130,7 @@ impl Fs {
         self.admit_writers(state);
         let mut tx = Tx::new(self, state, access);
         tx.admitted = retry.as_ref().is_some_and(|retry| retry.admitted);
+        tx.recalled = retry.as_ref().and_then(|retry| retry.recalled.clone());
         match op(&mut tx).and_then(|result| tx.charge_space().map(|()| result)) {
             Ok(result) => {
                 tx.apply();
@@ -226,6 +232,8 @@ impl Fs {
                 retry.pins.clear();
                 self.with_deadline(deadline, "the lock service", self.take_space_segment()).await
             }
+            Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
+            Need::QuotaReclaim => self.pause_for_reclaim(retry).await,
         }
     }
 
@@ -337,6 +345,7 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
         Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),
         Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
         Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
+        Need::QuotaUsage(_) | Need::QuotaReclaim => (Cause::Space, None),
         Need::DataCredit(_) | Need::MetadataCredit(_) | Need::InodeSegment | Need::SpaceSegment => {
             (Cause::Space, None)
         }
