@@ -31,6 +31,8 @@ pub(crate) enum Error {
     Denied,
     #[error("the mounted directory was removed, or the cluster is unreachable")]
     SubdirGone,
+    #[error("the mount shows a snapshot; use a mount of the volume, which has it in .snapshots")]
+    Snapshot,
     #[error("write-back failed: {0}")]
     WriteBack(Errno),
 }
@@ -92,6 +94,7 @@ pub(crate) fn subdir(mountpoint: &Path, timeout: Duration) -> Result<Option<Stri
     match read_attribute(mountpoint, mount::control::SUBDIR, timeout) {
         Ok(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
         Err(Error::WriteBack(Errno::STALE)) => Err(Error::SubdirGone),
+        Err(Error::WriteBack(Errno::ROFS)) => Err(Error::Snapshot),
         // An earlier release looks the name up as a stored attribute, which can fail with EIO.
         Err(Error::Unsupported | Error::WriteBack(Errno::IO)) => Ok(None),
         Err(error) => Err(error),

@@ -84,6 +84,18 @@ impl MountOptions {
         (options, self.extra)
     }
 
+    /// Opens the directory that the option `subdir` names.
+    pub(crate) async fn open_subdir(&self, fs: &fs::Fs) -> Outcome<Option<mount::Ino>> {
+        let Some(subdir) = &self.subdir else { return Ok(None) };
+        let root = mount::open_subdir(fs, subdir).await;
+        let kind = match root {
+            Err(fs::Error::NotFound | fs::Error::NotDirectory) => Kind::Usage,
+            _ => Kind::Failed,
+        };
+        let cannot = || format!("cannot mount the directory {subdir:?} of the volume");
+        root.map(Some).or_fail(kind, cannot)
+    }
+
     /// Returns whether `option` is one that changes a setting.
     fn apply(&mut self, option: &str) -> bool {
         match option {

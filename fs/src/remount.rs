@@ -23,7 +23,7 @@ impl Fs {
     /// of refusing the change. This is for callers that enforce read-only access themselves: the
     /// kernel does, and sends no notice when a mount is remounted read-write.
     pub fn allow_write_upgrade(&self) {
-        self.may_upgrade.store(!self.is_snapshot.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.may_upgrade.store(!self.is_snapshot(), Ordering::Relaxed);
     }
 
     /// Stops the attempt unless a file system that was started read-only can take a change now.

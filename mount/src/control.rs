@@ -18,7 +18,7 @@ pub const SYNC: &str = "system.plumeria.sync";
 pub const DAEMON: &str = "system.plumeria.daemon";
 
 /// The value is the current path, within the volume, of the directory that is mounted. A mount of
-/// the whole volume does not have this attribute.
+/// the whole volume does not have this attribute, and a mount of a snapshot fails with `EROFS`.
 pub const SUBDIR: &str = "system.plumeria.subdir";
 
 /// The value says where the file is stored; see [`decode_layout`]. Reading it takes the file's lock

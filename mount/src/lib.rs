@@ -24,7 +24,7 @@ mod teardown;
 #[doc(hidden)]
 pub use compat::*;
 pub use error::Error;
-pub use fuse::{Ended, ExtraOptions, Options, Restriction, abort, mounted, mounts, unmount};
+pub use fuse::{Ended, ExtraOptions, Ino, Options, Restriction, abort, mounted, mounts, unmount};
 pub use lifecycle::{Mount, Stats, serve, serve_with};
 pub use monitoring::Monitor;
 pub use subdir::open_subdir;

@@ -76,6 +76,7 @@ pub async fn serve_with(
         description: description.into(),
         root: extra.root.map_or(fs::InodeNo::ROOT, ino_in),
     });
+    fs.show_snapshots_in(mounted.root);
     mounted.reference_root().await?;
     let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;
     world.spawn("mount flags", follow_flags(mounted.clone(), session.flags()));
@@ -212,6 +213,7 @@ impl Mount {
         if self.mounted_read_only {
             next.allow_write_upgrade();
         }
+        next.show_snapshots_in(self.mounted.root);
         next.attach_kernel(self.invalidator.clone());
         next.reopen(&failed).await?;
         // Drop everything that the kernel cached from the failed file system.

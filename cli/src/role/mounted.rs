@@ -94,15 +94,7 @@ impl Mounted {
             let path = mountpoint.to_owned();
             world.blocking(move || remove_dead_mounts(&path)).await?;
             let (kernel_options, mut extra) = options.for_kernel(source);
-            if let Some(subdir) = &options.subdir {
-                let root = mount::open_subdir(connection.fs(), subdir).await;
-                let kind = match root {
-                    Err(fs::Error::NotFound | fs::Error::NotDirectory) => Kind::Usage,
-                    _ => Kind::Failed,
-                };
-                let cannot = || format!("cannot mount the directory {subdir:?} of the volume");
-                extra.root = Some(root.or_fail(kind, cannot)?);
-            }
+            extra.root = options.open_subdir(connection.fs()).await?;
             let (fs, daemon) =
                 (connection.fs().clone(), Daemon::describe_self(options.synchronous));
             let mount = mount::serve_with(world, fs, mountpoint, &kernel_options, extra, daemon)

@@ -28,7 +28,8 @@ pub(crate) async fn serve_snapshot(
     let mut shutdown = Shutdown::listen()?;
     let path = mountpoint.to_owned();
     world.blocking(move || remove_dead_mounts(&path)).await?;
-    let (kernel_options, extra) = options.for_kernel(source);
+    let (kernel_options, mut extra) = options.for_kernel(source);
+    extra.root = options.open_subdir(&fs).await?;
     let daemon = Daemon::describe_self(false);
     let mount = mount::serve_with(world, fs, mountpoint, &kernel_options, extra, daemon)
         .await

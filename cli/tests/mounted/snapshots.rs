@@ -66,6 +66,7 @@ fn snapshot_keeps_the_unsynced_files_of_all_mounts() {
     assert_eq!(list(&cluster), [] as [Value; 0]);
     assert!(!path("mnt2/.snapshots/one").exists());
     drop(large);
+    cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();
 }
 
@@ -94,7 +95,37 @@ fn snapshots_cannot_be_changed() {
         assert_eq!(fs::read_to_string(file).unwrap(), "old");
     }
     let output = cluster.text("mnt/out");
-    assert_rejected(&["mr", "run", "wordcount", &cluster.text("mnt2/file"), &output], 2, "");
+    assert_rejected(
+        &["mr", "run", "wordcount", &cluster.text("mnt2/file"), &output],
+        1,
+        "shows a snapshot",
+    );
+    cluster.run(&["umount", &mnt2]);
+    cluster.stop();
+}
+
+#[test]
+fn subdir_mount_sees_only_its_own_past() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let (data, mnt2) = (cluster.text("data"), cluster.text("mnt2"));
+    fs::write(cluster.path("mnt/secret"), "secret").unwrap();
+    snapshot(&cluster, "create", "early");
+    fs::create_dir(cluster.path("mnt/team")).unwrap();
+    cluster.run(&["quota", "set", &cluster.text("mnt/team"), "--bytes", "1MiB"]);
+    fs::write(cluster.path("mnt/team/file"), "old").unwrap();
+    snapshot(&cluster, "create", "late");
+    cluster.run(&["fsck", &data, "--snapshot=late"]);
+    fs::remove_file(cluster.path("mnt/team/file")).unwrap();
+
+    cluster.run(&["mount", &data, &mnt2, "-o", "subdir=/team", "--detach"]);
+    assert_eq!(names(&cluster, "mnt2/.snapshots"), ["late"]);
+    assert_eq!(names(&cluster, "mnt2/.snapshots/late"), ["file"]);
+    assert!(!cluster.path("mnt2/.snapshots/early").exists());
+    rustix::fs::statvfs(cluster.path("mnt2/.snapshots/late/file")).unwrap();
+    cluster.run(&["umount", &mnt2]);
+    cluster.run(&["mount", &data, &mnt2, "-o", "subdir=/team,snapshot=late", "--detach"]);
+    assert_eq!(text(&cluster, "mnt2/file"), "old");
     cluster.run(&["umount", &mnt2]);
     cluster.stop();
 }
@@ -109,6 +140,7 @@ fn existing_entry_hides_the_snapshots() {
     assert_eq!(text(&cluster, "mnt2/.snapshots"), "mine");
     fs::remove_file(cluster.path("mnt2/.snapshots")).unwrap();
     assert_eq!(text(&cluster, "mnt/.snapshots/one/.snapshots"), "mine");
+    cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();
 }
 
@@ -153,5 +185,6 @@ fn schedule_is_followed_by_a_mount() {
         let has_both = ["daily", "weekly"].iter().all(|it| periods.contains(&(*it).into()));
         if has_both { Ok(()) } else { Err(format!("{periods:?}")) }
     });
+    cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();
 }

@@ -98,7 +98,13 @@ impl Fs {
     /// Moves `.snapshots` to `directory`, for a mount of only that tree. Each snapshot then shows
     /// only that directory.
     pub fn show_snapshots_in(&self, directory: InodeNo) {
-        *self.snapshots.directory.lock() = Some(directory);
+        *self.snapshots.directory.lock() = Some(directory).filter(|it| !it.is_in_snapshots());
+    }
+
+    /// Whether this file system was opened with [`Fs::open_snapshot`].
+    #[must_use]
+    pub fn is_snapshot(&self) -> bool {
+        self.is_snapshot.load(Ordering::Relaxed)
     }
 
     /// The file system of the snapshot with this id.

@@ -35,6 +35,9 @@ impl MountedFs {
             let layout = self.check_stale(self.fs().file_layout(ino_in(ino)).await)?;
             return Ok(control::encode_layout(&layout).into());
         }
+        if name == control::SUBDIR.as_bytes() && self.fs().is_snapshot() {
+            return Err(Errno::ROFS);
+        }
         if name == control::SUBDIR.as_bytes() && self.root != fs::InodeNo::ROOT {
             // Callers take `EIO` for the answer of an earlier release, which has no such mounts.
             let path = fs::path::of_directory(&self.fs(), self.root).await;
