@@ -27,7 +27,7 @@ use crate::{
         link::{KnownVersions, Registration, RestartState},
         message::{Reply, Request, checksum},
     },
-    scrub,
+    scrub, snapshot,
 };
 
 /// The decoders of this crate.
@@ -38,7 +38,7 @@ pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "map checkpoint",
         decode: |input| decode_map(&versioned_extremes(input)).ok().as_ref().map(inspect),
-        samples: || vec![encode_map(&formatted_map()).into()],
+        samples: checkpoints,
     },
     Decoder { name: "map reply", decode: map_reply, samples: map_replies },
     Decoder { name: "journal header", decode: journal_header, samples: journal_headers },
@@ -154,7 +154,29 @@ fn command_lists() -> Vec<Vec<u8>> {
         Command::Grant { session: Fence(2), request, available: 100 },
         Command::Split(GroupBits(3)),
     ];
-    vec![join(commands.iter().map(|command| encode_command(command, None)))]
+    let encode = |list: &[Command]| join(list.iter().map(|command| encode_command(command, None)));
+    vec![encode(&commands), encode(&snapshot_commands())]
+}
+
+fn snapshot_commands() -> Vec<Command> {
+    let (session, period) = (Fence(3), Some(snapshot::Period::Daily));
+    let commands = [
+        snapshot::Command::Schedule(snapshot::Schedule { hourly: 0, daily: 1, weekly: 0 }),
+        snapshot::Command::Begin { session, name: "a".into(), period, created: 1 },
+        snapshot::Command::Complete { session, id: 2 },
+        snapshot::Command::Revert { session, id: 2, revision: 3 },
+        snapshot::Command::Delete { id: 9 },
+    ];
+    commands.map(|command| Command::Snapshot(crate::map::MAIN, command)).into()
+}
+
+fn checkpoints() -> Vec<Vec<u8>> {
+    let mut map = formatted_map();
+    let plain = encode_map(&map).into();
+    for command in snapshot_commands() {
+        assert!(map.handle(command).is_ok());
+    }
+    vec![plain, encode_map(&map).into()]
 }
 
 /// Tries the input as a client's view of the map, and as a block server's lease.

@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn missed_whiteout_is_installed() {
         let whiteout = || BlockContent { version: version(5), ..BlockContent::default() };
-        for own in [copy(3, 0), none()] {
+        for own in [copy(3, 0), BlockContent::default()] {
             let judged = judge(&own, &[whiteout(), whiteout()], Some(version(9)), true);
             assert_eq!(judged, Judgement::Replace(whiteout()));
         }

@@ -325,7 +325,7 @@ fn update_of(server: &Server, map: u64, chain: Chain) -> MapUpdate {
 
 /// Delivers a chain configuration to a server.
 fn deliver(server: &Server, map: u64, incarnation: Incarnation, chain: Chain) {
-    server.core.apply_update(incarnation, &update_of(server, map, chain));
+    server.core.apply_update(incarnation, &update_of(server, map, chain), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
