@@ -38,8 +38,8 @@ struct Op {
     seen: Option<Value>,
     /// The time of the session's fence, after which the operation cannot take effect.
     limit: Option<Duration>,
-    /// Whether the write is known to be on stable storage.
-    flushed: bool,
+    /// The time from which the write is known to be on stable storage.
+    flushed: Option<Duration>,
 }
 
 /// All operations of one schedule.
@@ -101,15 +101,7 @@ impl History {
     pub(super) fn begin(&mut self, session: u64, op_kind: SectorOp, start: Duration) -> OpId {
         let sector = Registers.key(&op_kind);
         let ops = self.ops.entry(sector).or_default();
-        ops.push(Op {
-            session,
-            op_kind,
-            start,
-            end: None,
-            seen: None,
-            limit: None,
-            flushed: false,
-        });
+        ops.push(Op { session, op_kind, start, end: None, seen: None, limit: None, flushed: None });
         OpId(sector, ops.len() - 1)
     }
 
@@ -133,18 +125,20 @@ impl History {
         late
     }
 
-    /// Records a flush that started at `began`. It covers the session's operations that had ended
-    /// by then.
-    pub(super) fn flushed(&mut self, session: u64, began: Duration) {
+    /// Records a flush that ran from `began` to `now`. It covers the session's operations that had
+    /// ended by its start.
+    pub(super) fn flushed(&mut self, session: u64, began: Duration, now: Duration) {
         for op in self.ops.values_mut().flatten() {
-            op.flushed |= op.session == session && op.end.is_some_and(|end| end <= began);
+            if op.session == session && op.end.is_some_and(|end| end <= began) {
+                op.flushed.get_or_insert(now);
+            }
         }
     }
 
     /// Records that a write was durable when it was acknowledged.
     pub(super) fn durable(&mut self, id: OpId) {
         if let Some(op) = self.op(id) {
-            op.flushed = true;
+            op.flushed = op.end;
         }
     }
 
@@ -169,12 +163,13 @@ impl History {
     }
 
     /// Returns a write that supersedes `value` in `sector` and ended before `since`, if there is
-    /// one. If `flushed`, only flushed writes and those of the session `own` count.
+    /// one. With `flushed_by`, only writes that were flushed by then and those of the session `own`
+    /// count.
     pub(super) fn superseding_write(
         &self,
         (sector, value): (Sector, Value),
         since: Duration,
-        (flushed, own): (bool, Option<u64>),
+        (flushed_by, own): (Option<Duration>, Option<u64>),
     ) -> Option<Value> {
         let ops = self.ops.get(&sector)?;
         // A write in flight replaces the resend of a lost one, so the old value may show until it
@@ -199,7 +194,8 @@ impl History {
                 *other != value
                     && op.start > last
                     && op.end.is_some_and(|end| end < since)
-                    && (op.flushed || !flushed || own == Some(op.session))
+                    && (flushed_by.is_none_or(|by| op.flushed.is_some_and(|at| at <= by))
+                        || own == Some(op.session))
             })
             .map(|(other, _)| other)
     }

@@ -78,7 +78,7 @@ impl Schedule {
                 let since = now + std::time::Duration::from_nanos(1);
                 // After a power loss of all servers, clients resend unflushed writes, so only
                 // flushed ones count.
-                let (flushed, own) = (shared.lossy, None);
+                let (flushed, own) = (shared.lossy.then_some(std::time::Duration::MAX), None);
                 if let Some(missing) = shared.history.superseding_write(seen, since, (flushed, own))
                 {
                     drop(shared);

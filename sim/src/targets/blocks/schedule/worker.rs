@@ -202,7 +202,7 @@ impl Worker {
         let began = self.now();
         disk.flush().await?;
         let mut shared = self.shared.lock();
-        shared.history.flushed(self.session, began);
+        shared.history.flushed(self.session, began, self.now());
         shared.report.count("flushes", 1);
         Ok(())
     }
@@ -227,7 +227,7 @@ fn value_of(shared: &mut Shared, sector: Sector, bytes: &[u8]) -> Option<Value> 
 fn check_bounded_read(shared: &mut Shared, sector: Sector, since: Duration, bytes: &[u8]) {
     let Some(value) = value_of(shared, sector, bytes) else { return };
     shared.count_check(history::BOUNDED);
-    let flushed = shared.lossy;
+    let flushed = shared.lossy.then_some(Duration::MAX);
     if let Some(missing) = shared.history.superseding_write((sector, value), since, (flushed, None))
     {
         let what = format!(
@@ -251,8 +251,9 @@ pub(super) fn check_strong_read(
     shared.history.end(id, now, Some(value));
     shared.log(now, || format!("session {session} reads {value} from {sector}"));
     // In a lossy schedule only flushed writes and the reader's own writes must be visible.
-    let (flushed, own) = (shared.lossy, Some(session).filter(|_| shared.lossy));
-    let name = if flushed { history::FLUSHED } else { history::STALE };
+    // A later flush resends lost writes, which a snapshot then lacks.
+    let (flushed, own) = (shared.lossy.then_some(began), Some(session).filter(|_| shared.lossy));
+    let name = if shared.lossy { history::FLUSHED } else { history::STALE };
     shared.count_check(name);
     if let Some(missing) = shared.history.superseding_write((sector, value), began, (flushed, own))
     {
