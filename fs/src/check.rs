@@ -1,5 +1,5 @@
 //! A read-only fsck: walks every inode, directory and bitmap of a volume and reports
-//! inconsistencies. It does not repair anything.
+//! inconsistencies. [`crate::repair`] fixes them.
 //!
 //! The volume must be quiescent, because changes that a mount has not written back look like
 //! damage. Unreplayed journals are therefore reported first. Given a lock clerk, the check quiesces
@@ -12,7 +12,7 @@ mod inodes;
 mod quiesce;
 mod space;
 pub(crate) mod tree;
-mod xattrs;
+pub(crate) mod xattrs;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -63,7 +63,7 @@ impl Report {
         self.damage == 0
     }
 
-    fn add(&mut self, finding: Finding) {
+    pub(crate) fn add(&mut self, finding: Finding) {
         if finding.is_damage() {
             self.damage += 1;
         } else {

@@ -18,6 +18,7 @@
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
+//! | [`repair`] | The repair of a damaged volume that no client uses |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
 //! | `background` | The periodic tasks |
@@ -51,6 +52,7 @@ mod monitoring;
 mod ops;
 pub mod path;
 mod remount;
+pub mod repair;
 pub mod salvage;
 mod space;
 mod span;

@@ -4,7 +4,7 @@
 pub(crate) mod acl;
 mod attr;
 mod create;
-mod dir;
+pub(crate) mod dir;
 mod fallocate;
 mod file;
 mod flags;

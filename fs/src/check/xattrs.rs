@@ -80,6 +80,19 @@ enum Failure {
     Disk(#[from] blockstore::Error),
 }
 
+/// Whether an inode's first xattr page and its overflow extent are valid together.
+pub(crate) async fn is_intact(
+    disk: &Arc<dyn VirtualDisk>,
+    first: Option<Extent>,
+    overflow: Option<Extent>,
+) -> Result<bool, Error> {
+    match check_inode(disk, first, overflow).await {
+        Ok(()) => Ok(true),
+        Err(Failure::Damaged(_)) => Ok(false),
+        Err(Failure::Disk(error)) => Err(error.into()),
+    }
+}
+
 async fn check_inode(
     disk: &Arc<dyn VirtualDisk>,
     first: Option<Extent>,

@@ -110,14 +110,14 @@ pub(crate) async fn clear(disk: &Arc<dyn VirtualDisk>, slot: u32) -> Result<(), 
     Ok(disk.write(journal_start(slot), vec![sector], Durability::Now).await?)
 }
 
-fn journal_slots(held: &[Held]) -> impl Iterator<Item = u32> + '_ {
+pub(crate) fn journal_slots(held: &[Held]) -> impl Iterator<Item = u32> + '_ {
     exclusive(held).flat_map(|held| {
         (0..JOURNAL_SLOTS)
             .filter(move |slot| held.span.contains(Name::new(LOCK_JOURNALS, 0, *slot)))
     })
 }
 
-fn space_segments(held: &[Held]) -> impl Iterator<Item = SegmentNo> + '_ {
+pub(crate) fn space_segments(held: &[Held]) -> impl Iterator<Item = SegmentNo> + '_ {
     exclusive(held).filter(|held| held.span.start().kind() == LOCK_SPACE).flat_map(|held| {
         let last = held.span.end().0 - 1;
         (held.span.start().segment()..=Name(last).segment())
@@ -253,7 +253,7 @@ pub(crate) async fn replay(
 
 /// Whether the session held this grant when it died. Everything under an earlier grant was
 /// checkpointed before its release.
-fn is_held(held: &[Held], lock: Name, grant: Grant) -> bool {
+pub(crate) fn is_held(held: &[Held], lock: Name, grant: Grant) -> bool {
     let is_same_grant = |held: &Held| held.grant == grant && held.span.contains(lock);
     exclusive(held).any(is_same_grant) || bug::is_enabled(Bug::ReplayAnyGrant)
 }

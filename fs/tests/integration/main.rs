@@ -22,6 +22,7 @@ mod posix;
 mod prefetch;
 mod reconnect;
 mod recovery;
+mod repair;
 mod salvage;
 mod slow_commit;
 mod timeouts;

@@ -1,0 +1,119 @@
+//! Keeps all other clients away from the volume during a repair.
+//!
+//! The repair holds two locks exclusively: the one that every client holds shared while it is
+//! connected, and the journal slots, without which a version 4 client cannot write. Neither is ever
+//! requested with waiting, because that would revoke it from a running mount.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use lockservice::{
+    Grant, Locks, Mode, Name, Pin, Span,
+    message::{Kind, SessionRow},
+};
+use world::World;
+
+use crate::{
+    error::Error,
+    layout::{
+        features::LOCK_KNOWS_FEATURES,
+        geometry::{JOURNAL_SLOTS, LOCK_JOURNALS, SegmentNo},
+    },
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const JOURNALS: Span = Span::segment(LOCK_JOURNALS, 0, JOURNAL_SLOTS);
+/// No session holds this lock, so listing the sessions without it lists all.
+const UNUSED_LOCK: Name = Name::new(LOCK_JOURNALS, 0, JOURNAL_SLOTS);
+
+/// Proof that no other client uses the volume. New clients wait until this is released.
+pub struct Exclusion<'a> {
+    locks: &'a dyn Locks,
+    connection: Pin,
+    journals: Pin,
+}
+
+impl<'a> Exclusion<'a> {
+    /// Takes the locks. Waits up to `timeout` for the recovery of dead sessions, so the session
+    /// needs a recoverer: see [`super::TolerantRecovery`].
+    ///
+    /// # Errors
+    /// [`Error::Format`], which names the clients, if any are connected; [`Error::Late`] if a dead
+    /// session is not recovered in time.
+    pub async fn acquire(
+        world: &World,
+        locks: &'a dyn Locks,
+        timeout: Duration,
+    ) -> Result<Self, Error> {
+        let deadline = world.clock.now() + timeout;
+        loop {
+            refuse_clients(locks).await?;
+            let connection = Span::one(LOCK_KNOWS_FEATURES);
+            if let Some(connection) = locks.try_acquire(connection, Mode::Exclusive).await?
+                && let Some(journals) = locks.try_acquire(JOURNALS, Mode::Exclusive).await?
+            {
+                // A read-only version 4 client needs neither lock, and may have started meanwhile.
+                refuse_clients(locks).await?;
+                return Ok(Self { locks, connection, journals });
+            }
+            if world.clock.now() >= deadline {
+                return Err(Error::Late("the recovery of a dead client"));
+            }
+            world.clock.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Admits clients again. The journal slots go first, because a mount does not wait for one.
+    ///
+    /// # Errors
+    /// If the lock service fails.
+    pub async fn release(self) -> Result<(), Error> {
+        drop(self.journals);
+        self.locks.give_up(JOURNALS).await?;
+        drop(self.connection);
+        Ok(())
+    }
+
+    /// Returns a grant number that is above the version of every block of these segments, and below
+    /// the grants of their later owners. Passing the locks through this session orders the numbers.
+    pub(super) async fn version_grant(
+        &self,
+        inodes: &BTreeSet<SegmentNo>,
+        space: &BTreeSet<SegmentNo>,
+    ) -> Result<Grant, Error> {
+        let inodes = inodes.iter().map(|segment| segment.inode_locks());
+        let space = || space.iter().map(|segment| Span::one(segment.space_lock()));
+        for span in inodes.chain(space()) {
+            drop(self.locks.acquire(span, span, Mode::Exclusive).await?);
+        }
+        // If the session died with a space lock, its recovery would have the segment's free extents
+        // discarded, including those that a damaged bitmap wrongly shows as free.
+        for span in space() {
+            self.locks.give_up(span).await?;
+        }
+        Ok(self.locks.newest())
+    }
+
+    pub(super) fn abandon(&self) {
+        self.locks.abandon();
+    }
+}
+
+async fn refuse_clients(locks: &dyn Locks) -> Result<(), Error> {
+    // A tool uses the volume only if it can recover other sessions.
+    let uses_volume = |row: &&SessionRow| {
+        row.session != locks.session() && (row.client.able || row.client.kind != Kind::Tool)
+    };
+    let describe = |row: &SessionRow| {
+        format!("{:?} on {:?} (session {})", row.client.owner, row.client.host, row.session.0)
+    };
+    let sessions = locks.sessions_without(UNUSED_LOCK).await?;
+    let clients: Vec<String> = sessions.iter().filter(uses_volume).map(describe).collect();
+    if clients.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Format(format!(
+        "the volume is in use by {}: unmount it everywhere and stop the workers first; a client \
+         that was killed counts until its lease ends",
+        clients.join(", ")
+    )))
+}

@@ -1,0 +1,6 @@
+//! The repair: each kind of damage is injected, repaired and checked, and all files are compared.
+
+mod damage;
+mod disk;
+mod fixture;
+mod safety;
