@@ -11,6 +11,7 @@ mod parse;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
+pub(crate) mod volume;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -124,14 +125,14 @@ pub(crate) enum Command {
     /// List, add, configure, drain, remove and scrub block servers.
     #[command(subcommand)]
     Server(ServerCommand),
-    /// Show the volume or change its number of replicas.
+    /// List volumes, create and export raw ones, or change the number of replicas.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Check the file system for damage. Blocks writers while it runs.
     ///
     /// The volume may be mounted. The check takes shared locks, which forces every mount to write
     /// back its changes and makes writers wait until the check ends. It may replay the journal of a
-    /// dead mount. It repairs nothing, and exits with 4 if it finds damage.
+    /// dead mount. It exits with 4 if it finds damage, and repairs only with --repair.
     Fsck(check::Fsck),
     /// Show and change the coordinators' Raft groups.
     #[command(subcommand)]
@@ -169,6 +170,7 @@ impl Command {
         match self {
             Self::Dev(Dev { detach, .. }) | Self::Mount(Mount { detach, .. }) => !*detach,
             Self::Run(_) | Self::Coordinator(_) | Self::Block(_) | Self::Worker(_) => true,
+            Self::Volume(VolumeCommand::Export(_)) => true,
             _ => false,
         }
     }
@@ -477,11 +479,18 @@ pub(crate) struct ServerTarget {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum VolumeCommand {
-    /// Show the volume's number of replicas and its free space.
+    /// List the volumes, with their number of replicas and the free space.
     #[command(after_long_help = legend::VOLUME_LS)]
     Ls(Cluster),
     /// Set the number of replicas, and wait until every block has that many.
     Replicas(VolumeReplicas),
+    /// Create a raw volume: a sparse, replicated disk without a file system.
+    Create(volume::Create),
+    /// Serve a raw volume over NBD, until SIGINT or SIGTERM.
+    ///
+    /// A volume has one writable export at a time. If the previous one was killed, the command waits
+    /// until its lease has ended and it is fenced.
+    Export(volume::Export),
 }
 
 #[derive(Args, Debug)]

@@ -1,4 +1,8 @@
-//! `plumeria volume`: shows the cluster's virtual disk and changes its number of replicas.
+//! `plumeria volume`: lists and creates the cluster's virtual disks, and changes their number of
+//! replicas.
+
+mod export;
+mod writer_lock;
 
 use std::{path::Path, time::Duration};
 
@@ -7,12 +11,12 @@ use world::World;
 
 use super::server::{self, backlog_bytes, wait_for_backfill};
 use crate::{
-    args::{VolumeCommand, VolumeReplicas},
+    args::{VolumeCommand, VolumeReplicas, volume::Create},
     config::Client,
     datadir,
     failure::Outcome,
     output::{self, Output},
-    role,
+    role::{self, RawVolume},
 };
 
 pub(crate) async fn run(
@@ -26,7 +30,18 @@ pub(crate) async fn run(
             ls(world, &Client::find(&cluster.cluster)?, timeout, output).await
         }
         VolumeCommand::Replicas(request) => replicas(world, request, timeout, output).await,
+        VolumeCommand::Create(request) => create(world, request, timeout, output).await,
+        VolumeCommand::Export(request) => export::run(world, request, timeout, output).await,
     }
+}
+
+async fn create(world: &World, request: &Create, timeout: Duration, output: Output) -> Outcome {
+    let Create { cluster, name, size } = request;
+    let services = role::tool_services(world, &Client::find(cluster)?)?;
+    RawVolume::create(world, &services, (name, *size), timeout).await?;
+    output.json(&serde_json::json!({"name": name, "size_bytes": size}));
+    output.line(&format!("created volume {name} of {}", output::bytes(*size)));
+    Ok(())
 }
 
 async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -> Outcome {
@@ -38,22 +53,32 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let is_up = |id| servers.iter().any(|row| row.0.server == id && server::is_up(&row.0));
     let (groups, incomplete) =
         (view.bits.groups(), role::count_incomplete(&view, |id| is_up(id).then_some(id)));
-    output.json(&serde_json::json!({"volumes": [{
-        "name": "main",
-        "copies": copies,
-        "groups": groups,
-        "groups_that_lack_copies": incomplete,
-        "free_bytes": free,
-    }]}));
-    let row = [
-        "main".into(),
-        copies.to_string(),
-        groups.to_string(),
-        incomplete.to_string(),
-        output::bytes(free),
-    ];
-    output
-        .table(&["volume", "replicas", "groups", "incomplete groups", "free"], vec![row.to_vec()]);
+    let raw = RawVolume::list(world, &role::tool_services(world, client)?, timeout).await?;
+    let raw = raw.iter().map(|volume| (volume.name.as_str(), Some(volume.size)));
+    let volumes: Vec<_> = [(RawVolume::FILE_SYSTEM, None)].into_iter().chain(raw).collect();
+    let json = volumes.iter().map(|(name, size)| {
+        serde_json::json!({
+            "name": name,
+            "size_bytes": size,
+            "copies": copies,
+            "groups": groups,
+            "groups_that_lack_copies": incomplete,
+            "free_bytes": free,
+        })
+    });
+    output.json(&serde_json::json!({"volumes": json.collect::<Vec<_>>()}));
+    let rows = volumes.iter().map(|(name, size)| {
+        vec![
+            output::printable(name),
+            copies.to_string(),
+            groups.to_string(),
+            incomplete.to_string(),
+            output::bytes(free),
+            size.map_or_else(|| "-".to_owned(), output::bytes),
+        ]
+    });
+    let header = ["volume", "replicas", "groups", "incomplete groups", "free", "size"];
+    output.table(&header, rows.collect());
     Ok(())
 }
 

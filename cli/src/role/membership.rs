@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use lockservice::{
     Registry,
     registry::{NodePath, Query, QueryKind, QueryResults, Revision, Tree, recipes::Members},
@@ -131,11 +132,25 @@ pub(super) async fn read(
     store: &dyn lockservice::Service,
     deadline: Time,
 ) -> Result<Vec<Registration>, lockservice::Error> {
-    // Make all registrations that completed before this call visible.
+    let nodes = read_children(store, &[MOUNTS, WORKERS], deadline).await?.into_iter();
+    let registration = |(path, data): (NodePath, Bytes)| Registration {
+        node: path.to_string(),
+        info: serde_json::from_slice(&data).unwrap_or_default(),
+    };
+    Ok(nodes.map(registration).collect())
+}
+
+/// Reads the children of the nodes `groups` with their data. Needs no session.
+pub(super) async fn read_children(
+    store: &dyn lockservice::Service,
+    groups: &[&str],
+    deadline: Time,
+) -> Result<Vec<(NodePath, Bytes)>, lockservice::Error> {
+    // Make all changes that completed before this call visible.
     let mut revision = store.sync(deadline).await?;
     let mut paths = Vec::new();
-    for group in [MOUNTS, WORKERS] {
-        let group = NodePath::new(group)?;
+    for group in groups {
+        let group = NodePath::new(*group)?;
         let replies =
             read_nodes(store, &[(group.clone(), QueryKind::Children)], &mut revision, deadline)
                 .await?;
@@ -143,18 +158,16 @@ pub(super) async fn read(
             paths.push(group.child(&name)?);
         }
     }
-    let mut clients = Vec::new();
+    let mut children = Vec::new();
     for batch in paths.chunks(MAX_READ_BATCH) {
         let data: Vec<_> = batch.iter().map(|path| (path.clone(), QueryKind::Data)).collect();
         let replies = read_nodes(store, &data, &mut revision, deadline).await?;
         for (path, node) in batch.iter().zip(replies.results) {
-            // The client may have left since its parent node was listed.
-            let Ok(node) = node else { continue };
-            let info = serde_json::from_slice(&node.data).unwrap_or_default();
-            clients.push(Registration { node: path.to_string(), info });
+            // The node may have been deleted since its parent was listed.
+            children.extend(node.ok().map(|node| (path.clone(), node.data)));
         }
     }
-    Ok(clients)
+    Ok(children)
 }
 
 async fn read_nodes(

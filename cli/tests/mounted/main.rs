@@ -10,6 +10,7 @@ mod advisory;
 mod bad_input;
 mod cluster;
 mod configuration;
+mod export;
 mod extremes;
 mod flags;
 mod format;

@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
     ("fs", Allowed::Only(&["lockservice", "blockstore", "world", "metrics"])),
     ("fuse", Allowed::Only(&["world", "metrics"])),
     ("mount", Allowed::Only(&["fuse", "fs", "world", "metrics"])),
+    ("nbd", Allowed::Only(&["blockstore", "world"])),
     ("mapreduce", Allowed::Only(&["fs", "lockservice", "wire", "world", "metrics"])),
     ("nodes", Allowed::Only(&["lockservice", "wire", "world"])),
     ("monitor", Allowed::Only(&["metrics", "wire", "world"])),

@@ -67,6 +67,7 @@ impl Names {
             }
             (geometry::LOCK_SPACE, _) => format!("(free space of segment {segment})"),
             (geometry::LOCK_JOURNALS, _) => format!("(journal {index})"),
+            (role::LOCK_RAW_VOLUMES, _) => format!("(export of raw volume {segment})"),
             _ => "(the whole volume)".to_owned(),
         }
     }

@@ -1,0 +1,123 @@
+//! `plumeria volume export`: serves a raw volume over NBD.
+
+use std::time::Duration;
+
+use blockstore::{Fence, client::ClientConfig};
+use lockservice::Locks as _;
+use nbd::{Access, Device};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use rustix::{fs::Mode, process::umask};
+use world::{Address, Listener, World};
+
+use super::writer_lock::WriterLock;
+use crate::{
+    args::volume::Export,
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    output::{self, Output},
+    role::{self, RawVolume},
+    signals::Shutdown,
+};
+
+/// The bytes of a socket's path that are escaped in a URI.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+
+pub(super) async fn run(
+    world: &World,
+    request: &Export,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let client = Client::find(&request.cluster)?;
+    let services = role::tool_services(world, &client)?;
+    let volume = RawVolume::find(world, &services, &request.name, timeout).await?;
+    let export = Exporter { world, services: &services, request, volume: &volume, output };
+    if request.read_only {
+        return export.serve(&export.open(Fence::default(), Access::ReadOnly).await?, None).await;
+    }
+    let lock = WriterLock::acquire(world, (&client, &services), &volume, timeout).await?;
+    let device = export.open(Fence(lock.clerk.session().0), Access::ReadWrite).await?;
+    let served = export.serve(&device, Some(&lock)).await;
+    // After a failed flush the lock stays, so that the session is fenced before the next writer.
+    let closed = device.close().await;
+    if closed.is_ok() {
+        lock.release(world, timeout).await;
+    }
+    served?;
+    closed.or_fail(Kind::Failed, || "cannot flush the volume; unflushed writes may be lost".into())
+}
+
+struct Exporter<'a> {
+    world: &'a World,
+    services: &'a client::Cluster,
+    request: &'a Export,
+    volume: &'a RawVolume,
+    output: Output,
+}
+
+impl Exporter<'_> {
+    async fn open(&self, fence: Fence, access: Access) -> Outcome<Device> {
+        let Self { world, services, volume, .. } = self;
+        let config = ClientConfig { volume: volume.volume, ..ClientConfig::new(fence) };
+        let disk =
+            client::open_volume(world, &services.map, &services.block_servers, config).await?;
+        Ok(Device::new(world, disk, (&volume.name, volume.size), access))
+    }
+
+    /// Serves clients until a signal arrives or `lock` expires.
+    async fn serve(&self, device: &Device, lock: Option<&WriterLock>) -> Outcome {
+        let mut shutdown = Shutdown::listen()?;
+        let listener = self.listen().await?;
+        self.announce(&listener.address(), lock.is_none());
+        let expired = async {
+            match lock {
+                Some(lock) => lock.expired().await,
+                None => std::future::pending().await,
+            }
+        };
+        let result = tokio::select! {
+            () = nbd::serve(&*listener, device) => Ok(()),
+            () = shutdown.requested() => Ok(()),
+            () = expired => Err(Failure::new(
+                Kind::Failed,
+                "the export lost its lease, and another writer may have taken over; unflushed \
+                 writes may be lost",
+            )),
+        };
+        if let Address::Unix(path) = listener.address() {
+            // The next export replaces a socket that is left behind.
+            let _ = std::fs::remove_file(path);
+        }
+        result
+    }
+
+    /// Only the owner can connect to a Unix socket, from the moment at which it exists.
+    async fn listen(&self) -> Outcome<Box<dyn Listener>> {
+        let default = || Address::Unix(format!("{}.sock", self.volume.name).into());
+        let address = self.request.listen.clone().unwrap_or_else(default);
+        let mask = umask(Mode::RWXG | Mode::RWXO);
+        let listener = self.world.net.listen(&address).await;
+        umask(mask);
+        listener.or_fail(Kind::Failed, || format!("cannot listen on {address}"))
+    }
+
+    fn announce(&self, address: &Address, is_read_only: bool) {
+        let RawVolume { name, size, .. } = self.volume;
+        let uri = match address {
+            Address::Unix(path) => {
+                let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+                let path = percent_encode(path.as_os_str().as_encoded_bytes(), ESCAPED);
+                format!("nbd+unix:///{name}?socket={path}")
+            }
+            address => format!("nbd://{address}/{name}"),
+        };
+        self.output.json(&serde_json::json!({
+            "name": name,
+            "size_bytes": size,
+            "read_only": is_read_only,
+            "uri": uri,
+        }));
+        let access = if is_read_only { "read-only" } else { "writable" };
+        self.output.line(&format!("serving {name} ({}, {access}) at {uri}", output::bytes(*size)));
+    }
+}

@@ -1,0 +1,181 @@
+//! The lock that gives a raw volume one writer.
+//!
+//! The lock service releases the lock of a dead writer only after another client has fenced it.
+//! The writer's own session recovers nobody, because it would then count as a client of the file
+//! system. A temporary session does that while the lock is awaited.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use lockservice::{Clerk, Holder, Locks as _, Mode, Pin, Span, message::SessionRow};
+use tokio::sync::Notify;
+use world::{Time, World};
+
+use crate::{
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    role::{self, ClientIdentity, RawVolume},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A session that holds the writer lock of a volume.
+pub(super) struct WriterLock {
+    pub(super) clerk: Arc<Clerk>,
+    lease: Arc<LeaseWatch>,
+    pin: Pin,
+}
+
+#[derive(Default)]
+struct LeaseWatch(Notify);
+
+#[async_trait]
+impl Holder for LeaseWatch {
+    /// The pin keeps the lock until all writes are flushed.
+    async fn revoke(&self, _: Span, _: Option<Mode>) {}
+
+    fn expired(&self) {
+        self.0.notify_one();
+    }
+}
+
+impl WriterLock {
+    /// Takes the lock, unless its holder is alive.
+    pub(super) async fn acquire(
+        world: &World,
+        (client, services): (&Client, &client::Cluster),
+        volume: &RawVolume,
+        timeout: Duration,
+    ) -> Outcome<Self> {
+        let session = ClientIdentity::tool(&owner_prefix(volume)).session();
+        let clerk =
+            services.open_session_until(world, session, world.clock.now() + timeout).await?;
+        let lease = Arc::new(LeaseWatch::default());
+        clerk.attach(Arc::clone(&lease) as _, None);
+        let deadline = world.clock.now() + clerk.lease() + timeout;
+        let contest = Contest { world, services, clerk: &clerk, volume, deadline };
+        let acquire = async {
+            if let Some(pin) = contest.wait_while_leased().await? {
+                return Ok(pin);
+            }
+            role::read_volume(world, client, ("fence", timeout), async |_, _| {
+                Ok(contest.wait_for_recovery().await)
+            })
+            .await?
+        };
+        match acquire.await {
+            Ok(pin) => Ok(Self { clerk, lease, pin }),
+            Err(failure) => {
+                let _ = world.until(world.clock.now() + timeout, clerk.close()).await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Waits until the session has lost its lease.
+    pub(super) async fn expired(&self) {
+        self.lease.0.notified().await;
+    }
+
+    /// Releases the lock. All writes must be flushed.
+    pub(super) async fn release(self, world: &World, timeout: Duration) {
+        drop(self.pin);
+        // If closing fails, the session expires with its lease.
+        let _ = world.until(world.clock.now() + timeout, self.clerk.close()).await;
+    }
+}
+
+/// The start of the owner name of a writer's session. The process ID follows.
+fn owner_prefix(volume: &RawVolume) -> String {
+    format!("export of {}, process", volume.name)
+}
+
+/// An attempt to get the lock.
+struct Contest<'a> {
+    world: &'a World,
+    services: &'a client::Cluster,
+    clerk: &'a Clerk,
+    volume: &'a RawVolume,
+    deadline: Time,
+}
+
+impl Contest<'_> {
+    /// Watches the holder's lease. A renewal shows that the holder is alive, and is an error.
+    /// Returns `None` if the holder is dead and has to be fenced.
+    async fn wait_while_leased(&self) -> Outcome<Option<Pin>> {
+        let mut least_left = Duration::MAX;
+        loop {
+            if let Some(pin) = self.try_acquire().await? {
+                return Ok(Some(pin));
+            }
+            match self.holder().await? {
+                Some(row) if !row.live => return Ok(None),
+                Some(row) if row.lease_left > least_left => return Err(self.refusal(&row)),
+                Some(row) => {
+                    if std::mem::replace(&mut least_left, row.lease_left) == Duration::MAX {
+                        let writer = row.client.owner;
+                        tracing::info!(
+                            writer,
+                            "waiting to see whether the writer renews its lease"
+                        );
+                    }
+                }
+                None => {}
+            }
+            self.pause().await?;
+        }
+    }
+
+    async fn wait_for_recovery(&self) -> Outcome<Pin> {
+        loop {
+            if let Some(pin) = self.try_acquire().await? {
+                return Ok(pin);
+            }
+            if let Some(row) = self.holder().await?.filter(|row| row.live) {
+                return Err(self.refusal(&row));
+            }
+            self.pause().await?;
+        }
+    }
+
+    /// Never waits, because a waiting request would revoke the lock of a running writer.
+    async fn try_acquire(&self) -> Outcome<Option<Pin>> {
+        let lock = Span::one(self.volume.writer_lock());
+        match self.clerk.try_acquire(lock, Mode::Exclusive).await {
+            Err(lockservice::Error::Denied(reason)) => Err(Failure::new(
+                Kind::Failed,
+                format!("{reason}: this node may export only with --read-only"),
+            )),
+            result => result.or_fail(Kind::Unreachable, || "cannot lock the volume".into()),
+        }
+    }
+
+    /// The session of a writer of the volume that holds a lock.
+    async fn holder(&self) -> Outcome<Option<SessionRow>> {
+        let locks = Arc::clone(&self.services.locks);
+        let sessions = lockservice::shards::sessions(locks, self.deadline).await;
+        let sessions = sessions.or_fail(Kind::Unreachable, || "cannot list the sessions".into())?;
+        let prefix = owner_prefix(self.volume);
+        Ok(sessions.into_iter().find(|row| row.spans > 0 && row.client.owner.starts_with(&prefix)))
+    }
+
+    fn refusal(&self, holder: &SessionRow) -> Failure {
+        let message = format!(
+            "volume {} has a writer: {:?} on {:?} (session {}); stop it, or use --read-only",
+            self.volume.name, holder.client.owner, holder.client.host, holder.session.0
+        );
+        Failure::new(Kind::Failed, message)
+    }
+
+    async fn pause(&self) -> Outcome {
+        if self.world.clock.now() + POLL_INTERVAL >= self.deadline {
+            let message = format!(
+                "the previous writer of volume {} is not fenced yet: see `plumeria sessions`",
+                self.volume.name
+            );
+            return Err(Failure::new(Kind::Failed, message));
+        }
+        self.world.clock.sleep(POLL_INTERVAL).await;
+        Ok(())
+    }
+}

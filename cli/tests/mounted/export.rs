@@ -1,0 +1,152 @@
+//! `plumeria volume export`, with the NBD clients of QEMU and libnbd.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader},
+    os::unix::fs::PermissionsExt as _,
+    process::{Child, Command, Output, Stdio},
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+
+use crate::harness::{Cluster, Frozen, assert_rejected, describe, eventually, program};
+
+const MIB: usize = 1 << 20;
+
+/// A process that is killed on drop.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A running export of the volume `disk`.
+struct Export {
+    process: Process,
+    uri: String,
+}
+
+impl Export {
+    fn start(cluster: &Cluster, flags: &[&str]) -> Self {
+        let mut command = Command::new(program());
+        command.args(["volume", "export", &cluster.text("data"), "disk", "--json"]).args(flags);
+        let child = command.current_dir(cluster.path("")).stdout(Stdio::piped()).spawn().unwrap();
+        let mut export = Self { process: Process(child), uri: String::new() };
+        let mut line = String::new();
+        BufReader::new(export.process.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        let ready: Value = serde_json::from_str(&line).unwrap();
+        export.uri = ready["uri"].as_str().unwrap_or_else(|| panic!("{line}")).to_owned();
+        export
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        let exited =
+            || self.process.0.try_wait().unwrap().ok_or("the export is running".to_owned());
+        eventually(Duration::from_secs(120), exited).code()
+    }
+
+    fn stop(mut self) {
+        client("kill", &["-TERM", &self.process.0.id().to_string()]);
+        assert_eq!(self.exit_code(), Some(0));
+    }
+
+    /// Runs commands of `qemu-io`.
+    fn io(&self, commands: &[&str]) -> Output {
+        let commands = commands.iter().flat_map(|command| ["-c", command]);
+        Command::new("qemu-io").args(["-f", "raw", &self.uri]).args(commands).output().unwrap()
+    }
+
+    fn contents(&self) -> Vec<u8> {
+        client("nbdcopy", &[&self.uri, "-"])
+    }
+}
+
+/// Runs a program that must succeed, and returns its output.
+fn client(program: &str, arguments: &[&str]) -> Vec<u8> {
+    let output = Command::new(program).args(arguments).output();
+    let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
+    assert!(output.status.success(), "{program} {arguments:?}: {}", describe(&output));
+    output.stdout
+}
+
+fn cluster_with_disk(flags: &[&str]) -> Cluster {
+    let cluster = Cluster::new();
+    cluster.start(flags);
+    cluster.run(&["volume", "create", &cluster.text("data"), "disk", "--size", "8MiB"]);
+    cluster
+}
+
+#[test]
+fn images_are_copied_in_and_out_and_survive_a_restart() {
+    let cluster = cluster_with_disk(&[]);
+    let (data, image) = (cluster.text("data"), cluster.text("image"));
+    fs::write(cluster.path("mnt/file"), "not on the raw volume").unwrap();
+    let mut expected: Vec<u8> = (0..2 * MIB as u32).flat_map(u32::to_le_bytes).collect();
+    expected[MIB..3 * MIB].fill(0);
+    fs::write(&image, &expected).unwrap();
+
+    let export = Export::start(&cluster, &[]);
+    let socket = fs::metadata(cluster.path("disk.sock")).unwrap();
+    assert_eq!(socket.permissions().mode() & 0o077, 0);
+    let info: Value = serde_json::from_slice(&client("nbdinfo", &["--json", &export.uri])).unwrap();
+    for ability in ["can_flush", "can_fua", "can_trim", "can_zero", "can_multi_conn"] {
+        assert_eq!(info["exports"][0][ability], true, "{ability}");
+    }
+    client("nbdcopy", &["--flush", &image, &export.uri]);
+    client("qemu-img", &["compare", "-f", "raw", "-F", "raw", &image, &export.uri]);
+    expected.reverse();
+    fs::write(&image, &expected).unwrap();
+    client("qemu-img", &["convert", "-n", "-f", "raw", "-O", "raw", &image, &export.uri]);
+    let changed = export.io(&["write -f -P 7 1001 77", "discard 1M 64k", "write -z 3000 9000"]);
+    assert!(changed.status.success(), "{}", describe(&changed));
+    expected[1001..1078].fill(7);
+    expected[MIB..MIB + (64 << 10)].fill(0);
+    expected[3000..12_000].fill(0);
+    export.stop();
+
+    cluster.stop();
+    cluster.start(&[]);
+    let volumes = cluster.json(&["volume", "ls", &data]).remove(0);
+    let disk = &volumes["volumes"][1];
+    assert_eq!((&disk["name"], &disk["size_bytes"]), (&json!("disk"), &json!(8 * MIB)));
+    let reader = Export::start(&cluster, &["--read-only", "--listen", "127.0.0.1:0"]);
+    assert!(reader.contents() == expected);
+    assert!(!reader.io(&["write 0 512"]).status.success());
+    assert_eq!(fs::read_to_string(cluster.path("mnt/file")).unwrap(), "not on the raw volume");
+
+    assert_rejected(&["volume", "create", &data, "disk", "--size", "1MiB"], 1, "exists already");
+    assert_rejected(&["volume", "create", &data, "odd", "--size", "1000"], 2, "multiple of 512");
+    assert_rejected(&["volume", "export", &data, "main"], 1, "holds the file system");
+    // The volume does not exist, so nothing listens even if the address were accepted.
+    assert_rejected(&["volume", "export", &data, "none", "--listen", "0.0.0.0:0"], 2, "no TLS");
+    assert_rejected(&["volume", "export", &data, "none"], 1, "there is no volume none");
+}
+
+#[test]
+fn one_writer_at_a_time() {
+    let cluster = cluster_with_disk(&["--lease", "3s", "--processes"]);
+    // Only the servers start again, so no mount can fence the first writer.
+    cluster.stop();
+    let _servers = ["coordinator-1", "block-11", "block-12", "block-13"].map(|name| {
+        let role = name.split('-').next().unwrap();
+        let config = cluster.text(&format!("data/run/{name}.toml"));
+        Process(Command::new(program()).args([role, "--config", &config]).spawn().unwrap())
+    });
+    let mut first = Export::start(&cluster, &[]);
+    assert!(first.io(&["write -P 1 0 4k"]).status.success());
+    let (data, socket) = (cluster.text("data"), format!("unix:{}", cluster.text("second.sock")));
+    let name = format!("export of disk, process {}", first.process.0.id());
+    assert_rejected(&["volume", "export", &data, "disk", "--listen", &socket], 1, &name);
+
+    let frozen = Frozen::new(first.process.0.id());
+    let second = Export::start(&cluster, &["--listen", &socket]);
+    assert!(second.io(&["write -P 2 4k 4k"]).status.success());
+    drop(frozen);
+    assert!(!first.io(&["write -P 3 0 8k"]).status.success());
+    assert_eq!(first.exit_code(), Some(1));
+    assert!(second.contents()[..8192] == [[1; 4096], [2; 4096]].concat());
+}

@@ -1,0 +1,188 @@
+//! A disk of a fixed size that is addressed in bytes, on a virtual disk that is addressed in sectors.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use blockstore::{Durability, Error, Offset, PAGE, SECTOR, VirtualDisk};
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::sync::{RwLock, RwLockWriteGuard};
+use world::World;
+
+use crate::credit::Credit;
+
+/// The largest write of zeros.
+const MAX_ZEROS_BYTES: u64 = 4 << 20;
+
+/// What clients may do with a device.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// Only read.
+    ReadOnly,
+    /// Read and write.
+    ReadWrite,
+}
+
+/// A volume as NBD clients see it.
+pub struct Device {
+    pub(crate) world: World,
+    pub(crate) name: String,
+    pub(crate) size: u64,
+    pub(crate) access: Access,
+    disk: Arc<dyn VirtualDisk>,
+    credit: Mutex<Credit>,
+    /// Held shared by changes. Held exclusively to change part of a sector, and to renew the grant.
+    changes: RwLock<()>,
+    /// A change failed and may still be in flight, so it could overwrite a later one.
+    has_unsettled_change: AtomicBool,
+}
+
+impl Device {
+    /// The first `size` bytes of `disk`, which clients select as `name` or as the default export.
+    #[must_use]
+    pub fn new(
+        world: &World,
+        disk: Arc<dyn VirtualDisk>,
+        (name, size): (&str, u64),
+        access: Access,
+    ) -> Self {
+        Self {
+            world: world.clone(),
+            name: name.to_owned(),
+            size,
+            access,
+            disk,
+            credit: Mutex::default(),
+            changes: RwLock::new(()),
+            has_unsettled_change: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes all writes durable and returns the space grant.
+    ///
+    /// # Errors
+    /// If the flush fails. A write may then be in flight.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.flush().await?;
+        if self.access == Access::ReadWrite {
+            let request = self.credit.lock().surrender();
+            // If this fails, the volume map expires the grant because it is not renewed.
+            let _ = self.disk.reserve(request).await;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn read(&self, offset: u64, length: u64) -> Result<Bytes, Error> {
+        if length == 0 {
+            return Ok(Bytes::new());
+        }
+        let (start, end) = covering(offset, length, SECTOR);
+        let bytes = self.disk.read(Offset(start), end - start).await?;
+        Ok(bytes.slice((offset - start) as usize..(offset - start + length) as usize))
+    }
+
+    pub(crate) async fn write(
+        &self,
+        offset: u64,
+        data: Bytes,
+        when: Durability,
+    ) -> Result<(), Error> {
+        let length = data.len() as u64;
+        if length == 0 {
+            return Ok(());
+        }
+        self.settle().await?;
+        let (first_page, end_page) = covering(offset, length, PAGE);
+        let cost = end_page - first_page;
+        let (start, end) = covering(offset, length, SECTOR);
+        if end - start == length {
+            let mut guard = self.changes.read().await;
+            if !self.try_charge(cost) {
+                drop(guard);
+                guard = self.charge_exclusively(cost).await?.downgrade();
+            }
+            let result = self.note_outcome(self.disk.write(Offset(start), vec![data], when).await);
+            drop(guard);
+            return result;
+        }
+        let _guard = self.charge_exclusively(cost).await?;
+        let head = self.read(start, offset - start).await?;
+        let tail = self.read(offset + length, end - offset - length).await?;
+        self.note_outcome(self.disk.write(Offset(start), vec![head, data, tail], when).await)
+    }
+
+    /// Frees the whole pages of a range.
+    pub(crate) async fn trim(&self, offset: u64, length: u64) -> Result<(), Error> {
+        let Some((start, end)) = whole_pages(offset, length) else { return Ok(()) };
+        self.settle().await?;
+        let _guard = self.changes.read().await;
+        self.note_outcome(self.disk.discard(Offset(start), end - start).await)
+    }
+
+    /// Makes a range read as zeros. With `may_trim`, its whole pages are freed.
+    pub(crate) async fn zero(&self, offset: u64, length: u64, may_trim: bool) -> Result<(), Error> {
+        let end = offset + length;
+        let hole = whole_pages(offset, length).filter(|_| may_trim).unwrap_or((end, end));
+        self.trim(hole.0, hole.1 - hole.0).await?;
+        for (start, end) in [(offset, hole.0), (hole.1, end)] {
+            for at in (start..end).step_by(MAX_ZEROS_BYTES as usize) {
+                let zeros = BytesMut::zeroed(MAX_ZEROS_BYTES.min(end - at) as usize);
+                self.write(at, zeros.freeze(), Durability::Later).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
+        match self.access {
+            Access::ReadOnly => Ok(()),
+            Access::ReadWrite => self.disk.flush().await,
+        }
+    }
+
+    fn try_charge(&self, bytes: u64) -> bool {
+        self.credit.lock().try_charge(bytes, self.world.clock.now())
+    }
+
+    /// Waits for all other changes, and charges `bytes`. Renews the grant if necessary.
+    async fn charge_exclusively(&self, bytes: u64) -> Result<RwLockWriteGuard<'_, ()>, Error> {
+        let guard = self.changes.write().await;
+        if self.try_charge(bytes) {
+            return Ok(guard);
+        }
+        // The servers count a write as used space only once it is durable.
+        self.disk.flush().await?;
+        let (request, sent) = (self.credit.lock().request(bytes), self.world.clock.now());
+        let granted = self.disk.reserve(request).await?;
+        let mut credit = self.credit.lock();
+        credit.grant(granted, sent);
+        if credit.try_charge(bytes, sent) { Ok(guard) } else { Err(Error::NoSpace) }
+    }
+
+    fn note_outcome(&self, result: Result<(), Error>) -> Result<(), Error> {
+        result.inspect_err(|_| self.has_unsettled_change.store(true, Ordering::SeqCst))
+    }
+
+    /// Waits for changes that timed out. Only a flush does that.
+    async fn settle(&self) -> Result<(), Error> {
+        if self.has_unsettled_change.load(Ordering::SeqCst) {
+            let _guard = self.changes.write().await;
+            self.disk.flush().await?;
+            self.has_unsettled_change.store(false, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+}
+
+/// The start and the end of the whole `unit`s that cover a range.
+const fn covering(offset: u64, length: u64, unit: u64) -> (u64, u64) {
+    (offset / unit * unit, (offset + length).next_multiple_of(unit))
+}
+
+/// The start and the end of the whole pages within a range, if there are any.
+fn whole_pages(offset: u64, length: u64) -> Option<(u64, u64)> {
+    let (start, end) = (offset.next_multiple_of(PAGE), (offset + length) / PAGE * PAGE);
+    (start < end).then_some((start, end))
+}

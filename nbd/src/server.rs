@@ -1,0 +1,176 @@
+//! Accepts connections, and runs the requests of each concurrently.
+
+use std::{
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use blockstore::{Durability, Error};
+use bytes::{Buf as _, Bytes};
+use futures_util::{StreamExt as _, stream};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    sync::{Mutex, Semaphore, SemaphorePermit},
+};
+use world::{Listener, Stream};
+
+use crate::{
+    device::{Access, Device},
+    handshake::negotiate,
+    protocol::{Command, Errno, MAX_PAYLOAD, REQUEST_BYTES, Request},
+};
+
+/// Further connections wait in the listener's queue.
+const MAX_CONNECTIONS: usize = 64;
+/// The most requests of one connection that run at a time.
+const MAX_CONCURRENT_REQUESTS: usize = 64;
+/// The most bytes of requests and replies that all connections hold.
+const MAX_BUFFERED_BYTES: usize = 4 * MAX_PAYLOAD as usize;
+/// How long a client may take for the handshake, to send a payload, or to receive a reply. An idle
+/// connection stays open.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Serves `device` to the clients of `listener`, until the future is dropped. Call
+/// [`Device::close`] afterwards.
+pub async fn serve(listener: &dyn Listener, device: &Device) {
+    let server = Server { device, buffers: Semaphore::new(MAX_BUFFERED_BYTES) };
+    let accept = async |()| loop {
+        match listener.accept().await {
+            Ok(stream) => return Some((stream, ())),
+            Err(error) => tracing::warn!(%error, "cannot accept an NBD connection; retrying"),
+        }
+        device.world.clock.sleep(ACCEPT_RETRY_INTERVAL).await;
+    };
+    let run = async |stream| match server.connection(stream).await {
+        Err(error) if !is_hangup(&error) => tracing::warn!(%error, "closed an NBD connection"),
+        _ => {}
+    };
+    stream::unfold((), accept).for_each_concurrent(MAX_CONNECTIONS, run).await;
+}
+
+pub(crate) struct Server<'a> {
+    pub device: &'a Device,
+    pub buffers: Semaphore,
+}
+
+/// A request with its payload, and its share of [`Server::buffers`].
+struct Received<'a> {
+    request: Request,
+    data: Bytes,
+    buffer: SemaphorePermit<'a>,
+}
+
+impl Server<'_> {
+    /// Serves one client. A request that has started always runs to its end, because a cancelled
+    /// write could still reach the disk after a later one.
+    pub(crate) async fn connection(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
+        if !self.with_timeout(negotiate(&mut *stream, self.device)).await? {
+            return Ok(());
+        }
+        let (reader, writer) = tokio::io::split(stream);
+        let (writer, is_broken) = (&Mutex::new(writer), &AtomicBool::new(false));
+        let failure = &parking_lot::Mutex::new(None);
+        let requests = stream::unfold(reader, |mut reader| async move {
+            let received = self.receive(&mut reader).await;
+            let received = received.map_err(|error| *failure.lock() = Some(error)).ok()??;
+            (!is_broken.load(Ordering::Relaxed)).then_some((received, reader))
+        });
+        let run = |received| async move {
+            let Received { request, data, buffer } = received;
+            let result = self.execute(&request, data).await;
+            let mut writer = writer.lock().await;
+            // After a partial reply, the client cannot find the start of the next one.
+            if !is_broken.load(Ordering::Relaxed)
+                && let Err(error) = self.reply(&mut *writer, &request, result).await
+            {
+                is_broken.store(true, Ordering::Relaxed);
+                *failure.lock() = Some(error);
+                let _ = writer.shutdown().await;
+            }
+            drop(buffer);
+        };
+        requests.for_each_concurrent(MAX_CONCURRENT_REQUESTS, run).await;
+        failure.lock().take().map_or(Ok(()), Err)
+    }
+
+    /// Reads the next request; `None` if the client disconnects.
+    async fn receive(
+        &self,
+        reader: &mut (impl AsyncRead + Unpin),
+    ) -> io::Result<Option<Received<'_>>> {
+        let mut header = [0; REQUEST_BYTES];
+        reader.read_exact(&mut header).await?;
+        let request = Request::decode(&header)
+            .ok_or_else(|| io::Error::other("malformed request, or a write of more than 32 MiB"))?;
+        let buffered = match request.command {
+            Command::Disconnect => return Ok(None),
+            Command::Read | Command::Write | Command::WriteZeroes => {
+                request.length.min(MAX_PAYLOAD)
+            }
+            _ => 0,
+        };
+        let buffer = self.buffers.acquire_many(buffered).await.map_err(io::Error::other)?;
+        let mut data = Vec::new();
+        if request.command == Command::Write {
+            data = vec![0; request.length as usize];
+            self.with_timeout(reader.read_exact(&mut data)).await?;
+        }
+        Ok(Some(Received { request, data: data.into(), buffer }))
+    }
+
+    /// Returns the data of the reply.
+    async fn execute(&self, request: &Request, data: Bytes) -> Result<Bytes, Errno> {
+        let device = self.device;
+        request.validate(device.size, device.access == Access::ReadWrite)?;
+        let (offset, length) = (request.offset, u64::from(request.length));
+        let run = async {
+            match request.command {
+                Command::Read => return device.read(offset, length).await,
+                Command::Write if request.is_durable() => {
+                    return device
+                        .write(offset, data, Durability::Now)
+                        .await
+                        .map(|()| Bytes::new());
+                }
+                Command::Write => device.write(offset, data, Durability::Later).await?,
+                Command::Trim => device.trim(offset, length).await?,
+                Command::WriteZeroes => {
+                    device.zero(offset, length, !request.forbids_holes()).await?
+                }
+                Command::Flush | Command::Disconnect | Command::Unknown => {}
+            }
+            if request.command == Command::Flush || request.is_durable() {
+                device.flush().await?;
+            }
+            Ok(Bytes::new())
+        };
+        run.await.map_err(|error| {
+            tracing::warn!(%error, command = ?request.command, offset, length, "NBD request failed");
+            if error == Error::NoSpace { Errno::NoSpace } else { Errno::Io }
+        })
+    }
+
+    async fn reply(
+        &self,
+        writer: &mut (impl AsyncWrite + Unpin),
+        request: &Request,
+        result: Result<Bytes, Errno>,
+    ) -> io::Result<()> {
+        let header = request.reply(result.as_ref().err().copied());
+        let mut message = Bytes::from(header).chain(result.unwrap_or_default());
+        self.with_timeout(writer.write_all_buf(&mut message)).await
+    }
+
+    async fn with_timeout<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let world = &self.device.world;
+        let result = world.until(world.clock.now() + TRANSFER_TIMEOUT, work).await;
+        result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+fn is_hangup(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+}
