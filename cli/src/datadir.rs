@@ -101,6 +101,17 @@ impl DataDir {
         Ok(Self { root, layout, sockets, _lock: lock })
     }
 
+    /// Opens `path` if it is the data directory of a `dev` cluster that is not running.
+    pub(crate) fn open_stopped(world: &World, path: &Path) -> Outcome<Option<Self>> {
+        let is_stopped =
+            |root: &PathBuf| root.join("plumeria.toml").is_file() && !in_use(world, root);
+        let Some(root) = path.canonicalize().ok().filter(is_stopped) else { return Ok(None) };
+        let lock = lock(world, &root)?;
+        let layout = read_layout(&root.join("plumeria.toml"))?;
+        let sockets = socket_dir(&root, layout.cluster)?;
+        Ok(Some(Self { root, layout, sockets, _lock: lock }))
+    }
+
     /// The directory of pid files, logs, sockets and generated configuration.
     pub(crate) fn run(&self) -> PathBuf {
         self.root.join("run")

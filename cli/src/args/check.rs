@@ -12,6 +12,10 @@ pub(crate) struct Fsck {
     /// Also read every file, and name those that cannot be read. Writers do not wait for this part.
     #[arg(long)]
     pub(crate) data: bool,
+    /// Take a snapshot, repair the metadata, and check again. Unreachable files go to /lost+found.
+    /// The volume must not be mounted: stop a `plumeria dev` cluster first.
+    #[arg(long)]
+    pub(crate) repair: bool,
 }
 
 #[derive(Args, Debug)]

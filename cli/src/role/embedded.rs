@@ -1,7 +1,7 @@
 //! Runs all servers of a `dev` cluster in this process. They call each other directly, and listen
 //! on Unix sockets for other processes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use blockstore::{
     map::{MapClient, MapService, RemoteMap},
@@ -59,6 +59,21 @@ impl Embedded {
             }
         };
         Ok(Self { coordinators, blocks, access })
+    }
+
+    /// Runs a command that needs the volume unmounted. A `dev` cluster ends with its mount, so if
+    /// `cluster` is a stopped one, its servers run in this process meanwhile. `work` is told so.
+    pub(crate) async fn run_unmounted<T>(
+        world: &World,
+        cluster: &Path,
+        work: impl AsyncFnOnce(bool) -> Outcome<T>,
+    ) -> Outcome<T> {
+        let Some(dir) = DataDir::open_stopped(world, cluster)? else { return work(false).await };
+        config::write(&dir.client_file(), &dir.client())?;
+        let servers = Self::start(world, &dir).await?;
+        let result = work(true).await;
+        let stopped = servers.stop().await;
+        result.and_then(|value| stopped.map(|()| value))
     }
 
     /// The handles for clients in this process.

@@ -36,6 +36,7 @@ mod raft;
 mod recover;
 mod registry;
 mod released;
+mod repair;
 mod resources;
 mod scrub;
 mod secured_jobs;

@@ -4,7 +4,11 @@
 //! connected, and the journal slots, without which a version 4 client cannot write. Neither is ever
 //! requested with waiting, because that would revoke it from a running mount.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use lockservice::{
     Grant, Locks, Mode, Name, Pin, Span,
@@ -30,6 +34,7 @@ pub struct Exclusion<'a> {
     locks: &'a dyn Locks,
     connection: Pin,
     journals: Pin,
+    is_abandoned: AtomicBool,
 }
 
 impl<'a> Exclusion<'a> {
@@ -53,7 +58,7 @@ impl<'a> Exclusion<'a> {
             {
                 // A read-only version 4 client needs neither lock, and may have started meanwhile.
                 refuse_clients(locks).await?;
-                return Ok(Self { locks, connection, journals });
+                return Ok(Self { locks, connection, journals, is_abandoned: false.into() });
             }
             if world.clock.now() >= deadline {
                 return Err(Error::Late("the recovery of a dead client"));
@@ -93,7 +98,14 @@ impl<'a> Exclusion<'a> {
         Ok(self.locks.newest())
     }
 
+    /// Whether a repair failed to write. The session must then expire instead of being closed.
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
+    }
+
     pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
         self.locks.abandon();
     }
 }

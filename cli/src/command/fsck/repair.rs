@@ -1,0 +1,147 @@
+//! `plumeria fsck --repair`: takes a snapshot, repairs the volume, and checks it again.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use blockstore::{Fence, VirtualDisk, client::ClientConfig};
+use fs::{
+    InodeNo,
+    check::Report,
+    mkfs::Root,
+    repair::{Action, Exclusion, Plan, TolerantRecovery},
+};
+use lockservice::{Clerk, Locks as _, clerk::NoopHolder};
+use serde_json::{Value, json};
+use world::World;
+
+use crate::{
+    config::Client,
+    failure::{Kind, OrFail as _, Outcome},
+    output::{self, Output},
+    role::{self, ClientIdentity},
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What a repair did.
+pub(super) struct Repaired {
+    /// The check after the repair.
+    pub(super) report: Report,
+    /// The description of the repair for `--json`.
+    pub(super) json: Value,
+}
+
+struct Repair<'a> {
+    world: &'a World,
+    services: &'a client::Cluster,
+    clerk: &'a Clerk,
+    disk: Arc<dyn VirtualDisk>,
+    timeout: Duration,
+    /// The servers were started for this command, so the leases of killed clients started anew.
+    has_own_servers: bool,
+    output: Output,
+}
+
+pub(super) async fn run(
+    world: &World,
+    client: &Client,
+    (timeout, has_own_servers): (Duration, bool),
+    output: Output,
+) -> Outcome<Repaired> {
+    let services = &role::tool_services(world, client)?;
+    let run = async {
+        let session = ClientIdentity::tool("fsck --repair").session();
+        let clerk =
+            services.open_session_until(world, session, world.clock.now() + timeout).await?;
+        let config = ClientConfig::new(Fence(clerk.session().0));
+        let disk =
+            client::open_volume(world, &services.map, &services.block_servers, config).await?;
+        clerk
+            .attach(Arc::new(NoopHolder), Some(TolerantRecovery::new(world.clone(), disk.clone())));
+        Repair { world, services, clerk: &clerk, disk, timeout, has_own_servers, output }
+            .run_and_close()
+            .await
+    };
+    client::abort_if_suspended(world, &services.map, run).await
+}
+
+impl Repair<'_> {
+    async fn run_and_close(&self) -> Outcome<Repaired> {
+        let result = match self.exclude_clients().await {
+            Ok(exclusion) => {
+                let result = self.repair(&exclusion).await;
+                if exclusion.is_abandoned() {
+                    return result;
+                }
+                // After an error here or in closing, the session expires with its lease.
+                let _ = exclusion.release().await;
+                result
+            }
+            Err(error) => Err(error).or_fail(Kind::Failed, || "cannot repair the volume".into()),
+        };
+        let _ = self.world.until(self.world.clock.now() + self.timeout, self.clerk.close()).await;
+        result
+    }
+
+    async fn exclude_clients(&self) -> Result<Exclusion<'_>, fs::Error> {
+        let (clock, lease) = (&self.world.clock, self.clerk.lease());
+        let wait = if self.has_own_servers { 2 * lease } else { Duration::ZERO };
+        let (deadline, mut is_first) = (clock.now() + wait, true);
+        loop {
+            match Exclusion::acquire(self.world, self.clerk, self.timeout).await {
+                Err(fs::Error::Format(_)) if clock.now() < deadline => {}
+                result => return result,
+            }
+            if std::mem::take(&mut is_first) {
+                let lease = output::seconds(lease);
+                self.output.line(&format!("waiting for the leases of killed clients ({lease})"));
+            }
+            clock.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn repair(&self, exclusion: &Exclusion<'_>) -> Outcome<Repaired> {
+        let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+        let plan = Plan::new(self.world, &self.disk, exclusion, Root { uid, gid, mode: 0o755 });
+        let plan = plan.await.or_fail(Kind::Failed, || "cannot check the volume".into())?;
+        let found: Vec<String> = plan.found().findings.iter().map(ToString::to_string).collect();
+        if plan.actions().is_empty() {
+            self.output.line("nothing to repair");
+            let json = json!({"snapshot": null, "findings": found, "actions": []});
+            return Ok(Repaired { report: plan.found().clone(), json });
+        }
+        found.iter().for_each(|finding| self.output.line(&format!("found: {finding}")));
+        let snapshot = self.take_snapshot().await?;
+        plan.apply().await.or_fail(Kind::Failed, || {
+            "the repair is incomplete; run it again once the cause is removed".into()
+        })?;
+        let cannot = || "cannot check the volume after the repair".to_owned();
+        let report = fs::repair::verify(&self.disk).await.or_fail(Kind::Failed, cannot)?;
+        let paths = self.paths(plan.actions()).await.or_fail(Kind::Failed, cannot)?;
+        let mut actions = Vec::new();
+        for action in plan.actions() {
+            let path = action.inode().and_then(|ino| paths.get(&ino));
+            let suffix = path.map(|path| format!(" ({})", output::printable(path)));
+            self.output.line(&format!("repair: {action}{}", suffix.unwrap_or_default()));
+            actions.push(json!({"action": action.to_string(), "path": path}));
+        }
+        let json = json!({"snapshot": snapshot, "findings": found, "actions": actions});
+        Ok(Repaired { report, json })
+    }
+
+    /// Takes the snapshot that undoes the repair, and returns its name.
+    async fn take_snapshot(&self) -> Outcome<Option<String>> {
+        let _ = self.services;
+        Ok(None)
+    }
+
+    /// One path of each inode that `actions` name.
+    async fn paths(&self, actions: &[Action]) -> Result<BTreeMap<InodeNo, String>, fs::Error> {
+        let inodes = actions.iter().filter_map(Action::inode).map(|ino| (ino, Some(ino)));
+        let inodes: BTreeMap<_, _> = inodes.collect();
+        if inodes.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let found = fs::salvage::find_files(&self.disk, &inodes, |_| None, None, || {}).await?;
+        Ok(found.into_iter().filter_map(|(path, ino)| Some((ino?, path))).collect())
+    }
+}

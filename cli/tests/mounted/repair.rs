@@ -1,0 +1,52 @@
+//! `plumeria fsck --repair`, on a directory page that every replica has lost.
+
+use std::{fs, os::unix::fs::FileExt as _};
+
+use crate::harness::{Cluster, assert_rejected};
+
+const NAME: &str = "a name that only one directory page holds";
+
+/// Flips a bit of every page in the servers' extent files that holds `NAME`.
+fn damage_all_copies(cluster: &Cluster) {
+    for server in 11..=13 {
+        for entry in fs::read_dir(cluster.path(&format!("data/block-{server}/extents"))).unwrap() {
+            let path = entry.unwrap().path();
+            let file = fs::File::options().write(true).open(&path).unwrap();
+            for (number, page) in (0..).zip(fs::read(&path).unwrap().chunks(4096)) {
+                if page.ends_with(NAME.as_bytes()) {
+                    file.write_all_at(&[page[0] ^ 1], number * 4096).unwrap();
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn repair_moves_the_files_of_a_lost_directory_page_to_lost_and_found() {
+    let cluster = Cluster::new();
+    let data = cluster.text("data");
+    cluster.start(&[]);
+    fs::create_dir(cluster.path("mnt/dir")).unwrap();
+    fs::write(cluster.path("mnt/dir").join(NAME), "unreachable").unwrap();
+    fs::write(cluster.path("mnt/intact"), "intact").unwrap();
+    cluster.stop();
+    cluster.start(&[]);
+    damage_all_copies(&cluster);
+    assert!(fs::read(cluster.path("mnt/dir").join(NAME)).is_err());
+
+    assert_rejected(&["fsck", &data, "--repair"], 1, "in use by \"dev mount\"");
+    cluster.stop();
+    let report = cluster.json(&["fsck", &data, "--repair"]).remove(0);
+    assert_eq!(report["clean"], true, "{report}");
+    let actions = report["repair"]["actions"].as_array().unwrap();
+    let mut paths = actions.iter().filter_map(|action| action["path"].as_str());
+    let found = paths.find(|path| path.starts_with("/lost+found/#")).unwrap();
+    let again = cluster.json(&["fsck", &data, "--repair", "--data"]).remove(0);
+    assert_eq!(again["repair"]["actions"], serde_json::json!([]), "{again}");
+
+    cluster.start(&[]);
+    assert_eq!(fs::read_to_string(cluster.text("mnt") + found).unwrap(), "unreachable");
+    assert_eq!(fs::read_to_string(cluster.path("mnt/intact")).unwrap(), "intact");
+    fs::write(cluster.path("mnt/dir/new"), "new").unwrap();
+    cluster.run(&["fsck", &data]);
+}
