@@ -103,24 +103,26 @@ impl Contest<'_> {
     /// Watches the holder's lease. A renewal shows that the holder is alive, and is an error.
     /// Returns `None` if the holder is dead and has to be fenced.
     async fn wait_while_leased(&self) -> Outcome<Option<Pin>> {
-        let mut least_left = Duration::MAX;
+        // The latest time at which the lease ends, unless it is renewed.
+        let (mut latest_end, mut is_logged) = (None, false);
         loop {
             if let Some(pin) = self.try_acquire().await? {
                 return Ok(Some(pin));
             }
-            match self.holder().await? {
-                Some(row) if !row.live => return Ok(None),
-                Some(row) if row.lease_left > least_left => return Err(self.refusal(&row)),
-                Some(row) => {
-                    if std::mem::replace(&mut least_left, row.lease_left) == Duration::MAX {
-                        let writer = row.client.owner;
-                        tracing::info!(
-                            writer,
-                            "waiting to see whether the writer renews its lease"
-                        );
-                    }
+            let asked = self.world.clock.now();
+            match (self.holder().await?, latest_end) {
+                (Some(row), _) if !row.live => return Ok(None),
+                (Some(row), None) => {
+                    latest_end = Some(self.world.clock.now() + row.lease_left + POLL_INTERVAL / 2);
                 }
-                None => {}
+                (Some(row), Some(end)) if asked + row.lease_left > end => {
+                    return Err(self.refusal(&row));
+                }
+                (Some(row), _) if !is_logged => {
+                    tracing::info!(writer = row.client.owner, "waiting for the writer's lease");
+                    is_logged = true;
+                }
+                _ => {}
             }
             self.pause().await?;
         }
