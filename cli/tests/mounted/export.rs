@@ -2,8 +2,9 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader},
-    os::unix::fs::PermissionsExt as _,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    os::unix::{fs::PermissionsExt as _, net::UnixStream},
+    path::Path,
     process::{Child, Command, Output, Stdio},
     time::Duration,
 };
@@ -71,6 +72,16 @@ fn client(program: &str, arguments: &[&str]) -> Vec<u8> {
     let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
     assert!(output.status.success(), "{program} {arguments:?}: {}", describe(&output));
     output.stdout
+}
+
+/// Connects and selects the default export.
+fn connect(socket: &Path) -> UnixStream {
+    let mut stream = UnixStream::connect(socket).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+    stream.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0").unwrap();
+    // The greeting, and the export's size and flags.
+    stream.read_exact(&mut [0; 28]).unwrap();
+    stream
 }
 
 fn cluster_with_disk(flags: &[&str]) -> Cluster {
@@ -142,11 +153,14 @@ fn one_writer_at_a_time() {
     let name = format!("export of disk, process {}", first.process.0.id());
     assert_rejected(&["volume", "export", &data, "disk", "--listen", &socket], 1, &name);
 
+    let mut connection = connect(&cluster.path("disk.sock"));
     let frozen = Frozen::new(first.process.0.id());
+    // The first export finds this write of 8 KiB at offset 0 when it continues.
+    let header = [&b"\x25\x60\x95\x13\0\0\0\x01"[..], &[0; 16], &8192_u32.to_be_bytes()].concat();
+    connection.write_all(&[header, vec![3; 8192]].concat()).unwrap();
     let second = Export::start(&cluster, &["--listen", &socket]);
     assert!(second.io(&["write -P 2 4k 4k"]).status.success());
     drop(frozen);
-    assert!(!first.io(&["write -P 3 0 8k"]).status.success());
     assert_eq!(first.exit_code(), Some(1));
     assert!(second.contents()[..8192] == [[1; 4096], [2; 4096]].concat());
 }

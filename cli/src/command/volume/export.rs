@@ -76,6 +76,7 @@ impl Exporter<'_> {
             }
         };
         let result = tokio::select! {
+            biased;
             () = nbd::serve(&*listener, device) => Ok(()),
             () = shutdown.requested() => Ok(()),
             () = expired => Err(Failure::new(
