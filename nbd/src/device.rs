@@ -13,6 +13,8 @@ use world::World;
 
 use crate::credit::Credit;
 
+/// The largest device: 1 EiB. NBD clients keep offsets in signed 64-bit integers.
+pub const MAX_SIZE: u64 = 1 << 60;
 /// The largest write of zeros.
 const MAX_ZEROS_BYTES: u64 = 4 << 20;
 
@@ -41,6 +43,7 @@ pub struct Device {
 
 impl Device {
     /// The first `size` bytes of `disk`, which clients select as `name` or as the default export.
+    /// `size` is at most [`MAX_SIZE`].
     #[must_use]
     pub fn new(
         world: &World,

@@ -22,5 +22,5 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-pub use device::{Access, Device};
+pub use device::{Access, Device, MAX_SIZE};
 pub use server::serve;

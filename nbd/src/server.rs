@@ -137,7 +137,7 @@ impl Server<'_> {
                 Command::Write => device.write(offset, data, Durability::Later).await?,
                 Command::Trim => device.trim(offset, length).await?,
                 Command::WriteZeroes => {
-                    device.zero(offset, length, !request.forbids_holes()).await?
+                    device.zero(offset, length, !request.forbids_holes()).await?;
                 }
                 Command::Flush | Command::Disconnect | Command::Unknown => {}
             }

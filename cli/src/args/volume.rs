@@ -6,7 +6,7 @@ use blockstore::SECTOR;
 use clap::Args;
 use world::Address;
 
-use crate::{role::RawVolume, units::parse_bytes};
+use crate::units::parse_bytes;
 
 const MAX_NAME_BYTES: usize = 64;
 
@@ -54,7 +54,7 @@ fn parse_name(text: &str) -> Result<String, String> {
 
 fn parse_size(text: &str) -> Result<u64, String> {
     let size = parse_bytes(text)?;
-    let is_valid = (SECTOR..=RawVolume::MAX_SIZE).contains(&size) && size.is_multiple_of(SECTOR);
+    let is_valid = (SECTOR..=nbd::MAX_SIZE).contains(&size) && size.is_multiple_of(SECTOR);
     is_valid.then_some(size).ok_or_else(|| {
         "the size must be a multiple of 512 bytes and at most 1 EiB, such as 10GiB".to_owned()
     })

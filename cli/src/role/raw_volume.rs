@@ -41,8 +41,6 @@ pub(crate) struct RawVolume {
 impl RawVolume {
     /// The name of the volume that holds the file system.
     pub(crate) const FILE_SYSTEM: &str = "main";
-    /// 1 EiB. NBD clients keep offsets in signed 64-bit integers.
-    pub(crate) const MAX_SIZE: u64 = 1 << 60;
 
     pub(crate) async fn create(
         world: &World,
@@ -121,7 +119,7 @@ impl RawVolume {
         let number = at.as_str().rsplit_once('/')?.1.parse().ok();
         let volume = Volume(number.filter(|number| NUMBERS.contains(number))?);
         let record: Self = serde_json::from_slice(data).ok()?;
-        (record.size <= Self::MAX_SIZE).then_some(Self { volume, ..record })
+        (record.size <= nbd::MAX_SIZE).then_some(Self { volume, ..record })
     }
 
     /// The lock that the volume's writer holds exclusively.
