@@ -11,6 +11,7 @@ mod parse;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
+pub(crate) mod snapshot;
 pub(crate) mod volume;
 
 use std::{path::PathBuf, time::Duration};
@@ -128,11 +129,15 @@ pub(crate) enum Command {
     /// List volumes, create and export raw ones, or change the number of replicas.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Take, list, delete and schedule snapshots, or revert to one.
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Check the file system for damage. Blocks writers while it runs.
     ///
     /// The volume may be mounted. The check takes shared locks, which forces every mount to write
     /// back its changes and makes writers wait until the check ends. It may replay the journal of a
-    /// dead mount. It exits with 4 if it finds damage, and repairs only with --repair.
+    /// dead mount. With --snapshot, writers do not wait for it. It exits with 4 if it finds damage,
+    /// and repairs only with --repair.
     Fsck(check::Fsck),
     /// Show and change the coordinators' Raft groups.
     #[command(subcommand)]

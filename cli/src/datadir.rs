@@ -101,13 +101,15 @@ impl DataDir {
         Ok(Self { root, layout, sockets, _lock: lock })
     }
 
-    /// Opens `path` if it is the data directory of a `dev` cluster that is not running.
-    pub(crate) fn open_stopped(world: &World, path: &Path) -> Outcome<Option<Self>> {
-        let is_stopped =
-            |root: &PathBuf| root.join("plumeria.toml").is_file() && !in_use(world, root);
-        let Some(root) = path.canonicalize().ok().filter(is_stopped) else { return Ok(None) };
-        let lock = lock(world, &root)?;
-        let layout = read_layout(&root.join("plumeria.toml"))?;
+    /// Opens `dir` if it is the data directory of a `dev` cluster that is not running.
+    pub(crate) fn open_stopped(world: &World, dir: &Path) -> Outcome<Option<Self>> {
+        let file = dir.join("plumeria.toml");
+        if !file.is_file() || in_use(world, dir) {
+            return Ok(None);
+        }
+        let root = dir.canonicalize();
+        let root = root.or_fail(Kind::Failed, || format!("cannot open {}", dir.display()))?;
+        let (lock, layout) = (lock(world, &root)?, read_layout(&file)?);
         let sockets = socket_dir(&root, layout.cluster)?;
         Ok(Some(Self { root, layout, sockets, _lock: lock }))
     }

@@ -9,12 +9,15 @@ use std::{cell::Cell, sync::Arc, time::Duration};
 
 use blockstore::VirtualDisk;
 use fs::check::{Counts, Report};
+use lockservice::Locks;
 use world::World;
 
+use self::repair::Repaired;
+use super::snapshot;
 use crate::{
     args::check::Fsck,
     config::Client,
-    failure::{Failure, Kind, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output, count},
     role::{self, Embedded},
 };
@@ -26,48 +29,51 @@ struct Contents {
 }
 
 pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: Output) -> Outcome {
-    if !fsck.repair {
-        return check(world, fsck, None, timeout, output).await;
+    if fsck.repair {
+        let repair = async |has_own_servers| {
+            repair_and_check(world, fsck, (timeout, has_own_servers), output).await
+        };
+        return Embedded::run_unmounted(world, &fsck.cluster, repair).await;
     }
-    Embedded::run_unmounted(world, &fsck.cluster, async |has_own_servers| {
-        let client = Client::find(&fsck.cluster)?;
-        let repaired = repair::run(world, &client, (timeout, has_own_servers), output).await?;
-        check(world, fsck, Some(repaired), timeout, output).await
-    })
-    .await
+    let client = Client::find(&fsck.cluster)?;
+    let (report, contents) = match &fsck.snapshot {
+        Some(name) => {
+            let connector = snapshot::connector(world, &client, timeout)?;
+            let check = async |disk| {
+                let checked = check(&disk, None, fsck, output).await;
+                checked.or_fail(Kind::Failed, || "cannot check the snapshot".into())
+            };
+            snapshot::read(world, &connector, (name.as_deref(), "fsck"), check).await?
+        }
+        None => {
+            let check =
+                async |disk: &_, locks: &dyn Locks| check(disk, Some(locks), fsck, output).await;
+            role::read_volume(world, &client, ("fsck", timeout), check).await?
+        }
+    };
+    print_report(&report, contents.as_ref(), None, output);
+    verdict(&report, "nothing was repaired; `plumeria fsck --repair` repairs metadata")
 }
 
-async fn check(
+async fn repair_and_check(
     world: &World,
     fsck: &Fsck,
-    repaired: Option<repair::Repaired>,
-    timeout: Duration,
+    (timeout, has_own_servers): (Duration, bool),
     output: Output,
 ) -> Outcome {
     let client = Client::find(&fsck.cluster)?;
-    let (mut report, contents) = match &repaired {
-        Some(repaired) if !fsck.data => (repaired.report.clone(), None),
-        _ => {
-            let check =
-                role::read_volume(world, &client, ("fsck", timeout), async |disk, locks| {
-                    let report = match &repaired {
-                        Some(repaired) => repaired.report.clone(),
-                        None => fs::check::check(disk.clone(), Some(locks)).await?,
-                    };
-                    let read = read_contents(disk, report.counts.bytes, output);
-                    let contents = if fsck.data { Some(read.await?) } else { None };
-                    Ok((report, contents))
-                });
-            check.await?
-        }
-    };
-    let remedy = match (report.is_clean(), fsck.repair) {
-        (true, _) => "replace the files from a backup",
-        (false, true) => "the repair could not fix that",
-        (false, false) => "nothing was repaired; see `plumeria fsck --repair`",
-    };
-    report.damage += contents.as_ref().map_or(0, |contents| contents.damaged_files.len() as u64);
-    print_report(&report, contents.as_ref(), repaired.map(|repaired| repaired.json), output);
+    let Repaired { mut report, json } =
+        repair::run(world, &client, (timeout, has_own_servers), output).await?;
+    let mut contents = None;
+    if fsck.data {
+        let read = async |disk: &_, _: &dyn Locks| read_contents(disk, &mut report, output).await;
+        contents = Some(role::read_volume(world, &client, ("fsck", timeout), read).await?);
+    }
+    print_report(&report, contents.as_ref(), Some(json), output);
+    verdict(&report, "the repair cannot fix that")
+}
+
+fn verdict(report: &Report, remedy: &str) -> Outcome {
     if report.is_clean() {
         return Ok(());
     }
@@ -77,17 +83,33 @@ async fn check(
     ))
 }
 
+async fn check(
+    disk: &Arc<dyn VirtualDisk>,
+    locks: Option<&dyn Locks>,
+    fsck: &Fsck,
+    output: Output,
+) -> Result<(Report, Option<Contents>), fs::Error> {
+    let mut report = fs::check::check(disk.clone(), locks).await?;
+    if !fsck.data {
+        return Ok((report, None));
+    }
+    let contents = read_contents(disk, &mut report, output).await?;
+    Ok((report, Some(contents)))
+}
+
+/// Reads all files, and counts the unreadable ones as damage in `report`.
 async fn read_contents(
     disk: &Arc<dyn VirtualDisk>,
-    total_bytes: u64,
+    report: &mut Report,
     output: Output,
 ) -> Result<Contents, fs::Error> {
-    let (bar, bytes) = (output::bytes_bar(total_bytes, !output.json), Cell::new(0));
+    let (bar, bytes) = (output::bytes_bar(report.counts.bytes, !output.json), Cell::new(0));
     let progress = |length| {
         bytes.set(bytes.get() + length);
         bar.inc(length);
     };
     let damaged_files = fs::salvage::find_unreadable_files(disk, progress).await?;
+    report.damage += damaged_files.len() as u64;
     Ok(Contents { bytes: bytes.get(), damaged_files })
 }
 
