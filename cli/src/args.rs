@@ -496,6 +496,8 @@ pub(crate) enum VolumeCommand {
     /// A volume has one writable export at a time. If the previous one was killed, the command waits
     /// until its lease has ended and it is fenced.
     Export(volume::Export),
+    /// Take or delete a snapshot of a raw volume. Taking one is refused while it has a writer.
+    Snapshot(volume::TakeSnapshot),
 }
 
 #[derive(Args, Debug)]

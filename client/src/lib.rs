@@ -14,6 +14,7 @@ mod connect;
 mod error;
 mod fences;
 mod hooks;
+mod idle_snapshot;
 mod reconnect;
 mod schedule;
 mod snapshot_names;

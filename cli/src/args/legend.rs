@@ -29,11 +29,11 @@ States:
 
 pub(super) const VOLUME_LS: &str = "\
 Columns:
-  size               of a raw volume; `main` holds the file system and has no fixed size
   replicas           copies of each block
   groups             chunk groups into which the volume is divided
   incomplete groups  chunk groups that are resyncing or have too few or too many replicas
-  free               space that all volumes share, after replication";
+  free               space that all volumes share, after replication
+  size, snapshots    of a raw volume; `main` holds the file system";
 
 pub(super) const SESSIONS: &str = "\
 Columns:

@@ -1,4 +1,4 @@
-//! The arguments of `plumeria volume create` and `plumeria volume export`.
+//! The arguments of `plumeria volume create`, `export` and `snapshot`.
 
 use std::path::PathBuf;
 
@@ -38,6 +38,25 @@ pub(crate) struct Export {
     /// Refuse writes. Any number of read-only exports may run beside the writable one.
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// Serve this snapshot of the volume, read-only.
+    #[arg(long, value_name = "NAME", value_parser = super::snapshot::parse_name)]
+    pub(crate) snapshot: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct TakeSnapshot {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// The name of a raw volume.
+    #[arg(value_parser = parse_name)]
+    pub(crate) name: String,
+    /// The snapshot's name: ASCII letters, digits and the characters ._:+-
+    #[arg(value_parser = super::snapshot::parse_name)]
+    pub(crate) snapshot: String,
+    /// Delete the snapshot. Its space is freed in the background.
+    #[arg(long)]
+    pub(crate) delete: bool,
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

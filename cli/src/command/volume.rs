@@ -2,6 +2,7 @@
 //! replicas.
 
 mod export;
+mod snapshots;
 mod writer_lock;
 
 use std::{path::Path, time::Duration};
@@ -31,6 +32,7 @@ pub(crate) async fn run(
         }
         VolumeCommand::Replicas(request) => replicas(world, request, timeout, output).await,
         VolumeCommand::Create(request) => create(world, request, timeout, output).await,
+        VolumeCommand::Snapshot(request) => snapshots::run(world, request, timeout, output).await,
         VolumeCommand::Export(request) => export::run(world, request, timeout, output).await,
     }
 }
@@ -54,12 +56,18 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let (groups, incomplete) =
         (view.bits.groups(), role::count_incomplete(&view, |id| is_up(id).then_some(id)));
     let raw = RawVolume::list(world, &role::tool_services(world, client)?, timeout).await?;
-    let raw = raw.iter().map(|volume| (volume.name.as_str(), Some(volume.size)));
-    let volumes: Vec<_> = [(RawVolume::FILE_SYSTEM, None)].into_iter().chain(raw).collect();
-    let json = volumes.iter().map(|(name, size)| {
+    let catalog = super::snapshot::connector(world, client, timeout)?.catalog().await?;
+    let snapshots = |volume| -> Vec<&str> {
+        let complete = catalog.snapshots(volume).iter().filter(|it| it.is_complete);
+        complete.map(|it| it.name.as_str()).collect()
+    };
+    let raw = raw.iter().map(|it| (it.name.as_str(), Some(it.size), Some(snapshots(it.volume))));
+    let volumes: Vec<_> = [(RawVolume::FILE_SYSTEM, None, None)].into_iter().chain(raw).collect();
+    let json = volumes.iter().map(|(name, size, snapshots)| {
         serde_json::json!({
             "name": name,
             "size_bytes": size,
+            "snapshots": snapshots,
             "copies": copies,
             "groups": groups,
             "groups_that_lack_copies": incomplete,
@@ -67,7 +75,7 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
         })
     });
     output.json(&serde_json::json!({"volumes": json.collect::<Vec<_>>()}));
-    let rows = volumes.iter().map(|(name, size)| {
+    let rows = volumes.iter().map(|(name, size, snapshots)| {
         vec![
             output::printable(name),
             copies.to_string(),
@@ -75,9 +83,10 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
             incomplete.to_string(),
             output::bytes(free),
             size.map_or_else(|| "-".to_owned(), output::bytes),
+            snapshots.as_ref().map_or_else(|| "-".to_owned(), |names| names.join(" ")),
         ]
     });
-    let header = ["volume", "replicas", "groups", "incomplete groups", "free", "size"];
+    let header = ["volume", "replicas", "groups", "incomplete groups", "free", "size", "snapshots"];
     output.table(&header, rows.collect());
     Ok(())
 }

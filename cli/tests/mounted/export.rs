@@ -138,6 +138,30 @@ fn images_are_copied_in_and_out_and_survive_a_restart() {
 }
 
 #[test]
+fn snapshot_keeps_its_contents() {
+    let cluster = cluster_with_disk(&[]);
+    let take = ["volume", "snapshot", &cluster.text("data"), "disk", "old"];
+    let writer = Export::start(&cluster, &[]);
+    assert!(writer.io(&["write -P 1 0 8k"]).status.success());
+    assert_rejected(&take, 1, "has a writer");
+    writer.stop();
+    cluster.run(&take);
+    assert_rejected(&take, 1, "exists");
+
+    let writer = Export::start(&cluster, &[]);
+    assert!(writer.io(&["write -P 2 0 4k", "discard 4k 4k"]).status.success());
+    let old = Export::start(&cluster, &["--snapshot", "old", "--listen", "unix:old.sock"]);
+    assert!(old.contents()[..8192] == [1; 8192]);
+    assert!(!old.io(&["write 0 512"]).status.success());
+    assert!(writer.contents()[..8192] == [[2; 4096], [0; 4096]].concat());
+
+    let listed = || cluster.json(&["volume", "ls", take[2]])[0]["volumes"][1]["snapshots"].clone();
+    assert_eq!(listed(), json!(["old"]));
+    cluster.run(&[&take[..], &["--delete"]].concat());
+    assert_eq!(listed(), json!([]));
+}
+
+#[test]
 fn one_writer_at_a_time() {
     let cluster = cluster_with_disk(&["--lease", "3s", "--processes"]);
     // Only the servers start again, so no mount can fence the first writer.

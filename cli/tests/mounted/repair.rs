@@ -49,4 +49,15 @@ fn repair_moves_the_files_of_a_lost_directory_page_to_lost_and_found() {
     assert_eq!(fs::read_to_string(cluster.path("mnt/intact")).unwrap(), "intact");
     fs::write(cluster.path("mnt/dir/new"), "new").unwrap();
     cluster.run(&["fsck", &data]);
+
+    // Only the repair that changed something took a snapshot, and that has the damage.
+    let snapshots = cluster.json(&["snapshot", "ls", &data, "--no-space"]).remove(0);
+    assert_eq!(snapshots["snapshots"].as_array().unwrap().len(), 1);
+    let snapshot = report["repair"]["snapshot"].as_str().unwrap();
+    assert!(snapshot.starts_with("before-repair-"), "{snapshot}");
+    cluster.stop();
+    cluster.run(&["snapshot", "revert", &data, snapshot]);
+    cluster.start(&[]);
+    assert!(!cluster.path("mnt/lost+found").exists());
+    assert!(fs::read(cluster.path("mnt/dir").join(NAME)).is_err());
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use blockstore::{Fence, VirtualDisk, client::ClientConfig};
+use blockstore::{Fence, VirtualDisk, client::ClientConfig, map::MAIN};
 use fs::{
     InodeNo,
     check::Report,
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use world::World;
 
 use crate::{
+    command::snapshot,
     config::Client,
     failure::{Kind, OrFail as _, Outcome},
     output::{self, Output},
@@ -32,7 +33,7 @@ pub(super) struct Repaired {
 
 struct Repair<'a> {
     world: &'a World,
-    services: &'a client::Cluster,
+    client: &'a Client,
     clerk: &'a Clerk,
     disk: Arc<dyn VirtualDisk>,
     timeout: Duration,
@@ -57,7 +58,7 @@ pub(super) async fn run(
             client::open_volume(world, &services.map, &services.block_servers, config).await?;
         clerk
             .attach(Arc::new(NoopHolder), Some(TolerantRecovery::new(world.clone(), disk.clone())));
-        Repair { world, services, clerk: &clerk, disk, timeout, has_own_servers, output }
+        Repair { world, client, clerk: &clerk, disk, timeout, has_own_servers, output }
             .run_and_close()
             .await
     };
@@ -110,7 +111,9 @@ impl Repair<'_> {
             return Ok(Repaired { report: plan.found().clone(), json });
         }
         found.iter().for_each(|finding| self.output.line(&format!("found: {finding}")));
-        let snapshot = self.take_snapshot().await?;
+        let taken = self.take_snapshot().await;
+        let snapshot =
+            taken.map_err(|it| it.context("nothing was repaired: cannot take a snapshot"))?;
         plan.apply().await.or_fail(Kind::Failed, || {
             "the repair is incomplete; run it again once the cause is removed".into()
         })?;
@@ -129,9 +132,15 @@ impl Repair<'_> {
     }
 
     /// Takes the snapshot that undoes the repair, and returns its name.
-    async fn take_snapshot(&self) -> Outcome<Option<String>> {
-        let _ = self.services;
-        Ok(None)
+    async fn take_snapshot(&self) -> Outcome<String> {
+        let connector = snapshot::connector(self.world, self.client, self.timeout)?;
+        let (catalog, now) = (connector.catalog().await?, self.world.clock.wall().seconds);
+        let name = client::unused_name(&catalog, MAIN, "before-repair", now);
+        connector.snapshot_idle_volume(MAIN, self.clerk, &name).await?;
+        self.output.line(&format!(
+            "took snapshot {name}; `plumeria snapshot revert CLUSTER {name}` undoes the repair"
+        ));
+        Ok(name)
     }
 
     /// One path of each inode that `actions` name.

@@ -9,9 +9,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rustix::{fs::Mode, process::umask};
 use world::{Address, Listener, World};
 
-use super::writer_lock::WriterLock;
+use super::{snapshots, writer_lock::WriterLock};
 use crate::{
     args::volume::Export,
+    command::snapshot::connector,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output},
@@ -32,6 +33,13 @@ pub(super) async fn run(
     let services = role::tool_services(world, &client)?;
     let volume = RawVolume::find(world, &services, &request.name, timeout).await?;
     let export = Exporter { world, services: &services, request, volume: &volume, output };
+    if let Some(name) = &request.snapshot {
+        let connector = connector(world, &client, timeout)?;
+        let catalog = connector.catalog().await?;
+        let disk = connector.open_snapshot_disk(snapshots::find(&catalog, &volume, name)?).await?;
+        let device = Device::new(world, disk, (&volume.name, volume.size), Access::ReadOnly);
+        return export.serve(&device, None).await;
+    }
     if request.read_only {
         return export.serve(&export.open(Fence::default(), Access::ReadOnly).await?, None).await;
     }

@@ -163,7 +163,7 @@ impl Contest<'_> {
 
     fn refusal(&self, holder: &SessionRow) -> Failure {
         let message = format!(
-            "volume {} has a writer: {:?} on {:?} (session {}); stop it, or use --read-only",
+            "volume {} has a writer: {:?} on {:?} (session {}); stop it first",
             self.volume.name, holder.client.owner, holder.client.host, holder.session.0
         );
         Failure::new(Kind::Failed, message)
