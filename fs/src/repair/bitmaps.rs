@@ -111,7 +111,7 @@ impl Planner {
         all
     }
 
-    /// The ranges of all data extents that are free after the repair. A damaged bitmap or inode
+    /// The ranges of the data extents that are free after the repair. A damaged bitmap or inode
     /// hides which of them hold data, and a free extent must read as zeros.
     pub(super) fn free_data_ranges(&self) -> Vec<(Offset, u64)> {
         let mut ranges = Vec::new();
@@ -122,6 +122,12 @@ impl Planner {
                     continue;
                 };
                 let claimed = self.claimed.range(first..=last).map(|(extent, _)| extent);
+                // Discarding the terabytes of a class that was never used takes long.
+                let is_used =
+                    self.bitmaps.contains_key(&first.map()) || claimed.clone().count() > 0;
+                if !is_used && !self.may_lack_inodes {
+                    continue;
+                }
                 let kept = claimed.filter(|extent| !self.released.contains(extent));
                 let mut from = 0;
                 for slot in kept.map(|extent| extent.slot()).chain([class_slots(class)]) {

@@ -71,6 +71,7 @@ impl Planner {
         }
         // A freed inode with a new version keeps old journal records from restoring a zeroed one.
         let bitmap = self.bitmaps.get(&segment.inode_map()).cloned().flatten();
+        self.may_lack_inodes |= bitmap.is_none();
         for ino in bitmap.iter().flat_map(|map| map.ones()).filter_map(|i| InodeNo::new(segment, i))
         {
             if !self.nodes.contains_key(&ino) {

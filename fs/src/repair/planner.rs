@@ -50,6 +50,8 @@ pub(super) struct Planner {
     pub nodes: BTreeMap<InodeNo, Node>,
     /// Those of `nodes` that have no name after the repair.
     pub orphans: BTreeSet<InodeNo>,
+    /// An inode may be lost, and with it the knowledge of its extents.
+    pub may_lack_inodes: bool,
     /// The new contents of the inodes that change.
     pub edited: BTreeMap<InodeNo, InodeBlock>,
     /// The pages of rebuilt directories.
@@ -78,6 +80,7 @@ impl Planner {
             actions: Vec::new(),
             nodes: BTreeMap::new(),
             orphans: BTreeSet::new(),
+            may_lack_inodes: false,
             edited: BTreeMap::new(),
             pages: BTreeMap::new(),
             bitmaps: BTreeMap::new(),
@@ -135,6 +138,7 @@ impl Planner {
     /// Plans to overwrite `ino` with a freed inode. The caller releases its extents, if known.
     pub(super) fn free_inode(&mut self, ino: InodeNo) {
         self.nodes.remove(&ino);
+        self.may_lack_inodes = true;
         self.edited.insert(ino, Inode::freed(Version::ZERO, 0).into());
     }
 

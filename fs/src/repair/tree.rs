@@ -87,6 +87,7 @@ impl Planner {
             self.actions.push(Action::CreateRoot);
         }
         let mut tree = self.read_tree().await?;
+        self.may_lack_inodes |= !tree.dangling.is_empty();
         for (ino, links) in std::mem::take(&mut tree.undecided) {
             if self.nodes[&ino].kind == FileType::Directory {
                 self.choose_parent(&mut tree, ino, links);

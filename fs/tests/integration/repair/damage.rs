@@ -173,6 +173,17 @@ async fn undecodable_inodes() {
 }
 
 #[tokio::test]
+async fn data_is_discarded_when_its_inode_and_its_bitmap_are_lost() {
+    let fixture = Fixture::new().await;
+    fixture.put(fixture.extent("/a").await.map(), &ZEROS).await;
+    for path in ["/a", "/dir/b", "/sparse"] {
+        fixture.put(fixture.ino(path).address(), &ZEROS[..512]).await;
+    }
+    let after = repair!(fixture, Finding::Dangling { .. });
+    assert_eq!(after, fixture.expected(&after, &["/a", "/dir/b", "/sparse"], &[]));
+}
+
+#[tokio::test]
 async fn lost_root() {
     let fixture = Fixture::new().await;
     fixture.put(ROOT.address(), &NOISE[..512]).await;
