@@ -25,4 +25,5 @@ mod recovery;
 mod repair;
 mod salvage;
 mod slow_commit;
+mod snapshots;
 mod timeouts;
