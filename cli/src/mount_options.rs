@@ -26,6 +26,8 @@ pub(crate) struct MountOptions {
     pub(crate) http: Option<Address>,
     /// The snapshot to mount instead of the volume.
     pub(crate) snapshot: Option<String>,
+    /// The directory of the volume to mount instead of its root.
+    pub(crate) subdir: Option<String>,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
     without: Vec<Restriction>,
     extra: ExtraOptions,
@@ -43,6 +45,7 @@ impl Default for MountOptions {
             nonempty: false,
             http: None,
             snapshot: None,
+            subdir: None,
             without: Vec::new(),
             extra,
         }
@@ -116,6 +119,13 @@ impl MountOptions {
                 self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
             }
             Some(("snapshot", name)) => self.snapshot = Some(name.to_owned()),
+            Some(("subdir", "")) => {
+                return Err(Failure::usage(format!(
+                    "{}: name a directory of the volume",
+                    invalid()
+                )));
+            }
+            Some(("subdir", path)) => self.subdir = Some(path.to_owned()),
             Some(("log_slow", "off")) => self.extra.log_slower_than = None,
             Some(("log_slow", limit)) => {
                 let limit = humantime::parse_duration(limit).or_fail(Kind::Usage, invalid)?;

@@ -120,11 +120,19 @@ impl Fs {
 
     /// Checks that the features allow writing, and starts a journal in the first free slot.
     pub(crate) async fn claim_journal(&self, slots: u32) -> Result<(), Error> {
-        self.check_features(true).await?;
         for slot in 0..slots {
             let span = Span::one(journal_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
                 self.acquire_barrier().await?;
+                // The features are read under the slot's lock, because the slot's previous holder
+                // may have enabled quotas and left a ledger.
+                if let Err(error) = self.check_features(true).await {
+                    self.locks.give_up(span).await?;
+                    return Err(error);
+                }
+                if self.journal.get().is_none() {
+                    self.load_ledger(slot).await?;
+                }
                 let disk = Arc::clone(&self.disk);
                 let journal = Journal::start(disk, self.locks.session(), slot).await?;
                 // If the caller starts the file system twice, the first journal stays in use.
@@ -193,6 +201,7 @@ impl Fs {
         // A running batch may still acquire locks and change bitmaps. A closing mount starts no
         // further batch.
         self.wait_until(|state| !state.reclaim.has_running_batch()).await?;
+        self.state.lock().update_deleted_usage();
         self.sync().await?;
         self.checkpoint(Trim::Now).await
     }

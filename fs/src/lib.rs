@@ -17,6 +17,7 @@
 //! | `writeback` | Writing dirty file data to its extents |
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
+//! | [`quota`] | Directory quotas |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`repair`] | The repair of a damaged volume that no client uses |
@@ -53,6 +54,7 @@ pub mod mkfs;
 mod monitoring;
 mod ops;
 pub mod path;
+pub mod quota;
 mod remount;
 pub mod repair;
 pub mod salvage;

@@ -22,6 +22,7 @@ use crate::{
         geometry::{Extent, InodeNo, LOCK_INODES, LOCK_SNAPSHOT_FILES},
         hash::NameHash,
         inode::{FileType, InodeBlock, Timestamp},
+        quota::{QuotaId, UsageBySlot},
         text::TextPage,
     },
     state::{
@@ -29,6 +30,7 @@ use crate::{
         allocator::ExtentClass,
         barrier::Barrier,
         cache::entry::{CachedPage, Content},
+        gates::GateSnapshot,
     },
 };
 
@@ -69,6 +71,21 @@ pub(crate) enum Need {
     InodeSegment,
     /// A segment with free extents.
     SpaceSegment,
+    /// The exclusive lock of this quota, and the usage of the other mounts.
+    QuotaUsage(QuotaId),
+    /// The freeing of deleted files, on any mount, that makes room in a quota.
+    QuotaReclaim,
+}
+
+/// The answer to [`Need::QuotaUsage`]. Valid until the quota's lock is revoked.
+#[derive(Clone)]
+pub(crate) struct RecalledUsage {
+    pub quota: QuotaId,
+    pub by_slot: UsageBySlot,
+    /// The operation may still wait for [`Need::QuotaReclaim`].
+    pub may_wait: bool,
+    /// The gates before the ledgers were read.
+    pub gates: GateSnapshot,
 }
 
 /// A directory entry: the directory, the hash of the name, and the inode.
@@ -179,6 +196,8 @@ pub(crate) struct Tx<'a> {
     access: Access,
     /// The throttle has admitted this write, so the write does not wait again.
     pub admitted: bool,
+    /// The usage of a quota that an earlier attempt asked for.
+    pub recalled: Option<Box<RecalledUsage>>,
     /// Extents reserved in this attempt, by bitmap address and bit.
     pub reservations: Vec<(Offset, u32)>,
     /// Where the next search for a free extent of each class starts.
@@ -200,6 +219,7 @@ impl<'a> Tx<'a> {
             now: None,
             access,
             admitted: false,
+            recalled: None,
             reservations: Vec::new(),
             hints: Vec::new(),
         }

@@ -19,6 +19,7 @@ use crate::{
     layout::{
         features::LOCK_IN_USE,
         geometry::{InodeNo, LOCK_BARRIER, journal_lock},
+        quota::has_quota_locks,
     },
     span::has_only_open_locks,
     state::{State, cache::entry::CachedInode, gates::Stage},
@@ -72,7 +73,9 @@ impl Holder for Fs {
             }
         }
         self.state.lock().gates.advance(revocation.gate, Stage::Closed);
-        if let Err(error) = self.flush_span(span).await {
+        let releases_quota = !is_downgrade && has_quota_locks(span);
+        let published = if releases_quota { self.publish_usage().await } else { Ok(()) };
+        if let Err(error) = published.and(self.flush_span(span).await) {
             // Unflushed changes cannot be handed over. Recovery must replay the journal instead.
             self.fail(error);
         }

@@ -67,6 +67,7 @@ impl Names {
             }
             (geometry::LOCK_SPACE, _) => format!("(free space of segment {segment})"),
             (geometry::LOCK_JOURNALS, _) if segment > 0 => "(snapshots)".to_owned(),
+            (fs::layout::quota::LOCK_QUOTAS, _) => "(a directory quota)".to_owned(),
             (geometry::LOCK_JOURNALS, _) => format!("(journal {index})"),
             (role::LOCK_RAW_VOLUMES, _) => format!("(export of raw volume {segment})"),
             _ => "(the whole volume)".to_owned(),
