@@ -141,7 +141,8 @@ impl Fs {
             }
         }
         Err(Error::Format(format!(
-            "all {slots} journal slots are in use: unmount another client first"
+            "all {slots} journal slots are in use: unmount another client first, or wait for the \
+             end of `plumeria fsck --repair`"
         )))
     }
 

@@ -18,6 +18,7 @@ mod exclusion;
 mod inodes;
 mod lost_found;
 mod planner;
+mod quotas;
 mod recovery;
 mod stages;
 mod tolerant_disk;

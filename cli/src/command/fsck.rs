@@ -69,7 +69,7 @@ async fn repair_and_check(
         let read = async |disk: &_, _: &dyn Locks| read_contents(disk, &mut report, output).await;
         contents = Some(role::read_volume(world, &client, ("fsck", timeout), read).await?);
     }
-    print_report(&report, contents.as_ref(), Some(json), output);
+    print_report(&report, contents.as_ref(), Some(&json), output);
     verdict(&report, "the repair cannot fix that")
 }
 
@@ -116,7 +116,7 @@ async fn read_contents(
 fn print_report(
     report: &Report,
     contents: Option<&Contents>,
-    repair: Option<serde_json::Value>,
+    repair: Option<&serde_json::Value>,
     output: Output,
 ) {
     let Counts { files, directories, symlinks, others, orphans, entries, bytes, runs, .. } =

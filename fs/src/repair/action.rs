@@ -25,6 +25,8 @@ pub enum Action {
     CorrectInode { ino: InodeNo, what: &'static str },
     CorrectBitmap { at: Offset },
     ClearPage { at: Offset },
+    RemoveQuota { number: u32 },
+    CorrectLedgers,
     EnableFeatures { features: Features },
 }
 
@@ -78,7 +80,13 @@ impl fmt::Display for Action {
             Self::Reconnect { ino } => write!(f, "gave unreachable inode {ino} a new name"),
             Self::CorrectInode { ino, what } => write!(f, "corrected the {what} of inode {ino}"),
             Self::CorrectBitmap { at } => write!(f, "rewrote the bitmap at byte {:#x}", at.0),
-            Self::ClearPage { at } => write!(f, "cleared the unreadable page at byte {:#x}", at.0),
+            Self::ClearPage { at } => write!(f, "cleared the damaged page at byte {:#x}", at.0),
+            Self::RemoveQuota { number } => write!(
+                f,
+                "removed quota {number}, whose record or directory is lost; `plumeria quota set` \
+                 sets it again"
+            ),
+            Self::CorrectLedgers => write!(f, "counted the usage of the quotas again"),
             Self::EnableFeatures { features } => {
                 write!(f, "added features that inodes use to the superblock: {features}")
             }

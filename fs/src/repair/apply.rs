@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blockstore::{Durability, Offset, PAGE, VirtualDisk};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
+use lockservice::Name;
 
 use super::{exclusion::Exclusion, planner::MAX_CONCURRENT_REQUESTS, tolerant_disk::TolerantDisk};
 use crate::{
@@ -24,6 +25,8 @@ pub(super) struct Stage {
     pub discards: Vec<(Offset, u64)>,
     /// Metadata blocks. Their versions are set when they are written.
     pub blocks: BTreeMap<Offset, Vec<u8>>,
+    /// The locks of those blocks whose address does not show their lock.
+    pub locks: Vec<Name>,
     /// Features to add to the superblock.
     pub features: Option<Features>,
 }
@@ -48,7 +51,8 @@ pub(super) async fn run(
             Block::Page(extent, _) => space.insert(extent.segment()),
         };
     }
-    let grant = exclusion.version_grant(&inodes, &space).await?.0;
+    let others: Vec<Name> = stages.iter().flat_map(|stage| &stage.locks).copied().collect();
+    let grant = exclusion.version_grant(&inodes, &space, &others).await?.0;
     for (counter, stage) in (1..).zip(stages) {
         stream::iter(stage.discards.iter().map(Ok))
             .try_for_each_concurrent(MAX_CONCURRENT_REQUESTS, |&(at, length)| {

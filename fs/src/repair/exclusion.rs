@@ -1,7 +1,7 @@
 //! Keeps all other clients away from the volume during a repair.
 //!
 //! The repair holds two locks exclusively: the one that every client holds shared while it is
-//! connected, and the journal slots, without which a version 4 client cannot write. Neither is ever
+//! connected, and the journal slots, without which no client can write. Neither is ever
 //! requested with waiting, because that would revoke it from a running mount.
 
 use std::{
@@ -29,7 +29,7 @@ const JOURNALS: Span = Span::segment(LOCK_JOURNALS, 0, JOURNAL_SLOTS);
 /// No session holds this lock, so listing the sessions without it lists all.
 const UNUSED_LOCK: Name = Name::new(LOCK_JOURNALS, 0, JOURNAL_SLOTS);
 
-/// Proof that no other client uses the volume. New clients wait until this is released.
+/// Proof that no other client uses the volume. No client can start until this is released.
 pub struct Exclusion<'a> {
     locks: &'a dyn Locks,
     connection: Pin,
@@ -78,16 +78,17 @@ impl<'a> Exclusion<'a> {
         Ok(())
     }
 
-    /// Returns a grant number that is above the version of every block of these segments, and below
+    /// Returns a grant number that is above the version of every block under these locks, and below
     /// the grants of their later owners. Passing the locks through this session orders the numbers.
     pub(super) async fn version_grant(
         &self,
         inodes: &BTreeSet<SegmentNo>,
         space: &BTreeSet<SegmentNo>,
+        others: &[Name],
     ) -> Result<Grant, Error> {
         let inodes = inodes.iter().map(|segment| segment.inode_locks());
         let space = || space.iter().map(|segment| Span::one(segment.space_lock()));
-        for span in inodes.chain(space()) {
+        for span in inodes.chain(space()).chain(others.iter().copied().map(Span::one)) {
             drop(self.locks.acquire(span, span, Mode::Exclusive).await?);
         }
         // If the session died with a space lock, its recovery would have the segment's free extents

@@ -2,7 +2,7 @@
 //!
 //! 1. Discard stale journals, contested extents and free data extents. Once one claimant of an
 //!    extent is rewritten, nothing shows that the extent was contested.
-//! 2. Mark everything that an old or a new inode uses, and write the pages of rebuilt directories.
+//! 2. Mark everything that an old or a new inode uses, and write directory and quota pages.
 //! 3. Write the inodes, the root's first: a repeated repair then finds `lost+found` by its name.
 //! 4. Discard the metadata extents that no inode has any more.
 //! 5. Clear the bits of what was freed.
@@ -37,6 +37,7 @@ impl Planner {
         discard.discards.extend(self.contested.keys().map(|it| (it.address(), it.bytes())));
         discard.discards.extend(self.free_data_ranges());
 
+        self.repair_quotas(&mut prepare).await?;
         let features = self.used_features();
         if !features::read(&self.disk).await?.contains(features) {
             prepare.features = Some(features);

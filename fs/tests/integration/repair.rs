@@ -3,4 +3,5 @@
 mod damage;
 mod disk;
 mod fixture;
+mod quotas;
 mod safety;

@@ -34,10 +34,18 @@ async fn mounts_and_a_repair_exclude_each_other() {
         let late = volume.locks.open("late").await.unwrap();
         let fs = Fs::new(world.clone(), fixture.disk.clone(), late.clone(), config);
         late.attach(Arc::clone(&fs) as _, None);
-        let mut start = Box::pin(fs.start());
-        assert!(tokio::time::timeout(Duration::from_millis(200), &mut start).await.is_err());
-        exclusion.release().await.unwrap();
-        start.await.unwrap();
+        if read_only {
+            let mut start = Box::pin(fs.start());
+            assert!(tokio::time::timeout(Duration::from_millis(200), &mut start).await.is_err());
+            exclusion.release().await.unwrap();
+            start.await.unwrap();
+        } else {
+            assert!(
+                matches!(fs.start().await, Err(Error::Format(text)) if text.contains("repair"))
+            );
+            exclusion.release().await.unwrap();
+            fs.start().await.unwrap();
+        }
         fs.close().await.unwrap();
     }
 }
