@@ -20,6 +20,7 @@
 //! | [`quota`] | Directory quotas |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`freeze`] | Holding the volume still for a snapshot |
+//! | [`repair`] | The repair of a damaged volume that no client uses |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
 //! | `background` | The periodic tasks |
@@ -55,6 +56,7 @@ mod ops;
 pub mod path;
 pub mod quota;
 mod remount;
+pub mod repair;
 pub mod salvage;
 mod space;
 mod span;

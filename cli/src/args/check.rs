@@ -17,6 +17,10 @@ pub(crate) struct Fsck {
     #[arg(long, value_name = "NAME", require_equals = true)]
     #[expect(clippy::option_option, reason = "the flag's value is optional")]
     pub(crate) snapshot: Option<Option<String>>,
+    /// Take a snapshot, repair the metadata, and check again. Unreachable files go to /lost+found.
+    /// The volume must not be mounted: stop a `plumeria dev` cluster first.
+    #[arg(long, conflicts_with = "snapshot")]
+    pub(crate) repair: bool,
 }
 
 #[derive(Args, Debug)]

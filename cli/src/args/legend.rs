@@ -32,7 +32,8 @@ Columns:
   replicas           copies of each block
   groups             chunk groups into which the volume is divided
   incomplete groups  chunk groups that are resyncing or have too few or too many replicas
-  free               space for files, after replication";
+  free               space that all volumes share, after replication
+  size, snapshots    of a raw volume; `main` holds the file system";
 
 pub(super) const SESSIONS: &str = "\
 Columns:

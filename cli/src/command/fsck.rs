@@ -1,7 +1,9 @@
-//! `plumeria fsck`: checks the volume and repairs nothing.
+//! `plumeria fsck`: checks the volume, and with `--repair` repairs it first.
 //!
 //! The check holds shared locks on everything it reads. So live mounts write back their changes,
 //! dead mounts are recovered, and writers wait until the check of the metadata ends.
+
+mod repair;
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
@@ -10,13 +12,14 @@ use fs::check::{Counts, Report};
 use lockservice::Locks;
 use world::World;
 
+use self::repair::Repaired;
 use super::snapshot;
 use crate::{
     args::check::Fsck,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output, count},
-    role,
+    role::{self, Embedded},
 };
 
 /// The result of reading all files.
@@ -26,6 +29,12 @@ struct Contents {
 }
 
 pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: Output) -> Outcome {
+    if fsck.repair {
+        let repair = async |has_own_servers| {
+            repair_and_check(world, fsck, (timeout, has_own_servers), output).await
+        };
+        return Embedded::run_unmounted(world, &fsck.cluster, repair).await;
+    }
     let client = Client::find(&fsck.cluster)?;
     let (report, contents) = match &fsck.snapshot {
         Some(name) => {
@@ -42,13 +51,35 @@ pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: O
             role::read_volume(world, &client, ("fsck", timeout), check).await?
         }
     };
-    print_report(&report, contents.as_ref(), output);
+    print_report(&report, contents.as_ref(), None, output);
+    verdict(&report, "nothing was repaired; `plumeria fsck --repair` repairs metadata")
+}
+
+async fn repair_and_check(
+    world: &World,
+    fsck: &Fsck,
+    (timeout, has_own_servers): (Duration, bool),
+    output: Output,
+) -> Outcome {
+    let client = Client::find(&fsck.cluster)?;
+    let Repaired { mut report, json } =
+        repair::run(world, &client, (timeout, has_own_servers), output).await?;
+    let mut contents = None;
+    if fsck.data {
+        let read = async |disk: &_, _: &dyn Locks| read_contents(disk, &mut report, output).await;
+        contents = Some(role::read_volume(world, &client, ("fsck", timeout), read).await?);
+    }
+    print_report(&report, contents.as_ref(), Some(&json), output);
+    verdict(&report, "the repair cannot fix that")
+}
+
+fn verdict(report: &Report, remedy: &str) -> Outcome {
     if report.is_clean() {
         return Ok(());
     }
     Err(Failure::new(
         Kind::Damage,
-        format!("the check found {}; nothing was repaired", count(report.damage, "damaged item")),
+        format!("the check found {}; {remedy}", count(report.damage, "damaged item")),
     ))
 }
 
@@ -62,6 +93,16 @@ async fn check(
     if !fsck.data {
         return Ok((report, None));
     }
+    let contents = read_contents(disk, &mut report, output).await?;
+    Ok((report, Some(contents)))
+}
+
+/// Reads all files, and counts the unreadable ones as damage in `report`.
+async fn read_contents(
+    disk: &Arc<dyn VirtualDisk>,
+    report: &mut Report,
+    output: Output,
+) -> Result<Contents, fs::Error> {
     let (bar, bytes) = (output::bytes_bar(report.counts.bytes, !output.json), Cell::new(0));
     let progress = |length| {
         bytes.set(bytes.get() + length);
@@ -69,10 +110,15 @@ async fn check(
     };
     let damaged_files = fs::salvage::find_unreadable_files(disk, progress).await?;
     report.damage += damaged_files.len() as u64;
-    Ok((report, Some(Contents { bytes: bytes.get(), damaged_files })))
+    Ok(Contents { bytes: bytes.get(), damaged_files })
 }
 
-fn print_report(report: &Report, contents: Option<&Contents>, output: Output) {
+fn print_report(
+    report: &Report,
+    contents: Option<&Contents>,
+    repair: Option<&serde_json::Value>,
+    output: Output,
+) {
     let Counts { files, directories, symlinks, others, orphans, entries, bytes, runs, .. } =
         report.counts;
     output.json(&serde_json::json!({
@@ -90,6 +136,7 @@ fn print_report(report: &Report, contents: Option<&Contents>, output: Output) {
         "runs": runs,
         "read_bytes": contents.map(|contents| contents.bytes),
         "damaged_files": contents.map(|contents| &contents.damaged_files),
+        "repair": repair,
     }));
     for finding in &report.findings {
         let severity = if finding.is_damage() { "damage" } else { "note" };

@@ -1,4 +1,9 @@
-//! `plumeria volume`: shows the cluster's virtual disk and changes its number of replicas.
+//! `plumeria volume`: lists and creates the cluster's virtual disks, and changes their number of
+//! replicas.
+
+mod export;
+mod snapshots;
+mod writer_lock;
 
 use std::{path::Path, time::Duration};
 
@@ -7,12 +12,12 @@ use world::World;
 
 use super::server::{self, backlog_bytes, wait_for_backfill};
 use crate::{
-    args::{VolumeCommand, VolumeReplicas},
+    args::{VolumeCommand, VolumeReplicas, volume::Create},
     config::Client,
     datadir,
     failure::Outcome,
     output::{self, Output},
-    role,
+    role::{self, RawVolume},
 };
 
 pub(crate) async fn run(
@@ -26,7 +31,19 @@ pub(crate) async fn run(
             ls(world, &Client::find(&cluster.cluster)?, timeout, output).await
         }
         VolumeCommand::Replicas(request) => replicas(world, request, timeout, output).await,
+        VolumeCommand::Create(request) => create(world, request, timeout, output).await,
+        VolumeCommand::Snapshot(request) => snapshots::run(world, request, timeout, output).await,
+        VolumeCommand::Export(request) => export::run(world, request, timeout, output).await,
     }
+}
+
+async fn create(world: &World, request: &Create, timeout: Duration, output: Output) -> Outcome {
+    let Create { cluster, name, size } = request;
+    let services = role::tool_services(world, &Client::find(cluster)?)?;
+    RawVolume::create(world, &services, (name, *size), timeout).await?;
+    output.json(&serde_json::json!({"name": name, "size_bytes": size}));
+    output.line(&format!("created volume {name} of {}", output::bytes(*size)));
+    Ok(())
 }
 
 async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -> Outcome {
@@ -38,22 +55,39 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let is_up = |id| servers.iter().any(|row| row.0.server == id && server::is_up(&row.0));
     let (groups, incomplete) =
         (view.bits.groups(), role::count_incomplete(&view, |id| is_up(id).then_some(id)));
-    output.json(&serde_json::json!({"volumes": [{
-        "name": "main",
-        "copies": copies,
-        "groups": groups,
-        "groups_that_lack_copies": incomplete,
-        "free_bytes": free,
-    }]}));
-    let row = [
-        "main".into(),
-        copies.to_string(),
-        groups.to_string(),
-        incomplete.to_string(),
-        output::bytes(free),
-    ];
-    output
-        .table(&["volume", "replicas", "groups", "incomplete groups", "free"], vec![row.to_vec()]);
+    let raw = RawVolume::list(world, &role::tool_services(world, client)?, timeout).await?;
+    let catalog = super::snapshot::connector(world, client, timeout)?.catalog().await?;
+    let snapshots = |volume| -> Vec<&str> {
+        let complete = catalog.snapshots(volume).iter().filter(|it| it.is_complete);
+        complete.map(|it| it.name.as_str()).collect()
+    };
+    let raw = raw.iter().map(|it| (it.name.as_str(), Some(it.size), Some(snapshots(it.volume))));
+    let volumes: Vec<_> = [(RawVolume::FILE_SYSTEM, None, None)].into_iter().chain(raw).collect();
+    let json = volumes.iter().map(|(name, size, snapshots)| {
+        serde_json::json!({
+            "name": name,
+            "size_bytes": size,
+            "snapshots": snapshots,
+            "copies": copies,
+            "groups": groups,
+            "groups_that_lack_copies": incomplete,
+            "free_bytes": free,
+        })
+    });
+    output.json(&serde_json::json!({"volumes": json.collect::<Vec<_>>()}));
+    let rows = volumes.iter().map(|(name, size, snapshots)| {
+        vec![
+            output::printable(name),
+            copies.to_string(),
+            groups.to_string(),
+            incomplete.to_string(),
+            output::bytes(free),
+            size.map_or_else(|| "-".to_owned(), output::bytes),
+            snapshots.as_ref().map_or_else(|| "-".to_owned(), |names| names.join(" ")),
+        ]
+    });
+    let header = ["volume", "replicas", "groups", "incomplete groups", "free", "size", "snapshots"];
+    output.table(&header, rows.collect());
     Ok(())
 }
 

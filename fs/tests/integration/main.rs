@@ -23,6 +23,7 @@ mod prefetch;
 mod quota;
 mod reconnect;
 mod recovery;
+mod repair;
 mod salvage;
 mod slow_commit;
 mod snapshots;

@@ -69,6 +69,7 @@ impl Names {
             (geometry::LOCK_JOURNALS, _) if segment > 0 => "(snapshots)".to_owned(),
             (fs::layout::quota::LOCK_QUOTAS, _) => "(a directory quota)".to_owned(),
             (geometry::LOCK_JOURNALS, _) => format!("(journal {index})"),
+            (role::LOCK_RAW_VOLUMES, _) => format!("(export of raw volume {segment})"),
             _ => "(the whole volume)".to_owned(),
         }
     }
