@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// A discard of more chunks than this looks for the chunks that exist, instead of trying each.
-const MAX_TRIED_CHUNKS: u64 = 1 << 16;
+const MAX_TRIED_CHUNKS: u64 = 1 << 10;
 
 /// The changes of a store that carry out one mutation. They are valid until the next mutation.
 #[derive(Default)]
