@@ -90,7 +90,8 @@ pub(super) async fn damaged_files(
     rows: &[Row],
     timeout: Duration,
 ) -> Outcome<Vec<String>> {
-    let blocks = rows.iter().flat_map(Row::damaged_blocks).filter(|block| block.volume == MAIN.0);
+    let blocks = rows.iter().flat_map(Row::damaged_blocks);
+    let blocks = blocks.filter(|block| blockstore::ids::Volume(block.volume).base() == MAIN);
     let pages: BTreeSet<Offset> = blocks.flat_map(|block| block.page_offsets()).collect();
     if pages.is_empty() {
         return Ok(Vec::new());
