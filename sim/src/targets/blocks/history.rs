@@ -259,15 +259,15 @@ mod tests {
             (2, SectorOp::Read(AT), 4, Some(5), Some(1)),
         ]);
         assert!(!is_linearizable(&stale));
-        let all = (false, None);
+        let (all, flushed) = ((None, None), Some(Duration::MAX));
         assert_eq!(stale.superseding_write((AT, 1), seconds(4), all), Some(2));
         assert_eq!(stale.superseding_write((AT, 2), seconds(4), all), None);
         assert_eq!(
-            stale.superseding_write((AT, 1), seconds(4), (true, None)),
+            stale.superseding_write((AT, 1), seconds(4), (flushed, None)),
             None,
             "nothing was flushed"
         );
-        assert_eq!(stale.superseding_write((AT, 1), seconds(4), (true, Some(1))), Some(2));
+        assert_eq!(stale.superseding_write((AT, 1), seconds(4), (flushed, Some(1))), Some(2));
     }
 
     #[test]

@@ -142,7 +142,12 @@ impl Schedule {
                     ClientConfig { volume: snapshot.handle, ..ClientConfig::new(NO_SESSION) };
                 let opened = Client::open(&world, map.clone(), dialer.clone(), config).await;
                 let Ok(disk) = opened else { return };
-                results.push(snapshots::violation(disk).await);
+                let violation = snapshots::violation(disk).await;
+                // A client's last deletion may still have been in flight.
+                let now = map.catalog(world.clock.now() + RECOVERY_TIMEOUT).await;
+                if !now.is_ok_and(|now| now.find(MAIN, &snapshot.name).is_none()) {
+                    results.push(violation);
+                }
             }
             *slot.lock() = Some(results);
         });
