@@ -95,10 +95,7 @@ impl MapRpc {
                 let view = map.chart(x.newer_than, deadline).await?;
                 view.map(|view| ReplyBody::Chart(codec::view(&view)))
             }
-            RequestBody::Fence(session) => {
-                map.fence(Fence(session), deadline).await?;
-                None
-            }
+            RequestBody::Fence(id) => map.fence(Fence(id), deadline).await.map(|()| None)?,
             RequestBody::Reserve(x) => {
                 let (spent, holds) = (x.spent, x.holds);
                 let ask = SpaceRequest { spent, holds, least: x.least, most: x.most };
@@ -126,9 +123,8 @@ impl MapRpc {
             }
             RequestBody::Snapshot(x) => {
                 let (volume, command) = codec::from_snapshot_command(x)?;
-                Some(ReplyBody::Catalog(
-                    map.snapshot(volume, command, deadline).await?.to_message(),
-                ))
+                let catalog = map.snapshot(volume, command, deadline).await?;
+                Some(ReplyBody::Catalog(catalog.to_message()))
             }
         })
     }

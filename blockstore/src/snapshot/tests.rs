@@ -56,7 +56,7 @@ fn incomplete_snapshot_is_replaced_by_the_next() {
 
 #[test]
 fn invalid_names_are_refused() {
-    for name in ["", ".", "..", "-x", "a/b", "a b", "a\n", "é", &"x".repeat(101)] {
+    for name in ["", ".", "..", "-x", "a/b", "a b", "a\n", "\u{e9}", &"x".repeat(101)] {
         assert!(Catalog::default().apply(VOLUME, &begin(1, name, None, 0)).is_err(), "{name:?}");
     }
     assert_eq!(check_name("2026-01-02T03:04:05+01_v1.0"), Ok(()));

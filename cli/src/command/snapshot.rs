@@ -20,7 +20,6 @@ use world::World;
 use crate::{
     args::snapshot::{self as args, List, Named, SnapshotCommand},
     config::Client,
-    datadir::DataDir,
     failure::{Failure, Kind, Outcome},
     output::{self, Output},
     role::{self, ClientIdentity, Embedded, Remote},
@@ -116,19 +115,13 @@ async fn in_session(
     result
 }
 
-/// Returns the snapshot of the content before. A `dev` cluster stops with its mount, so its servers
-/// are started here.
+/// Returns the snapshot of the content before.
 async fn revert(world: &World, cluster: &Path, name: &str, timeout: Duration) -> Outcome<Snapshot> {
-    let revert = async |session: &mut SnapshotSession| session.revert(name).await;
-    let Some(dir) = DataDir::open_stopped(world, cluster)? else {
-        return in_session(&connector(world, &Client::find(cluster)?, timeout)?, revert).await;
-    };
-    let servers = Embedded::start(world, &dir).await?;
-    let identity = ClientIdentity::tool("command");
-    let reverted =
-        in_session(&identity.connector(world, servers.access(), false, timeout), revert).await;
-    let stopped = servers.stop().await;
-    reverted.and_then(|undo| stopped.map(|()| undo))
+    Embedded::run_unmounted(world, cluster, async |_| {
+        let connector = connector(world, &Client::find(cluster)?, timeout)?;
+        in_session(&connector, async |session| session.revert(name).await).await
+    })
+    .await
 }
 
 async fn delete(connector: &Connector, name: &str, output: Output) -> Outcome {

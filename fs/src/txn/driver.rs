@@ -17,7 +17,9 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
-    txn::{Access, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
+    txn::{
+        Access, Found, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause,
+    },
 };
 
 /// What a timeout error names as the cause of the wait.
@@ -165,12 +167,7 @@ impl Fs {
                 self.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, name, mode)).await
             }
             Need::Entry(found, mode) => {
-                if !std::mem::replace(&mut retry.has_prefetched, true) {
-                    // Waiting for many locks while holding some could deadlock.
-                    retry.pins.clear();
-                    let prefetch = self.prefetch_entry_locks(found, mode);
-                    let _ = self.world.until(deadline, prefetch).await;
-                }
+                self.prefetch_entries_once((found, mode), retry, deadline).await;
                 let lock = self.lock(retry, found.ino.lock(), mode);
                 self.with_deadline(deadline, LOCK_HOLDER, lock).await
             }
@@ -234,6 +231,20 @@ impl Fs {
             }
             Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
             Need::QuotaReclaim => self.pause_for_reclaim(retry).await,
+        }
+    }
+
+    /// Once per operation, takes the locks of the entries that the program will use next.
+    async fn prefetch_entries_once(
+        &self,
+        (found, mode): (Found, Mode),
+        retry: &mut RetryState<'_>,
+        deadline: Time,
+    ) {
+        if !std::mem::replace(&mut retry.has_prefetched, true) {
+            // Waiting for many locks while holding some could deadlock.
+            retry.pins.clear();
+            let _ = self.world.until(deadline, self.prefetch_entry_locks(found, mode)).await;
         }
     }
 
