@@ -24,6 +24,10 @@ pub(crate) struct MountOptions {
     pub(crate) nonempty: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
     pub(crate) http: Option<Address>,
+    /// The snapshot to mount instead of the volume.
+    pub(crate) snapshot: Option<String>,
+    /// The directory of the volume to mount instead of its root.
+    pub(crate) subdir: Option<String>,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
     without: Vec<Restriction>,
     extra: ExtraOptions,
@@ -40,6 +44,8 @@ impl Default for MountOptions {
             remount: false,
             nonempty: false,
             http: None,
+            snapshot: None,
+            subdir: None,
             without: Vec::new(),
             extra,
         }
@@ -69,13 +75,25 @@ impl MountOptions {
     pub(crate) fn for_kernel(&self, source: &Path) -> (mount::Options, ExtraOptions) {
         let options = mount::Options {
             source: mount_table::encode_source(source),
-            read_only: self.read_only,
+            read_only: self.read_only || self.snapshot.is_some(),
             synchronous: self.synchronous,
             without: self.without.clone(),
             hide: true,
             ..mount::Options::default()
         };
         (options, self.extra)
+    }
+
+    /// Opens the directory that the option `subdir` names.
+    pub(crate) async fn open_subdir(&self, fs: &fs::Fs) -> Outcome<Option<mount::Ino>> {
+        let Some(subdir) = &self.subdir else { return Ok(None) };
+        let root = mount::open_subdir(fs, subdir).await;
+        let kind = match root {
+            Err(fs::Error::NotFound | fs::Error::NotDirectory) => Kind::Usage,
+            _ => Kind::Failed,
+        };
+        let cannot = || format!("cannot mount the directory {subdir:?} of the volume");
+        root.map(Some).or_fail(kind, cannot)
     }
 
     /// Returns whether `option` is one that changes a setting.
@@ -112,6 +130,14 @@ impl MountOptions {
             Some(("http", address)) => {
                 self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
             }
+            Some(("snapshot", name)) => self.snapshot = Some(name.to_owned()),
+            Some(("subdir", "")) => {
+                return Err(Failure::usage(format!(
+                    "{}: name a directory of the volume",
+                    invalid()
+                )));
+            }
+            Some(("subdir", path)) => self.subdir = Some(path.to_owned()),
             Some(("log_slow", "off")) => self.extra.log_slower_than = None,
             Some(("log_slow", limit)) => {
                 let limit = humantime::parse_duration(limit).or_fail(Kind::Usage, invalid)?;

@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use world::World;
 
 use crate::{
+    cache::snapshots::Snapshots,
     config::{Config, Stats},
     error::Error,
     journal::{Journal, Trim},
@@ -55,6 +56,9 @@ pub struct Fs {
     pub(crate) updates_atime: AtomicBool,
     /// Whether a mount that started read-only may claim a journal at its first change.
     pub(crate) may_upgrade: AtomicBool,
+    /// Whether the disk is a snapshot, which no remount makes writable.
+    pub(crate) is_snapshot: AtomicBool,
+    pub(crate) snapshots: Snapshots,
     pub(crate) latencies: Latencies,
 }
 
@@ -90,6 +94,8 @@ impl Fs {
             journal: OnceLock::new(),
             updates_atime: AtomicBool::new(true),
             may_upgrade: AtomicBool::new(false),
+            is_snapshot: AtomicBool::new(false),
+            snapshots: Snapshots::default(),
             latencies: Latencies::default(),
         })
     }
@@ -114,10 +120,19 @@ impl Fs {
 
     /// Checks that the features allow writing, and starts a journal in the first free slot.
     pub(crate) async fn claim_journal(&self, slots: u32) -> Result<(), Error> {
-        self.check_features(true).await?;
         for slot in 0..slots {
             let span = Span::one(journal_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
+                self.acquire_barrier().await?;
+                // The features are read under the slot's lock, because the slot's previous holder
+                // may have enabled quotas and left a ledger.
+                if let Err(error) = self.check_features(true).await {
+                    self.locks.give_up(span).await?;
+                    return Err(error);
+                }
+                if self.journal.get().is_none() {
+                    self.load_ledger(slot).await?;
+                }
                 let disk = Arc::clone(&self.disk);
                 let journal = Journal::start(disk, self.locks.session(), slot).await?;
                 // If the caller starts the file system twice, the first journal stays in use.
@@ -126,7 +141,8 @@ impl Fs {
             }
         }
         Err(Error::Format(format!(
-            "all {slots} journal slots are in use: unmount another client first"
+            "all {slots} journal slots are in use: unmount another client first, or wait for the \
+             end of `plumeria fsck --repair`"
         )))
     }
 
@@ -186,6 +202,7 @@ impl Fs {
         // A running batch may still acquire locks and change bitmaps. A closing mount starts no
         // further batch.
         self.wait_until(|state| !state.reclaim.has_running_batch()).await?;
+        self.state.lock().update_deleted_usage();
         self.sync().await?;
         self.checkpoint(Trim::Now).await
     }

@@ -17,7 +17,10 @@
 //! | `writeback` | Writing dirty file data to its extents |
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
+//! | [`quota`] | Directory quotas |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
+//! | [`freeze`] | Holding the volume still for a snapshot |
+//! | [`repair`] | The repair of a damaged volume that no client uses |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
 //! | `background` | The periodic tasks |
@@ -40,6 +43,7 @@ mod config;
 mod disk;
 mod error;
 mod features;
+pub mod freeze;
 mod fs;
 #[doc(hidden)]
 pub mod fuzz;
@@ -50,7 +54,9 @@ pub mod mkfs;
 mod monitoring;
 mod ops;
 pub mod path;
+pub mod quota;
 mod remount;
+pub mod repair;
 pub mod salvage;
 mod space;
 mod span;
@@ -60,6 +66,7 @@ mod txn;
 mod types;
 mod writeback;
 
+pub use cache::snapshots::SnapshotSource;
 pub use config::{Config, Stats};
 pub use error::Error;
 pub use fs::Fs;

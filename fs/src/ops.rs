@@ -4,7 +4,7 @@
 pub(crate) mod acl;
 mod attr;
 mod create;
-mod dir;
+pub(crate) mod dir;
 mod fallocate;
 mod file;
 mod flags;
@@ -13,6 +13,7 @@ mod lookup;
 mod readdir;
 mod remove;
 mod rename;
+mod snapshots;
 mod statfs;
 mod sync;
 mod xattr;
@@ -125,6 +126,7 @@ impl Tx<'_> {
             return Ok(());
         }
         let has_no_extents = inode.extents().next().is_none() && !inode.has_xattrs();
+        self.unlink_from_quota(ino)?;
         let is_busy = self.state.cache.is_busy(ino);
         let is_open = self.state.open_files.is_open(ino);
         if has_no_extents && !is_busy && !is_open && self.fs.is_sole_user(ino) {

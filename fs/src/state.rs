@@ -9,6 +9,7 @@
 
 pub(crate) mod advisory;
 pub(crate) mod allocator;
+pub(crate) mod barrier;
 pub(crate) mod cache;
 pub(crate) mod contention;
 pub(crate) mod credit;
@@ -17,6 +18,7 @@ pub(crate) mod journal;
 mod memory;
 pub(crate) mod open_files;
 pub(crate) mod prefetch;
+mod quota;
 pub(crate) mod reclaim;
 pub(crate) mod revocation;
 pub(crate) mod status;
@@ -28,6 +30,7 @@ use world::Time;
 use self::{
     advisory::AdvisoryLocks,
     allocator::Allocator,
+    barrier::Barrier,
     cache::{Cache, file_pages::FilePages},
     contention::Contention,
     credit::SpaceCredit,
@@ -62,6 +65,7 @@ pub(crate) struct State {
     /// The volume's key for hashing directory entry names.
     pub hash_key: HashKey,
     pub status: Status,
+    pub barrier: Barrier,
     pub cache: Cache,
     pub journal: JournalState,
     pub writeback: Writeback,
@@ -83,6 +87,7 @@ impl State {
         Self {
             hash_key: HashKey([0, 0]),
             status: Status::default(),
+            barrier: Barrier::default(),
             cache: Cache::default(),
             journal: JournalState::default(),
             writeback: Writeback::default(),
@@ -115,6 +120,10 @@ impl State {
     pub(crate) fn drop_inode(&mut self, ino: InodeNo) {
         let Some(mut cached) = self.cache.remove_inode(ino) else { return };
         self.writeback.dequeue(&mut cached);
+        // A closing mount may have released its journal slot already.
+        if !self.status.is_closing() {
+            self.journal.drop_unwritten_charge(&mut cached);
+        }
         if let Some(error) = cached.error {
             self.open_files.keep_error(ino, error);
         }
@@ -127,6 +136,7 @@ impl State {
         let Some(cached) = cached else { return };
         cached.size = cached.inode.size;
         cached.error = None;
+        self.journal.update_charge(cached);
         self.writeback.dequeue(cached);
         self.cache.update_pages(ino, FilePages::clear);
     }

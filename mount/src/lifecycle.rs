@@ -10,8 +10,9 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    error::Error, filesystem::MountedFs, in_flight::InFlightIo, invalidate::Invalidator,
-    lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor, teardown::Teardown,
+    convert::ino_in, error::Error, filesystem::MountedFs, in_flight::InFlightIo,
+    invalidate::Invalidator, lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor,
+    teardown::Teardown,
 };
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
@@ -73,7 +74,10 @@ pub async fn serve_with(
         synchronous: options.synchronous,
         teardown: Teardown::new(extra.fuseblk),
         description: description.into(),
+        root: extra.root.map_or(fs::InodeNo::ROOT, ino_in),
     });
+    fs.show_snapshots_in(mounted.root);
+    mounted.reference_root().await?;
     let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;
     world.spawn("mount flags", follow_flags(mounted.clone(), session.flags()));
     let notifier = session.notifier();
@@ -209,6 +213,7 @@ impl Mount {
         if self.mounted_read_only {
             next.allow_write_upgrade();
         }
+        next.show_snapshots_in(self.mounted.root);
         next.attach_kernel(self.invalidator.clone());
         next.reopen(&failed).await?;
         // Drop everything that the kernel cached from the failed file system.

@@ -12,6 +12,15 @@ pub(crate) struct Fsck {
     /// Also read every file, and name those that cannot be read. Writers do not wait for this part.
     #[arg(long)]
     pub(crate) data: bool,
+    /// Take a temporary snapshot and check that, so that writers do not wait for the check. With
+    /// `--snapshot=NAME`, check an existing snapshot.
+    #[arg(long, value_name = "NAME", require_equals = true)]
+    #[expect(clippy::option_option, reason = "the flag's value is optional")]
+    pub(crate) snapshot: Option<Option<String>>,
+    /// Take a snapshot, repair the metadata, and check again. Unreachable files go to /lost+found.
+    /// The volume must not be mounted: stop a `plumeria dev` cluster first.
+    #[arg(long, conflicts_with = "snapshot")]
+    pub(crate) repair: bool,
 }
 
 #[derive(Args, Debug)]

@@ -16,7 +16,11 @@ use crate::{
     error::Error,
     fs::Fs,
     journal::Trim,
-    layout::geometry::{InodeNo, journal_lock},
+    layout::{
+        features::LOCK_IN_USE,
+        geometry::{InodeNo, LOCK_BARRIER, journal_lock},
+        quota::has_quota_locks,
+    },
     span::has_only_open_locks,
     state::{State, cache::entry::CachedInode, gates::Stage},
 };
@@ -40,6 +44,15 @@ impl Holder for Fs {
             }
             return;
         }
+        if span.contains(LOCK_IN_USE) {
+            self.leave_for_revert().await;
+        }
+        if span.contains(LOCK_BARRIER) {
+            self.release_barrier().await;
+        }
+        if span == Span::one(LOCK_BARRIER) {
+            return;
+        }
         let started = self.world.clock.now();
         let Some(revocation) = self.state.lock().begin_revocation(span, keep, started) else {
             return;
@@ -60,7 +73,9 @@ impl Holder for Fs {
             }
         }
         self.state.lock().gates.advance(revocation.gate, Stage::Closed);
-        if let Err(error) = self.flush_span(span).await {
+        let releases_quota = !is_downgrade && has_quota_locks(span);
+        let published = if releases_quota { self.publish_usage().await } else { Ok(()) };
+        if let Err(error) = published.and(self.flush_span(span).await) {
             // Unflushed changes cannot be handed over. Recovery must replay the journal instead.
             self.fail(error);
         }

@@ -15,6 +15,8 @@ const READ_ONLY_LOCKS: u32 = 64;
 const INCOMPATIBLE_LOCKS: u32 = READ_ONLY_LOCKS + u64::BITS;
 /// Held shared by every client that knows feature bits. Version 4 clients never hold this lock.
 pub const LOCK_KNOWS_FEATURES: Name = Name::new(LOCK_VOLUME, 0, INCOMPATIBLE_LOCKS + u64::BITS);
+/// Held shared by the same clients. A revert revokes it, which makes them drop all cached state.
+pub const LOCK_IN_USE: Name = Name(LOCK_KNOWS_FEATURES.0 + 1);
 
 /// A set of features. The class of a bit says what a program that does not know the bit must do.
 /// Within a class, bits are assigned from 0 upwards without gaps.
@@ -35,8 +37,10 @@ impl Features {
     pub const INODE_FLAGS: Self = Self { read_only: 1, ..Self::NONE };
     /// Inodes may have an overflow extent for extended attributes.
     pub const LARGE_XATTRS: Self = Self { incompatible: 1, ..Self::NONE };
+    /// Inodes may be charged to directory quotas, whose usage a writer must keep up to date.
+    pub const QUOTAS: Self = Self { read_only: 2, ..Self::NONE };
     /// All features of this program.
-    pub const KNOWN: Self = Self::INODE_FLAGS.union(Self::LARGE_XATTRS);
+    pub const KNOWN: Self = Self::INODE_FLAGS.union(Self::LARGE_XATTRS).union(Self::QUOTAS);
 
     /// The features of either set.
     #[must_use]
@@ -74,7 +78,8 @@ impl Features {
     }
 
     /// The locks that a client of this program holds shared while it is connected: those of all
-    /// features that would be [unsupported](Self::unsupported), and [`LOCK_KNOWS_FEATURES`].
+    /// features that would be [unsupported](Self::unsupported), [`LOCK_KNOWS_FEATURES`] and
+    /// [`LOCK_IN_USE`].
     pub fn client_locks(write: bool) -> impl Iterator<Item = Span> {
         let span = |from: u32, to: u32| {
             Span::new(Name::new(LOCK_VOLUME, 0, from), Name::new(LOCK_VOLUME, 0, to))
@@ -82,13 +87,17 @@ impl Features {
         let read_only = READ_ONLY_LOCKS + Self::KNOWN.read_only.trailing_ones();
         let incompatible = INCOMPATIBLE_LOCKS + Self::KNOWN.incompatible.trailing_ones();
         let read_only = span(read_only, INCOMPATIBLE_LOCKS).filter(|_| write);
-        read_only.into_iter().chain(span(incompatible, LOCK_KNOWS_FEATURES.index() + 1))
+        read_only.into_iter().chain(span(incompatible, LOCK_IN_USE.index() + 1))
     }
 }
 
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = [(Self::INODE_FLAGS, "inode_flags"), (Self::LARGE_XATTRS, "large_xattrs")];
+        let named = [
+            (Self::INODE_FLAGS, "inode_flags"),
+            (Self::LARGE_XATTRS, "large_xattrs"),
+            (Self::QUOTAS, "quotas"),
+        ];
         let named = named.into_iter().filter(|(feature, _)| self.contains(*feature));
         let mut names: Vec<String> = named.map(|(_, name)| name.to_owned()).collect();
         for (class, bits) in [

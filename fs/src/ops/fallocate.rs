@@ -57,8 +57,15 @@ impl Fs {
         }
         let end = offset.checked_add(length).filter(|end| *end <= MAX_SIZE);
         let end = end.ok_or(Error::TooLarge)?;
-        let mode_changed =
-            self.run_io(|tx| tx.begin_allocate(ino, what, has_fsetid, groups)).await?;
+        let begin = |tx: &mut Tx<'_>| {
+            let mode_changed = tx.begin_allocate(ino, what, has_fsetid, groups)?;
+            // A request beyond the quota must fail before it zeroes anything.
+            if matches!(what, Allocate::Reserve { .. } | Allocate::Zero { keep_size: false }) {
+                tx.admit_size(ino, end.max(tx.state.cache[ino].size))?;
+            }
+            Ok(mode_changed)
+        };
+        let mode_changed = self.run_io(begin).await?;
         let keep_size = match what {
             Allocate::Reserve { keep_size } => {
                 let deadline = self.new_deadline();
@@ -88,6 +95,9 @@ impl Fs {
     /// # Errors
     /// [`Error::NoSuchPlace`] if there is no more data, or `offset` is not before the end.
     pub async fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<u64, Error> {
+        if ino.is_in_snapshots() {
+            return self.seek_in_snapshot(ino, offset, hole).await;
+        }
         self.run_io(|tx| {
             tx.regular(ino)?;
             let cached = &tx.state.cache[ino];
@@ -113,6 +123,9 @@ impl Fs {
         from: u64,
         to: u64,
     ) -> Result<BTreeMap<String, u64>, Error> {
+        if ino.is_in_snapshots() {
+            return self.hosts_in_snapshot(ino, from, to).await;
+        }
         let ranges = self.run_io(|tx| {
             tx.regular(ino)?;
             let cached = &tx.state.cache[ino];

@@ -4,6 +4,8 @@
 //! locked therefore completes at its first poll, and a miss runs the same code with waits in
 //! between. Every wait has a deadline.
 
+mod quota;
+
 use std::{collections::BTreeMap, future::Future};
 
 use lockservice::{Mode, Name, Pin, Span};
@@ -15,7 +17,9 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
-    txn::{Access, Need, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
+    txn::{
+        Access, Found, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause,
+    },
 };
 
 /// What a timeout error names as the cause of the wait.
@@ -43,6 +47,9 @@ struct RetryState<'a> {
     admitted: bool,
     /// The operation has waited for a read from the disk.
     is_cache_miss: bool,
+    recalled: Option<Box<RecalledUsage>>,
+    /// Set at the first [`Need::QuotaReclaim`].
+    reclaim_deadline: Option<Time>,
     pause: Option<WriteBackPause<'a>>,
 }
 
@@ -125,6 +132,7 @@ impl Fs {
         self.admit_writers(state);
         let mut tx = Tx::new(self, state, access);
         tx.admitted = retry.as_ref().is_some_and(|retry| retry.admitted);
+        tx.recalled = retry.as_ref().and_then(|retry| retry.recalled.clone());
         match op(&mut tx).and_then(|result| tx.charge_space().map(|()| result)) {
             Ok(result) => {
                 tx.apply();
@@ -159,12 +167,7 @@ impl Fs {
                 self.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, name, mode)).await
             }
             Need::Entry(found, mode) => {
-                if !std::mem::replace(&mut retry.has_prefetched, true) {
-                    // Waiting for many locks while holding some could deadlock.
-                    retry.pins.clear();
-                    let prefetch = self.prefetch_entry_locks(found, mode);
-                    let _ = self.world.until(deadline, prefetch).await;
-                }
+                self.prefetch_entries_once((found, mode), retry, deadline).await;
                 let lock = self.lock(retry, found.ino.lock(), mode);
                 self.with_deadline(deadline, LOCK_HOLDER, lock).await
             }
@@ -211,6 +214,11 @@ impl Fs {
             Need::Journal => {
                 self.with_deadline(deadline, "a journal", self.upgrade_to_writable()).await
             }
+            Need::Barrier => {
+                // The flush of another mount may wait for a pinned lock.
+                retry.pins.clear();
+                self.await_write_back(retry, "a snapshot", self.acquire_barrier()).await
+            }
             Need::InodeSegment => {
                 // To find out whether a segment is free, the clerk releases its shared locks there.
                 // That waits for pins, including those of this operation.
@@ -221,6 +229,22 @@ impl Fs {
                 retry.pins.clear();
                 self.with_deadline(deadline, "the lock service", self.take_space_segment()).await
             }
+            Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
+            Need::QuotaReclaim => self.pause_for_reclaim(retry).await,
+        }
+    }
+
+    /// Once per operation, takes the locks of the entries that the program will use next.
+    async fn prefetch_entries_once(
+        &self,
+        (found, mode): (Found, Mode),
+        retry: &mut RetryState<'_>,
+        deadline: Time,
+    ) {
+        if !std::mem::replace(&mut retry.has_prefetched, true) {
+            // Waiting for many locks while holding some could deadlock.
+            retry.pins.clear();
+            let _ = self.world.until(deadline, self.prefetch_entry_locks(found, mode)).await;
         }
     }
 
@@ -327,10 +351,12 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
     match need {
         Need::Lock(name, _) => (Cause::Lock, InodeNo::of_lock(*name)),
         Need::Entry(found, _) => (Cause::Lock, Some(found.ino)),
+        Need::Barrier => (Cause::Lock, None),
         Need::IoResumed(_) => (Cause::Kernel, None),
         Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),
         Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
         Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
+        Need::QuotaUsage(_) | Need::QuotaReclaim => (Cause::Space, None),
         Need::DataCredit(_) | Need::MetadataCredit(_) | Need::InodeSegment | Need::SpaceSegment => {
             (Cause::Space, None)
         }
