@@ -8,7 +8,7 @@ use crate::{
     features::check_no_version_4,
     layout::{
         features::{Features, LOCK_IN_USE},
-        geometry::{LOCK_BARRIER, LOCK_SCHEDULE},
+        geometry::{LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SCHEDULE},
     },
 };
 
@@ -47,6 +47,7 @@ impl<'a> Freeze<'a> {
     /// # Errors
     /// If the lock service fails.
     pub async fn stop_writers(&mut self) -> Result<(), Error> {
+        self.acquire(LOCK_BEFORE_BARRIER).await?;
         self.acquire(LOCK_BARRIER).await
     }
 

@@ -2,7 +2,10 @@
 //!
 //! A mount holds [`LOCK_BARRIER`] shared while it changes the volume. When a snapshot revokes it, the
 //! mount flushes everything but keeps all other locks and its cache. Its next change takes the lock
-//! again, and so waits for the end of the snapshot.
+//! again, and so waits for the end of the snapshot. To keep that pause short, the snapshot first
+//! revokes [`LOCK_BEFORE_BARRIER`] from all mounts.
+
+use std::time::Duration;
 
 use lockservice::{Mode, Name, Span};
 
@@ -12,12 +15,17 @@ use crate::{
     error::Error,
     fs::Fs,
     journal::{Journal, Trim},
-    layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_SPACE},
-    state::{State, barrier::Barrier},
+    layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE},
+    state::{State, barrier::Barrier, throttle::Throttle},
 };
 
 /// All locks.
 const EVERYTHING: Span = Span::new(Name(0), Name(u64::MAX)).expect("the span is not empty");
+
+/// No further round of write-back starts after this time of preparing for a snapshot.
+const MAX_PREPARATION: Duration = Duration::from_secs(5);
+/// The dirty limit recovers after this time if the snapshot does not follow.
+const MAX_SHRINKING: Duration = Duration::from_secs(15);
 
 impl Fs {
     /// Waits until the mount holds the barrier.
@@ -28,10 +36,13 @@ impl Fs {
         }
         let span = Span::one(LOCK_BARRIER);
         let _pin = self.locks.acquire(span, span, Mode::Shared).await?;
-        // Without an answer, overwrites are charged as if there were snapshots.
-        let has_snapshots = self.disk.has_snapshots().await.unwrap_or(true);
+        // Without this lock the next pause is longer, and nothing else changes.
+        let notice = self.locks.try_acquire(Span::one(LOCK_BEFORE_BARRIER), Mode::Shared);
+        let (_, has_snapshots) =
+            futures_util::future::join(notice, self.disk.has_snapshots()).await;
         let mut state = self.state.lock();
-        state.credit.set_has_snapshots(has_snapshots);
+        // Without an answer, overwrites are charged as if there were snapshots.
+        state.credit.set_has_snapshots(has_snapshots.unwrap_or(true));
         state.barrier = Barrier::Held;
         Ok(())
     }
@@ -42,6 +53,29 @@ impl Fs {
         if is_released { Box::pin(self.acquire_barrier()).await } else { Ok(()) }
     }
 
+    /// Flushes most changes while the writers continue at a reduced speed.
+    pub(super) async fn prepare_for_barrier(&self) -> Result<(), Error> {
+        let started = self.world.clock.now();
+        {
+            let mut state = self.state.lock();
+            if state.barrier != Barrier::Held || state.status.is_closing() {
+                return Ok(());
+            }
+            state.throttle.start_shrinking(started + MAX_SHRINKING);
+        }
+        loop {
+            let dirty = writable(&self.state.lock());
+            self.write_back(dirty).await?;
+            self.commit_journal().await?;
+            self.checkpoint(Trim::Now).await?;
+            let is_late = self.world.clock.now() >= started + MAX_PREPARATION;
+            let state = self.state.lock();
+            if is_late || !Throttle::can_shrink(state.dirty_cost()) || writable(&state).is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
     /// Stops all changes, and flushes those that were made.
     pub(super) async fn release_barrier(&self) {
         {
@@ -50,6 +84,7 @@ impl Fs {
                 return;
             }
             state.barrier = Barrier::Draining;
+            state.throttle.stop_shrinking();
         }
         if let Err(error) = self.drain().await {
             self.fail(error);

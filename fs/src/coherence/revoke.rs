@@ -18,7 +18,7 @@ use crate::{
     journal::Trim,
     layout::{
         features::LOCK_IN_USE,
-        geometry::{InodeNo, LOCK_BARRIER, journal_lock},
+        geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, journal_lock},
         quota::has_quota_locks,
     },
     span::has_only_open_locks,
@@ -42,6 +42,11 @@ impl Holder for Fs {
             if keep.is_some() {
                 self.release_unused_open_locks(span);
             }
+            return;
+        }
+        if span == Span::one(LOCK_BEFORE_BARRIER) {
+            // The revocation of the barrier repeats what fails here.
+            let _ = self.prepare_for_barrier().await;
             return;
         }
         if span.contains(LOCK_IN_USE) {

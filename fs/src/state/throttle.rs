@@ -31,6 +31,9 @@ pub(crate) struct Throttle {
     /// Flushed by running jobs. The pages stay dirty until their job ends.
     flushed_in_jobs: u64,
     flushed_total: u64,
+    /// While set, the limit falls to [`MIN_LIMIT`]. Has the time at which that ends, and the limit
+    /// before.
+    shrinking: Option<(Time, u64)>,
     last_progress: Option<Time>,
     has_waiters: bool,
     /// Counts the times that all waiting writers were admitted.
@@ -45,6 +48,7 @@ impl Default for Throttle {
             limit: INITIAL_LIMIT,
             flushed_in_jobs: 0,
             flushed_total: 0,
+            shrinking: None,
             last_progress: None,
             has_waiters: false,
             round: 0,
@@ -104,7 +108,25 @@ impl Throttle {
 
     /// The bytes that write-back sends between two flushes.
     pub(crate) fn window(&self) -> u64 {
-        (self.target / 2).min(MAX_WINDOW)
+        let backlog = if self.shrinking.is_some() { self.limit } else { self.target };
+        (self.target.min(backlog) / 2).min(MAX_WINDOW)
+    }
+
+    /// Lets the limit fall with each flush before `until`, so that little is left to write when a
+    /// snapshot stops the writers.
+    pub(crate) fn start_shrinking(&mut self, until: Time) {
+        self.shrinking = Some((until, self.shrinking.map_or(self.limit, |(_, limit)| limit)));
+    }
+
+    pub(crate) fn stop_shrinking(&mut self) {
+        if let Some((_, limit)) = self.shrinking.take() {
+            self.limit = limit.max(self.target);
+        }
+    }
+
+    /// Whether shrinking can reduce `dirty` bytes much further.
+    pub(crate) const fn can_shrink(dirty: u64) -> bool {
+        dirty > 2 * MIN_LIMIT
     }
 
     pub(crate) fn flushed_total(&self) -> u64 {
@@ -124,13 +146,20 @@ impl Throttle {
             self.target = measured.min(max_limit(capacity)).max(MIN_LIMIT);
         }
         self.measured |= elapsed >= RELIABLE_SAMPLE;
-        self.limit = self.limit.max(self.target);
+        if self.shrinking.is_none() {
+            self.limit = self.limit.max(self.target);
+        }
     }
 
     /// A job has flushed `bytes` more of the `dirty` bytes.
     pub(crate) fn record_flush(&mut self, bytes: u64, dirty: u64, now: Time) {
-        if self.measured {
-            let lowered = self.limit.min(self.backlog(dirty)).saturating_sub(bytes / 2);
+        if self.shrinking.is_some_and(|(until, _)| now >= until) {
+            self.stop_shrinking();
+        }
+        let lowered = self.limit.min(self.backlog(dirty)).saturating_sub(bytes / 2);
+        if self.shrinking.is_some() {
+            self.limit = lowered.max(MIN_LIMIT);
+        } else if self.measured {
             self.limit = lowered.max(self.target);
         }
         self.flushed_in_jobs += bytes;
@@ -141,5 +170,27 @@ impl Throttle {
     /// A job that had flushed `bytes` ends.
     pub(crate) fn end_job(&mut self, bytes: u64) {
         self.flushed_in_jobs = self.flushed_in_jobs.saturating_sub(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CAPACITY: u64 = 512 << 20;
+
+    #[test]
+    fn shrinking_is_gradual_and_ends() {
+        let (mut throttle, end) = (Throttle::default(), Time::ZERO + Duration::from_secs(9));
+        throttle.start_shrinking(end);
+        let mut flush = |now| {
+            let (before, bytes) = (throttle.limit, throttle.window());
+            throttle.record_flush(bytes, before, now);
+            throttle.end_job(bytes);
+            assert!(throttle.has_room(before - bytes, CAPACITY), "writers continue");
+            throttle.limit
+        };
+        assert_eq!((0..100).map(|_| flush(Time::ZERO)).min(), Some(MIN_LIMIT));
+        assert_eq!(flush(end), INITIAL_LIMIT);
     }
 }

@@ -51,3 +51,28 @@ async fn barrier_stops_writers_but_not_readers() {
     assert_eq!(b.content(ino).await, b"new");
     close(volume, a, b).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_mount_writes_back_before_others_stop() {
+    let volume = Volume::new().await;
+    let (fast, (slow, disk)) = (volume.mount().await, volume.mount_faulty(0, 1000).await);
+    let ino = fast.file(ROOT, "fast", b"old").await;
+    slow.file(ROOT, "slow", &vec![7; 300_000]).await;
+    let permits = disk.writes.forget_permits(usize::MAX);
+    let clerk = volume.locks.open("snapshot").await.unwrap();
+    clerk.attach(Arc::new(NoopHolder), None);
+    let mut freeze = Freeze::prepare(&volume.world, &*clerk).await.unwrap();
+    let write = async {
+        volume.world.clock.sleep(Duration::from_millis(200)).await;
+        let deadline = volume.world.clock.now() + Duration::from_secs(10);
+        let written = volume.world.until(deadline, fast.fs.write(ino, 0, Bytes::from("new"))).await;
+        disk.writes.add_permits(permits);
+        written
+    };
+    let (stopped, written) = tokio::join!(freeze.stop_writers(), write);
+    stopped.unwrap();
+    written.expect("the write waits for the slow mount").unwrap();
+    drop(freeze);
+    clerk.close().await.unwrap();
+    close(volume, fast, slow).await;
+}
