@@ -88,7 +88,7 @@ impl Fs {
     /// Takes the locks that block unknown features, then checks the features that are enabled.
     pub(crate) async fn check_features(&self, write: bool) -> Result<(), Error> {
         for span in Features::client_locks(write) {
-            // Requests for these locks never wait, so they stay until the session ends.
+            // Only a revert revokes one of these locks. The others stay until the session ends.
             drop(self.locks.acquire(span, span, Mode::Shared).await?);
         }
         let features = read(&self.disk).await?;

@@ -58,8 +58,9 @@ impl<'a> Freeze<'a> {
     pub async fn evict_clients(&mut self) -> Result<(), Error> {
         let sessions = self.locks.sessions_without(Name(u64::MAX - 1)).await?;
         let users = sessions.iter().filter(|row| match row.client.kind {
+            _ if row.session == self.locks.session() => false,
             Kind::Mount => true,
-            Kind::Tool => row.client.able && row.session != self.locks.session(),
+            Kind::Tool => row.client.able,
             Kind::Worker => false,
         });
         let users: Vec<String> =

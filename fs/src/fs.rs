@@ -123,13 +123,14 @@ impl Fs {
         for slot in 0..slots {
             let span = Span::one(journal_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
-                self.acquire_barrier().await?;
                 // The features are read under the slot's lock, because the slot's previous holder
                 // may have enabled quotas and left a ledger.
                 if let Err(error) = self.check_features(true).await {
                     self.locks.give_up(span).await?;
                     return Err(error);
                 }
+                // After the features, because a session without their locks counts as version 4.
+                self.acquire_barrier().await?;
                 if self.journal.get().is_none() {
                     self.load_ledger(slot).await?;
                 }

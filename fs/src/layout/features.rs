@@ -87,7 +87,9 @@ impl Features {
         let read_only = READ_ONLY_LOCKS + Self::KNOWN.read_only.trailing_ones();
         let incompatible = INCOMPATIBLE_LOCKS + Self::KNOWN.incompatible.trailing_ones();
         let read_only = span(read_only, INCOMPATIBLE_LOCKS).filter(|_| write);
-        read_only.into_iter().chain(span(incompatible, LOCK_IN_USE.index() + 1))
+        let unknown = read_only.into_iter().chain(span(incompatible, LOCK_IN_USE.index()));
+        // A separate request, so that a client that waits for a revert has the others already.
+        unknown.chain([Span::one(LOCK_IN_USE)])
     }
 }
 

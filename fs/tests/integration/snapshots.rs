@@ -76,3 +76,25 @@ async fn slow_mount_writes_back_before_others_stop() {
     clerk.close().await.unwrap();
     close(volume, fast, slow).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_client_is_not_taken_for_version_4() {
+    for is_revert in [false, true] {
+        let volume = Volume::new().await;
+        let clerk = volume.locks.open("snapshot").await.unwrap();
+        clerk.attach(Arc::new(NoopHolder), None);
+        let mut freeze = Freeze::prepare(&volume.world, &*clerk).await.unwrap();
+        match is_revert {
+            true => freeze.evict_clients().await.unwrap(),
+            false => freeze.stop_writers().await.unwrap(),
+        }
+        let finish = async {
+            volume.world.clock.sleep(Duration::from_millis(100)).await;
+            freeze.check().await.unwrap();
+            drop(freeze);
+            clerk.close().await.unwrap();
+        };
+        let (mount, ()) = tokio::join!(volume.mount(), finish);
+        mount.fs.close().await.unwrap();
+    }
+}
