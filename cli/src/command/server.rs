@@ -158,12 +158,13 @@ async fn start_drain(
 ) -> Outcome {
     let (deadline, mut announced) = (world.clock.now() + timeout, false);
     loop {
+        // Listed first, because the new server may register just after the refusal.
+        let servers = role::servers(world, client, timeout).await?;
         let result = role::change(world, client, Change::Drain(ServerId(server)), timeout).await;
         let Err(refusal) = result else { return Ok(()) };
         if refusal.kind != Kind::Failed || world.clock.now() >= deadline {
             return Err(refusal);
         }
-        let servers = role::servers(world, client, timeout).await?;
         let exists = servers.iter().any(|row| row.0.server.0 == server);
         let expected = servers.iter().find(|row| row.0.state == ServerState::Expected);
         let Some(expected) = expected.filter(|_| exists) else { return Err(refusal) };
