@@ -3,7 +3,7 @@
 //! A volume's history is divided into *epochs*, and a store keeps one version of a block for each
 //! epoch in which the block was changed. A snapshot ends the current epoch, so nothing changes the
 //! versions that it reads. A *view* is a snapshot or the volume's current content, and reads the
-//! newest version in its [`Lineage`].
+//! newest version in its *lineage*.
 
 mod codec;
 mod commands;
