@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fs::freeze::Freeze;
-use lockservice::{Locks as _, clerk::NoopHolder};
+use fs::{freeze::Freeze, layout::geometry::LOCK_BARRIER};
+use lockservice::{Locks as _, Mode, Span, clerk::NoopHolder};
 
 use crate::common::{ROOT, Volume, close, two};
 
@@ -15,8 +15,9 @@ async fn snapshot_has_all_completed_changes() {
     let files = [a.file(ROOT, "one", &content).await, b.file(dir, "two", &content).await];
     let clerk = volume.locks.open("snapshot").await.unwrap();
     clerk.attach(Arc::new(NoopHolder), None);
-    let mut freeze = Freeze::prepare(&volume.world, &*clerk).await.unwrap();
-    freeze.stop_writers().await.unwrap();
+    // The barrier alone must flush everything, because writers continue during the preparation.
+    let barrier = Span::one(LOCK_BARRIER);
+    let _pin = clerk.acquire(barrier, barrier, Mode::Exclusive).await.unwrap();
 
     // Only what is durable counts, and no recovery runs.
     volume.disk.crash_to_flushed();
