@@ -62,7 +62,8 @@ impl Embedded {
     }
 
     /// Runs a command that needs the volume unmounted. A `dev` cluster ends with its mount, so if
-    /// `cluster` is a stopped one, its servers run in this process meanwhile. `work` is told so.
+    /// `cluster` is a stopped one, its servers run in this process meanwhile, and the argument of
+    /// `work` is true.
     pub(crate) async fn run_unmounted<T>(
         world: &World,
         cluster: &Path,
