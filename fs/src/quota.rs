@@ -3,16 +3,18 @@
 //!
 //! | Module | Role |
 //! |---|---|
-//! | `admin` | Setting and removing a quota, and the scan of an existing tree |
+//! | `admin` | Setting and removing a quota |
 //! | `enforce` | The checks that operations make |
 //! | `grants` | How the remaining quota is divided among mounts |
 //! | `report` | Limits and usage, for tools and `statfs` |
+//! | `scan` | Charging an existing tree to a new quota |
 //! | `usage` | Reading and publishing the ledgers |
 
 mod admin;
 mod enforce;
 mod grants;
 mod report;
+mod scan;
 mod usage;
 
 pub use self::report::Quota;

@@ -1,5 +1,5 @@
 //! Sets and removes quotas. A new quota is incomplete until a scan has charged the existing tree to
-//! it. The scan is a series of ordinary transactions, so it can be interrupted and repeated.
+//! it.
 
 use lockservice::Mode;
 
@@ -10,7 +10,6 @@ use crate::{
     layout::{
         features::Features,
         geometry::InodeNo,
-        hash::NameHash,
         inode::FileType,
         quota::{ID_LIMIT, INDEX_LOCK, Limits, QuotaId, QuotaRecord, Usage, index_address},
     },
@@ -18,21 +17,8 @@ use crate::{
     txn::{Stop, Tx},
 };
 
-/// The most directory entries that one transaction of a scan charges.
-const SCAN_BATCH: usize = 256;
 /// Bounds a walk towards the root, because a damaged tree may have a cycle.
 const MAX_DEPTH: usize = 1 << 16;
-
-/// What one transaction of a scan found.
-#[derive(Default)]
-struct Batch {
-    entries: u64,
-    subdirectories: Vec<InodeNo>,
-    /// A subdirectory that has another quota.
-    nested: Option<InodeNo>,
-    /// Where the directory continues.
-    next: Option<NameHash>,
-}
 
 impl Fs {
     /// Gives the directory `dir` a quota, or replaces the limits of its quota. For a new or
@@ -121,7 +107,7 @@ impl Fs {
         Ok(())
     }
 
-    async fn nesting_error(&self, other: InodeNo) -> Error {
+    pub(super) async fn nesting_error(&self, other: InodeNo) -> Error {
         let name = match path::of_directory(self, other).await {
             Ok(path) => format!("{path:?}"),
             Err(_) => format!("directory {other}"),
@@ -148,30 +134,6 @@ impl Fs {
         let count = ID_LIMIT - 1;
         let full = format!("all {count} quota numbers are in use: remove a quota and its tree");
         Err(damage.unwrap_or(Error::Format(full)))
-    }
-
-    /// Charges the tree from the top down. A new inode in a charged directory is charged when it is
-    /// created, so one pass suffices.
-    async fn scan_tree(
-        &self,
-        quota: QuotaId,
-        root: InodeNo,
-        progress: &mut (impl FnMut(u64) + Send),
-    ) -> Result<(), Error> {
-        let mut pending = vec![(root, NameHash(0))];
-        while let Some((dir, from)) = pending.pop() {
-            let entries = self.run(|tx| tx.scan_entries(quota, dir, from)).await?;
-            let inos: Vec<InodeNo> = entries.iter().map(|(_, ino)| *ino).collect();
-            self.fetch_inodes(&inos, Mode::Exclusive).await?;
-            let batch = self.run(|tx| tx.scan_batch((quota, root), dir, from)).await?;
-            if let Some(nested) = batch.nested {
-                return Err(self.nesting_error(nested).await);
-            }
-            pending.extend(batch.next.map(|next| (dir, next)));
-            pending.extend(batch.subdirectories.into_iter().map(|dir| (dir, NameHash(0))));
-            progress(batch.entries);
-        }
-        Ok(())
     }
 }
 
@@ -240,50 +202,5 @@ impl Tx<'_> {
         self.bitmap_mut(index_address(), INDEX_LOCK)?.put(quota.get(), true);
         self.put_quota(quota, record)?;
         Ok(true)
-    }
-
-    /// The record of the quota that a scan of `root` works for.
-    fn scanned_quota(&mut self, quota: QuotaId, root: InodeNo) -> Result<QuotaRecord, Stop> {
-        let record = self.quota_record(quota)?.filter(|record| record.root == root);
-        let removed = || Error::Format("the quota was removed while its tree was counted".into());
-        Ok(record.ok_or_else(removed)?)
-    }
-
-    /// The next batch of entries of `dir`. There are none if the directory was removed.
-    fn scan_entries(
-        &mut self,
-        quota: QuotaId,
-        dir: InodeNo,
-        mut from: NameHash,
-    ) -> Result<Vec<(NameHash, InodeNo)>, Stop> {
-        let inode = self.inode(dir)?;
-        if inode.file_type() != Some(FileType::Directory) || inode.quota != quota.get() {
-            return Ok(Vec::new());
-        }
-        let entries = self.list(dir, &mut from, SCAN_BATCH)?;
-        Ok(entries.into_iter().map(|entry| (entry.hash, entry.ino)).collect())
-    }
-
-    fn scan_batch(
-        &mut self,
-        (quota, root): (QuotaId, InodeNo),
-        dir: InodeNo,
-        from: NameHash,
-    ) -> Result<Batch, Stop> {
-        let entries = self.scan_entries(quota, dir, from)?;
-        self.scanned_quota(quota, root)?;
-        let mut batch = Batch { entries: entries.len() as u64, ..Batch::default() };
-        for (_, ino) in &entries {
-            // A file with a hard link in the tree of another quota stays charged to that one.
-            let owner = self.adopt(*ino, quota)?;
-            match self.live(*ino)?.file_type() {
-                Some(FileType::Directory) if owner == quota => batch.subdirectories.push(*ino),
-                Some(FileType::Directory) => batch.nested = Some(*ino),
-                _ => {}
-            }
-        }
-        let last = entries.get(SCAN_BATCH - 1).filter(|(hash, _)| *hash < NameHash::LAST);
-        batch.next = last.map(|(hash, _)| NameHash(hash.0 + 1));
-        Ok(batch)
     }
 }

@@ -82,6 +82,28 @@ async fn scan_misses_nothing_in_a_tree_that_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn growing_directory_does_not_prolong_the_scan() {
+    let (volume, a, b) = two().await;
+    let dirs = tree(&a).await;
+    let (mut charged, mut created) = (0, 0);
+    let grow = |entries| {
+        charged += entries;
+        let create = async {
+            for number in created..created + 300 {
+                touch(&a, dirs[4], &format!("new {number}")).await.unwrap();
+            }
+        };
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(create));
+        created += 300;
+    };
+    b.fs.set_quota(dirs[0], limits(1 << 30, 1 << 20), grow).await.unwrap();
+    // The directory is listed after two batches of directories.
+    assert!(charged <= 1204 + 600, "{charged} of {created} new files were scanned");
+    assert_eq!(usage(&a, dirs[0]).await, count(&a, dirs[0]).await);
+    close(volume, a, b).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_set_limits_nothing_until_it_is_repeated() {
     let (volume, a, b) = two().await;
     let dirs = tree(&a).await;
