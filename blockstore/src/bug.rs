@@ -77,6 +77,11 @@ world::seeded_bugs! {
             "garbage collection deletes versions that only a snapshot reads",
             Simulation
         ),
+        CollectCloneBlocks(
+            "collect-clone-blocks",
+            "garbage collection deletes versions that only a clone reads",
+            Simulation
+        ),
         PurgeNeededWhiteout(
             "purge-needed-whiteout",
             "garbage collection deletes a whiteout that still hides an older version",

@@ -495,7 +495,7 @@ impl VirtualDisk for Client {
     async fn has_snapshots(&self) -> Result<bool, Error> {
         let core = &self.core;
         let catalog = core.map.catalog(core.deadline()).await.map_err(map_error)?;
-        Ok(!catalog.snapshots(core.config.volume).is_empty())
+        Ok(catalog.shares_blocks(core.config.volume))
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {

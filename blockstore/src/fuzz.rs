@@ -166,8 +166,24 @@ fn snapshot_commands() -> Vec<Command> {
         snapshot::Command::Complete { session, id: 2 },
         snapshot::Command::Revert { session, id: 2, revision: 3 },
         snapshot::Command::Delete { id: 9 },
+        snapshot::Command::Volume(snapshot::VolumeCommand::Clone {
+            request: 1,
+            name: "b".into(),
+            snapshot: 2,
+        }),
+        snapshot::Command::Volume(snapshot::VolumeCommand::Create {
+            request: 2,
+            name: "c".into(),
+            size: None,
+        }),
     ];
-    commands.map(|command| Command::Snapshot(crate::map::MAIN, command)).into()
+    let commands = commands.map(|command| Command::Snapshot(crate::map::MAIN, command));
+    let of_clone = [
+        snapshot::Command::Begin { session, name: "a".into(), period: None, created: 1 },
+        snapshot::Command::Volume(snapshot::VolumeCommand::MarkFormatted),
+    ];
+    let clone = crate::map::MAIN.with(crate::ids::Target::Branch(5));
+    commands.into_iter().chain(of_clone.map(|command| Command::Snapshot(clone, command))).collect()
 }
 
 fn checkpoints() -> Vec<Vec<u8>> {

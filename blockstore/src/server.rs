@@ -20,7 +20,7 @@ use world::{Address, Task, Time, World};
 use crate::{
     bug::{self, Bug},
     chain::Phase,
-    ids::{BlockId, ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    ids::{BlockId, ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
     protocol::{
         link::{KnownVersions, LinkError, MapLink, Member, RestartState},
         message::{Dial, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
@@ -377,6 +377,10 @@ impl Service for Server {
         machine.check_version(chain)?;
         let members = machine.chain().into_iter().flat_map(|chain| &chain.members);
         Ok(members.map(|member| member.server).collect())
+    }
+
+    fn volume_name(&self, volume: Volume) -> Result<String, Refusal> {
+        self.core.volume_name(volume)
     }
 }
 

@@ -1,23 +1,31 @@
-//! The catalog of snapshots, which is part of the volume map.
+//! The catalog of snapshots and named volumes, which is part of the volume map.
 //!
 //! A volume's history is divided into *epochs*, and a store keeps one version of a block for each
 //! epoch in which the block was changed. A snapshot ends the current epoch, so nothing changes the
 //! versions that it reads. A *view* is a snapshot or the volume's current content, and reads the
 //! newest version in its *lineage*.
+//!
+//! A *family* is a base volume and its *branches*. A branch is a writable volume with epochs of its
+//! own, on the lineage of a snapshot (a clone) or of an empty base (a new volume).
 
 mod codec;
 mod commands;
+mod family;
 mod lineage;
 mod schedule;
 #[cfg(test)]
 mod tests;
 pub(crate) mod visibility;
+mod volumes;
 
 use std::collections::BTreeMap;
 
 pub use commands::{Command, MAX_SNAPSHOTS, check_name};
+pub(crate) use family::Family;
 pub(crate) use lineage::Lineage;
 pub use schedule::{Period, Schedule};
+pub use volumes::{MAX_VOLUMES, NamedVolume, VolumeCommand};
+pub use wire::rights::MAIN_VOLUME;
 
 use crate::{
     disk::Fence,
@@ -33,7 +41,12 @@ pub struct Catalog {
     pub(crate) changed: u64,
     /// Incremented whenever a view ends, which may leave blocks that nothing reads.
     removals: u64,
+    /// Each base that has had a snapshot or a branch, and each branch.
     volumes: BTreeMap<Volume, History>,
+    /// For each base that has left its first epoch, the first epoch that is not reserved.
+    reserved_epochs: BTreeMap<Volume, u32>,
+    /// Each branch.
+    named: BTreeMap<Volume, NamedVolume>,
 }
 
 /// The views of one volume.
@@ -72,9 +85,9 @@ pub struct Snapshot {
 /// Why a volume number names no view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NoView {
-    /// The snapshot may be in a later revision.
+    /// The snapshot or branch may be in a later revision.
     NotYet,
-    /// The snapshot was deleted, or the number cannot be read.
+    /// The snapshot or branch was deleted, or the number cannot be read.
     Gone,
 }
 
@@ -114,59 +127,52 @@ impl Catalog {
         self.schedule(volume).keep(period) > 0 && !self.snapshots(volume).iter().any(covers)
     }
 
-    /// Whether any volume has ever had a snapshot.
+    /// Whether any volume has ever had a snapshot or a branch.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.volumes.keys().any(|volume| self.history(*volume).is_some())
+        !self.reserved_epochs.is_empty()
     }
 
     pub(crate) const fn removals(&self) -> u64 {
         self.removals
     }
 
-    /// The views of the base of `volume`; `None` while it is in its first epoch.
-    pub(crate) fn history(&self, volume: Volume) -> Option<&History> {
-        self.volumes.get(&volume.base()).filter(|history| history.live.last() > 0)
-    }
-
     /// The number under which a client's mutation of `volume` is ordered now.
-    pub(crate) fn stamp(&self, volume: Volume) -> Volume {
-        match (volume.target(), self.history(volume)) {
-            (Target::Base, Some(history)) => volume.in_epoch(history.live.last()),
-            _ => volume,
+    pub(crate) fn stamp(&self, volume: Volume) -> Result<Volume, NoView> {
+        match volume.target() {
+            Target::Base | Target::Branch(_) => {
+                Ok(self.view(volume)?.map_or(volume, |live| volume.in_epoch(live.last())))
+            }
+            _ => Ok(volume),
         }
     }
 
     /// The epochs that a client reads through `volume`; `None` if that is only the first.
     pub(crate) fn view(&self, volume: Volume) -> Result<Option<&Lineage>, NoView> {
+        let live = || self.volumes.get(&volume).map(|history| &history.live);
         match volume.target() {
-            Target::Base => Ok(self.history(volume).map(|history| &history.live)),
-            Target::Snapshot(id) if id > self.revision => Err(NoView::NotYet),
-            Target::Snapshot(id) => {
-                let found = self.snapshots(volume.base()).iter().find(|it| it.id == id);
-                found.map(|it| Some(&it.lineage)).ok_or(NoView::Gone)
+            Target::Base => Ok(live().filter(|live| live.last() > 0)),
+            Target::Snapshot(id) | Target::Branch(id) if id > self.revision => Err(NoView::NotYet),
+            Target::Branch(_) => live().map(Some).ok_or(NoView::Gone),
+            Target::Snapshot(_) => {
+                let found = self.snapshot_at(volume).map(|(_, snapshot)| &snapshot.lineage);
+                found.map(Some).ok_or(NoView::Gone)
             }
             _ => Err(NoView::Gone),
         }
     }
+
+    /// The snapshot that `handle` addresses, and its volume.
+    fn snapshot_at(&self, handle: Volume) -> Option<(Volume, &Snapshot)> {
+        self.family(handle)?.members().find_map(|(volume, history)| {
+            Some((volume, history.snapshots.iter().find(|it| it.handle == handle)?))
+        })
+    }
 }
 
 impl History {
-    /// The lineages of all views, the current content first.
-    fn views(&self) -> impl Iterator<Item = &Lineage> {
-        std::iter::once(&self.live).chain(self.snapshots.iter().map(|it| &it.lineage))
-    }
-
-    /// The epochs that `epoch` builds on, and `epoch` itself; `None` if it is in a later revision.
-    pub(crate) fn lineage_of(&self, epoch: u32) -> Option<Lineage> {
-        let view = self.views().find(|view| view.contains(epoch));
-        // No view reads an epoch that a revert has left behind, so any lineage will do for it.
-        (epoch <= self.live.last()).then(|| view.unwrap_or(&self.live).up_to(epoch))
-    }
-
-    /// Whether a snapshot reads every older version that the current content does. A write then
-    /// leaves nothing to collect.
-    pub(crate) fn keeps_overwritten_blocks(&self) -> bool {
-        let parent = self.live.parent();
-        self.snapshots.iter().any(|it| Some(it.lineage.last()) == parent)
+    /// The lineages of all views, each with the id of its snapshot. The current content has none.
+    fn views(&self) -> impl Iterator<Item = (Option<u32>, &Lineage)> {
+        let snapshots = self.snapshots.iter().map(|it| (Some(it.id), &it.lineage));
+        std::iter::once((None, &self.live)).chain(snapshots)
     }
 }

@@ -186,6 +186,7 @@ pub fn grants_for(
         GrantKind::MountReadOnly => vec![Grant::MountReadOnly],
         GrantKind::Jobs => vec![Grant::Jobs(user.cloned())],
         GrantKind::Monitor => vec![Grant::Monitor],
+        GrantKind::Volume => Vec::new(),
     };
     roles.iter().flat_map(grants).collect()
 }

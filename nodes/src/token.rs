@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use wire::{
     ClusterId,
-    auth::{GrantKind, JobUser},
+    auth::{GrantKind, JobUser, VolumeRight},
     pki::Fingerprint,
 };
 use world::{Address, Rng, Wall};
@@ -141,6 +141,9 @@ pub struct TokenRecord {
     pub roles: BTreeSet<GrantKind>,
     /// The user and groups to which the jobs role is limited.
     pub user: Option<(u32, Vec<u32>)>,
+    /// The volumes on which the roles apply. Without any, that is the main volume.
+    #[serde(default, with = "text")]
+    pub volumes: BTreeSet<VolumeRight>,
     /// The end of the token's validity, in seconds since 1970.
     pub expires_at: i64,
     /// The number of machines that may join.
@@ -159,6 +162,7 @@ impl TokenRecord {
             id: token.id(),
             roles: token.roles.clone(),
             user: user.map(|user| (user.uid, user.gids)),
+            volumes: BTreeSet::new(),
             expires_at,
             uses,
             hash: hash_of(&token.secret),

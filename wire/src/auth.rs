@@ -7,6 +7,6 @@ mod grant;
 mod principal;
 mod rules;
 
-pub use grant::{Grant, GrantError, GrantKind, JobUser};
+pub use grant::{Grant, GrantError, GrantKind, JobUser, VolumeRight, check_volume_name};
 pub use principal::{Denied, Principal};
 pub use rules::{Rule, Rules};

@@ -5,7 +5,7 @@
 //! the block servers can each check a request without asking one another. Written in decimal, such
 //! an id is a sequence number, one digit for the [`Access`], and six digits for the node.
 
-use crate::auth::{Denied, GrantKind, Principal};
+use crate::auth::{Denied, Grant, GrantKind, Principal};
 
 /// The grants that may change the cluster's layout and all of the registry.
 pub const OPERATORS: &[GrantKind] = &[GrantKind::Admin, GrantKind::Coordinator];
@@ -25,6 +25,9 @@ pub const READERS: &[GrantKind] = &[
 
 /// The grants that may run and coordinate jobs. Workers take over the jobs of lost submitters.
 pub const JOB_RUNNERS: &[GrantKind] = &[GrantKind::Admin, GrantKind::Worker, GrantKind::Jobs];
+
+/// The name of the volume that every cluster has.
+pub const MAIN_VOLUME: &str = "main";
 
 /// The highest node number that fits in a session id.
 pub const MAX_NODE: u64 = NODE_RANGE - 1;
@@ -59,6 +62,37 @@ impl Access {
             Self::ReadOnly
         }
     }
+
+    /// The level that `principal` has on the volume `name`. An admin may use all volumes. Any other
+    /// node may use those that its grants name, or else the main volume.
+    #[must_use]
+    pub fn on_volume(principal: &Principal, name: &str) -> Option<Self> {
+        let level = Self::of(principal);
+        if level == Self::Admin || !principal.has(GrantKind::Volume) {
+            return (level == Self::Admin || name == MAIN_VOLUME).then_some(level);
+        }
+        let granted = principal.grants.iter().filter_map(|grant| match grant {
+            Grant::Volume(right) if right.name == name && right.read_only => Some(Self::ReadOnly),
+            Grant::Volume(right) if right.name == name => Some(level),
+            _ => None,
+        });
+        granted.max()
+    }
+}
+
+/// Checks that `principal` has at least `access` to the volume `name`.
+///
+/// # Errors
+/// [`Denied`] names the volume, and the token that would allow the access.
+pub fn require_volume(principal: &Principal, name: &str, access: Access) -> Result<(), Denied> {
+    if Access::on_volume(principal, name) >= Some(access) {
+        return Ok(());
+    }
+    let verb = if access == Access::ReadOnly { "use" } else { "change" };
+    Err(Denied(format!(
+        "{principal} may not {verb} volume {name}: join with a token that was created with \
+         `--volume {name}`"
+    )))
 }
 
 /// The node that opened a session over TLS, and the access that it had then.
@@ -158,7 +192,21 @@ pub fn require_writable_session(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{auth::Grant, identity::ClusterId};
+    use crate::identity::ClusterId;
+
+    #[test]
+    fn volume_grants_replace_the_main_volume() {
+        let levels = |grants: &str| {
+            let grants = grants.split(' ').map(|grant| grant.parse().unwrap());
+            let principal = Principal::new(ClusterId(1), 7, grants);
+            ["main", "a", "b"].map(|name| Access::on_volume(&principal, name))
+        };
+        let (read, write) = (Some(Access::ReadOnly), Some(Access::ReadWrite));
+        assert_eq!(levels("mount"), [write, None, None]);
+        assert_eq!(levels("mount volume:a volume:b:ro"), [None, write, read]);
+        assert_eq!(levels("mount-ro volume:a volume:main"), [read, read, None]);
+        assert_eq!(levels("admin volume:a:ro"), [Some(Access::Admin); 3]);
+    }
 
     #[test]
     fn ids_increase_and_name_their_owners() {

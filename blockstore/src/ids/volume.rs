@@ -1,4 +1,4 @@
-//! Volume numbers. Numbers with one of five reserved prefixes address the snapshots of a volume.
+//! Volume numbers. Numbers with one of six reserved prefixes address snapshots and branches.
 //!
 //! A reserved number is a 16-bit prefix, the 16-bit number of the *base* volume, and a 32-bit
 //! argument. Placement uses only the base, so all versions of a block are on one chain.
@@ -12,6 +12,7 @@ const SNAPSHOT: u64 = 0xe9c2;
 const SYNC: u64 = 0xe9c3;
 const PURGE: u64 = 0xe9c4;
 const EVERY: u64 = 0xe9c5;
+const BRANCH: u64 = 0xe9c6;
 
 /// What a volume number addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,11 +30,15 @@ pub(crate) enum Target {
     Purge(u32),
     /// A discard of all volumes in a store.
     Every,
+    /// The current content of the named volume with this id, which shares the base's placement.
+    Branch(u32),
 }
 
 impl Volume {
     /// The highest volume number that can have snapshots.
     pub const MAX_WITH_SNAPSHOTS: Self = Self(0xffff);
+    /// From here to [`Self::MAX_WITH_SNAPSHOTS`], volumes stay empty, and new volumes branch off them.
+    pub(crate) const FIRST_EMPTY_BASE: Self = Self(0xf000);
     /// See [`Target::Every`].
     pub(crate) const EVERY: Self = Self(EVERY << 48);
 
@@ -45,6 +50,7 @@ impl Volume {
             SYNC => Target::Sync(argument),
             PURGE => Target::Purge(argument),
             EVERY => Target::Every,
+            BRANCH => Target::Branch(argument),
             _ => Target::Base,
         }
     }
@@ -58,11 +64,13 @@ impl Volume {
             Target::Snapshot(id) => (SNAPSHOT, id),
             Target::Sync(revision) => (SYNC, revision),
             Target::Purge(epoch) => (PURGE, epoch),
+            Target::Branch(id) => (BRANCH, id),
         };
         Self(prefix << 48 | self.base().0 << 32 | argument as u64)
     }
 
-    /// The volume that a snapshot or a stored block belongs to. Any other volume is its own base.
+    /// The volume that a snapshot, a branch or a stored block belongs to. Any other volume is
+    /// its own base.
     #[must_use]
     pub const fn base(self) -> Self {
         match self.target() {
@@ -82,6 +90,11 @@ impl Volume {
             Target::Epoch(epoch) => epoch,
             _ => 0,
         }
+    }
+
+    /// Whether new volumes may read the first epoch of this one.
+    pub(crate) fn is_empty_base(self) -> bool {
+        (Self::FIRST_EMPTY_BASE..=Self::MAX_WITH_SNAPSHOTS).contains(&self)
     }
 
     /// Whether this is the number of an epoch after the first.

@@ -242,6 +242,12 @@ pub trait MapService: Send + Sync {
         Ok(Arc::default())
     }
 
+    /// The catalog of this replica, which may lag behind the leader's. Handles of remote replicas
+    /// keep the default.
+    fn local_catalog(&self) -> Arc<Catalog> {
+        Arc::default()
+    }
+
     /// Changes the snapshots of `volume`, and returns a catalog that includes the change.
     async fn snapshot(
         &self,

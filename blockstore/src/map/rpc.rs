@@ -149,8 +149,8 @@ impl From<Malformed> for Failed {
 impl Rpc for MapRpc {
     async fn call(&self, request: Request<pb::Ask>) -> Result<Response<pb::Answer>, Status> {
         if let Some(principal) = wire::principal(&request) {
-            access::check(&self.world, &principal, request.get_ref(), &self.recovering_node)
-                .await?;
+            let state = (&*self.service, &self.recovering_node);
+            access::check(&self.world, &principal, request.get_ref(), state).await?;
         }
         let version_4 = wire::peer(&request).is_some_and(|peer| peer.versions.newest.0 == 4);
         let body = match self.execute(request.into_inner(), version_4).await {

@@ -559,6 +559,10 @@ impl MapService for MapServer {
         self.report(deadline).await
     }
 
+    fn local_catalog(&self) -> Arc<Catalog> {
+        self.with_map(|map| Arc::clone(&map.catalog))
+    }
+
     async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
         self.read_catalog(deadline).await
     }

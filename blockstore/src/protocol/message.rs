@@ -507,6 +507,15 @@ pub trait Service: Send + Sync {
     fn chain_members(&self, _: Group, _chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
         Ok(Vec::new())
     }
+
+    /// The name under which the right to use `volume` is granted. Handles of remote servers keep
+    /// the default.
+    ///
+    /// # Errors
+    /// If the server knows no such snapshot or named volume.
+    fn volume_name(&self, _: Volume) -> Result<String, Refusal> {
+        Ok(wire::rights::MAIN_VOLUME.to_owned())
+    }
 }
 
 /// Connects to block servers, in this process or remote.

@@ -41,7 +41,7 @@ impl ServerCore {
                 machine.check_serving(chain).map_err(|refusal| replica.explain(refusal))?;
                 (machine.catalog(), machine.is_duplicate(ticket))
             };
-            change.set_volume(catalog.stamp(volume));
+            change.set_volume(catalog.stamp(volume).map_err(|missing| missing.refusal(volume))?);
             let prepared = match is_duplicate {
                 true => Prepared::default(),
                 false => self.prepare(replica, &catalog, change).await?,
@@ -114,9 +114,10 @@ impl ServerCore {
         catalog: &Catalog,
         block: BlockId,
     ) -> Result<BlockVersion, StoreError> {
-        let stored = match catalog.view(block.volume.base()) {
-            Ok(Some(view)) => epochs::resolve(&*self.store, view, block)?,
-            _ => block,
+        let family = catalog.family(block.volume);
+        let stored = match family.and_then(|family| family.writer_of(block.volume.epoch())) {
+            Some(view) => epochs::resolve(&*self.store, view, block)?,
+            None => block,
         };
         let is_whiteout = stored.volume.is_epoch() && !self.store.has_pages(stored)?;
         if is_whiteout { Ok(BlockVersion::default()) } else { self.store.version(stored) }
@@ -127,16 +128,18 @@ impl ServerCore {
 fn is_outdated(catalog: &Catalog, volume: Volume) -> bool {
     match volume.target() {
         Target::Base if bug::is_enabled(Bug::WriteIntoSnapshot) => false,
-        Target::Base | Target::Epoch(_) => catalog.stamp(volume.base()) != volume,
+        Target::Base | Target::Epoch(_) => {
+            catalog.family(volume).is_some_and(|family| family.writer_of(volume.epoch()).is_none())
+        }
         _ => false,
     }
 }
 
 /// The chunks in which a mutation may leave versions that no view reads.
 fn chunks_to_collect(catalog: &Catalog, change: &Change, prepared: &Prepared) -> Vec<u64> {
-    let Some(history) = catalog.history(change.volume()) else { return Vec::new() };
+    let Some(family) = catalog.family(change.volume()) else { return Vec::new() };
     let mut chunks = match change {
-        Change::Write(_) if history.keeps_overwritten_blocks() => Vec::new(),
+        Change::Write(write) if family.keeps_overwritten_blocks(write.volume.epoch()) => Vec::new(),
         Change::Write(write) => vec![BlockId::containing(write.volume, write.offset).hash()],
         Change::Discard(_) => prepared.chunks().collect(),
     };

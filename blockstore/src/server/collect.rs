@@ -26,7 +26,7 @@ use crate::{
     disk::{BLOCK, Fence, SECTOR},
     ids::{ChainVersion, Sequence, Target},
     protocol::message::{Change, Refusal, Ticket, Write, Writer, page_sums},
-    snapshot::{Catalog, History},
+    snapshot::{Catalog, Family},
     store::{
         HashRange, Store, StoreError,
         epochs::{self, Blocks},
@@ -113,8 +113,8 @@ impl ServerCore {
         self.run_step((replica, chain), chunk, async || Ok(Vec::from_iter(sync))).await?;
         self.run_step((replica, chain), chunk, async || Ok(as_mutations(unreferenced))).await?;
         let (store, catalog) = (Arc::clone(&self.store), Arc::clone(catalog));
-        let find = move || match catalog.history(chunk.volume) {
-            Some(history) => find_garbage(&*store, history, chunk).map(|(_, whiteouts)| whiteouts),
+        let find = move || match catalog.family(chunk.volume) {
+            Some(family) => find_garbage(&*store, family, chunk).map(|(_, whiteouts)| whiteouts),
             None => Ok(Purges::new()),
         };
         // A client may write to a whiteout, so they are listed while no mutation is ordered.
@@ -185,11 +185,10 @@ fn next_garbage(
     mut hashes: Option<HashRange>,
 ) -> Result<(Option<Found>, Option<HashRange>), StoreError> {
     let chunk = epochs::next_chunk(store, &mut hashes)?;
-    let Some((chunk, history)) = chunk.and_then(|it| Some((it, catalog.history(it.volume)?)))
-    else {
+    let Some((chunk, family)) = chunk.and_then(|it| Some((it, catalog.family(it.volume)?))) else {
         return Ok((None, hashes));
     };
-    let (unreferenced, whiteouts) = find_garbage(store, history, chunk)?;
+    let (unreferenced, whiteouts) = find_garbage(store, family, chunk)?;
     let has_garbage = !unreferenced.is_empty() || !whiteouts.is_empty();
     Ok((has_garbage.then_some((chunk, unreferenced)), hashes))
 }
@@ -197,7 +196,7 @@ fn next_garbage(
 /// The unreferenced versions of a chunk, and its whiteouts that hide nothing. Blocks.
 fn find_garbage(
     store: &dyn Store,
-    history: &History,
+    family: Family<'_>,
     chunk: Blocks,
 ) -> Result<(Purges, Purges), StoreError> {
     let (mut unreferenced, mut whiteouts) = (Purges::new(), Purges::new());
@@ -206,7 +205,7 @@ fn find_garbage(
     for (block, epochs) in chunk.versions(store)? {
         let (unread, oldest) = verdicts
             .entry(epochs)
-            .or_insert_with_key(|it| (history.unreferenced(it), history.oldest_versions(it)));
+            .or_insert_with_key(|it| (family.unreferenced(it), family.oldest_versions(it)));
         for epoch in unread {
             unreferenced.entry(*epoch).or_default().push(block);
         }

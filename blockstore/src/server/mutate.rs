@@ -63,7 +63,7 @@ impl ServerCore {
         deadline: Time,
     ) -> Result<Reply, Refusal> {
         change.check()?;
-        if !matches!(change.volume().target(), Target::Base | Target::Sync(_)) {
+        if !matches!(change.volume().target(), Target::Base | Target::Branch(_) | Target::Sync(_)) {
             return Err(Refusal::Invalid("a snapshot cannot be changed".to_owned()));
         }
         let replica = self.replica(group)?;

@@ -49,8 +49,8 @@ impl ServerCore {
         let edit = match (change.volume().target(), change) {
             (Target::Base, _) => return Ok(Prepared::default()),
             (Target::Epoch(epoch), _) => {
-                let history = catalog.history(change.volume());
-                let view = history.and_then(|it| it.lineage_of(epoch)).ok_or(Refusal::NotReady)?;
+                let family = catalog.family(change.volume());
+                let view = family.and_then(|it| it.lineage_of(epoch)).ok_or(Refusal::NotReady)?;
                 return self.prepare_copies(replica, view, change).await;
             }
             (Target::Sync(revision), _) if revision > catalog.revision() => {

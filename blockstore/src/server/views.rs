@@ -9,7 +9,7 @@ use crate::{
     bug::{self, Bug},
     chain::Phase,
     disk::BLOCK,
-    ids::{BlockId, ChainVersion, Volume},
+    ids::{BlockId, ChainVersion, Target, Volume},
     protocol::message::Refusal,
     snapshot::{Catalog, NoView},
     store::{
@@ -24,7 +24,27 @@ const MAX_ATTEMPTS: u32 = 4;
 /// For each snapshot's id, the bytes that deleting it would free.
 pub(crate) type Exclusive = BTreeMap<u32, u64>;
 
+impl NoView {
+    /// The reply to a request for `volume`.
+    pub(crate) fn refusal(self, volume: Volume) -> Refusal {
+        match (self, volume.target()) {
+            (Self::NotYet, _) => Refusal::NotReady,
+            (Self::Gone, Target::Branch(_)) => {
+                Refusal::Invalid("the volume was deleted".to_owned())
+            }
+            (Self::Gone, _) => Refusal::Invalid("the snapshot was deleted".to_owned()),
+        }
+    }
+}
+
 impl ServerCore {
+    /// See [`crate::protocol::message::Service::volume_name`].
+    pub(super) fn volume_name(&self, volume: Volume) -> Result<String, Refusal> {
+        let catalog = self.stamps.catalog();
+        let missing = || catalog.view(volume).err().unwrap_or(NoView::Gone).refusal(volume);
+        catalog.name_of(volume).map(str::to_owned).ok_or_else(missing)
+    }
+
     /// Reads from this member's store.
     pub(super) async fn read_view(
         self: &Arc<Self>,
@@ -47,10 +67,7 @@ impl ServerCore {
                     }
                     epochs::concatenate(&pieces, results)
                 }
-                Err(NoView::NotYet) => return Err(Refusal::NotReady),
-                Err(NoView::Gone) => {
-                    return Err(Refusal::Invalid("the snapshot was deleted".to_owned()));
-                }
+                Err(missing) => return Err(missing.refusal(read.volume)),
             };
             // A version that was overwritten and purged during the read has been read as zeros.
             if replica.machine.lock().purges() == purges || bug::is_enabled(Bug::ReadPurgedBlock) {
@@ -138,15 +155,15 @@ fn measure(
     group: HashRange,
     mut total: Exclusive,
 ) -> Result<Exclusive, StoreError> {
-    let Some(history) = catalog.history(volume) else { return Ok(total) };
+    let Some(family) = catalog.family(volume) else { return Ok(total) };
     let (mut hashes, mut verdicts) = (Some(group), BTreeMap::new());
     while let Some(chunk) = epochs::next_chunk(store, &mut hashes)? {
-        if chunk.volume != volume {
+        if chunk.volume != volume.base() {
             continue;
         }
         verdicts.clear();
         for (block, epochs) in chunk.versions(store)? {
-            for (epoch, id) in verdicts.entry(epochs).or_insert_with_key(|it| history.exclusive(it))
+            for (epoch, id) in verdicts.entry(epochs).or_insert_with_key(|it| family.exclusive(it))
             {
                 if store.has_pages(chunk.version(block, *epoch))? {
                     *total.entry(*id).or_default() += BLOCK;

@@ -1,8 +1,12 @@
 //! The encoding of the catalog and its commands. Decoders return `None` for invalid messages.
 
 use prost::Message as _;
+use wire::auth::check_volume_name;
 
-use super::{Catalog, Command, History, Lineage, Period, Schedule, Snapshot, check_name};
+use super::{
+    Catalog, Command, History, Lineage, NamedVolume, Period, Schedule, Snapshot, VolumeCommand,
+    check_name,
+};
 use crate::{
     disk::Fence,
     ids::{Target, Volume},
@@ -44,6 +48,8 @@ impl Catalog {
             snapshots: x.snapshots.iter().map(snapshot).collect(),
             schedule: Some(schedule(x.schedule)),
             reverted_by: x.reverted_by.0,
+            reserved_epochs: self.reserved_epochs.get(volume).copied().unwrap_or(0),
+            named: self.named.get(volume).map(named),
         };
         let volumes = self.volumes.iter().map(history).collect();
         let Self { revision, changed, removals, .. } = *self;
@@ -51,8 +57,26 @@ impl Catalog {
     }
 
     pub(crate) fn from_message(x: pb::Catalog) -> Option<Self> {
-        let volumes = x.volumes.into_iter().map(from_history).collect::<Option<_>>()?;
-        Some(Self { revision: x.revision, changed: x.changed, removals: x.removals, volumes })
+        let pb::Catalog { revision, changed, removals, volumes } = x;
+        let mut catalog = Self { revision, changed, removals, ..Self::default() };
+        for mut entry in volumes {
+            let (volume, end) = (Volume(entry.volume), entry.reserved_epochs);
+            match (volume.target(), entry.named.take()) {
+                (Target::Base, None) if volume <= Volume::MAX_WITH_SNAPSHOTS => {
+                    catalog.reserved_epochs.extend((end > 0).then_some((volume, end)));
+                }
+                (Target::Branch(_), Some(x)) => {
+                    catalog.named.insert(volume, from_named(volume, x)?);
+                }
+                _ => return None,
+            }
+            catalog.volumes.insert(volume, from_history(entry)?);
+        }
+        let is_reserved = |(volume, history): (&Volume, &History)| {
+            let end = catalog.reserved_epochs.get(&volume.base());
+            history.live.last() < end.copied().unwrap_or(1)
+        };
+        catalog.volumes.iter().all(is_reserved).then_some(catalog)
     }
 
     /// The message in hexadecimal, for a block server's record of the map.
@@ -69,8 +93,32 @@ impl Catalog {
     }
 }
 
-fn from_history(x: pb::VolumeSnapshots) -> Option<(Volume, History)> {
-    let volume = Some(Volume(x.volume)).filter(|volume| *volume <= Volume::MAX_WITH_SNAPSHOTS)?;
+fn named(x: &NamedVolume) -> pb::NamedVolume {
+    pb::NamedVolume {
+        name: x.name.clone(),
+        namespace: x.namespace.into(),
+        size: x.size,
+        origin: x.origin.clone(),
+        formatted: x.is_formatted,
+        request: x.request,
+    }
+}
+
+fn from_named(handle: Volume, x: pb::NamedVolume) -> Option<NamedVolume> {
+    x.origin.iter().chain([&x.name]).try_for_each(|name| check_volume_name(name)).ok()?;
+    Some(NamedVolume {
+        name: x.name,
+        handle,
+        namespace: u16::try_from(x.namespace).ok().filter(|number| *number != 0)?,
+        size: x.size,
+        origin: x.origin,
+        is_formatted: x.formatted,
+        request: x.request,
+    })
+}
+
+fn from_history(x: pb::VolumeSnapshots) -> Option<History> {
+    let volume = Volume(x.volume);
     let live = Lineage::from_bounds(&x.live)?;
     let snapshot = |x: pb::Snapshot| {
         check_name(&x.name).ok()?;
@@ -87,7 +135,7 @@ fn from_history(x: pb::VolumeSnapshots) -> Option<(Volume, History)> {
     };
     let snapshots = x.snapshots.into_iter().map(snapshot).collect::<Option<_>>()?;
     let schedule = from_schedule(x.schedule.unwrap_or_default());
-    Some((volume, History { live, snapshots, schedule, reverted_by: Fence(x.reverted_by) }))
+    Some(History { live, snapshots, schedule, reverted_by: Fence(x.reverted_by) })
 }
 
 impl Command {
@@ -102,6 +150,16 @@ impl Command {
             Self::Delete { id } => What::Delete(id),
             Self::Revert { id, revision, .. } => What::Revert(pb::Revert { id, revision }),
             Self::Schedule(x) => What::Schedule(schedule(x)),
+            Self::Volume(VolumeCommand::Create { request, ref name, size }) => {
+                What::CreateVolume(pb::CreateVolume { request, name: name.clone(), size })
+            }
+            Self::Volume(VolumeCommand::Clone { request, ref name, snapshot }) => {
+                What::CloneVolume(pb::CloneVolume { request, name: name.clone(), snapshot })
+            }
+            Self::Volume(VolumeCommand::MarkFormatted) => What::MarkFormatted(true),
+            Self::Volume(VolumeCommand::Delete { with_snapshots, .. }) => {
+                What::DeleteVolume(pb::DeleteVolume { with_snapshots })
+            }
         };
         let session = self.session().unwrap_or_default().0;
         pb::SnapshotCommand { volume: volume.0, session, what: Some(what) }
@@ -118,6 +176,16 @@ impl Command {
             What::Delete(id) => Self::Delete { id },
             What::Revert(pb::Revert { id, revision }) => Self::Revert { session, id, revision },
             What::Schedule(x) => Self::Schedule(from_schedule(x)),
+            What::CreateVolume(pb::CreateVolume { request, name, size }) => {
+                Self::Volume(VolumeCommand::Create { request, name, size })
+            }
+            What::CloneVolume(pb::CloneVolume { request, name, snapshot }) => {
+                Self::Volume(VolumeCommand::Clone { request, name, snapshot })
+            }
+            What::MarkFormatted(_) => Self::Volume(VolumeCommand::MarkFormatted),
+            What::DeleteVolume(pb::DeleteVolume { with_snapshots }) => {
+                Self::Volume(VolumeCommand::Delete { session, with_snapshots })
+            }
         };
         Some((Volume(x.volume), command))
     }

@@ -1,6 +1,6 @@
 //! The changes of the catalog. Each can be repeated, because a client retries after a lost reply.
 
-use super::{Catalog, History, Period, Schedule, Snapshot};
+use super::{Catalog, History, Period, Schedule, Snapshot, VolumeCommand, family::next_epoch};
 use crate::{
     disk::Fence,
     ids::{Target, Volume},
@@ -10,7 +10,7 @@ use crate::{
 pub const MAX_SNAPSHOTS: usize = 1000;
 const MAX_NAME_BYTES: usize = 100;
 
-/// A change of one volume's snapshots.
+/// A change of one volume or its snapshots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Command {
@@ -53,6 +53,8 @@ pub enum Command {
     },
     /// Sets the schedule.
     Schedule(Schedule),
+    /// Creates or deletes a named volume.
+    Volume(VolumeCommand),
 }
 
 impl Command {
@@ -62,9 +64,15 @@ impl Command {
             Self::Begin { session, .. }
             | Self::Complete { session, .. }
             | Self::Abort { session }
-            | Self::Revert { session, .. } => Some(*session),
-            Self::Delete { .. } | Self::Schedule(_) => None,
+            | Self::Revert { session, .. }
+            | Self::Volume(VolumeCommand::Delete { session, .. }) => Some(*session),
+            Self::Delete { .. } | Self::Schedule(_) | Self::Volume(_) => None,
         }
+    }
+
+    /// Whether the command begins an epoch, which block servers of version 4 cannot store.
+    pub(crate) const fn begins_epoch(&self) -> bool {
+        matches!(self, Self::Begin { .. } | Self::Volume(VolumeCommand::Create { .. }))
     }
 }
 
@@ -87,15 +95,36 @@ pub fn check_name(name: &str) -> Result<(), String> {
 impl Catalog {
     /// Applies a command, and returns whether anything changed.
     pub(crate) fn apply(&mut self, volume: Volume, command: &Command) -> Result<bool, String> {
-        if volume > Volume::MAX_WITH_SNAPSHOTS {
-            return Err(format!(
-                "volume {} cannot have snapshots: its number is too high",
-                volume.0
-            ));
+        let id = self.revision.checked_add(1).ok_or("the catalog has no revision left")?;
+        let has_changed = match command {
+            _ if volume > Volume::MAX_WITH_SNAPSHOTS
+                && !matches!(volume.target(), Target::Branch(_)) =>
+            {
+                let number = volume.0;
+                return Err(format!(
+                    "volume {number} cannot have snapshots: its number is too high"
+                ));
+            }
+            Command::Volume(command) => self.change_volumes(volume, command, id)?,
+            _ => self.change_history(volume, command, id)?,
+        };
+        if has_changed {
+            self.revision = id;
         }
+        Ok(has_changed)
+    }
+
+    fn change_history(
+        &mut self,
+        volume: Volume,
+        command: &Command,
+        id: u32,
+    ) -> Result<bool, String> {
+        self.view(volume).map_err(|_| "the volume was deleted")?;
         let before = self.volumes.get(&volume).cloned().unwrap_or_default();
         let mut history = before.clone();
-        let id = self.revision.checked_add(1).ok_or("the catalog has no revision left")?;
+        let mut end = self.reserved_epochs.get(&volume.base()).copied().unwrap_or(0);
+        let mut next = || next_epoch(&mut end, Some(before.live.last()));
         match *command {
             Command::Begin { session, ref name, period, created } => {
                 let is_retry = |it: &Snapshot| it.session == session && it.name == *name;
@@ -105,7 +134,7 @@ impl Catalog {
                 if period.is_some_and(|period| !self.is_due(volume, period, created)) {
                     return Err("the schedule wants no snapshot now".to_owned());
                 }
-                history.add(Snapshot {
+                let snapshot = Snapshot {
                     id,
                     name: name.clone(),
                     created,
@@ -114,7 +143,8 @@ impl Catalog {
                     handle: volume.with(Target::Snapshot(id)),
                     session,
                     lineage: before.live.clone(),
-                })?;
+                };
+                history.add(snapshot, next()?)?;
             }
             Command::Complete { session, id } => history.complete(session, id)?,
             Command::Abort { session } => history.abort(session),
@@ -123,8 +153,9 @@ impl Catalog {
             Command::Revert { revision, .. } if revision != self.revision => {
                 return Err("the snapshots have changed meanwhile; try again".to_owned());
             }
-            Command::Revert { session, id, .. } => history.revert(session, id)?,
+            Command::Revert { session, id, .. } => history.revert(session, id, next()?)?,
             Command::Schedule(schedule) => history.set_schedule(schedule)?,
+            Command::Volume(_) => {}
         }
         if history == before {
             return Ok(false);
@@ -133,8 +164,8 @@ impl Catalog {
         let has_removal =
             !before.snapshots.iter().all(remains) || history.reverted_by != before.reverted_by;
         self.removals = self.removals.wrapping_add(has_removal.into());
-        self.revision = id;
         self.volumes.insert(volume, history);
+        self.reserved_epochs.extend((end > 0).then_some((volume.base(), end)));
         Ok(true)
     }
 
@@ -147,11 +178,7 @@ impl Catalog {
 }
 
 impl History {
-    fn next_epoch(&self) -> Result<u32, &'static str> {
-        self.live.last().checked_add(1).ok_or("the volume has no epoch left")
-    }
-
-    fn add(&mut self, snapshot: Snapshot) -> Result<(), String> {
+    fn add(&mut self, snapshot: Snapshot, next_epoch: u32) -> Result<(), String> {
         check_name(&snapshot.name)?;
         self.snapshots.retain(|it| it.is_complete);
         if self.snapshots.iter().any(|it| it.name == snapshot.name) {
@@ -163,7 +190,7 @@ impl History {
         if self.snapshots.len() >= MAX_SNAPSHOTS {
             return Err(format!("a volume can have {MAX_SNAPSHOTS} snapshots; delete one first"));
         }
-        self.live = self.live.followed_by(self.next_epoch()?);
+        self.live = self.live.followed_by(next_epoch);
         self.snapshots.push(snapshot);
         Ok(())
     }
@@ -186,10 +213,10 @@ impl History {
         self.snapshots.retain(|it| it.is_complete || it.session != session);
     }
 
-    fn revert(&mut self, session: Fence, id: u32) -> Result<(), &'static str> {
+    fn revert(&mut self, session: Fence, id: u32, next_epoch: u32) -> Result<(), &'static str> {
         let snapshot = self.snapshots.iter().find(|it| it.id == id && it.is_complete);
         let lineage = &snapshot.ok_or("the snapshot was deleted")?.lineage;
-        (self.live, self.reverted_by) = (lineage.followed_by(self.next_epoch()?), session);
+        (self.live, self.reverted_by) = (lineage.followed_by(next_epoch), session);
         Ok(())
     }
 

@@ -94,7 +94,7 @@ fn revert_hides_later_epochs_and_can_be_undone() {
     revert(&mut catalog, old);
     assert_eq!(read(&catalog, VOLUME, &[0, 1, 2]), Some(0));
     assert_eq!(read(&catalog, VOLUME, &[1]), None);
-    assert_eq!(catalog.history(VOLUME).unwrap().unreferenced(&[0, 1, 2]), [2]);
+    assert_eq!(catalog.family(VOLUME).unwrap().unreferenced(&[0, 1, 2]), [2]);
     revert(&mut catalog, new);
     assert_eq!(read(&catalog, VOLUME, &[0, 1, 2, 3]), Some(1));
     let delayed = Command::Revert { session: Fence(99), id: old, revision: 1 };
@@ -105,17 +105,17 @@ fn revert_hides_later_epochs_and_can_be_undone() {
 fn shared_version_counts_for_no_snapshot() {
     let mut catalog = Catalog::default();
     let (first, second) = (take(&mut catalog, "first"), take(&mut catalog, "second"));
-    let history = catalog.history(VOLUME).unwrap();
-    assert_eq!(history.exclusive(&[0]), []);
-    assert_eq!(history.exclusive(&[0, 2]), []);
-    assert_eq!(history.exclusive(&[0, 1, 2]), [(0, first), (1, second)]);
+    let family = catalog.family(VOLUME).unwrap();
+    assert_eq!(family.exclusive(&[0]), []);
+    assert_eq!(family.exclusive(&[0, 2]), []);
+    assert_eq!(family.exclusive(&[0, 1, 2]), [(0, first), (1, second)]);
     let handle = catalog.find(VOLUME, "first").unwrap().handle;
     apply(&mut catalog, &Command::Delete { id: first });
     assert_eq!(catalog.view(handle), Err(NoView::Gone));
-    let history = catalog.history(VOLUME).unwrap();
-    assert_eq!(history.exclusive(&[0, 2]), [(0, second)]);
-    assert_eq!(history.unreferenced(&[0, 1, 2]), [0]);
-    assert!(history.unreferenced(&[0, 3]).is_empty(), "epoch 3 belongs to a later catalog");
+    let family = catalog.family(VOLUME).unwrap();
+    assert_eq!(family.exclusive(&[0, 2]), [(0, second)]);
+    assert_eq!(family.unreferenced(&[0, 1, 2]), [0]);
+    assert!(family.unreferenced(&[0, 3]).is_empty(), "epoch 3 belongs to a later catalog");
 }
 
 #[test]
@@ -127,4 +127,86 @@ fn catalog_survives_encoding() {
     revert(&mut catalog, id);
     apply(&mut catalog, &begin(7, "incomplete", None, 9));
     assert_eq!(Catalog::from_text(&catalog.to_text()), Some(catalog));
+}
+
+fn clone_of(catalog: &mut Catalog, snapshot: u32, name: &str) -> Volume {
+    let clone = VolumeCommand::Clone { request: 1, name: name.to_owned(), snapshot };
+    apply(catalog, &Command::Volume(clone));
+    catalog.find_volume(name).unwrap().handle
+}
+
+fn create(name: &str, request: u64) -> Command {
+    Command::Volume(VolumeCommand::Create { request, name: name.to_owned(), size: None })
+}
+
+fn delete(catalog: &mut Catalog, volume: Volume, with_snapshots: bool) -> Result<bool, String> {
+    let session = Fence(1);
+    catalog.apply(volume, &Command::Volume(VolumeCommand::Delete { session, with_snapshots }))
+}
+
+fn current_epoch(catalog: &Catalog, volume: Volume) -> u32 {
+    catalog.stamp(volume).unwrap().epoch()
+}
+
+#[test]
+fn clone_keeps_its_blocks_without_the_snapshot() {
+    let mut catalog = Catalog::default();
+    let id = take(&mut catalog, "first");
+    let clone = clone_of(&mut catalog, id, "copy");
+    apply(&mut catalog, &Command::Delete { id });
+    let own = current_epoch(&catalog, clone);
+    assert_eq!(read(&catalog, clone, &[0, 1]), Some(0));
+    assert_eq!(read(&catalog, VOLUME, &[0, own]), Some(0));
+    let family = catalog.family(VOLUME).unwrap();
+    assert!(family.unreferenced(&[0, 1]).is_empty());
+    assert_eq!(family.unreferenced(&[0, 1, 2, own, own + 1]), [0]);
+    assert!(catalog.shares_blocks(VOLUME) && catalog.shares_blocks(clone));
+    assert_eq!(Catalog::from_text(&catalog.to_text()).as_ref(), Some(&catalog));
+
+    let removals = catalog.removals();
+    assert_eq!(delete(&mut catalog, clone, false), Ok(true));
+    assert_eq!(delete(&mut catalog, clone, false), Ok(false));
+    assert!(catalog.removals() > removals && !catalog.shares_blocks(VOLUME));
+    assert_eq!(catalog.family(VOLUME).unwrap().unreferenced(&[0, 1, own]), [0, own]);
+    assert_eq!(catalog.stamp(clone), Err(NoView::Gone));
+    assert!(catalog.apply(clone, &begin(1, "late", None, 0)).is_err());
+}
+
+#[test]
+fn new_volume_never_reads_a_deleted_one() {
+    let mut catalog = Catalog::default();
+    apply(&mut catalog, &create("a", 1));
+    assert!(catalog.apply(VOLUME, &create("a", 2)).unwrap_err().contains("exists"));
+    assert!(catalog.apply(VOLUME, &create("main", 2)).is_err());
+    assert!(delete(&mut catalog, VOLUME, true).is_err());
+    let old = catalog.find_volume("a").unwrap().clone();
+    let epoch = current_epoch(&catalog, old.handle);
+    assert!(!catalog.shares_blocks(old.handle));
+    catalog.apply(old.handle, &begin(1, "kept", None, 0)).unwrap();
+    let id = catalog.revision();
+    catalog.apply(old.handle, &Command::Complete { session: Fence(1), id }).unwrap();
+    assert_eq!(catalog.name_of(catalog.find(old.handle, "kept").unwrap().handle), Some("a"));
+    assert!(delete(&mut catalog, old.handle, false).is_err());
+    delete(&mut catalog, old.handle, true).unwrap();
+
+    apply(&mut catalog, &create("a", 3));
+    let new = catalog.find_volume("a").unwrap();
+    assert_eq!(new.handle.base(), old.handle.base(), "an unused base is used again");
+    assert!(new.handle != old.handle && new.namespace != old.namespace);
+    assert_eq!(read(&catalog, new.handle, &[epoch, epoch + 1]), None);
+}
+
+#[test]
+fn snapshots_in_turn_keep_lineages_short() {
+    let mut catalog = Catalog::default();
+    let id = take(&mut catalog, "first");
+    let clone = clone_of(&mut catalog, id, "copy");
+    let mut epochs = std::collections::BTreeSet::new();
+    for session in 0..3000 {
+        for volume in [VOLUME, clone] {
+            catalog.apply(volume, &begin(session, "next", None, 0)).unwrap();
+            assert!(epochs.insert(current_epoch(&catalog, volume)), "an epoch was reused");
+        }
+    }
+    assert!(catalog.to_text().len() < 500);
 }

@@ -1,7 +1,7 @@
 //! Which views read which versions of a block, as pure functions. The argument `epochs` lists the
 //! epochs in which a store has the block, in ascending order.
 
-use super::{History, Lineage};
+use super::{Family, History, Lineage};
 use crate::bug::{self, Bug};
 
 /// The epoch of the version that `view` reads.
@@ -9,20 +9,24 @@ pub(crate) fn visible(view: &Lineage, epochs: &[u32]) -> Option<u32> {
     epochs.iter().copied().rfind(|epoch| view.contains(*epoch))
 }
 
-impl History {
+impl Family<'_> {
     /// The versions that no view reads. No later view can read them either, because a new view
     /// starts as a copy of another.
-    pub(crate) fn unreferenced(&self, epochs: &[u32]) -> Vec<u32> {
-        let views = if bug::is_enabled(Bug::CollectSnapshotBlocks) { 1 } else { usize::MAX };
-        let mut read: Vec<u32> =
-            self.views().take(views).filter_map(|view| visible(view, epochs)).collect();
+    pub(crate) fn unreferenced(self, epochs: &[u32]) -> Vec<u32> {
+        let is_seen = |(snapshot, _): &(Option<u32>, &Lineage)| {
+            snapshot.is_none() || !bug::is_enabled(Bug::CollectSnapshotBlocks)
+        };
+        let count = if bug::is_enabled(Bug::CollectCloneBlocks) { 1 } else { usize::MAX };
+        let members = self.members().take(count).map(|(_, history)| history);
+        let views = members.flat_map(History::views).filter(is_seen);
+        let mut read: Vec<u32> = views.filter_map(|(_, view)| visible(view, epochs)).collect();
         read.dedup();
-        let is_unreferenced = |epoch: &u32| *epoch <= self.live.last() && !read.contains(epoch);
+        let is_unreferenced = |epoch: &u32| !read.contains(epoch) && !self.is_future(*epoch);
         epochs.iter().copied().filter(is_unreferenced).collect()
     }
 
     /// The versions that hide no older one. If such a version is a whiteout, it is not needed.
-    pub(crate) fn oldest_versions(&self, epochs: &[u32]) -> Vec<u32> {
+    pub(crate) fn oldest_versions(self, epochs: &[u32]) -> Vec<u32> {
         let hides_nothing = |(position, epoch): &(usize, u32)| {
             let older = &epochs[..*position];
             self.lineage_of(*epoch).is_some_and(|lineage| visible(&lineage, older).is_none())
@@ -32,12 +36,12 @@ impl History {
     }
 
     /// The versions that only one snapshot reads, each with the id of that snapshot.
-    pub(crate) fn exclusive(&self, epochs: &[u32]) -> Vec<(u32, u32)> {
-        let read: Vec<Option<u32>> = self.views().map(|view| visible(view, epochs)).collect();
+    pub(crate) fn exclusive(self, epochs: &[u32]) -> Vec<(u32, u32)> {
+        let read: Vec<_> = self.views().map(|(id, view)| (id, visible(view, epochs))).collect();
         let sole_reader = |epoch: &u32| {
-            let mut readers = (0..read.len()).filter(|view| read[*view] == Some(*epoch));
-            let view = readers.next().filter(|_| readers.next().is_none())?;
-            Some((*epoch, self.snapshots.get(view.checked_sub(1)?)?.id))
+            let mut readers = read.iter().filter(|(_, version)| *version == Some(*epoch));
+            let (snapshot, _) = readers.next().filter(|_| readers.next().is_none())?;
+            Some((*epoch, (*snapshot)?))
         };
         epochs.iter().filter_map(sole_reader).collect()
     }

@@ -57,11 +57,7 @@ impl Enrollment {
             Some(record) => record.node,
             None => self.assign_number(&writer, &key, taken).await?,
         };
-        let mut grants = grants_for(node, &token.roles, disks, token.job_user().as_ref());
-        let kept = |grant: &&Grant| {
-            grant.kind() != GrantKind::Jobs || !token.roles.contains(&GrantKind::Jobs)
-        };
-        grants.extend(known.iter().flat_map(|record| &record.grants).filter(kept).cloned());
+        let grants = grants_after_join(node, &token, disks, known);
         let principal = Principal::new(me.principal.cluster, node, grants);
         let certificate = authority.issue(&signing_request, &principal, now, lifetime_of(&me))?;
         let record = NodeRecord::new(&CertificateInfo::from_pem(&certificate)?, machine);
@@ -119,6 +115,25 @@ impl Enrollment {
         }
         Ok(())
     }
+}
+
+/// The grants of `token`, and those that the node had before. The token's user and its rights on a
+/// volume replace the earlier ones.
+fn grants_after_join(
+    node: u64,
+    token: &TokenRecord,
+    disks: usize,
+    known: Option<&NodeRecord>,
+) -> BTreeSet<Grant> {
+    let mut grants = grants_for(node, &token.roles, disks, token.job_user().as_ref());
+    grants.extend(token.volumes.iter().cloned().map(Grant::Volume));
+    let is_kept = |grant: &&Grant| match grant {
+        Grant::Jobs(_) => !token.roles.contains(&GrantKind::Jobs),
+        Grant::Volume(old) => token.volumes.iter().all(|new| new.name != old.name),
+        _ => true,
+    };
+    grants.extend(known.iter().flat_map(|record| &record.grants).filter(is_kept).cloned());
+    grants
 }
 
 fn check_request(request: &proto::JoinRequest, token: &TokenRecord, now: i64) -> Result<(), Error> {

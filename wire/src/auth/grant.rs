@@ -4,6 +4,8 @@ use std::{fmt, str::FromStr};
 
 use crate::identity::NodeId;
 
+const MAX_VOLUME_NAME_BYTES: usize = 64;
+
 /// The user to which the holder of a `jobs` grant is limited.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobUser {
@@ -11,6 +13,45 @@ pub struct JobUser {
     pub uid: u32,
     /// The primary group, then the supplementary groups. Never empty in a certificate.
     pub gids: Vec<u32>,
+}
+
+/// A volume on which the holder may use its other grants. The text form is `NAME` or `NAME:ro`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct VolumeRight {
+    /// The name of the volume, which need not exist.
+    pub name: String,
+    /// The holder may only read this volume.
+    pub read_only: bool,
+}
+
+impl fmt::Display for VolumeRight {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.name, if self.read_only { ":ro" } else { "" })
+    }
+}
+
+impl FromStr for VolumeRight {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let name = text.strip_suffix(":ro").unwrap_or(text);
+        check_volume_name(name).map(|()| Self { name: name.to_owned(), read_only: name != text })
+    }
+}
+
+/// Checks that `name` can name a volume.
+///
+/// # Errors
+/// The rule that the name breaks.
+pub fn check_volume_name(name: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let starts_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
+    if starts_well && name.len() <= MAX_VOLUME_NAME_BYTES && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!(
+        "a volume's name has up to {MAX_VOLUME_NAME_BYTES} ASCII letters, digits and the \
+         characters -_. and starts with a letter or a digit"
+    ))
 }
 
 /// A right that a certificate gives to its holder.
@@ -32,6 +73,8 @@ pub enum Grant {
     Jobs(Option<JobUser>),
     /// `monitor`: read the cluster's status.
     Monitor,
+    /// `volume:NAME` or `volume:NAME:ro`: use this volume, and the main one only if it is named.
+    Volume(VolumeRight),
 }
 
 /// A [`Grant`] without its parameters.
@@ -53,6 +96,8 @@ pub enum GrantKind {
     Jobs,
     /// [`Grant::Monitor`].
     Monitor,
+    /// [`Grant::Volume`].
+    Volume,
 }
 
 /// The text is not a valid grant.
@@ -64,7 +109,7 @@ pub struct GrantError {
 }
 
 impl GrantKind {
-    /// Every kind.
+    /// Every kind that is a role. [`Self::Volume`] only says where the roles apply.
     pub const ALL: [Self; 8] = [
         Self::Admin,
         Self::Coordinator,
@@ -86,6 +131,7 @@ impl GrantKind {
             Self::MountReadOnly => "mount-ro",
             Self::Jobs => "jobs",
             Self::Monitor => "monitor",
+            Self::Volume => "volume",
         }
     }
 }
@@ -119,10 +165,14 @@ impl Grant {
             Self::MountReadOnly => GrantKind::MountReadOnly,
             Self::Jobs(_) => GrantKind::Jobs,
             Self::Monitor => GrantKind::Monitor,
+            Self::Volume(_) => GrantKind::Volume,
         }
     }
 
     fn parse(text: &str) -> Option<Self> {
+        if let Some(right) = text.strip_prefix("volume:") {
+            return right.parse().ok().map(Self::Volume);
+        }
         let mut parts = text.split(':');
         let kind: GrantKind = parts.next()?.parse().ok()?;
         let numbers: Vec<u64> = parts.map(|part| part.parse().ok()).collect::<Option<_>>()?;
@@ -154,6 +204,7 @@ impl fmt::Display for Grant {
                 write!(f, ":{}", user.uid)?;
                 user.gids.iter().try_for_each(|gid| write!(f, ":{gid}"))
             }
+            Self::Volume(right) => write!(f, ":{right}"),
             _ => Ok(()),
         }
     }
@@ -165,7 +216,7 @@ impl FromStr for Grant {
         Self::parse(text).ok_or_else(|| GrantError {
             text: text.to_owned(),
             expected: "admin, coordinator:ID, block:ID, worker:ID, mount, mount-ro, jobs, \
-                       jobs:UID:GID or monitor",
+                       jobs:UID:GID, monitor, volume:NAME or volume:NAME:ro",
         })
     }
 }
@@ -177,7 +228,7 @@ mod tests {
     #[test]
     fn text_round_trips() {
         let texts = "admin coordinator:1 block:11 worker:3 mount mount-ro jobs jobs:7:8:9 monitor";
-        for text in texts.split(' ') {
+        for text in texts.split(' ').chain(["volume:a", "volume:ro:ro"]) {
             assert_eq!(text.parse::<Grant>().unwrap().to_string(), text);
         }
     }

@@ -5,12 +5,14 @@ use std::{sync::Arc, time::Duration};
 use wire::{
     NodeId,
     auth::{Denied, Grant, Principal, Rule, Rules},
-    rights::{self, OPERATORS, WRITERS},
+    rights::{self, Access, MAIN_VOLUME, OPERATORS, WRITERS},
 };
 use world::World;
 
 use crate::{
     disk::Fence,
+    ids::Volume,
+    map::api::MapService,
     pb::{self, ask::What, checked_ask::Call, map_server::SERVICE_NAME},
 };
 
@@ -33,7 +35,7 @@ pub(super) async fn check(
     world: &World,
     principal: &Principal,
     ask: &pb::Ask,
-    recovering_node: &RecoveringNode,
+    (map, recovering_node): (&dyn MapService, &RecoveringNode),
 ) -> Result<(), Denied> {
     let server = match &ask.what {
         Some(What::Register(x)) => x.server,
@@ -48,11 +50,17 @@ pub(super) async fn check(
         Some(What::Chart(_) | What::Servers(_) | What::Status(_) | What::Catalog(_)) => {
             return Ok(());
         }
-        Some(What::Snapshot(x)) => return check_snapshot(principal, x),
+        Some(What::Snapshot(x)) => {
+            check_snapshot(principal, x)?;
+            return check_volume(principal, Volume(x.volume), map);
+        }
         Some(What::Reserve(x)) => {
             return rights::require_writable_session(principal, x.session, "reserve space");
         }
-        Some(What::MarkFormatted(_)) => return principal.require(WRITERS, "format the volume"),
+        Some(What::MarkFormatted(_)) => {
+            principal.require(WRITERS, "format the volume")?;
+            return rights::require_volume(principal, MAIN_VOLUME, Access::ReadWrite);
+        }
         Some(What::Fence(session)) => {
             let wait = Duration::from_nanos(ask.wait).min(ASSIGNMENT_TIMEOUT);
             return check_fence(world, principal, Fence(*session), wait, recovering_node).await;
@@ -72,16 +80,27 @@ fn check_snapshot(principal: &Principal, command: &pb::SnapshotCommand) -> Resul
     let (needs_operator, has_session) = match &command.what {
         Some(What::Begin(begin)) => (begin.period.is_none(), true),
         Some(What::Complete(_) | What::Abort(_)) => (false, true),
-        Some(What::Revert(_)) => (true, true),
+        Some(What::Revert(_) | What::DeleteVolume(_)) => (true, true),
+        Some(What::MarkFormatted(_)) => return principal.require(WRITERS, "format a volume"),
         _ => (true, false),
     };
     if needs_operator {
-        principal.require(OPERATORS, "manage snapshots")?;
+        principal.require(OPERATORS, "manage snapshots and volumes")?;
     }
     if has_session {
         rights::require_writable_session(principal, command.session, "take snapshots")?;
     }
     Ok(())
+}
+
+/// Checks the right to change `volume` in this replica's catalog.
+fn check_volume(principal: &Principal, volume: Volume, map: &dyn MapService) -> Result<(), Denied> {
+    if principal.has_any(OPERATORS) {
+        return Ok(());
+    }
+    let catalog = map.local_catalog();
+    let name = catalog.name_of(volume).ok_or_else(|| Denied("the volume is unknown".to_owned()))?;
+    rights::require_volume(principal, name, Access::ReadWrite)
 }
 
 /// A client may fence only a session whose recovery the lock service has assigned to its node. The

@@ -9,7 +9,7 @@ use super::MapServer;
 use crate::{
     ids::{ServerId, Volume},
     map::{
-        api::MapError,
+        api::{MapError, MapService as _},
         machine::{self, Map},
     },
     protocol::link::{Answer, KnownVersions},
@@ -21,7 +21,7 @@ impl MapServer {
     pub(super) async fn read_catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
         self.check_leader_or_refuse(deadline).await?;
         self.log.barrier(deadline).await?;
-        Ok(self.with_map(|map| Arc::clone(&map.catalog)))
+        Ok(self.local_catalog())
     }
 
     /// See [`crate::map::MapService::snapshot`].
@@ -32,14 +32,13 @@ impl MapServer {
         deadline: Time,
     ) -> Result<Arc<Catalog>, MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        if let Some(reason) = self.needs_upgrade("a snapshot") {
+        if let Some(reason) = self.needs_upgrade("a snapshot or a named volume") {
             return Err(MapError::Refused(reason));
         }
-        let begins = matches!(command, Command::Begin { .. });
         if let Command::Begin { created, .. } = &mut command {
             *created = self.world.clock.wall().seconds;
         }
-        let is_first = begins && !self.with_map(|map| map.catalog.is_in_use());
+        let is_first = command.begins_epoch() && !self.with_map(|map| map.catalog.is_in_use());
         if is_first {
             self.check_servers_upgraded()?;
         }
@@ -48,7 +47,7 @@ impl MapServer {
             // A server may have been started with the old release meanwhile.
             self.check_servers_upgraded()?;
         }
-        Ok(self.with_map(|map| Arc::clone(&map.catalog)))
+        Ok(self.local_catalog())
     }
 
     fn check_servers_upgraded(&self) -> Result<(), MapError> {

@@ -3,11 +3,11 @@
 use wire::{
     NodeId,
     auth::{Denied, Grant, GrantKind, Principal},
-    rights::{self, READERS, WRITERS},
+    rights::{self, Access, MAIN_VOLUME, READERS, WRITERS},
 };
 
 use crate::{
-    ids::ServerId,
+    ids::{ServerId, Target, Volume},
     protocol::message::{Refusal, Request, Service},
 };
 
@@ -21,16 +21,22 @@ pub(super) fn check(
     let is_block_server = principal.has(GrantKind::Block);
     let (group, chain) = match request {
         Request::Status => return Ok(None),
-        Request::Mutate { ticket, .. } => {
-            let session = ticket.writer.session.0;
-            return rights::require_writable_session(principal, session, "write blocks")
-                .map(|()| None);
+        Request::Mutate { ticket, change, .. } => {
+            rights::require_writable_session(principal, ticket.writer.session.0, "write blocks")?;
+            return check_volume(principal, change.volume(), Access::ReadWrite, server);
         }
         // A head flushes the other members, and a member relays a read to the tail.
         Request::Flush { .. } if is_block_server => return Ok(None),
         Request::Flush { .. } => return principal.require(WRITERS, "flush blocks").map(|()| None),
-        Request::Read { .. } if principal.has_any(READERS) || !is_block_server => {
-            return principal.require(READERS, "read blocks").map(|()| None);
+        Request::Read { volume, group, chain, .. }
+            if principal.has_any(READERS) || !is_block_server =>
+        {
+            principal.require(READERS, "read blocks")?;
+            match check_volume(principal, *volume, Access::ReadOnly, server) {
+                // The node's block server may be relaying the read of another client.
+                Err(_) if is_block_server => (*group, *chain),
+                checked => return checked,
+            }
         }
         Request::Read { group, chain, .. }
         | Request::Forward { group, chain, .. }
@@ -45,6 +51,30 @@ pub(super) fn check(
     match server.chain_members(group, chain) {
         Ok(members) if members.iter().any(is_sender) => Ok(None),
         Ok(_) => Err(Denied(format!("{principal} is not in the chain of group {}", group.0))),
+        Err(refusal) => Ok(Some(refusal)),
+    }
+}
+
+/// Checks that `principal` may use `volume`. Returns a refusal if `server` does not know the volume.
+fn check_volume(
+    principal: &Principal,
+    volume: Volume,
+    access: Access,
+    server: &dyn Service,
+) -> Result<Option<Refusal>, Denied> {
+    let name = match volume.target() {
+        // Such a mutation changes nothing.
+        Target::Sync(_) => return Ok(None),
+        Target::Base if volume.is_empty_base() => {
+            return Err(Denied(format!("volume {} is reserved", volume.0)));
+        }
+        Target::Base => {
+            return rights::require_volume(principal, MAIN_VOLUME, access).map(|()| None);
+        }
+        _ => server.volume_name(volume),
+    };
+    match name {
+        Ok(name) => rights::require_volume(principal, &name, access).map(|()| None),
         Err(refusal) => Ok(Some(refusal)),
     }
 }

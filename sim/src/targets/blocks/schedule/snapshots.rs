@@ -1,5 +1,6 @@
 //! The snapshots of a schedule. One client takes and deletes snapshots of the volume that the workers
-//! write. Another has a volume of its own, which it also reverts, and whose content it knows exactly.
+//! write. Another has a volume of its own, which it also reverts and clones, and whose content it
+//! knows exactly.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,7 +10,7 @@ use blockstore::{
     ids::Volume,
     map::{MAIN, MapClient, MapError},
     protocol::message::Dial,
-    snapshot::{Catalog, Command, Snapshot},
+    snapshot::{Catalog, Command, Snapshot, VolumeCommand},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ const REGION_BYTES: u64 = 3 * BLOCK;
 const SECTOR: u64 = 512;
 /// The most snapshots that a client keeps.
 const MAX_SNAPSHOTS: usize = 4;
+/// The most clones that a client keeps.
+const MAX_CLONES: usize = 2;
 /// The first session number. No schedule fences these sessions.
 const FIRST_SESSION: u64 = 1 << 40;
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,6 +41,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The value in each sector; absent for zeros.
 type Image = BTreeMap<u64, u64>;
+
+/// The client's first volume or a clone, and what is known of its content.
+struct Writable {
+    volume: Volume,
+    disk: Arc<Client>,
+    image: Image,
+    snapshots: Vec<Taken>,
+}
 
 /// A complete snapshot, and what is known of its content.
 struct Taken {
@@ -63,40 +74,65 @@ impl Snapshotter {
     /// Works until the schedule stops, checks all snapshots, and deletes them.
     pub(super) async fn work(mut self) {
         self.shared.lock().in_flight += 1;
-        let disk = self.open(self.volume).await;
-        let (mut image, mut taken) = (Image::new(), Vec::<Taken>::new());
+        let mut all = vec![self.open_writable(self.volume, Image::new()).await];
         for step in 1.. {
             self.world.clock.sleep(self.rng.millis(0, 100)).await;
             if self.shared.lock().stop {
                 break;
             }
-            let some = self.rng.pick(taken.len().max(1));
-            match (self.rng.between(0, 100), self.volume == OWN_VOLUME, taken.get_mut(some)) {
-                (0..10, ..) => taken.push(self.take(&disk, step, &image).await),
-                (10..15, _, Some(_)) => self.delete(taken.remove(some).id).await,
-                (15..40, _, Some(snapshot)) => self.check_snapshot(snapshot).await,
-                (40..44, true, Some(snapshot)) => {
-                    self.revert(&disk, step, snapshot.id).await;
-                    image.clone_from(&snapshot.image);
-                }
-                (44..60, true, _) => self.compare(&disk, &image).await,
-                (60.., true, _) => self.change(&disk, step, &mut image).await,
-                _ => {}
-            }
-            if taken.len() > MAX_SNAPSHOTS {
-                self.delete(taken.remove(some).id).await;
+            let some = self.rng.pick(all.len());
+            let clone = self.step(&mut all[some], step).await;
+            all.extend(clone);
+            if all.len() > 1 + MAX_CLONES {
+                let clone = all.remove(1 + self.rng.pick(MAX_CLONES));
+                self.compare(&clone.disk, &clone.image).await;
+                self.delete_volume(clone.volume).await;
             }
         }
-        for mut snapshot in taken {
-            self.check_snapshot(&mut snapshot).await;
-            self.delete(snapshot.id).await;
+        for Writable { volume, disk, image, snapshots } in &mut all {
+            for snapshot in snapshots {
+                self.check_snapshot(snapshot).await;
+                self.delete(*volume, snapshot.id).await;
+            }
+            if self.volume == OWN_VOLUME {
+                self.compare(disk, image).await;
+            }
         }
         if self.volume == OWN_VOLUME {
-            self.compare(&disk, &image).await;
-            self.retry(|| disk.discard(Offset(0), u64::MAX - (PAGE - 1))).await;
-            self.retry(|| disk.flush()).await;
+            // A delayed duplicate of a command may have made a clone again.
+            let catalog = self.retry(|| self.map.catalog(self.world.clock.now() + TIMEOUT)).await;
+            for clone in catalog.named_volumes() {
+                self.delete_volume(clone.handle).await;
+            }
+            self.retry(|| all[0].disk.discard(Offset(0), u64::MAX - (PAGE - 1))).await;
+            self.retry(|| all[0].disk.flush()).await;
         }
         self.shared.lock().in_flight -= 1;
+    }
+
+    /// Takes one random step. Returns the clone that the step has made.
+    async fn step(&mut self, writable: &mut Writable, step: u64) -> Option<Writable> {
+        let (volume, some) = (writable.volume, self.rng.pick(writable.snapshots.len().max(1)));
+        let Writable { disk, image, snapshots, .. } = writable;
+        match (self.rng.between(0, 100), self.volume == OWN_VOLUME, snapshots.get_mut(some)) {
+            (0..10, ..) => snapshots.push(self.take((volume, disk), step, image).await),
+            (10..15, _, Some(_)) => self.delete(volume, snapshots.remove(some).id).await,
+            (15..35, _, Some(snapshot)) => self.check_snapshot(snapshot).await,
+            (35..40, true, Some(snapshot)) => {
+                return Some(self.make_clone(volume, step, snapshot).await);
+            }
+            (40..44, true, Some(snapshot)) => {
+                self.revert((volume, disk), step, snapshot.id).await;
+                image.clone_from(&snapshot.image);
+            }
+            (44..60, true, _) => self.compare(disk, image).await,
+            (60.., true, _) => self.change(disk, step, image).await,
+            _ => {}
+        }
+        if snapshots.len() > MAX_SNAPSHOTS {
+            self.delete(volume, snapshots.remove(some).id).await;
+        }
+        None
     }
 
     /// Repeats a request until it succeeds. A failed attempt is never in flight afterwards, because
@@ -118,45 +154,68 @@ impl Snapshotter {
         self.retry(open).await
     }
 
-    async fn try_command(&self, command: Command) -> Result<Arc<Catalog>, MapError> {
-        self.map.snapshot(self.volume, command, self.world.clock.now() + TIMEOUT).await
+    async fn open_writable(&self, volume: Volume, image: Image) -> Writable {
+        Writable { volume, disk: self.open(volume).await, image, snapshots: Vec::new() }
     }
 
-    async fn command(&self, command: Command) -> Arc<Catalog> {
-        self.shared.lock().log(now(&*self.clock), || format!("{:?}: {command:?}", self.volume));
-        self.retry(|| self.try_command(command.clone())).await
+    async fn try_command(
+        &self,
+        volume: Volume,
+        command: Command,
+    ) -> Result<Arc<Catalog>, MapError> {
+        self.map.snapshot(volume, command, self.world.clock.now() + TIMEOUT).await
     }
 
-    async fn take(&self, disk: &Client, step: u64, image: &Image) -> Taken {
+    async fn command(&self, volume: Volume, command: Command) -> Arc<Catalog> {
+        self.shared.lock().log(now(&*self.clock), || format!("{volume:?}: {command:?}"));
+        self.retry(|| self.try_command(volume, command.clone())).await
+    }
+
+    async fn take(&self, (volume, disk): (Volume, &Client), step: u64, image: &Image) -> Taken {
         let (session, name) = (Fence(FIRST_SESSION + step), step.to_string());
         self.retry(|| disk.flush()).await;
         loop {
             let began = now(&*self.clock);
             let begin = Command::Begin { session, name: name.clone(), period: None, created: 0 };
-            let catalog = self.command(begin).await;
-            let begun = catalog.snapshots(self.volume).iter().find(|it| it.name == name);
+            let catalog = self.command(volume, begin).await;
+            let begun = catalog.snapshots(volume).iter().find(|it| it.name == name);
             // A delayed duplicate of an earlier command can replace the snapshot.
             let Some(&Snapshot { id, handle, .. }) = begun else { continue };
             self.retry(|| disk.sync_catalog(&catalog)).await;
-            if self.try_command(Command::Complete { session, id }).await.is_ok() {
+            if self.try_command(volume, Command::Complete { session, id }).await.is_ok() {
                 let interval = (began, now(&*self.clock));
                 self.shared.lock().report.count("snapshots", 1);
                 return Taken { id, disk: self.open(handle).await, interval, image: image.clone() };
             }
-            self.delete(id).await;
+            self.delete(volume, id).await;
         }
     }
 
-    async fn delete(&self, id: u32) {
-        self.command(Command::Delete { id }).await;
+    async fn delete(&self, volume: Volume, id: u32) {
+        self.command(volume, Command::Delete { id }).await;
     }
 
-    async fn revert(&self, disk: &Client, step: u64, id: u32) {
+    async fn make_clone(&self, source: Volume, step: u64, snapshot: &Taken) -> Writable {
+        let name = step.to_string();
+        let clone =
+            VolumeCommand::Clone { request: step, name: name.clone(), snapshot: snapshot.id };
+        let catalog = self.command(source, Command::Volume(clone)).await;
+        let clone = catalog.find_volume(&name).expect("only this client deletes its clones");
+        self.shared.lock().report.count("clones", 1);
+        self.open_writable(clone.handle, snapshot.image.clone()).await
+    }
+
+    async fn delete_volume(&self, volume: Volume) {
+        let delete = VolumeCommand::Delete { session: Fence(FIRST_SESSION), with_snapshots: true };
+        self.command(volume, Command::Volume(delete)).await;
+    }
+
+    async fn revert(&self, (volume, disk): (Volume, &Client), step: u64, id: u32) {
         self.retry(|| disk.flush()).await;
         let revert = || async {
             let revision = self.map.catalog(self.world.clock.now() + TIMEOUT).await?.revision();
             let session = Fence(FIRST_SESSION + step);
-            self.try_command(Command::Revert { session, id, revision }).await
+            self.try_command(volume, Command::Revert { session, id, revision }).await
         };
         let catalog = self.retry(revert).await;
         self.retry(|| disk.sync_catalog(&catalog)).await;
