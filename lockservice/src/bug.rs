@@ -114,6 +114,11 @@ world::seeded_bugs! {
         ),
     }
     test_only {
+        RecovererOfOtherVolume(
+            "recoverer-of-other-volume",
+            "a client of another volume recovers a session, and replays no journal",
+            Test("only_a_session_of_the_namespace_recovers")
+        ),
         LeaseFromAnswer(
             "lease-from-answer",
             "the client counts its lease from the renewal's reply",

@@ -47,6 +47,7 @@ use crate::{
         group::Shard,
         message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
+        namespace::Namespace,
         service::Service,
     },
     registry::{Registry, Store},
@@ -61,7 +62,7 @@ pub use crate::compat::clerk::*;
 /// A clerk's identity and timeout.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// An identity that survives restarts of the client.
+    /// An identity that survives restarts of the client. See also [`Namespace::owner`].
     pub owner: String,
     /// The host name.
     pub host: String,
@@ -104,6 +105,8 @@ struct Shared {
     world: World,
     service: Arc<dyn Service>,
     session: SessionId,
+    /// The machine has the service's names, and the API has the user's.
+    namespace: Namespace,
     lease: Duration,
     /// The acquire timeout; see [`Config::patience`].
     acquire_timeout: Duration,
@@ -208,7 +211,7 @@ impl Clerk {
                         config.patience.unwrap_or(opened.lease * 3 + Duration::from_secs(30));
                     return Ok(Self::begin(
                         (world, service),
-                        opened,
+                        (opened, client.namespace()),
                         sent,
                         acquire_timeout,
                         renewal_service,
@@ -225,7 +228,7 @@ impl Clerk {
 
     fn begin(
         (world, service): (World, Arc<dyn Service>),
-        opened: Opened,
+        (opened, namespace): (Opened, Namespace),
         sent: Time,
         acquire_timeout: Duration,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
@@ -235,6 +238,7 @@ impl Clerk {
             world,
             service,
             session: opened.session,
+            namespace,
             lease: opened.lease,
             acquire_timeout,
             valid_until: AtomicU64::new(valid_until.0),
@@ -292,6 +296,7 @@ impl Clerk {
     /// [`Locks::held`] and the acquire methods count as uses, so this is only suitable for locks
     /// that are checked before every use.
     pub fn release_idle_locks(&self, idle: Duration, within: Span) {
+        let Some(within) = self.shared.namespace.to_service(within) else { return };
         let task = tasks::release_idle(Arc::clone(&self.shared), idle, within);
         let task = self.shared.world.spawn("lock-tidy", task);
         if let Some(before) = self.idle_release_task.lock().replace(task) {
@@ -310,6 +315,7 @@ impl Clerk {
         mode: Mode,
         deadline: Time,
     ) -> Result<Pin, Error> {
+        let (need, wish) = (self.shared.to_service(need)?, self.shared.to_service(wish)?);
         self.shared.acquire((need, wish, mode), true, deadline).await?.ok_or(Error::Deadline)
     }
 
@@ -333,6 +339,11 @@ impl Shared {
         self.state.lock().machine.end_reason.clone()
     }
 
+    fn to_service(&self, span: Span) -> Result<Span, Error> {
+        let outside = || Error::Protocol(format!("{span:?} is outside the session's namespace"));
+        self.namespace.to_service(span).ok_or_else(outside)
+    }
+
     fn end(self: &Arc<Self>, error: Error) {
         let effects = self.state.lock().machine.end(error);
         self.run(effects);
@@ -341,7 +352,7 @@ impl Shared {
     fn pinned(self: &Arc<Self>, pin: PinId, held: Held) -> Pin {
         let shared = Arc::clone(self);
         Pin::new(
-            held,
+            self.namespace.held_to_user(held),
             Box::new(move || {
                 let effects = shared.state.lock().machine.unpin(pin);
                 shared.run(effects);
@@ -454,14 +465,15 @@ impl Locks for Clerk {
     }
 
     fn held(&self, name: Name, mode: Mode) -> Option<Held> {
-        let now = self.shared.world.clock.now();
-        let held = self.shared.state.lock().machine.held.touch(name, now)?;
+        let (now, namespace) = (self.shared.world.clock.now(), self.shared.namespace);
+        let held = self.shared.state.lock().machine.held.touch(namespace.translate(name), now)?;
         let valid = self.shared.valid() || bug::is_enabled(Bug::PausedUsesGrant);
-        (held.mode >= mode && valid).then_some(held)
+        (held.mode >= mode && valid).then(|| namespace.held_to_user(held))
     }
 
     fn all_held(&self) -> Vec<Held> {
-        self.shared.state.lock().machine.held.all()
+        let all = self.shared.state.lock().machine.held.all();
+        all.into_iter().map(|held| self.shared.namespace.held_to_user(held)).collect()
     }
 
     fn newest(&self) -> Grant {
@@ -475,6 +487,7 @@ impl Locks for Clerk {
 
     async fn try_acquire(&self, need: Span, mode: Mode) -> Result<Option<Pin>, Error> {
         let deadline = self.shared.world.clock.now() + self.shared.acquire_timeout;
+        let need = self.shared.to_service(need)?;
         self.shared.acquire((need, need, mode), false, deadline).await
     }
 
@@ -484,12 +497,13 @@ impl Locks for Clerk {
         if !shared.check_lease() {
             return Err(shared.end_reason().unwrap_or(Error::Expired));
         }
+        let names: Vec<Name> = names.iter().map(|name| shared.namespace.translate(*name)).collect();
         let pending: Vec<_> = {
             let mut state = shared.state.lock();
             if let Some(error) = &state.machine.end_reason {
                 return Err(error.clone());
             }
-            let tickets = state.machine.hint(names, mode);
+            let tickets = state.machine.hint(&names, mode);
             let open = |ticket| {
                 let (sender, receiver) = oneshot::channel();
                 state.acquire_waiters.insert(ticket, sender);
@@ -512,7 +526,7 @@ impl Locks for Clerk {
     }
 
     async fn give_up(&self, span: Span) -> Result<(), Error> {
-        self.shared.give_up(span).await
+        self.shared.give_up(self.shared.to_service(span)?).await
     }
 
     async fn claim(
@@ -521,11 +535,12 @@ impl Locks for Clerk {
         wait_mode: WaitMode,
         cancel: BoxFuture<'_, ()>,
     ) -> Result<LockOutcome, Error> {
-        self.shared.claim(claim, wait_mode, cancel).await
+        let file = self.shared.namespace.translate(Name(claim.file)).0;
+        self.shared.claim(LockRequest { file, ..claim }, wait_mode, cancel).await
     }
 
     async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error> {
-        self.shared.sessions_without(name).await
+        self.shared.sessions_without(self.shared.namespace.translate(name)).await
     }
 
     fn report(&self, stats: String) {

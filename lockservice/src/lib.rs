@@ -34,13 +34,14 @@ pub use clerk::{
 #[doc(hidden)]
 pub use compat::*;
 pub use protocol::{
-    access::rules,
+    access::{VolumeNames, rules},
     advisory,
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message,
     name::{Grant, Held, Mode, Name, SessionId, Span},
-    remote::{self, Remote, adapter},
+    namespace::Namespace,
+    remote::{self, Remote, adapter, adapter_with_volumes},
     router::{Member, Router},
     service::{self, Service},
     shards,

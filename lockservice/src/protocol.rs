@@ -16,6 +16,7 @@ pub(crate) mod error;
 pub(crate) mod group;
 pub mod message;
 pub(crate) mod name;
+pub(crate) mod namespace;
 pub(crate) mod path;
 pub(crate) mod proto;
 pub mod remote;

@@ -87,9 +87,10 @@ pub trait Locks: Send + Sync {
         cancel: BoxFuture<'_, ()>,
     ) -> Result<LockOutcome, Error>;
 
-    /// The live sessions that do not hold `name`. Includes every such session that was opened
-    /// before the call. The service lists only the lowest [`crate::Table::MAX_LISTED_ROWS`] locks
-    /// of a shard, so for a higher name the result may include holders.
+    /// The live sessions of this namespace that do not hold `name`. Includes every such session that
+    /// was opened before the call. The service lists only the lowest
+    /// [`crate::Table::MAX_LISTED_ROWS`] locks of a shard, so for a higher name the result may
+    /// include holders.
     async fn sessions_without(&self, _name: Name) -> Result<Vec<SessionRow>, Error> {
         Err(Error::Protocol("this client cannot list sessions".to_owned()))
     }

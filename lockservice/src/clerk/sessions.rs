@@ -17,7 +17,11 @@ impl Shared {
             let owners = rows.locks.iter().filter(|row| row.span.contains(name));
             let holders: BTreeSet<_> =
                 owners.flat_map(|row| &row.owners).map(|owner| owner.session).collect();
-            sessions.retain(|row| row.live && !holders.contains(&row.session));
+            sessions.retain(|row| {
+                row.live
+                    && row.client.namespace() == self.namespace
+                    && !holders.contains(&row.session)
+            });
             Ok(sessions)
         };
         self.world.until(deadline, list).await.unwrap_or(Err(Error::Unreachable))

@@ -204,7 +204,9 @@ pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, ke
         let effects = shared.state.lock().machine.revoked(id);
         shared.run(effects);
     }
-    attached.holder.revoke(span, keep).await;
+    for span in shared.namespace.to_user(span) {
+        attached.holder.revoke(span, keep).await;
+    }
     if shared.abandoned.load(Ordering::Acquire) {
         return;
     }
@@ -227,6 +229,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
     let Some((held, seen)) = recovery::dead_session_locks(&shared, dead, held).await else {
         return;
     };
+    let held: Vec<Held> = held.into_iter().map(|it| shared.namespace.held_to_user(it)).collect();
     loop {
         if bug::is_enabled(Bug::RecoveredEarly) {
             break;

@@ -5,19 +5,25 @@
 
 pub(crate) mod registry;
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use tonic::Request;
 use wire::{
     auth::{Denied, GrantKind, Principal, Rule, Rules},
-    rights::{self, Access, MAX_NODE, OPERATORS, READERS, SessionOwner, WRITERS},
+    rights::{self, Access, MAIN_VOLUME, MAX_NODE, OPERATORS, READERS, SessionOwner, WRITERS},
 };
 
 use crate::protocol::{
-    message::GroupCommand,
+    message::{GroupCommand, LockOp},
     name::SessionId,
+    namespace::Namespace,
     proto::{
         lock_service_server::SERVICE_NAME as LOCKS, registry_server::SERVICE_NAME as REGISTRY,
     },
 };
+
+/// Returns the name of the volume whose locks are in a namespace other than the default one.
+pub type VolumeNames = Arc<dyn Fn(Namespace) -> Option<String> + Send + Sync>;
 
 /// The grants that may have a session. A coordinator needs one to change the registry.
 const SESSION_HOLDERS: &[GrantKind] = &[
@@ -58,9 +64,53 @@ impl SessionId {
     }
 }
 
-/// The owner of a session that `principal` opens.
-pub(crate) fn session_owner(principal: &Principal) -> Result<SessionOwner, Denied> {
-    SessionOwner::new(principal.node, Access::of(principal)).ok_or_else(|| {
+/// The level that `principal` has in `namespace`, or why it has none.
+fn access_in(
+    principal: &Principal,
+    namespace: Namespace,
+    names: &VolumeNames,
+) -> Result<Access, Denied> {
+    if principal.has(GrantKind::Admin) {
+        return Ok(Access::Admin);
+    }
+    let name = if namespace.0 == 0 { Some(MAIN_VOLUME.to_owned()) } else { names(namespace) };
+    let name =
+        name.ok_or_else(|| Denied("this coordinator does not know the volume".to_owned()))?;
+    rights::require_volume(principal, &name, Access::ReadOnly)?;
+    Ok(Access::on_volume(principal, &name).unwrap_or(Access::ReadOnly))
+}
+
+/// Checks that `principal` asks only for locks of volumes that it may use at the level of `session`.
+pub(crate) fn check_namespaces(
+    principal: &Principal,
+    (session, ops): (SessionId, &[LockOp]),
+    names: &VolumeNames,
+) -> Result<(), Denied> {
+    if principal.has(GrantKind::Admin) {
+        return Ok(());
+    }
+    let denied = || Denied(format!("{principal} may not take these locks of another volume"));
+    for namespace in ops.iter().flat_map(LockOp::namespaces).collect::<BTreeSet<_>>() {
+        let access = access_in(principal, namespace.ok_or_else(denied)?, names)?;
+        if access == Access::ReadOnly && !session.is_read_only() {
+            return Err(denied());
+        }
+    }
+    Ok(())
+}
+
+/// The owner of a session that `principal` opens in `namespace`. Every node may have a session in
+/// the default namespace, because the registry needs one.
+pub(crate) fn session_owner(
+    principal: &Principal,
+    namespace: Namespace,
+    names: &VolumeNames,
+) -> Result<SessionOwner, Denied> {
+    let access = match access_in(principal, namespace, names) {
+        Err(_) if namespace.0 == 0 => Access::ReadOnly,
+        access => access?,
+    };
+    SessionOwner::new(principal.node, access).ok_or_else(|| {
         Denied(format!(
             "{principal} cannot open a session: issue it a certificate with a node number of at \
              most {MAX_NODE}"

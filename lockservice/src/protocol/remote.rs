@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 use world::{Address, Time, World};
 
 use crate::protocol::{
-    access,
+    access::{self, VolumeNames},
     convert::{
         DecodeError, decode_client, decode_event, decode_lock_ops, decode_lock_rows,
         decode_session_id, decode_session_row,
@@ -346,12 +346,23 @@ impl Service for Remote {
 pub struct Adapter {
     world: World,
     service: Arc<dyn Service>,
+    names: VolumeNames,
 }
 
 /// Wraps `service` for registration with the coordinator's [`wire::Server`].
 #[must_use]
 pub fn adapter(world: &World, service: Arc<dyn Service>) -> LockServiceServer<Adapter> {
-    wire::limits!(LockServiceServer::new(Adapter { world: world.clone(), service }))
+    adapter_with_volumes(world, service, Arc::new(|_| None))
+}
+
+/// Like [`adapter`]. On a secured cluster, `names` lets nodes use the volumes of their grants.
+#[must_use]
+pub fn adapter_with_volumes(
+    world: &World,
+    service: Arc<dyn Service>,
+    names: VolumeNames,
+) -> LockServiceServer<Adapter> {
+    wire::limits!(LockServiceServer::new(Adapter { world: world.clone(), service, names }))
 }
 
 impl Adapter {
@@ -390,7 +401,7 @@ impl LockService for Adapter {
         let client = required(open.client).and_then(decode_client).map_err(invalid_request)?;
         let opened = match principal {
             Some(principal) => {
-                let owner = access::session_owner(&principal)?;
+                let owner = access::session_owner(&principal, client.namespace(), &self.names)?;
                 self.service.open_owned(client, open.replace, owner, self.deadline()).await
             }
             None => self.service.open(client, open.replace, self.deadline()).await,
@@ -402,9 +413,12 @@ impl LockService for Adapter {
 
     async fn request(&self, request: Request<proto::Batch>) -> RpcResult<proto::Done> {
         access::check_session(&request, request.get_ref().session)?;
-        let batch = request.into_inner();
+        let (principal, batch) = (wire::principal(&request), request.into_inner());
         let session = decode_session_id(batch.session).map_err(invalid_request)?;
         let asks = decode_lock_ops(batch.asks).map_err(invalid_request)?;
+        if let Some(principal) = principal {
+            access::check_namespaces(&principal, (session, &asks), &self.names)?;
+        }
         let service = self.shard(batch.shard)?;
         done(service.request(session, Seq(batch.seq), &asks, self.deadline()).await)
     }

@@ -59,7 +59,7 @@ impl Table {
         }
         self.advisory.check(|session| self.is_live(session)).map_err(InvariantViolation)?;
         self.tree.check(|session| self.is_live(session)).map_err(InvariantViolation)?;
-        let able = self.sessions.values().any(|row| row.state == State::Live && row.client.able);
+        let able = self.sessions.values().filter(|row| row.state == State::Live && row.client.able);
         for (session, row) in &self.sessions {
             match row.state {
                 State::Dead { recoverer: Some(by) } if !self.is_known(by) => {
@@ -67,7 +67,9 @@ impl Table {
                         "the recoverer of {session:?} has ended"
                     )));
                 }
-                State::Dead { recoverer: None } if able => {
+                State::Dead { recoverer: None }
+                    if able.clone().any(|it| it.client.namespace() == row.client.namespace()) =>
+                {
                     return Err(InvariantViolation(format!("{session:?} is not being recovered")));
                 }
                 State::Live | State::Dead { .. } | State::Ended => {}

@@ -4,7 +4,7 @@ use wire::rights::{Access, SessionOwner};
 
 use super::{State, Table};
 use crate::{
-    protocol::{message::Acquire, name::SessionId},
+    protocol::{message::Acquire, name::SessionId, namespace::Namespace},
     registry::{Op, Query, QueryKind},
 };
 
@@ -16,6 +16,12 @@ impl Table {
             State::Dead { recoverer } => recoverer,
             State::Live | State::Ended => None,
         }
+    }
+
+    /// The namespace of a session that the home shard knows.
+    #[must_use]
+    pub fn namespace_of(&self, session: SessionId) -> Option<Namespace> {
+        self.sessions.get(&session).map(|row| row.client.namespace())
     }
 
     /// Whether other sessions hold locks that conflict with `request`, and all are read-only.

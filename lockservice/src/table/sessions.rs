@@ -142,8 +142,8 @@ impl Table {
         self.grant_waiters(&freed);
     }
 
-    /// Assigns each dead session without a recoverer to the eligible live session with the fewest
-    /// recoveries.
+    /// Assigns each dead session without a recoverer to the eligible live session of its
+    /// namespace with the fewest recoveries.
     fn assign_recoverers(&mut self) {
         let unassigned: Vec<SessionId> = self
             .sessions
@@ -159,10 +159,15 @@ impl Table {
             .map(|(&session, _)| session)
             .collect();
         for dead in unassigned {
+            let namespace = self.namespace_of(dead);
             let recoverer = self
                 .sessions
                 .iter()
                 .filter(|(_, row)| row.state == State::Live && row.client.able)
+                .filter(|(_, row)| {
+                    Some(row.client.namespace()) == namespace
+                        || bug::is_enabled(Bug::RecovererOfOtherVolume)
+                })
                 .map(|(&able, _)| able)
                 .min_by_key(|able| (self.recovering(*able).count(), *able));
             if let Some(row) = self.sessions.get_mut(&dead) {

@@ -312,6 +312,19 @@ fn next_eligible_session_recovers() {
 }
 
 #[test]
+fn only_a_session_of_the_namespace_recovers() {
+    let mut fixture = Fixture::new(1);
+    let owner = |number| crate::Namespace(number).owner("v", "mount");
+    let dead = fixture.open(&owner(7), true, false);
+    fixture.open(&owner(8), true, false);
+    fixture.run(Command::Expire(dead));
+    fixture.run(Command::Expire(A));
+    assert_eq!([dead, A].map(|session| fixture.table.recoverer_of(session)), [None, None]);
+    let next = fixture.open(&owner(7), true, false);
+    assert_eq!([dead, A].map(|session| fixture.table.recoverer_of(session)), [Some(next), None]);
+}
+
+#[test]
 fn dead_recoverer_is_recovered_first() {
     let mut fixture = Fixture::new(3);
     fixture.run(Command::Expire(A));

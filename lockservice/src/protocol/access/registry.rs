@@ -5,8 +5,8 @@
 //! | `/cluster` | nobody; `/cluster/tokens` is also hidden from all others |
 //! | `/mounts/SESSION` | the session's node |
 //! | `/workers/ID` | worker `ID` |
-//! | `/mapreduce` | workers and job submitters |
-//! | `/job-submitters` | workers |
+//! | `/mapreduce`, `/mapreduce-VOLUME` | workers and job submitters of the volume |
+//! | `/job-submitters`, `/job-submitters-VOLUME` | workers of the volume |
 //! | any other | every node that may change the volume |
 //!
 //! The lock table protects ephemeral nodes from other nodes, because their owners can change until
@@ -15,7 +15,7 @@
 use wire::{
     NodeId,
     auth::{Denied, Grant, GrantKind, Principal},
-    rights::{self, JOB_RUNNERS, OPERATORS, READERS, WRITERS},
+    rights::{self, Access, JOB_RUNNERS, MAIN_VOLUME, OPERATORS, READERS, WRITERS},
 };
 
 use crate::protocol::{
@@ -58,10 +58,22 @@ pub(crate) fn check_change(principal: &Principal, op: &Op) -> Result<(), Denied>
         ["mounts", name] if is_member_op(op) && is_own_session(name) => Ok(()),
         ["workers", name] if is_member_op(op) && is_own_worker(name) => Ok(()),
         ["cluster" | "mounts" | "workers", ..] => principal.require(OPERATORS, &action),
-        ["mapreduce", ..] => principal.require(JOB_RUNNERS, &action),
-        ["job-submitters", ..] => principal.require(&[GrantKind::Worker], &action),
+        [root, ..] if let Some(volume) = volume_of(root, "mapreduce") => {
+            principal.require(JOB_RUNNERS, &action)?;
+            rights::require_volume(principal, volume, Access::ReadWrite)
+        }
+        [root, ..] if let Some(volume) = volume_of(root, "job-submitters") => {
+            principal.require(&[GrantKind::Worker], &action)?;
+            rights::require_volume(principal, volume, Access::ReadWrite)
+        }
         _ => principal.require(WRITERS, &action),
     }
+}
+
+/// The volume that the top node `root` belongs to, if it is `name` or `name-VOLUME`.
+fn volume_of<'a>(root: &'a str, name: &str) -> Option<&'a str> {
+    let rest = root.strip_prefix(name)?;
+    if rest.is_empty() { Some(MAIN_VOLUME) } else { rest.strip_prefix('-') }
 }
 
 /// Parses a number that has no sign and no leading zeros.
