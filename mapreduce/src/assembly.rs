@@ -107,6 +107,20 @@ pub async fn start_local_workers(
     (scratch, count): (&Path, u32),
     programs: JobRegistry,
 ) -> Result<Vec<Arc<Worker>>, Error> {
+    let options = WorkerOptions::default();
+    start_local_workers_with(world, cluster, (scratch, count), (programs, options)).await
+}
+
+/// Like [`start_local_workers`], with optional settings.
+///
+/// # Errors
+/// As for [`Worker::open`].
+pub async fn start_local_workers_with(
+    world: &World,
+    cluster: &Cluster,
+    (scratch, count): (&Path, u32),
+    (programs, options): (JobRegistry, WorkerOptions),
+) -> Result<Vec<Arc<Worker>>, Error> {
     let mut workers = Vec::new();
     for number in 0..count {
         let name = format!("worker-{number}");
@@ -117,7 +131,7 @@ pub async fn start_local_workers(
             memory: ATTEMPT_MEMORY,
             programs: programs.clone(),
         };
-        workers.push(Worker::open(world, cluster, config).await?);
+        workers.push(Worker::open_with(world, cluster, config, options.clone()).await?);
     }
     Ok(workers)
 }

@@ -55,7 +55,7 @@ pub use api::{
     JobFactory, JobRegistry, Key, KeyValueLines, Lines, Mapper, NextValue, OutputFormat,
     Partitioner, Raw, Record, Reducer, Scratch, SumReducer, Text, TextLines, Values, WholeFile,
 };
-pub use assembly::{check_local_workers, run_local, start_local_workers};
+pub use assembly::{check_local_workers, run_local, start_local_workers, start_local_workers_with};
 pub use coordinator::{
     job::{Submission, Summary, Watch, WorkerSet, run, run_with_discovery, upload_path},
     output::Upload,
@@ -69,7 +69,7 @@ pub use data::{
 pub use error::Error;
 pub use protocol::{
     cluster::Cluster,
-    election::{Candidacy, Election, Orphan, Term},
+    election::{Candidacy, Election, Orphan, Term, VolumeElection},
     options::{FileToShip, Options, USAGE as STREAMING_USAGE, parse as streaming_options},
     peers::{Peers, WorkerAddress},
     progress::{

@@ -221,6 +221,10 @@ impl Worker {
     ) -> Result<TaskContext, Error> {
         let spec = JobSpec::decode(spec)?;
         spec.check()?;
+        let (wanted, own) = (spec.volume(), self.options.volume());
+        if wanted != own {
+            return Err(Error::Spec(format!("this worker serves volume {own}, not {wanted}")));
+        }
         let native = match &spec.program {
             Program::Streaming(_) => None,
             Program::Native { name, arguments } => {

@@ -15,13 +15,15 @@ use lockservice::{
         recipes::{self, Candidate, Members},
     },
 };
+use wire::rights::MAIN_VOLUME;
 
 use super::peers::WorkerAddress;
 use crate::error::Error;
 
 /// Registry path under which each job has a node.
 const ROOT: &str = "/mapreduce";
-/// Registry path under which each worker has a node. The data is JSON, with the address in `what`.
+/// Registry path under which each worker has a node. The data is JSON, with the address in `what`,
+/// and any volume but the main one in `volume`.
 const WORKERS: &str = "/workers";
 /// Registry path under which workers record who submitted each job.
 const SUBMITTERS: &str = "/job-submitters";
@@ -125,32 +127,85 @@ fn path(text: &str) -> Result<NodePath, Error> {
     NodePath::new(text).map_err(|error| Error::Election(error.to_string()))
 }
 
+/// The elections of one volume's jobs, in the registry.
+pub struct VolumeElection {
+    registry: Registry,
+    volume: String,
+}
+
+impl VolumeElection {
+    /// The elections of the volume `name`. A [`Registry`] by itself holds those of the main volume.
+    #[must_use]
+    pub fn new(registry: Registry, name: &str) -> Self {
+        Self { registry, volume: name.to_owned() }
+    }
+
+    fn of_main_volume(registry: &Registry) -> Self {
+        Self::new(registry.clone(), MAIN_VOLUME)
+    }
+
+    /// This volume's counterpart of `root`, followed by `rest`.
+    fn path(&self, root: &str, rest: &str) -> Result<NodePath, Error> {
+        match self.volume.as_str() {
+            MAIN_VOLUME => path(&format!("{root}{rest}")),
+            volume => path(&format!("{root}-{volume}{rest}")),
+        }
+    }
+}
+
 #[async_trait]
 impl Election for Registry {
     async fn stand(&self, job: u64, name: &str, output: &str) -> Result<Box<dyn Candidacy>, Error> {
-        let (root, node) = (path(ROOT)?, path(&format!("{ROOT}/{job:016x}"))?);
-        self.ensure(&root).await.map_err(|error| failed(&error))?;
-        // The node holds the output path from its creation, so any worker can resume the job.
-        match self.create(&node, output.as_bytes().to_vec(), CreateOptions::default()).await {
-            Ok(_) | Err(lockservice::Error::Node { why: NodeError::Exists, .. }) => {}
-            Err(error) => return Err(failed(&error)),
-        }
-        let election = recipes::Election::new(self, node.clone());
-        let candidate =
-            election.campaign(name.as_bytes().to_vec()).await.map_err(|error| failed(&error))?;
-        Ok(Box::new(RegistryCandidacy { registry: self.clone(), node, candidate }))
+        VolumeElection::of_main_volume(self).stand(job, name, output).await
     }
 
     async fn orphans(&self) -> Result<Vec<Orphan>, Error> {
-        let root = path(ROOT)?;
+        VolumeElection::of_main_volume(self).orphans().await
+    }
+
+    async fn workers(&self, seen: Option<u64>) -> Result<Option<(u64, Vec<WorkerAddress>)>, Error> {
+        VolumeElection::of_main_volume(self).workers(seen).await
+    }
+
+    async fn submitter(&self, job: u64, claim: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, Error> {
+        VolumeElection::of_main_volume(self).submitter(job, claim).await
+    }
+
+    async fn prune_submitters(&self) -> Result<(), Error> {
+        VolumeElection::of_main_volume(self).prune_submitters().await
+    }
+}
+
+#[async_trait]
+impl Election for VolumeElection {
+    async fn stand(&self, job: u64, name: &str, output: &str) -> Result<Box<dyn Candidacy>, Error> {
+        let (root, node) = (self.path(ROOT, "")?, self.path(ROOT, &format!("/{job:016x}"))?);
+        self.registry.ensure(&root).await.map_err(|error| failed(&error))?;
+        // The node holds the output path from its creation, so any worker can resume the job.
+        match self
+            .registry
+            .create(&node, output.as_bytes().to_vec(), CreateOptions::default())
+            .await
+        {
+            Ok(_) | Err(lockservice::Error::Node { why: NodeError::Exists, .. }) => {}
+            Err(error) => return Err(failed(&error)),
+        }
+        let election = recipes::Election::new(&self.registry, node.clone());
+        let candidate =
+            election.campaign(name.as_bytes().to_vec()).await.map_err(|error| failed(&error))?;
+        Ok(Box::new(RegistryCandidacy { registry: self.registry.clone(), node, candidate }))
+    }
+
+    async fn orphans(&self) -> Result<Vec<Orphan>, Error> {
+        let root = self.path(ROOT, "")?;
         let mut orphans = Vec::new();
-        for name in self.children(&root).await.map_err(|error| failed(&error))? {
+        for name in self.registry.children(&root).await.map_err(|error| failed(&error))? {
             let Ok(job) = u64::from_str_radix(&name, 16) else { continue };
-            let node = path(&format!("{ROOT}/{name}"))?;
-            if !self.children(&node).await.map_err(|error| failed(&error))?.is_empty() {
+            let node = self.path(ROOT, &format!("/{name}"))?;
+            if !self.registry.children(&node).await.map_err(|error| failed(&error))?.is_empty() {
                 continue;
             }
-            let found = self.get(&node).await.map_err(|error| failed(&error))?;
+            let found = self.registry.get(&node).await.map_err(|error| failed(&error))?;
             // Nodes created by older releases have no output path.
             let output = found.and_then(|node| String::from_utf8(node.data.to_vec()).ok());
             let output = output.filter(|output| !output.is_empty());
@@ -161,43 +216,53 @@ impl Election for Registry {
 
     async fn workers(&self, seen: Option<u64>) -> Result<Option<(u64, Vec<WorkerAddress>)>, Error> {
         let root = path(WORKERS)?;
-        let stat = self.exists(&root).await.map_err(|error| failed(&error))?;
+        let stat = self.registry.exists(&root).await.map_err(|error| failed(&error))?;
         let version = stat.map(|stat| stat.children_version);
         let Some(version) = version.filter(|version| Some(*version) != seen) else {
             return Ok(None);
         };
-        let members = Members::new(self, root).list().await.map_err(|error| failed(&error))?;
+        let members =
+            Members::new(&self.registry, root).list().await.map_err(|error| failed(&error))?;
         let addresses = members.iter().filter_map(|(_, data)| {
             let info: serde_json::Value = serde_json::from_slice(data).ok()?;
             let address: world::Address = info["what"].as_str()?.parse().ok()?;
-            (!address.is_wildcard()).then(|| WorkerAddress::from(&address))
+            let volume = info["volume"].as_str().unwrap_or(MAIN_VOLUME);
+            (volume == self.volume && !address.is_wildcard()).then(|| WorkerAddress::from(&address))
         });
         Ok(Some((version, addresses.collect())))
     }
 
     async fn submitter(&self, job: u64, claim: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, Error> {
-        let node = path(&format!("{SUBMITTERS}/{job:016x}"))?;
+        let node = self.path(SUBMITTERS, &format!("/{job:016x}"))?;
         if let Some(claim) = claim {
-            self.ensure(&path(SUBMITTERS)?).await.map_err(|error| failed(&error))?;
-            match self.create(&node, claim, CreateOptions::default()).await {
+            self.registry
+                .ensure(&self.path(SUBMITTERS, "")?)
+                .await
+                .map_err(|error| failed(&error))?;
+            match self.registry.create(&node, claim, CreateOptions::default()).await {
                 Ok(_) | Err(lockservice::Error::Node { why: NodeError::Exists, .. }) => {}
                 Err(error) => return Err(failed(&error)),
             }
         }
-        self.sync().await.map_err(|error| failed(&error))?;
-        let found = self.get(&node).await.map_err(|error| failed(&error))?;
+        self.registry.sync().await.map_err(|error| failed(&error))?;
+        let found = self.registry.get(&node).await.map_err(|error| failed(&error))?;
         Ok(found.map(|node| node.data.to_vec()))
     }
 
     async fn prune_submitters(&self) -> Result<(), Error> {
         // A job's election node is created before its record, so the records are listed first.
-        let records = self.children(&path(SUBMITTERS)?).await.map_err(|error| failed(&error))?;
+        let records = self
+            .registry
+            .children(&self.path(SUBMITTERS, "")?)
+            .await
+            .map_err(|error| failed(&error))?;
         if records.is_empty() {
             return Ok(());
         }
-        let jobs = self.children(&path(ROOT)?).await.map_err(|error| failed(&error))?;
+        let jobs =
+            self.registry.children(&self.path(ROOT, "")?).await.map_err(|error| failed(&error))?;
         for name in records.iter().filter(|name| !jobs.contains(name)) {
-            match self.delete(&path(&format!("{SUBMITTERS}/{name}"))?, None).await {
+            match self.registry.delete(&self.path(SUBMITTERS, &format!("/{name}"))?, None).await {
                 Ok(()) | Err(lockservice::Error::Node { why: NodeError::NoNode, .. }) => {}
                 Err(error) => return Err(failed(&error)),
             }

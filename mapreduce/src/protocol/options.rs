@@ -90,6 +90,7 @@ struct RawOptions {
     give: Vec<FileToShip>,
     local: bool,
     cluster: Option<String>,
+    volume: Option<String>,
     page: Option<String>,
     json: bool,
     verbose: bool,
@@ -315,7 +316,8 @@ impl RawOptions {
         let page = self.page.as_deref().map(str::parse).transpose();
         let page = page.map_err(|_| usage("--page needs a port number"))?;
         let ignored = self.ignored();
-        let Self { local, cluster, json, verbose, .. } = self;
+        let Self { local, cluster, volume, json, verbose, .. } = self;
+        let spec = volume.iter().fold(spec, |spec, name| spec.with_volume(name));
         Ok(Options { spec, give, local, cluster, page, json, verbose, ignored })
     }
 }

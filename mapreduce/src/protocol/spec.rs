@@ -2,6 +2,7 @@
 
 pub(crate) mod encoding;
 mod formats;
+mod volume;
 
 use std::{collections::BTreeMap, time::Duration};
 

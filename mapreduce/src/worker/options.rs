@@ -14,9 +14,21 @@ pub struct WorkerOptions {
     pub(crate) task_user: Option<UserIds>,
     pub(crate) task_dir: Option<PathBuf>,
     pub(crate) mounts: Option<Arc<MountLister>>,
+    volume: Option<String>,
 }
 
 impl WorkerOptions {
+    /// Says that the worker's file system is the volume `name`, and not the main one. The worker
+    /// refuses the jobs of other volumes, and callers that may not change this one.
+    #[must_use]
+    pub fn with_volume(self, name: &str) -> Self {
+        Self { volume: Some(name.to_owned()), ..self }
+    }
+
+    pub(crate) fn volume(&self) -> &str {
+        self.volume.as_deref().unwrap_or(wire::rights::MAIN_VOLUME)
+    }
+
     /// Distrusts what the submitter of a job can influence. The worker resolves each input path
     /// itself, binds each job to one user, and resumes only journals that match the submission.
     #[must_use]

@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
+use wire::{
+    auth::Denied,
+    rights::{self, Access},
+};
 
 use super::{Worker, admission};
 use crate::{
@@ -52,11 +56,17 @@ fn spec_user(spec: &[u8]) -> Option<User> {
 }
 
 impl Server {
+    /// Checks that the caller may change this worker's volume.
+    fn check_volume<T>(&self, request: &Request<T>) -> Result<(), Denied> {
+        let Some(caller) = wire::principal(request) else { return Ok(()) };
+        rights::require_volume(&caller, self.0.options.volume(), Access::ReadWrite)
+    }
+
     /// Checks that the caller may act for the user of `job`, if this worker knows the job.
     fn check_job<T>(&self, request: &Request<T>, job: u64) -> Result<(), Status> {
+        self.check_volume(request)?;
         let Some(user) = self.0.store.user(job) else { return Ok(()) };
-        let denied =
-            |_| wire::auth::Denied(format!("job {job:016x} belongs to another user")).into();
+        let denied = |_| Denied(format!("job {job:016x} belongs to another user")).into();
         check_user(request, |_| Some(user)).map_err(denied)
     }
 }
@@ -68,6 +78,7 @@ impl Workers for Server {
     }
 
     async fn map(&self, request: Request<MapRequest>) -> Result<Response<MapReply>, Status> {
+        self.check_volume(&request)?;
         if let Err(reason) = check_user(&request, |request| spec_user(&request.spec)) {
             return Ok(Response::new(MapReply::fatal(&reason)));
         }
@@ -78,6 +89,7 @@ impl Workers for Server {
         &self,
         request: Request<ReduceRequest>,
     ) -> Result<Response<ReduceReply>, Status> {
+        self.check_volume(&request)?;
         if let Err(reason) = check_user(&request, |request| spec_user(&request.spec)) {
             return Ok(Response::new(ReduceReply::fatal(&reason)));
         }
@@ -90,6 +102,7 @@ impl Workers for Server {
     }
 
     async fn fetch(&self, request: Request<FetchRequest>) -> Result<Response<FetchReply>, Status> {
+        self.check_volume(&request)?;
         self.0.fetch(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
@@ -103,6 +116,7 @@ impl Workers for Server {
     }
 
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingReply>, Status> {
+        self.check_volume(&request)?;
         let user = |request: &PingRequest| Some(Submitter::decode(&request.submitter)?.user);
         if let Err(reason) = check_user(&request, user) {
             return Ok(Response::new(PingReply::refusal(&reason)));

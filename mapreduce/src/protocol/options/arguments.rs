@@ -36,6 +36,7 @@ generic options
 Plumeria options
   --local               run on local paths, without a cluster
   --cluster CLUSTER     the cluster to use, if the paths do not identify it
+  --volume NAME         the volume, whose paths then need no mount
   --page PORT           serve a status page on localhost
   --json                print the result as JSON";
 
@@ -122,6 +123,7 @@ impl RawOptions {
             "-io" => &mut self.io,
             "-numReduceTasks" | "-numreducetasks" => &mut self.reduces,
             "--cluster" => &mut self.cluster,
+            "--volume" => &mut self.volume,
             "--page" => &mut self.page,
             _ if option.starts_with('-') => {
                 return Err(usage(format_args!("unknown streaming option {option}")));

@@ -41,6 +41,7 @@ impl JobSpec {
         let has_escapes = |path: &String| *fs::path::unescape(path) != *path.as_bytes();
         let is_required = self.properties.contains_key(REQUIRED_VERSION)
             || self.has_format_settings()
+            || self.volume() != wire::rights::MAIN_VOLUME
             || has_escapes(&self.output);
         if is_required { SPEC_VERSION } else { 0 }
     }
@@ -87,6 +88,7 @@ mod tests {
         for spec in [
             JobSpec::default().with_output_codec(Codec::Zstd),
             JobSpec::default().with_raw_input(),
+            JobSpec::default().with_volume("other"),
             JobSpec::default().with_lines_per_map(1.try_into().unwrap()),
             JobSpec { output: fs::path::escape(b"/caf\xe9").into(), ..JobSpec::default() },
         ] {
