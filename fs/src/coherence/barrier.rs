@@ -126,8 +126,8 @@ impl Fs {
             && (is_checkpointed || bug::is_enabled(Bug::SnapshotUnflushed))
     }
 
-    /// Stops the file system as a lost lease would, because the volume is about to be reverted. A
-    /// mount then reconnects, and a worker restarts.
+    /// Stops the file system as a lost lease would, because the volume is about to be reverted or
+    /// deleted, and closes the session. A mount then reconnects, and a worker restarts.
     pub(super) async fn leave_for_revert(&self) {
         {
             let state = self.state.lock();
@@ -135,8 +135,9 @@ impl Fs {
                 return;
             }
         }
-        tracing::warn!("the volume is being reverted to a snapshot; dropping all cached state");
+        tracing::warn!("the volume is being reverted or deleted; dropping all cached state");
         self.release_barrier().await;
+        let is_checkpointed = self.state.lock().status.check().is_ok();
         self.fail(Error::Expired);
         // Recovering this session would write to these segments, possibly during the revert.
         let held = self.locks.all_held().into_iter().map(|held| held.span);
@@ -144,6 +145,11 @@ impl Fs {
             if self.locks.give_up(span).await.is_err() {
                 return self.locks.abandon();
             }
+        }
+        if is_checkpointed {
+            // Closing waits for this revocation. If it fails, the session expires with its lease.
+            let locks = std::sync::Arc::clone(&self.locks);
+            self.world.spawn("close after eviction", async move { drop(locks.close().await) });
         }
     }
 }
