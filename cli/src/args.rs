@@ -127,7 +127,7 @@ pub(crate) enum Command {
     /// List, add, configure, drain, remove and scrub block servers.
     #[command(subcommand)]
     Server(ServerCommand),
-    /// List volumes, create and export raw ones, or change the number of replicas.
+    /// List, create, clone, delete and export volumes, or change the number of replicas.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Take, list, delete and schedule snapshots, or revert to one.
@@ -493,15 +493,19 @@ pub(crate) enum VolumeCommand {
     Ls(Cluster),
     /// Set the number of replicas, and wait until every block has that many.
     Replicas(VolumeReplicas),
-    /// Create a raw volume: a sparse, replicated disk without a file system.
+    /// Create an empty file system, or with --size a raw disk.
     Create(volume::Create),
+    /// Create a writable copy of a volume or its snapshot. It takes no space until it changes.
+    Clone(volume::CloneVolume),
+    /// Delete a volume for good. Refused while it is mounted or exported.
+    ///
+    /// Its clones stay, its workers exit, and its space is freed in the background.
+    Delete(volume::Delete),
     /// Serve a raw volume over NBD, until SIGINT or SIGTERM.
     ///
     /// A volume has one writable export at a time. If the previous one was killed, the command waits
     /// until its lease has ended and it is fenced.
     Export(volume::Export),
-    /// Take or delete a snapshot of a raw volume. Taking one is refused while it has a writer.
-    Snapshot(volume::TakeSnapshot),
 }
 
 #[derive(Args, Debug)]

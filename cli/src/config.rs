@@ -3,12 +3,13 @@
 //! unless it states a default.
 
 mod check;
+mod locate;
 mod paths;
 mod syntax;
 #[cfg(test)]
 mod tests;
 
-use std::{io::ErrorKind, path::Path, path::PathBuf, time::Duration};
+use std::{path::Path, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use world::Address;
@@ -55,6 +56,9 @@ pub(crate) struct Client {
     /// The cache of a mount or worker. Default: see [`Cache`].
     #[serde(default, skip_serializing_if = "Cache::is_default")]
     pub(crate) cache: Cache,
+    /// The volume that mounts, workers and commands use. Default: `"main"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) volume: Option<String>,
     /// The TLS settings. Default: none, which means plain TCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tls: Option<Tls>,
@@ -281,59 +285,6 @@ pub(crate) fn write<T: Serialize>(path: &Path, value: &T) -> Outcome {
     let text =
         toml::to_string(value).or_fail(Kind::Failed, || "cannot encode a configuration".into())?;
     std::fs::write(path, text).or_fail(Kind::Failed, || format!("cannot write {}", path.display()))
-}
-
-impl Client {
-    /// Reads the configuration of the cluster that `name` refers to: a data directory, a
-    /// configuration file, or a path inside a mount.
-    pub(crate) fn find(name: impl AsRef<Path>) -> Outcome<Self> {
-        let file = Self::locate(name.as_ref())?;
-        let mut client: Self = load(&file)?;
-        client.members_file.get_or_insert_with(|| file.with_added_extension("members"));
-        Ok(client)
-    }
-
-    /// The file that [`Client::find`] reads.
-    pub(crate) fn locate(path: &Path) -> Outcome<PathBuf> {
-        let name = path.display();
-        let generated = path.join("run/client.toml");
-        if generated.is_file() {
-            return Ok(generated);
-        }
-        if path.join("node.toml").is_file() {
-            return Ok(path.join("client.toml"));
-        }
-        // Any other file inside a mount stands for the cluster of that mount.
-        let is_toml = path.extension().is_some_and(|extension| extension == "toml");
-        if path.is_file() && (is_toml || read::<Self>(path).is_ok()) {
-            return Ok(path.to_owned());
-        }
-        if let Ok(path) = path.canonicalize()
-            && let Some(mounted) = crate::mount_table::containing(&path)?
-        {
-            return Ok(mounted.source);
-        }
-        if path.is_file() {
-            return Ok(path.to_owned());
-        }
-        if generated.metadata().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
-            return Err(Failure::usage(format!(
-                "cannot read {name}: permission denied (a data directory is private to its owner)"
-            )));
-        }
-        if path.join("plumeria.toml").is_file() {
-            let message = format!(
-                "the cluster in {name} is not running: start it with `plumeria dev {name} MOUNTPOINT`"
-            );
-            return Err(Failure::new(Kind::Unreachable, message));
-        }
-        let problem = if path.exists() { "is not a cluster" } else { "does not exist" };
-        let message = format!(
-            "{path:?} {problem}: pass a data directory of `plumeria dev`, a client \
-             configuration file, or a path inside a mount"
-        );
-        Err(Failure::usage(message))
-    }
 }
 
 mod text {

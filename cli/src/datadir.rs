@@ -135,6 +135,7 @@ impl DataDir {
         };
         Client {
             tls: None,
+            volume: None,
             cluster: self.layout.cluster,
             lease: self.layout.lease,
             coordinators: peers("c", &mut (1..=u64::from(self.layout.coordinators))),

@@ -24,6 +24,8 @@ pub(crate) struct MountOptions {
     pub(crate) nonempty: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
     pub(crate) http: Option<Address>,
+    /// The volume to mount instead of the configuration's.
+    pub(crate) volume: Option<String>,
     /// The snapshot to mount instead of the volume.
     pub(crate) snapshot: Option<String>,
     /// The directory of the volume to mount instead of its root.
@@ -44,6 +46,7 @@ impl Default for MountOptions {
             remount: false,
             nonempty: false,
             http: None,
+            volume: None,
             snapshot: None,
             subdir: None,
             without: Vec::new(),
@@ -129,6 +132,11 @@ impl MountOptions {
         match option.split_once('=') {
             Some(("http", address)) => {
                 self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
+            }
+            Some(("volume", name)) => {
+                let checked = wire::auth::check_volume_name(name);
+                checked.map_err(|rule| Failure::usage(format!("{}: {rule}", invalid())))?;
+                self.volume = Some(name.to_owned());
             }
             Some(("snapshot", name)) => self.snapshot = Some(name.to_owned()),
             Some(("subdir", "")) => {

@@ -13,7 +13,7 @@ use crate::failure::{Kind, OrFail as _, Outcome};
 pub(crate) struct MountEntry {
     /// The mount point.
     pub(crate) mountpoint: PathBuf,
-    /// The client configuration file of its cluster.
+    /// The client configuration file of its cluster, and `#NAME` if a volume was named.
     pub(crate) source: PathBuf,
 }
 

@@ -22,7 +22,6 @@ mod mounted;
 mod observer;
 mod raft_admin;
 mod raft_groups;
-mod raw_volume;
 mod reader;
 mod redundancy;
 mod reporting;
@@ -33,6 +32,7 @@ mod task_user;
 mod watchdog;
 mod worker;
 mod workers;
+mod writer_lock;
 
 use wire::{ClusterId, Identity, NodeId, Role, Versions};
 
@@ -53,7 +53,7 @@ pub(crate) use admin::{
     add_block_server, change, coordinators, current_client, map_view, servers, sessions,
 };
 pub(crate) use block::BlockServer;
-pub(crate) use connection::ClientIdentity;
+pub(crate) use connection::{ClientIdentity, tool_connector};
 pub(crate) use coordinator::{Coordinator, lock_dir, map_config};
 pub(crate) use embedded::Embedded;
 pub(crate) use endpoint::Endpoint;
@@ -65,7 +65,6 @@ pub(crate) use mounted::Mounted;
 pub(crate) use observer::{Contents, LEADER_TIMEOUT, Observation, Observer, session};
 pub(crate) use raft_admin::{Group, RaftAdmin, remove_coordinator};
 pub(crate) use raft_groups::{LOCKS, MAP, group_of, groups};
-pub(crate) use raw_volume::{LOCK_RAW_VOLUMES, RawVolume, tool_services};
 pub(crate) use reader::read_volume;
 pub(crate) use redundancy::count_incomplete;
 pub(crate) use reporting::{Endpoints, VERSION, wall_seconds};
@@ -73,4 +72,5 @@ pub(crate) use rows::{CoordinatorRow, ServerRow, SessionRow};
 pub(crate) use snapshot_mount::{serve_snapshot, snapshot_reporter};
 pub(crate) use survey::Survey;
 pub(crate) use worker::Worker;
-pub(crate) use workers::{KnownWorker, worker_addresses};
+pub(crate) use workers::{KnownWorker, known_workers_of, worker_addresses};
+pub(crate) use writer_lock::{LOCK_RAW_WRITER, WriterLock};

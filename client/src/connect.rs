@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::VirtualDisk;
+use blockstore::{
+    Fence, VirtualDisk,
+    client::{Client, ClientConfig},
+    snapshot::{Catalog, Command, MAIN_VOLUME, VolumeCommand},
+};
 use fs::{
     Fs, Recovery,
     layout::geometry::{LOCK_INODES, LOCK_VOLUME},
@@ -12,18 +16,20 @@ use lockservice::{Clerk, Locks as _, Mode, Name, Span, clerk, message::Kind};
 use world::{Task, Time, World};
 
 use crate::{
-    cluster::Cluster,
-    error::{Context as _, Error},
+    cluster::{Cluster, open_volume},
+    error::{Context as _, Error, map_error},
     hooks::{Hooks, NoHooks},
     status::{self, abort_if_suspended},
     volume,
+    volume_ref::VolumeRef,
 };
 
 /// An inode lock that has not been used for this long is released.
 const IDLE_LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const READ_ONLY_CERTIFICATE: &str = "this node's certificate allows only reading: mount with \
-    `-o ro`, or join with a token for the role `mount`";
+const READ_ONLY_CERTIFICATE: &str = "this node's certificate does not allow changing this volume: \
+    mount with `-o ro`, or join with a token for the role `mount` and for the volume";
 const READ_ONLY_AND_UNFORMATTED: &str = "the volume has no file system yet, and this node's \
     certificate allows only reading: first mount it on a node that may write";
 
@@ -52,13 +58,14 @@ pub struct Connector {
     pub(crate) cluster: Cluster,
     pub(crate) config: Config,
     pub(crate) hooks: Arc<dyn Hooks>,
+    pub(crate) volume: VolumeRef,
 }
 
 impl Connector {
-    /// A connector without hooks.
+    /// A connector for the main volume, without hooks.
     #[must_use]
     pub fn new(world: World, cluster: Cluster, config: Config) -> Self {
-        Self { world, cluster, config, hooks: Arc::new(NoHooks) }
+        Self { world, cluster, config, hooks: Arc::new(NoHooks), volume: VolumeRef::main() }
     }
 
     /// Calls `hooks` in every connection attempt, including reconnections.
@@ -67,12 +74,66 @@ impl Connector {
         Self { hooks, ..self }
     }
 
+    /// Works on `volume` instead.
+    #[must_use]
+    pub fn with_volume(self, volume: VolumeRef) -> Self {
+        Self { volume, ..self }
+    }
+
+    /// Works on the volume `name` instead. Looking up the main volume sends no request.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if there is no such volume, or if no coordinator answers.
+    pub async fn on_volume(self, name: &str) -> Result<Self, Error> {
+        let catalog = if name == MAIN_VOLUME { Arc::default() } else { self.catalog().await? };
+        Ok(self.with_volume(VolumeRef::find(&catalog, name)?))
+    }
+
+    /// The volume that this connector works on.
+    #[must_use]
+    pub const fn volume(&self) -> &VolumeRef {
+        &self.volume
+    }
+
+    /// The current catalog of volumes and snapshots.
+    ///
+    /// # Errors
+    /// If no coordinator answers.
+    pub async fn catalog(&self) -> Result<Arc<Catalog>, Error> {
+        let deadline = self.world.clock.now() + self.config.timeout;
+        self.cluster.map.catalog(deadline).await.map_err(map_error)
+    }
+
+    /// Changes the volume or its snapshots.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the change is not allowed, or if no coordinator answers.
+    pub async fn change_catalog(&self, command: Command) -> Result<Arc<Catalog>, Error> {
+        let deadline = self.world.clock.now() + self.config.timeout;
+        self.cluster.map.snapshot(self.volume.handle, command, deadline).await.map_err(map_error)
+    }
+
+    /// Opens a temporary session and the volume's disk, without a file system. The caller attaches
+    /// a holder, and closes the session.
+    ///
+    /// # Errors
+    /// The step that failed or timed out.
+    pub async fn open_tool(&self) -> Result<(Arc<Clerk>, Arc<Client>), Error> {
+        let session = self.config.session.clone();
+        let session = clerk::Config { kind: Kind::Tool, replace: false, ..session };
+        let clerk = self.open_session(session).await?;
+        let config = ClientConfig { deadline: self.config.timeout, ..self.disk_config(&clerk) };
+        let disk = self.open_client(config).await.inspect_err(|_| clerk.abandon())?;
+        Ok((clerk, disk))
+    }
+
     /// Opens a session and starts a file system under it. Formats the volume if it is new.
     ///
     /// # Errors
     /// [`Error::Refused`] if the volume map is suspended, the volume has lost its superblock, or
     /// this node's certificate does not allow the access; otherwise the step that failed or timed out.
     pub async fn connect(&self) -> Result<Connection, Error> {
+        self.volume.require_file_system()?;
         let (world, map) = (&self.world, &self.cluster.map);
         let (clerk, disk, deadline) = abort_if_suspended(world, map, self.open_volume()).await?;
         let fs = Fs::new(world.clone(), disk.clone(), clerk.clone(), self.config.fs.clone());
@@ -98,23 +159,33 @@ impl Connector {
     /// connection attempt.
     async fn open_volume(&self) -> Result<(Arc<Clerk>, Arc<dyn VirtualDisk>, Time), Error> {
         let clerk = self.open_session(self.config.session.clone()).await?;
+        let opened = self.open_formatted_disk(&clerk).await;
+        if matches!(opened, Err(Error::Refused(_) | Error::Failed { .. })) {
+            // The session has written nothing. If closing fails, it expires with its lease.
+            let deadline = self.world.clock.now() + self.config.timeout;
+            let _ = self.world.until(deadline, clerk.close()).await;
+        }
+        opened.map(|(disk, deadline)| (clerk, disk, deadline))
+    }
+
+    async fn open_formatted_disk(
+        &self,
+        clerk: &Clerk,
+    ) -> Result<(Arc<dyn VirtualDisk>, Time), Error> {
         let is_read_only = clerk.session().is_read_only();
         if is_read_only && !self.config.fs.read_only {
-            // If closing fails, the session expires with its lease.
-            let _ = clerk.close().await;
             return Err(Error::Refused(READ_ONLY_CERTIFICATE.to_owned()));
         }
-        let disk = self.open_disk(&clerk, self.config.local_host.clone()).await?;
+        let disk = self.open_disk(clerk, self.config.local_host.clone()).await?;
         let deadline = self.world.clock.now() + self.config.timeout;
         if is_read_only {
             if volume::is_blank(&disk).await? {
-                let _ = clerk.close().await;
                 return Err(Error::Refused(READ_ONLY_AND_UNFORMATTED.to_owned()));
             }
-            return Ok((clerk, disk, deadline));
+            return Ok((disk, deadline));
         }
         match self.world.until(deadline, self.ensure_formatted(&disk, deadline)).await {
-            Ok(formatted) => formatted.map(|()| (clerk, disk, deadline)),
+            Ok(formatted) => formatted.map(|()| (disk, deadline)),
             Err(timeout) => {
                 let context = status::explain_timeout(&self.world, &self.cluster.map).await;
                 Err(timeout).or_unreachable(&context)
@@ -122,11 +193,20 @@ impl Connector {
         }
     }
 
-    pub(crate) async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
+    async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
+        let config = clerk::Config { owner: self.volume.owner(&config.owner), ..config };
         let deadline = self.world.clock.now() + self.config.timeout;
         let clerk = self.cluster.open_session_until(&self.world, config, deadline).await?;
         self.hooks.session_opened(&clerk);
         Ok(clerk)
+    }
+
+    fn disk_config(&self, clerk: &Clerk) -> ClientConfig {
+        ClientConfig { volume: self.volume.handle, ..ClientConfig::new(Fence(clerk.session().0)) }
+    }
+
+    pub(crate) async fn open_client(&self, config: ClientConfig) -> Result<Arc<Client>, Error> {
+        open_volume(&self.world, &self.cluster.map, &self.cluster.block_servers, config).await
     }
 
     async fn open_disk(
@@ -134,7 +214,7 @@ impl Connector {
         clerk: &Clerk,
         local_host: Option<String>,
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
-        let open = self.cluster.open_disk(&self.world, clerk.session(), local_host);
+        let open = self.open_client(ClientConfig { near: local_host, ..self.disk_config(clerk) });
         let disk = self.world.until(self.world.clock.now() + self.config.timeout, open).await;
         let disk = disk.or_unreachable("cannot open the virtual disk")??;
         Ok(self.hooks.wrap_disk(clerk.session(), disk))
@@ -150,6 +230,12 @@ impl Connector {
         if volume::is_blank(disk).await? {
             status::wait_for_servers(&self.world, map, deadline).await?;
             self.format(deadline).await?;
+        }
+        if !self.volume.is_main() {
+            return self
+                .change_catalog(Command::Volume(VolumeCommand::MarkFormatted))
+                .await
+                .map(drop);
         }
         let marked = map.mark_formatted(deadline).await;
         marked.or_unreachable("cannot record that the volume is formatted")
@@ -170,7 +256,8 @@ impl Connector {
         let lock = Span::one(Name::new(LOCK_VOLUME, 0, 0));
         let pin = clerk.acquire(lock, lock, Mode::Exclusive).await.or_failed(context)?;
         let disk = self.open_disk(&clerk, None).await?;
-        let formattable = volume::check_formattable(&self.cluster.map, &disk, deadline).await;
+        let formattable =
+            volume::check_formattable(&self.cluster.map, &self.volume, &disk, deadline).await;
         if formattable.is_ok() {
             fs::mkfs::format(&self.world, &disk, self.config.root).await.or_failed(context)?;
             disk.flush().await.or_failed(context)?;
@@ -214,6 +301,16 @@ impl Connection {
         let closed = world.until(world.clock.now() + timeout, self.fs.close()).await;
         let closed = closed.or_failed(context).and_then(|closed| closed.or_failed(context));
         closed.inspect_err(|_| abandon_session(&self.clerk))
+    }
+
+    /// Waits until the file system has failed. One that a revert or a deletion has stopped closes its
+    /// session, which gets up to `timeout`: the command would otherwise wait for the lease to end.
+    pub async fn wait_until_failed(&self, world: &World, timeout: Duration) {
+        let may_be_closing = self.fs.wait_until_failed().await;
+        let deadline = world.clock.now() + timeout;
+        while may_be_closing && world.clock.now() < self.clerk.valid_until().min(deadline) {
+            world.clock.sleep(CLOSE_POLL_INTERVAL).await;
+        }
     }
 
     /// Stops using the session without write-back, as a crash would.

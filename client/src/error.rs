@@ -1,5 +1,7 @@
 //! The errors of connecting and disconnecting.
 
+use blockstore::map::MapError;
+
 type Source = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why a client could not connect, or could not disconnect cleanly.
@@ -41,5 +43,16 @@ impl<T, E: Into<Source>> Context<T> for Result<T, E> {
 
     fn or_failed(self, context: &str) -> Result<T, Error> {
         self.map_err(|error| Error::Failed { context: context.into(), source: error.into() })
+    }
+}
+
+/// Converts the error of a request about volumes or snapshots.
+pub(crate) fn map_error(error: MapError) -> Error {
+    match error {
+        MapError::Refused(reason) => Error::Refused(reason),
+        other => Error::Unreachable {
+            context: "cannot reach the catalog of volumes and snapshots".to_owned(),
+            source: other.into(),
+        },
     }
 }

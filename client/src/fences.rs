@@ -1,8 +1,11 @@
-//! The rule for pruning fences. It joins the lock service and the volume map, which do not depend
-//! on each other.
+//! Fences dead sessions and prunes their fences. That joins the lock service and the volume map,
+//! which do not depend on each other.
 
-use blockstore::protocol::link::FenceWatermark;
-use lockservice::Table;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use blockstore::{Fence, VirtualDisk, protocol::link::FenceWatermark};
+use lockservice::{Held, RecoverError, Recoverer, SessionId, Table};
 
 /// The sessions that have ended permanently according to `table`, the home shard's lock table. The
 /// volume map can replace their individual fences with this watermark.
@@ -12,4 +15,14 @@ use lockservice::Table;
 pub fn fence_watermark(table: &Table) -> FenceWatermark {
     let (newest, listed) = table.known_sessions();
     FenceWatermark::up_to_except(newest.0, listed.map(|session| session.0))
+}
+
+/// Recovers the sessions of a volume that has no journals.
+pub(crate) struct FenceOnly(pub(crate) Arc<dyn VirtualDisk>);
+
+#[async_trait]
+impl Recoverer for FenceOnly {
+    async fn recover(&self, dead: SessionId, _: Vec<Held>) -> Result<(), RecoverError> {
+        self.0.fence(Fence(dead.0)).await.map_err(|error| RecoverError(Arc::new(error)))
+    }
 }

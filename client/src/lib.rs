@@ -3,7 +3,8 @@
 //! A [`Connector`] opens a lock-service session, opens the virtual disk under that session's fence,
 //! formats the volume if it is new, and starts a file system on both. The result is a
 //! [`Connection`]. [`keep_connected`] replaces the connection of a mount that has lost its lease.
-//! A [`SnapshotSession`] takes a snapshot or reverts to one.
+//! A [`SnapshotSession`] takes a snapshot or reverts to one. A connector works on the main volume
+//! unless it is [given another](Connector::on_volume).
 //!
 //! All I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
 //! simulator runs the same code as the `plumeria` binary.
@@ -14,14 +15,16 @@ mod connect;
 mod error;
 mod fences;
 mod hooks;
-mod idle_snapshot;
 mod reconnect;
 mod schedule;
 mod snapshot_names;
 mod snapshot_source;
 mod snapshots;
 mod status;
+mod take_snapshot;
 mod volume;
+mod volume_ref;
+mod volumes;
 
 pub use access::{READ_ONLY_LOCKS, recovering_node};
 pub use cluster::{Cluster, LockServiceFactory, open_volume};
@@ -31,6 +34,8 @@ pub use fences::fence_watermark;
 pub use hooks::{Hooks, NoHooks};
 pub use reconnect::{Frontend, keep_connected};
 pub use schedule::run_schedule;
-pub use snapshot_names::unused_name;
-pub use snapshots::{SnapshotSession, find as find_snapshot};
+pub use snapshot_names::{format_time, unused_name};
+pub use snapshots::SnapshotSession;
 pub use status::abort_if_suspended;
+pub use take_snapshot::find as find_snapshot;
+pub use volume_ref::VolumeRef;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use blockstore::{map::MAIN, snapshot::Period};
+use blockstore::snapshot::Period;
 
 use crate::{connect::Connector, error::Error, snapshot_names::scheduled_name};
 
@@ -26,8 +26,8 @@ pub async fn run_schedule(connector: Connector) {
 async fn take_due_snapshots(connector: &Connector) -> Result<(), Error> {
     // Other parts of the client report an unreachable cluster.
     let Ok(catalog) = connector.catalog().await else { return Ok(()) };
-    let now = connector.world.clock.wall().seconds;
-    for period in Period::ALL.into_iter().filter(|period| catalog.is_due(MAIN, *period, now)) {
+    let (volume, now) = (connector.volume.handle, connector.world.clock.wall().seconds);
+    for period in Period::ALL.into_iter().filter(|period| catalog.is_due(volume, *period, now)) {
         let mut session = connector.snapshot_session().await?;
         let taken = session.create_scheduled(&scheduled_name(period, now), period).await;
         session.close().await;

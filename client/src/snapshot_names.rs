@@ -11,11 +11,16 @@ use blockstore::{
 /// The last second that has a year of four digits.
 const MAX_TIME: i64 = 253_402_300_799;
 
+/// Formats seconds since 1970 as `2030-01-31T23:59:59Z`.
+#[must_use]
+pub fn format_time(time: i64) -> String {
+    let time = UNIX_EPOCH + Duration::from_secs(time.clamp(0, MAX_TIME).unsigned_abs());
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
 /// Formats seconds since 1970 as `2030-01-31-235959`.
 fn timestamp(time: i64) -> String {
-    let time = UNIX_EPOCH + Duration::from_secs(time.clamp(0, MAX_TIME).unsigned_abs());
-    let text = humantime::format_rfc3339_seconds(time).to_string();
-    text.replace('T', "-").replace([':', 'Z'], "")
+    format_time(time).replace('T', "-").replace([':', 'Z'], "")
 }
 
 /// The name of the snapshot of `period` that is taken at `time`.

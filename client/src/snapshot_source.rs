@@ -6,16 +6,15 @@ use async_trait::async_trait;
 use blockstore::{
     Fence, VirtualDisk,
     client::ClientConfig,
-    map::MAIN,
+    ids::Volume,
     snapshot::{Catalog, Snapshot},
 };
 use fs::{Fs, SnapshotSource};
 
 use crate::{
-    cluster::open_volume,
     connect::Connector,
     error::{Context as _, Error},
-    snapshots::find,
+    take_snapshot::find,
 };
 
 impl Connector {
@@ -29,8 +28,7 @@ impl Connector {
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
         let (volume, near) = (snapshot.handle, self.config.local_host.clone());
         let config = ClientConfig { volume, near, ..ClientConfig::new(Fence(0)) };
-        let cluster = &self.cluster;
-        Ok(open_volume(&self.world, &cluster.map, &cluster.block_servers, config).await?)
+        Ok(self.open_client(config).await?)
     }
 
     /// Starts a read-only file system on the snapshot `name`.
@@ -38,8 +36,9 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if there is no such snapshot; otherwise the step that failed.
     pub async fn open_snapshot(&self, name: &str) -> Result<Arc<Fs>, Error> {
+        self.volume.require_file_system()?;
         let catalog = self.catalog().await?;
-        let disk = self.open_snapshot_disk(find(&catalog, MAIN, name)?).await?;
+        let disk = self.open_snapshot_disk(find(&catalog, self.volume.handle, name)?).await?;
         let opened = Fs::open_snapshot(self.world.clone(), disk, self.config.fs.clone()).await;
         opened.or_failed("cannot open the snapshot")
     }
@@ -49,20 +48,24 @@ fn unreachable(_: Error) -> fs::Error {
     blockstore::Error::Unreachable.into()
 }
 
-fn complete(catalog: &Catalog) -> impl Iterator<Item = &Snapshot> {
-    catalog.snapshots(MAIN).iter().filter(|snapshot| snapshot.is_complete)
+fn complete(catalog: &Catalog, volume: Volume) -> impl Iterator<Item = &Snapshot> {
+    catalog.snapshots(volume).iter().filter(|snapshot| snapshot.is_complete)
 }
 
 #[async_trait]
 impl SnapshotSource for Connector {
     async fn list(&self) -> Result<Vec<(u32, String)>, fs::Error> {
         let catalog = self.catalog().await.map_err(unreachable)?;
-        Ok(complete(&catalog).map(|snapshot| (snapshot.id, snapshot.name.clone())).collect())
+        Ok(complete(&catalog, self.volume.handle)
+            .map(|snapshot| (snapshot.id, snapshot.name.clone()))
+            .collect())
     }
 
     async fn open(&self, id: u32) -> Result<Arc<dyn VirtualDisk>, fs::Error> {
         let catalog = self.catalog().await.map_err(unreachable)?;
-        let snapshot = complete(&catalog).find(|it| it.id == id).ok_or(fs::Error::Stale)?;
+        let snapshot = complete(&catalog, self.volume.handle)
+            .find(|it| it.id == id)
+            .ok_or(fs::Error::Stale)?;
         self.open_snapshot_disk(snapshot).await.map_err(unreachable)
     }
 }

@@ -1,23 +1,23 @@
-//! Takes snapshots of the file system and reverts to them, in a session of its own.
+//! Takes snapshots of a volume, reverts it and deletes it, in a session of its own.
 
 use std::{sync::Arc, time::Duration};
 
 use blockstore::{
     Fence,
-    client::{Client, ClientConfig},
+    client::Client,
     ids::Volume,
-    map::{MAIN, MapError},
-    snapshot::{Catalog, Command, Period, Snapshot, check_name},
+    snapshot::{Catalog, Command, Period, Snapshot, VolumeCommand, check_name},
 };
 use fs::{Recovery, freeze::Freeze};
-use lockservice::{Clerk, Locks as _, clerk, message::Kind};
+use lockservice::{Clerk, Locks as _, clerk};
 use world::Time;
 
 use crate::{
-    cluster::open_volume,
     connect::Connector,
     error::{Context as _, Error},
+    fences::FenceOnly,
     snapshot_names::unused_name,
+    take_snapshot::{find, sync},
 };
 
 /// Limit on the time for which writers are stopped. Their calls fail after a minute.
@@ -28,7 +28,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 const NOT_STOPPED: &str = "a mount has not written its changes back in time: `plumeria status` \
     shows which one is unresponsive";
 
-/// A session for one snapshot or one revert. Writers wait until it is [closed](Self::close).
+/// A session for one snapshot, revert or deletion. Mounts wait until it is [closed](Self::close).
+/// The writer of a raw disk does not, so the caller must hold that writer's lock.
 pub struct SnapshotSession {
     connector: Connector,
     clerk: Arc<Clerk>,
@@ -41,56 +42,31 @@ pub struct SnapshotSession {
 }
 
 impl Connector {
-    /// Opens a session for a snapshot of the file system, or for a revert.
+    /// Opens a session for a snapshot, a revert or a deletion. It also recovers dead sessions.
     ///
     /// # Errors
     /// If the cluster is unreachable.
     pub async fn snapshot_session(&self) -> Result<SnapshotSession, Error> {
-        let owner = format!("snapshot for {}", self.config.session.owner);
-        let session = self.config.session.clone();
-        let config = clerk::Config { owner, kind: Kind::Tool, replace: false, ..session };
-        let clerk = self.open_session(config).await?;
-        let (world, cluster) = (&self.world, &self.cluster);
-        let defaults = ClientConfig::new(Fence(clerk.session().0));
-        let config = ClientConfig { deadline: self.config.timeout, ..defaults };
-        let opened = open_volume(world, &cluster.map, &cluster.block_servers, config).await;
-        let disk = opened.inspect_err(|_| clerk.abandon())?;
+        let mut connector = self.clone();
+        connector.config.session.owner = format!("snapshot for {}", self.config.session.owner);
+        let (clerk, disk) = connector.open_tool().await?;
         // A dead mount must be recovered before the snapshot, and there may be no other client.
-        let recovery =
-            Recovery::new(world.clone(), self.hooks.wrap_disk(clerk.session(), disk.clone()));
-        let recoverer = self.hooks.wrap_recoverer(clerk.session(), recovery);
+        let own_disk = self.hooks.wrap_disk(clerk.session(), disk.clone());
+        let recoverer = match self.volume.size {
+            Some(_) => Arc::new(FenceOnly(own_disk)),
+            None => self
+                .hooks
+                .wrap_recoverer(clerk.session(), Recovery::new(self.world.clone(), own_disk)),
+        };
         clerk.attach(Arc::new(clerk::NoopHolder), Some(recoverer));
-        let connector = self.clone();
         Ok(SnapshotSession {
             connector,
             clerk,
             disk,
-            volume: MAIN,
+            volume: self.volume.handle,
             is_unfinished: false,
             is_reverting: false,
         })
-    }
-
-    /// The current catalog of snapshots.
-    ///
-    /// # Errors
-    /// If no coordinator answers.
-    pub async fn catalog(&self) -> Result<Arc<Catalog>, Error> {
-        let deadline = self.world.clock.now() + self.config.timeout;
-        self.cluster.map.catalog(deadline).await.map_err(map_error)
-    }
-
-    /// Changes the snapshots of `volume`. Deleting one and setting the schedule need no session.
-    ///
-    /// # Errors
-    /// [`Error::Refused`] if the change is not allowed, or if no coordinator answers.
-    pub async fn change_snapshots(
-        &self,
-        volume: Volume,
-        command: Command,
-    ) -> Result<Arc<Catalog>, Error> {
-        let deadline = self.world.clock.now() + self.config.timeout;
-        self.cluster.map.snapshot(volume, command, deadline).await.map_err(map_error)
     }
 }
 
@@ -115,7 +91,11 @@ impl SnapshotSession {
         let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
         let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
         if !freeze.claim_schedule().await.map_err(fs_error)?
-            || !self.connector.catalog().await?.is_due(MAIN, period, world.clock.wall().seconds)
+            || !self.connector.catalog().await?.is_due(
+                self.volume,
+                period,
+                world.clock.wall().seconds,
+            )
         {
             return Ok(None);
         }
@@ -161,9 +141,33 @@ impl SnapshotSession {
         let catalog = reverted.inspect_err(|error| {
             self.is_reverting = !matches!(error, Error::Refused(_));
         })?;
-        self.sync(&catalog).await?;
+        sync(&self.disk, &catalog).await?;
         self.is_reverting = false;
         freeze.check().await.map_err(fs_error).map(|()| undo)
+    }
+
+    /// Deletes the volume. Its space is freed in the background.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] for the main volume, one that is mounted, or without `with_snapshots` one
+    /// that has snapshots; otherwise the step that failed or timed out.
+    pub async fn delete_volume(&mut self, with_snapshots: bool) -> Result<(), Error> {
+        let (world, name) = (&self.connector.world, &self.connector.volume.name);
+        if self.connector.volume.is_main() {
+            return Err(Error::Refused(format!("volume {name} cannot be deleted")));
+        }
+        // Checked before the workers are stopped.
+        let catalog = self.connector.catalog().await?;
+        if !with_snapshots && catalog.snapshots(self.volume).iter().any(|it| it.is_complete) {
+            return Err(Error::Refused(format!(
+                "volume {name} has snapshots; delete them first, or add --with-snapshots"
+            )));
+        }
+        let mut freeze = Freeze::prepare(world, &*self.clerk).await.map_err(fs_error)?;
+        let evicted = world.until(self.pause_deadline(), freeze.evict_clients()).await;
+        evicted.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
+        let delete = VolumeCommand::Delete { session: self.fence(), with_snapshots };
+        self.change(Command::Volume(delete)).await.map(drop)
     }
 
     /// Ends the session, and lets the writers continue.
@@ -192,31 +196,20 @@ impl SnapshotSession {
         name: &str,
         period: Option<Period>,
     ) -> Result<Snapshot, Error> {
-        let session = self.fence();
         self.is_unfinished = true;
-        let begin = Command::Begin { session, name: name.to_owned(), period, created: 0 };
-        let catalog = self.change(begin).await?;
-        let begun = catalog.snapshots(self.volume).iter().find(|it| it.name == name);
-        let id = begun.ok_or_else(|| no_such_snapshot(name))?.id;
-        self.sync(&catalog).await?;
-        freeze.check().await.map_err(fs_error)?;
-        let catalog = self.change(Command::Complete { session, id }).await?;
-        self.is_unfinished = false;
-        find(&catalog, self.volume, name).cloned()
+        let check = async { freeze.check().await.map_err(fs_error) };
+        let take = self.connector.take_snapshot((self.fence(), &self.disk), (name, period), check);
+        take.await.inspect(|_| self.is_unfinished = false)
     }
 
     /// Checks that all chains work, so that no writer is stopped for a snapshot that cannot be taken.
     async fn check_chains(&self) -> Result<Arc<Catalog>, Error> {
         let catalog = self.connector.catalog().await?;
-        self.sync(&catalog).await.map(|()| catalog)
-    }
-
-    async fn sync(&self, catalog: &Catalog) -> Result<(), Error> {
-        self.disk.sync_catalog(catalog).await.or_unreachable("cannot reach all of the volume")
+        sync(&self.disk, &catalog).await.map(|()| catalog)
     }
 
     async fn change(&self, command: Command) -> Result<Arc<Catalog>, Error> {
-        self.connector.change_snapshots(self.volume, command).await
+        self.connector.change_catalog(command).await
     }
 
     fn fence(&self) -> Fence {
@@ -225,28 +218,6 @@ impl SnapshotSession {
 
     fn pause_deadline(&self) -> Time {
         self.connector.world.clock.now() + self.connector.config.timeout.min(MAX_PAUSE)
-    }
-}
-
-/// The complete snapshot `name` of `volume`.
-///
-/// # Errors
-/// [`Error::Refused`] if there is none.
-pub fn find<'a>(catalog: &'a Catalog, volume: Volume, name: &str) -> Result<&'a Snapshot, Error> {
-    catalog.find(volume, name).ok_or_else(|| no_such_snapshot(name))
-}
-
-fn no_such_snapshot(name: &str) -> Error {
-    Error::Refused(format!("there is no snapshot {name:?}: see `plumeria snapshot ls`"))
-}
-
-fn map_error(error: MapError) -> Error {
-    match error {
-        MapError::Refused(reason) => Error::Refused(reason),
-        other => Error::Unreachable {
-            context: "cannot reach the catalog of snapshots".to_owned(),
-            source: other.into(),
-        },
     }
 }
 

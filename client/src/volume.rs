@@ -11,8 +11,9 @@ use fs::layout::{
 use world::Time;
 
 use crate::{
-    error::{Context as _, Error},
+    error::{Context as _, Error, map_error},
     status,
+    volume_ref::VolumeRef,
 };
 
 /// Whether the superblock reads as zeros.
@@ -24,14 +25,21 @@ pub(crate) async fn is_blank(disk: &Arc<dyn VirtualDisk>) -> Result<bool, Error>
 /// Fails unless the volume has a superblock or is new. The caller holds the volume lock.
 pub(crate) async fn check_formattable(
     map: &MapClient,
+    volume: &VolumeRef,
     disk: &Arc<dyn VirtualDisk>,
     deadline: Time,
 ) -> Result<(), Error> {
     // Read the status first: a client writes the superblock before it sets `formatted`.
     let status = status::fetch(map, deadline).await?;
     status::check_not_suspended(&status)?;
+    let is_formatted = if volume.is_main() {
+        status.formatted
+    } else {
+        let catalog = map.catalog(deadline).await.map_err(map_error)?;
+        catalog.find_volume(&volume.name).is_none_or(|named| named.is_formatted)
+    };
     // A version 4 map has no record of the format, so the root directory is evidence too.
-    if !is_blank(disk).await? || !(status.formatted || has_used_root(disk).await?) {
+    if !is_blank(disk).await? || !(is_formatted || has_used_root(disk).await?) {
         return Ok(());
     }
     Err(Error::Refused(

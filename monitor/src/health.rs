@@ -82,7 +82,7 @@ impl Health {
             problems.push(degraded(
                 "session_expired",
                 format!("the {} {} is dead and still has its locks", session.role, session.name),
-                "any mount that may write recovers it; start one if there is none",
+                "any mount that may write to its volume recovers it; start one if there is none",
             ));
         }
         let summary = match &problems[..] {

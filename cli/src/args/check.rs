@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::volume::ClusterVolume;
+
 #[derive(Args, Debug)]
 pub(crate) struct Fsck {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: PathBuf,
+    #[command(flatten)]
+    pub(crate) target: ClusterVolume,
     /// Also read every file, and name those that cannot be read. Writers do not wait for this part.
     #[arg(long)]
     pub(crate) data: bool,

@@ -33,7 +33,9 @@ Columns:
   groups             chunk groups into which the volume is divided
   incomplete groups  chunk groups that are resyncing or have too few or too many replicas
   free               space that all volumes share, after replication
-  size, snapshots    of a raw volume; `main` holds the file system";
+  kind               file system, or raw disk with its size
+  clone of           the name that the source of a clone had
+  snapshots          their number; `plumeria snapshot ls --volume NAME` lists them";
 
 pub(super) const SESSIONS: &str = "\
 Columns:

@@ -7,6 +7,7 @@ use clap::Args;
 pub(super) const MOUNT_OPTIONS: &str = "\
 Mount options (-o):
   ro, rw                 read-only or read-write
+  volume=NAME            mount this volume instead of main
   subdir=PATH            mount this directory of the volume instead of its root
   sync                   every change is on stable storage when its call returns
   nosuid, nodev, noexec  as in mount(8); `user` implies all three
@@ -32,8 +33,11 @@ pub(crate) struct Mount {
     /// MOUNTPOINT`.
     #[arg(long)]
     pub(crate) detach: bool,
+    /// Mount this volume instead of main. Same as `-o volume=NAME`.
+    #[arg(long, value_name = "NAME", value_parser = super::volume::parse_name)]
+    pub(crate) volume: Option<String>,
     /// Mount this snapshot, read-only and without locks. Same as `-o snapshot=NAME`.
-    #[arg(long, value_name = "NAME", value_parser = super::snapshot::parse_name)]
+    #[arg(long, value_name = "NAME", value_parser = super::volume::parse_snapshot_name)]
     pub(crate) snapshot: Option<String>,
     /// Mount options, separated by commas; --help lists them.
     #[arg(short = 'o', value_name = "OPTS", value_delimiter = ',')]

@@ -94,6 +94,10 @@ pub(crate) struct JobOptions {
     /// Cluster to run on [default: the cluster of the output's mount].
     #[arg(long, env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: Option<String>,
+    /// Volume to run on [default: that of the output's mount]. With --cluster, paths outside any
+    /// mount count from the volume's root.
+    #[arg(long, value_name = "NAME", value_parser = super::volume::parse_name, conflicts_with = "local")]
+    pub(crate) volume: Option<String>,
     /// Number of reduce tasks, each with one output file [default: 4; for grep 0, which keeps the
     /// input order].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=10_000))]

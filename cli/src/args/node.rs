@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 use clap::{Args, Subcommand, value_parser};
 use wire::{
     ClusterId,
-    auth::{Grant, GrantKind, JobUser},
+    auth::{Grant, GrantKind, JobUser, VolumeRight},
 };
 
 /// The shortest lifetime of a certificate. Renewal starts at half of it.
@@ -128,6 +128,10 @@ pub(crate) struct TokenCreate {
     /// Limit the jobs role to this user and these groups.
     #[arg(long, value_name = "UID:GID[:GID...]", value_parser = parse_user)]
     pub(crate) user: Option<JobUser>,
+    /// Volumes on which the roles apply, separated by commas; NAME:ro allows only reading
+    /// [default: main]. An admin may use all volumes.
+    #[arg(long, value_name = "NAME[:ro]", value_delimiter = ',')]
+    pub(crate) volume: Vec<VolumeRight>,
 }
 
 #[derive(Subcommand, Debug)]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::volume::ClusterVolume;
 use crate::units;
 
 /// The word for an absent limit.
@@ -25,12 +26,7 @@ pub(crate) enum QuotaCommand {
         path: PathBuf,
     },
     /// List all quotas of the volume, with their usage.
-    Ls {
-        /// A data directory of `plumeria dev`, a client configuration file, or a path inside a
-        /// mount.
-        #[arg(env = "PLUMERIA_CLUSTER")]
-        cluster: PathBuf,
-    },
+    Ls(ClusterVolume),
     /// Remove the quota of a directory. Its files stay.
     Rm {
         /// The directory on which the quota was set, inside a mount.

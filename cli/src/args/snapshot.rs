@@ -1,21 +1,21 @@
 //! The arguments of `plumeria snapshot`.
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
+
+use super::volume::{ClusterVolume, parse_snapshot_name};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SnapshotCommand {
     /// Take a snapshot, with every change that any mount has completed.
     ///
     /// Writers wait while the mounts write their changes back. Each mount then shows the snapshot
-    /// in the hidden directory .snapshots at its root.
+    /// in the hidden directory .snapshots at its root. A raw volume must have no writable export.
     Create(Named),
     /// List the snapshots, with the space that deleting each would free.
     Ls(List),
     /// Delete a snapshot. Its space is freed in the background.
     Delete(Named),
-    /// Replace the whole file system with a snapshot. Refused while the volume is mounted.
+    /// Replace the whole volume with a snapshot. Refused while the volume is mounted.
     ///
     /// First takes a snapshot of the current content, to which another revert returns. Workers
     /// restart. Stop a `plumeria dev` cluster first, and pass its data directory. To get single
@@ -29,19 +29,17 @@ pub(crate) enum SnapshotCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct Named {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: PathBuf,
+    #[command(flatten)]
+    pub(crate) target: ClusterVolume,
     /// The snapshot's name: ASCII letters, digits and the characters ._:+-
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_snapshot_name)]
     pub(crate) name: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct List {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: PathBuf,
+    #[command(flatten)]
+    pub(crate) target: ClusterVolume,
     /// Do not measure the space, for which the block servers scan their indexes.
     #[arg(long)]
     pub(crate) no_space: bool,
@@ -49,9 +47,8 @@ pub(crate) struct List {
 
 #[derive(Args, Debug)]
 pub(crate) struct Schedule {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: PathBuf,
+    #[command(flatten)]
+    pub(crate) target: ClusterVolume,
     /// Keep this many hourly snapshots.
     #[arg(long, value_name = "N")]
     pub(crate) hourly: Option<u32>,
@@ -61,8 +58,4 @@ pub(crate) struct Schedule {
     /// Keep this many weekly snapshots. A week starts on Monday.
     #[arg(long, value_name = "N")]
     pub(crate) weekly: Option<u32>,
-}
-
-pub(super) fn parse_name(text: &str) -> Result<String, String> {
-    blockstore::snapshot::check_name(text).map(|()| text.to_owned())
 }

@@ -1,4 +1,5 @@
-//! The arguments of `plumeria volume create`, `export` and `snapshot`.
+//! The arguments of `plumeria volume create`, `clone`, `delete` and `export`, and the flag
+//! `--volume`.
 
 use std::path::PathBuf;
 
@@ -8,7 +9,16 @@ use world::Address;
 
 use crate::units::parse_bytes;
 
-const MAX_NAME_BYTES: usize = 64;
+/// A cluster and one of its volumes.
+#[derive(Args, Debug)]
+pub(crate) struct ClusterVolume {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// The volume [default: that of the mount or the configuration, or else main].
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    pub(crate) volume: Option<String>,
+}
 
 #[derive(Args, Debug)]
 pub(crate) struct Create {
@@ -18,9 +28,39 @@ pub(crate) struct Create {
     /// The name of the volume: letters, digits, `-`, `_` and `.`.
     #[arg(value_parser = parse_name)]
     pub(crate) name: String,
-    /// The size, such as 10GiB: a multiple of 512 bytes. Only written pages take space.
+    /// Create a raw disk of this size instead of a file system, such as 10GiB: a multiple of 512
+    /// bytes. Only written pages take space.
     #[arg(long, value_parser = parse_size)]
-    pub(crate) size: u64,
+    pub(crate) size: Option<u64>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CloneVolume {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// The volume to clone, such as main.
+    #[arg(value_parser = parse_name)]
+    pub(crate) source: String,
+    /// The name of the clone: letters, digits, `-`, `_` and `.`.
+    #[arg(value_parser = parse_name)]
+    pub(crate) name: String,
+    /// Start from this snapshot of the source [default: from its current content].
+    #[arg(long, value_name = "NAME", value_parser = parse_snapshot_name)]
+    pub(crate) snapshot: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Delete {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// The volume to delete.
+    #[arg(value_parser = parse_name)]
+    pub(crate) name: String,
+    /// Delete its snapshots too. Without this, a volume that has snapshots is kept.
+    #[arg(long)]
+    pub(crate) with_snapshots: bool,
 }
 
 #[derive(Args, Debug)]
@@ -39,36 +79,16 @@ pub(crate) struct Export {
     #[arg(long)]
     pub(crate) read_only: bool,
     /// Serve this snapshot of the volume, read-only.
-    #[arg(long, value_name = "NAME", value_parser = super::snapshot::parse_name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_snapshot_name)]
     pub(crate) snapshot: Option<String>,
 }
 
-#[derive(Args, Debug)]
-pub(crate) struct TakeSnapshot {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: PathBuf,
-    /// The name of a raw volume.
-    #[arg(value_parser = parse_name)]
-    pub(crate) name: String,
-    /// The snapshot's name: ASCII letters, digits and the characters ._:+-
-    #[arg(value_parser = super::snapshot::parse_name)]
-    pub(crate) snapshot: String,
-    /// Delete the snapshot. Its space is freed in the background.
-    #[arg(long)]
-    pub(crate) delete: bool,
+pub(crate) fn parse_name(text: &str) -> Result<String, String> {
+    wire::auth::check_volume_name(text).map(|()| text.to_owned())
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
-    let is_valid = text.len() <= MAX_NAME_BYTES
-        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    is_valid.then(|| text.to_owned()).ok_or_else(|| {
-        format!(
-            "a name has up to {MAX_NAME_BYTES} letters, digits, `-`, `_` and `.`, and starts with a \
-             letter or a digit"
-        )
-    })
+pub(super) fn parse_snapshot_name(text: &str) -> Result<String, String> {
+    blockstore::snapshot::check_name(text).map(|()| text.to_owned())
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {

@@ -13,10 +13,9 @@ use lockservice::Locks;
 use world::World;
 
 use self::repair::Repaired;
-use super::snapshot;
+use super::snapshot::{Target, find_client};
 use crate::{
     args::check::Fsck,
-    config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output, count},
     role::{self, Embedded},
@@ -33,17 +32,19 @@ pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: O
         let repair = async |has_own_servers| {
             repair_and_check(world, fsck, (timeout, has_own_servers), output).await
         };
-        return Embedded::run_unmounted(world, &fsck.cluster, repair).await;
+        return Embedded::run_unmounted(world, &fsck.target.cluster, repair).await;
     }
-    let client = Client::find(&fsck.cluster)?;
+    let client = find_client(&fsck.target)?;
     let (report, contents) = match &fsck.snapshot {
         Some(name) => {
-            let connector = snapshot::connector(world, &client, timeout)?;
-            let check = async |disk| {
+            let target = Target::open(world, client, timeout).await?;
+            target.connector.volume().require_file_system()?;
+            let check = async |snapshot: &_| {
+                let disk = target.connector.open_snapshot_disk(snapshot).await?;
                 let checked = check(&disk, None, fsck, output).await;
                 checked.or_fail(Kind::Failed, || "cannot check the snapshot".into())
             };
-            snapshot::read(world, &connector, (name.as_deref(), "fsck"), check).await?
+            target.with_snapshot(name.as_deref(), "fsck", check).await?
         }
         None => {
             let check =
@@ -61,7 +62,7 @@ async fn repair_and_check(
     (timeout, has_own_servers): (Duration, bool),
     output: Output,
 ) -> Outcome {
-    let client = Client::find(&fsck.cluster)?;
+    let client = find_client(&fsck.target)?;
     let Repaired { mut report, json } =
         repair::run(world, &client, (timeout, has_own_servers), output).await?;
     let mut contents = None;

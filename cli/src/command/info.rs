@@ -7,10 +7,7 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{
-    CHUNK,
-    map::{MAIN, MapView},
-};
+use blockstore::{CHUNK, ids::Volume, map::MapView};
 use fs::{ExtentInfo, FileLayout, InodeNo};
 use lockservice::message::LockRows;
 use serde_json::{Value, json};
@@ -42,15 +39,17 @@ struct Piece {
 
 pub(crate) async fn run(world: &World, info: &Info, timeout: Duration, output: Output) -> Outcome {
     let (path, source) = locate(&info.path, timeout)?;
-    let client = Client::find(source)?;
+    let client = Client::of_source(&source)?;
+    let volume = role::tool_connector(world, &client, "info", timeout).await?.volume().clone();
     let service = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks;
     // The locks come first, because looking at the file makes this mount a holder.
     let (rows, names) = locks::list(service, world.clock.now() + timeout).await?;
     let (metadata, layout) = inspect(&path, timeout)?;
     let view = role::map_view(world, &client, timeout).await?;
     let size = if metadata.is_file() { metadata.size() } else { u64::MAX };
-    let pieces = pieces(&layout, size, &view);
-    let holders = holders(&rows, &names, InodeNo(metadata.ino()));
+    let pieces = pieces(&layout, size, (&view, volume.handle));
+    let holders =
+        holders(&rows, &names, volume.namespace.translate(InodeNo(metadata.ino()).lock()));
     output.json(&json!({
         "path": path.to_string_lossy(),
         "inode": metadata.ino(),
@@ -126,14 +125,14 @@ fn inspect(path: &Path, timeout: Duration) -> Outcome<(Metadata, FileLayout)> {
 }
 
 /// Splits the extents at chunk boundaries, and cuts them off at the file's `size`.
-fn pieces(layout: &FileLayout, size: u64, view: &MapView) -> Vec<Piece> {
+fn pieces(layout: &FileLayout, size: u64, (view, volume): (&MapView, Volume)) -> Vec<Piece> {
     let mut pieces = Vec::new();
     for (index, extent) in layout.extents.iter().enumerate() {
         let used = extent.length.min(size.saturating_sub(extent.offset));
         // An extent is aligned to its length, which is a power of two.
         for within in (0..used).step_by(CHUNK as usize) {
             let (offset, address) = (extent.offset + within, extent.address + within);
-            let group = view.group_of(MAIN, address);
+            let group = view.group_of(volume, address);
             let chain = view.chain(group);
             pieces.push(Piece {
                 extent: index,
@@ -175,8 +174,12 @@ impl Piece {
 }
 
 /// The holders of the file's lock and their modes; `None` if the listing ends before that lock.
-fn holders(rows: &LockRows, names: &Names, inode: InodeNo) -> Option<Vec<(String, &'static str)>> {
-    let Some(row) = rows.locks.iter().find(|row| row.span.contains(inode.lock())) else {
+fn holders(
+    rows: &LockRows,
+    names: &Names,
+    lock: lockservice::Name,
+) -> Option<Vec<(String, &'static str)>> {
+    let Some(row) = rows.locks.iter().find(|row| row.span.contains(lock)) else {
         return (!rows.cut).then(Vec::new);
     };
     Some(row.owners.iter().map(|it| (names.client(it.session), locks::mode(it.mode))).collect())

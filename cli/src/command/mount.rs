@@ -29,7 +29,7 @@ const DIAGNOSIS_GRACE: Duration = Duration::from_secs(8);
 /// A validated request for a new mount.
 struct Plan {
     options: MountOptions,
-    /// The client configuration file. It identifies the cluster in the kernel's mount table.
+    /// The client configuration file and any volume, as the kernel's mount table shows them.
     source: PathBuf,
     client: Client,
     mountpoint: PathBuf,
@@ -49,12 +49,12 @@ pub(crate) async fn run(
     if options.remount {
         return remount(mount, &options, timeout, output);
     }
-    let source = Client::locate(&mount.cluster)?;
-    let source = source
-        .canonicalize()
-        .or_fail(Kind::Usage, || format!("cannot find {}", source.display()))?;
-    let client = Client::find(&source)?;
-    let mountpoint = mountpoint::check(&mount.mountpoint, &source)?;
+    let (file, volume) = Client::locate(&mount.cluster)?;
+    let file =
+        file.canonicalize().or_fail(Kind::Usage, || format!("cannot find {}", file.display()))?;
+    let volume = mount.volume.as_ref().or(options.volume.as_ref()).or(volume.as_ref());
+    let client = Client::find(&file)?.on_volume(volume.map(String::as_str));
+    let (source, mountpoint) = (client.source(&file), mountpoint::check(&mount.mountpoint, &file)?);
     if !options.nonempty && !mount.quiet {
         mountpoint::warn_if_not_empty(&mountpoint);
     }
@@ -79,6 +79,7 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     let mut arguments: Vec<OsString> =
         vec!["mount".into(), plan.source.clone().into(), plan.mountpoint.clone().into()];
     arguments.extend(mount.options.iter().map(|option| format!("-o={option}").into()));
+    arguments.push(format!("--volume={}", plan.client.volume()).into());
     arguments.extend(mount.snapshot.iter().map(|name| format!("--snapshot={name}").into()));
     arguments.extend(mount.sloppy.then(|| "--sloppy".into()));
     arguments.extend(plan.exposed.then(|| "--exposure=insecure".into()));
@@ -118,7 +119,7 @@ async fn serve(
         }
     };
     if let Some(name) = &options.snapshot {
-        let connector = identity.connector(world, &access, true, timeout);
+        let connector = identity.connector(world, &access, true, timeout).await?;
         let ready = |mount: &mount::Mount| {
             endpoints.attach(&role::snapshot_reporter(world, mount));
             report_ready();

@@ -2,11 +2,7 @@
 //!
 //! The command opens its own session. A mount serves only to name the cluster and the directory.
 
-use std::{
-    os::unix::ffi::OsStrExt as _,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
 use fs::{
     Fs, InodeNo,
@@ -29,8 +25,8 @@ use crate::{
 
 /// A path inside a mount.
 struct Target {
-    /// The client configuration file of the mount's cluster.
-    source: PathBuf,
+    /// The mount's cluster and volume.
+    client: Client,
     /// The path within the volume.
     inside: String,
     /// The path as the user gave it, safe to print.
@@ -53,22 +49,23 @@ pub(crate) async fn run(
         QuotaCommand::Set(request) => {
             let target = locate(&request.dir, timeout)?;
             let work = async |fs: &Fs| set(fs, &target, request, output).await;
-            print_one(&with_fs(world, &target.source, false, timeout, work).await?, output);
+            print_one(&with_fs(world, &target.client, false, timeout, work).await?, output);
         }
         QuotaCommand::Get { path } => {
             let target = locate(path, timeout)?;
             let work = async |fs: &Fs| get(fs, &target).await;
-            print_one(&with_fs(world, &target.source, true, timeout, work).await?, output);
+            print_one(&with_fs(world, &target.client, true, timeout, work).await?, output);
         }
-        QuotaCommand::Ls { cluster } => {
-            let rows = with_fs(world, cluster, true, timeout, list).await?;
+        QuotaCommand::Ls(target) => {
+            let rows =
+                with_fs(world, &super::snapshot::find_client(target)?, true, timeout, list).await?;
             output.json(&json!({ "quotas": rows.iter().map(Row::json).collect::<Value>() }));
             print_table(&rows, output);
         }
         QuotaCommand::Rm { dir } => {
             let target = locate(dir, timeout)?;
             let work = async |fs: &Fs| remove(fs, &target).await;
-            with_fs(world, &target.source, false, timeout, work).await?;
+            with_fs(world, &target.client, false, timeout, work).await?;
             output.json(&json!({ "removed": fs::path::display(&target.inside) }));
             output.line(&format!("removed the quota of {}", target.shown));
         }
@@ -88,23 +85,22 @@ fn locate(path: &Path, timeout: Duration) -> Outcome<Target> {
     let rest = fs::path::escape(rest.as_os_str().as_bytes());
     let inside = format!("{}/{rest}", root.unwrap_or_default());
     let inside = format!("/{}", inside.trim_matches('/'));
-    Ok(Target { source: mount.source, inside, shown })
+    Ok(Target { client: Client::of_source(&mount.source)?, inside, shown })
 }
 
 /// Runs `work` on a new connection. The session is closed after a signal too, so that no mount has
 /// to wait for its lease.
 async fn with_fs<T>(
     world: &World,
-    cluster: &Path,
+    client: &Client,
     read_only: bool,
     timeout: Duration,
     work: impl AsyncFnOnce(&Fs) -> Outcome<T>,
 ) -> Outcome<T> {
-    let client = Client::find(cluster)?;
-    let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
+    let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
     let connector = ClientIdentity::tool("quota").connector(world, &access, read_only, timeout);
-    let connect = async { Ok(connector.connect().await?) };
-    let connection = diagnose::explain_failure(world, &client, connect).await?;
+    let connect = async { Ok(connector.await?.connect().await?) };
+    let connection = diagnose::explain_failure(world, client, connect).await?;
     let result = tokio::select! {
         biased;
         signal = signals::interrupted() => signal.and(Err(Failure::new(

@@ -1,33 +1,27 @@
 //! `plumeria snapshot`: takes, lists and deletes snapshots, reverts to one, and sets their schedule.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+mod target;
+
+use std::time::Duration;
 
 use blockstore::{
-    VirtualDisk,
-    map::MAIN,
+    ids::Volume,
     snapshot::{Catalog, Command, Period, Schedule, Snapshot},
     usage::Usage,
 };
-use client::{Connector, SnapshotSession};
+use client::{Connector, format_time};
 use futures_util::future::join_all;
 use serde_json::json;
 use world::World;
 
+pub(crate) use self::target::{Target, find_client};
 use crate::{
     args::snapshot::{self as args, List, Named, SnapshotCommand},
     config::Client,
-    failure::{Failure, Kind, Outcome},
+    failure::Outcome,
     output::{self, Output},
-    role::{self, ClientIdentity, Embedded, Remote},
-    signals,
+    role::{self, Embedded, Remote},
 };
-
-/// The last second that has a year of four digits.
-const MAX_TIME: i64 = 253_402_300_799;
 
 pub(crate) async fn run(
     world: &World,
@@ -35,128 +29,65 @@ pub(crate) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let connect = |cluster: &Path| connector(world, &Client::find(cluster)?, timeout);
+    let open = async |target| Target::open(world, find_client(target)?, timeout).await;
     match command {
-        SnapshotCommand::Create(Named { cluster, name }) => {
-            let snapshot = create(&connect(cluster)?, name).await?;
-            output.json(&describe(&snapshot));
-            output.line(&format!("took snapshot {name}; mounts show it in .snapshots/{name}"));
+        SnapshotCommand::Create(Named { target, name }) => {
+            let target = open(target).await?;
+            output.json(&describe(&target.create(name).await?));
+            output.line(&match target.connector.volume().size {
+                Some(_) => format!("took snapshot {name}"),
+                None => format!("took snapshot {name}; mounts show it in .snapshots/{name}"),
+            });
             Ok(())
         }
-        SnapshotCommand::Ls(list) => ls(world, list, timeout, output).await,
-        SnapshotCommand::Delete(Named { cluster, name }) => {
-            delete(&connect(cluster)?, name, output).await
+        SnapshotCommand::Ls(list) => ls(&open(&list.target).await?, list, output).await,
+        SnapshotCommand::Delete(Named { target, name }) => {
+            delete(&open(target).await?.connector, name, output).await
         }
-        SnapshotCommand::Revert(Named { cluster, name }) => {
-            let undo = revert(world, cluster, name, timeout).await?.name;
+        SnapshotCommand::Revert(Named { target, name }) => {
+            let revert = async |_| {
+                open(target).await?.in_session(async |session| session.revert(name).await).await
+            };
+            let undo = Embedded::run_unmounted(world, &target.cluster, revert).await?.name;
             output.json(&json!({ "reverted_to": name, "previous_content": undo }));
             output.line(&format!("reverted to snapshot {name}"));
             output.line(&format!("to undo this, revert to snapshot {undo}"));
             Ok(())
         }
         SnapshotCommand::Schedule(request) => {
-            schedule(&connect(&request.cluster)?, request, output).await
+            schedule(&open(&request.target).await?.connector, request, output).await
         }
     }
-}
-
-/// A connector for the snapshots of the cluster that `client` describes.
-pub(crate) fn connector(world: &World, client: &Client, timeout: Duration) -> Outcome<Connector> {
-    let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
-    Ok(ClientIdentity::tool("command").connector(world, &access, false, timeout))
-}
-
-/// Takes a snapshot of the file system.
-pub(crate) async fn create(connector: &Connector, name: &str) -> Outcome<Snapshot> {
-    in_session(connector, async |session| session.create(name).await).await
-}
-
-/// Runs `work` on the disk of the snapshot `name`. Without a name, takes a snapshot whose name starts
-/// with `prefix`, and deletes it afterwards.
-pub(crate) async fn read<T>(
-    world: &World,
-    connector: &Connector,
-    (name, prefix): (Option<&str>, &str),
-    work: impl AsyncFnOnce(Arc<dyn VirtualDisk>) -> Outcome<T>,
-) -> Outcome<T> {
-    let catalog = connector.catalog().await?;
-    if let Some(name) = name {
-        let snapshot = client::find_snapshot(&catalog, MAIN, name)?;
-        return work(connector.open_snapshot_disk(snapshot).await?).await;
-    }
-    let name = client::unused_name(&catalog, MAIN, prefix, world.clock.wall().seconds);
-    let snapshot = create(connector, &name).await?;
-    let result = tokio::select! {
-        biased;
-        _ = signals::interrupted() => Err(Failure::new(Kind::Interrupted, "interrupted")),
-        result = async { work(connector.open_snapshot_disk(&snapshot).await?).await } => result,
-    };
-    if let Err(error) = connector.change_snapshots(MAIN, Command::Delete { id: snapshot.id }).await
-    {
-        tracing::warn!(%error, "cannot delete the temporary snapshot {name}; delete it later");
-    }
-    result
-}
-
-/// Runs `work`, and closes its session even after a signal, because writers wait for that.
-async fn in_session(
-    connector: &Connector,
-    work: impl AsyncFnOnce(&mut SnapshotSession) -> Result<Snapshot, client::Error>,
-) -> Outcome<Snapshot> {
-    let mut session = connector.snapshot_session().await?;
-    let result = tokio::select! {
-        biased;
-        _ = signals::interrupted() => {
-            Err(Failure::new(Kind::Interrupted, "interrupted: see `plumeria snapshot ls`"))
-        }
-        result = work(&mut session) => result.map_err(Failure::from),
-    };
-    session.close().await;
-    result
-}
-
-/// Returns the snapshot of the content before.
-async fn revert(world: &World, cluster: &Path, name: &str, timeout: Duration) -> Outcome<Snapshot> {
-    Embedded::run_unmounted(world, cluster, async |_| {
-        let connector = connector(world, &Client::find(cluster)?, timeout)?;
-        in_session(&connector, async |session| session.revert(name).await).await
-    })
-    .await
 }
 
 async fn delete(connector: &Connector, name: &str, output: Output) -> Outcome {
-    let catalog = connector.catalog().await?;
-    let id = match catalog.snapshots(MAIN).iter().find(|it| it.name == name) {
+    let (catalog, volume) = (connector.catalog().await?, connector.volume().handle);
+    let id = match catalog.snapshots(volume).iter().find(|it| it.name == name) {
         Some(snapshot) => snapshot.id,
-        None => client::find_snapshot(&catalog, MAIN, name)?.id,
+        None => client::find_snapshot(&catalog, volume, name)?.id,
     };
-    connector.change_snapshots(MAIN, Command::Delete { id }).await?;
+    connector.change_catalog(Command::Delete { id }).await?;
     output.json(&json!({ "deleted": name }));
     output.line(&format!("deleted snapshot {name}; its space is freed in the background"));
     Ok(())
 }
 
-fn created(snapshot: &Snapshot) -> String {
-    let seconds = snapshot.created.clamp(0, MAX_TIME).unsigned_abs();
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
-}
-
 fn describe(snapshot: &Snapshot) -> serde_json::Value {
     json!({
         "name": snapshot.name,
-        "created": created(snapshot),
+        "created": format_time(snapshot.created),
         "period": snapshot.period.map(Period::name),
         "complete": snapshot.is_complete,
     })
 }
 
-async fn ls(world: &World, list: &List, timeout: Duration, output: Output) -> Outcome {
-    let client = Client::find(&list.cluster)?;
-    let catalog = connector(world, &client, timeout)?.catalog().await?;
-    let snapshots = catalog.snapshots(MAIN);
+async fn ls(target: &Target<'_>, list: &List, output: Output) -> Outcome {
+    let Target { world, client, connector, timeout } = target;
+    let (catalog, volume) = (connector.catalog().await?, connector.volume().handle);
+    let snapshots = catalog.snapshots(volume);
     let usage = match list.no_space || snapshots.is_empty() {
         true => None,
-        false => Some(measure(world, &client, &catalog, timeout).await?),
+        false => Some(measure(world, client, (&catalog, volume), *timeout).await?),
     };
     let frees = |it: &Snapshot| {
         usage.as_ref().and_then(|(usage, groups)| usage.exclusive_bytes(it.id, *groups))
@@ -171,7 +102,7 @@ async fn ls(world: &World, list: &List, timeout: Duration, output: Output) -> Ou
         let kind =
             if it.is_complete { it.period.map_or("manual", Period::name) } else { "incomplete" };
         let frees = frees(it).map_or("-".to_owned(), output::bytes);
-        vec![it.name.clone(), created(it), kind.to_owned(), frees]
+        vec![it.name.clone(), format_time(it.created), kind.to_owned(), frees]
     };
     output.table(
         &["snapshot", "taken", "kind", "deleting frees"],
@@ -187,7 +118,7 @@ async fn ls(world: &World, list: &List, timeout: Duration, output: Output) -> Ou
 async fn measure(
     world: &World,
     client: &Client,
-    catalog: &Catalog,
+    (catalog, volume): (&Catalog, Volume),
     timeout: Duration,
 ) -> Outcome<(Usage, u32)> {
     let me = Remote::new(world, client, wire::Role::Tool, 0)?.me;
@@ -197,21 +128,23 @@ async fn measure(
     let deadline = world.clock.now() + timeout;
     let ask = async |address: &world::Address| {
         let server = wire::bulk::Client::new(world, me, address.clone());
-        Usage::of_server(world, &server, (catalog, MAIN), deadline).await
+        Usage::of_server(world, &server, (catalog, volume), deadline).await
     };
     let replies = join_all(heads.into_iter().map(ask)).await;
     Ok((replies.into_iter().fold(Usage::default(), Usage::plus), view.bits.groups()))
 }
 
 async fn schedule(connector: &Connector, request: &args::Schedule, output: Output) -> Outcome {
-    let current = connector.catalog().await?.schedule(MAIN);
+    // Only mounts and workers follow a schedule.
+    connector.volume().require_file_system()?;
+    let current = connector.catalog().await?.schedule(connector.volume().handle);
     let schedule = Schedule {
         hourly: request.hourly.unwrap_or(current.hourly),
         daily: request.daily.unwrap_or(current.daily),
         weekly: request.weekly.unwrap_or(current.weekly),
     };
     if schedule != current {
-        connector.change_snapshots(MAIN, Command::Schedule(schedule)).await?;
+        connector.change_catalog(Command::Schedule(schedule)).await?;
     }
     let Schedule { hourly, daily, weekly } = schedule;
     output.json(&json!({ "hourly": hourly, "daily": daily, "weekly": weekly }));

@@ -34,11 +34,19 @@ pub(crate) async fn run(
                 vec![
                     token.id.clone(),
                     roles(token).join(","),
+                    if token.volumes.is_empty() {
+                        "-".to_owned()
+                    } else {
+                        volumes(token).join(",")
+                    },
                     format!("{} of {}", token.used(), token.uses),
                     time_left(world, token.expires_at),
                 ]
             };
-            output.table(&["id", "roles", "used", "expires"], tokens.iter().map(cells).collect());
+            output.table(
+                &["id", "roles", "volumes", "used", "expires"],
+                tokens.iter().map(cells).collect(),
+            );
             Ok(())
         }
         TokenCommand::Revoke { cluster, id } => {
@@ -67,13 +75,20 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
             ));
         }
     }
+    let is_admin = wanted.contains(&GrantKind::Admin) || wanted.contains(&GrantKind::Coordinator);
+    if is_admin && !create.volume.is_empty() {
+        return Err(Failure::usage(
+            "--volume cannot limit admin and coordinator, which may use all volumes",
+        ));
+    }
     let (client, tls) = default_cluster::connect(world, &create.cluster)?;
     let ca = pki::ca_fingerprint(&tls.ca()?).map_err(nodes::Error::from)?;
     let current = role::current_client(world, &client, timeout).await?;
     let addresses = current.coordinators.into_iter().map(|peer| peer.address).collect();
     let token = Token::generate(world.rng(), ClusterId(client.cluster), ca, addresses, wanted);
     let expires_at = world.clock.wall().seconds + create.ttl.as_secs().cast_signed();
-    let record = TokenRecord::new(&token, create.user.clone(), expires_at, create.uses);
+    let mut record = TokenRecord::new(&token, create.user.clone(), expires_at, create.uses);
+    record.volumes.extend(create.volume.iter().cloned());
     role::catalog(world, &client, timeout)?.add_token(&record).await?;
 
     let mut value = to_json(&record);
@@ -107,10 +122,15 @@ fn roles(token: &TokenRecord) -> Vec<String> {
     token.roles.iter().map(ToString::to_string).collect()
 }
 
+fn volumes(token: &TokenRecord) -> Vec<String> {
+    token.volumes.iter().map(ToString::to_string).collect()
+}
+
 fn to_json(token: &TokenRecord) -> Value {
     json!({
         "id": token.id,
         "roles": roles(token),
+        "volumes": volumes(token),
         "user": token.user.as_ref().map(|(uid, gids)| json!({ "uid": uid, "gids": gids })),
         "uses": token.uses,
         "used": token.used(),

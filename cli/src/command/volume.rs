@@ -1,23 +1,22 @@
-//! `plumeria volume`: lists and creates the cluster's virtual disks, and changes their number of
-//! replicas.
+//! `plumeria volume`: lists the cluster's virtual disks, and changes their number of replicas.
 
 mod export;
-mod snapshots;
-mod writer_lock;
+mod lifecycle;
 
 use std::{path::Path, time::Duration};
 
 use blockstore::map::{Change, MapView};
+use client::VolumeRef;
 use world::World;
 
 use super::server::{self, backlog_bytes, wait_for_backfill};
 use crate::{
-    args::{VolumeCommand, VolumeReplicas, volume::Create},
+    args::{VolumeCommand, VolumeReplicas},
     config::Client,
     datadir,
     failure::Outcome,
     output::{self, Output},
-    role::{self, RawVolume},
+    role,
 };
 
 pub(crate) async fn run(
@@ -31,19 +30,11 @@ pub(crate) async fn run(
             ls(world, &Client::find(&cluster.cluster)?, timeout, output).await
         }
         VolumeCommand::Replicas(request) => replicas(world, request, timeout, output).await,
-        VolumeCommand::Create(request) => create(world, request, timeout, output).await,
-        VolumeCommand::Snapshot(request) => snapshots::run(world, request, timeout, output).await,
+        VolumeCommand::Create(request) => lifecycle::create(world, request, timeout, output).await,
+        VolumeCommand::Clone(request) => lifecycle::clone(world, request, timeout, output).await,
+        VolumeCommand::Delete(request) => lifecycle::delete(world, request, timeout, output).await,
         VolumeCommand::Export(request) => export::run(world, request, timeout, output).await,
     }
-}
-
-async fn create(world: &World, request: &Create, timeout: Duration, output: Output) -> Outcome {
-    let Create { cluster, name, size } = request;
-    let services = role::tool_services(world, &Client::find(cluster)?)?;
-    RawVolume::create(world, &services, (name, *size), timeout).await?;
-    output.json(&serde_json::json!({"name": name, "size_bytes": size}));
-    output.line(&format!("created volume {name} of {}", output::bytes(*size)));
-    Ok(())
 }
 
 async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -> Outcome {
@@ -55,19 +46,19 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let is_up = |id| servers.iter().any(|row| row.0.server == id && server::is_up(&row.0));
     let (groups, incomplete) =
         (view.bits.groups(), role::count_incomplete(&view, |id| is_up(id).then_some(id)));
-    let raw = RawVolume::list(world, &role::tool_services(world, client)?, timeout).await?;
-    let catalog = super::snapshot::connector(world, client, timeout)?.catalog().await?;
-    let snapshots = |volume| -> Vec<&str> {
-        let complete = catalog.snapshots(volume).iter().filter(|it| it.is_complete);
+    let catalog = lifecycle::connector(world, client, timeout).await?.catalog().await?;
+    let snapshots = |volume: &VolumeRef| -> Vec<&str> {
+        let complete = catalog.snapshots(volume.handle).iter().filter(|it| it.is_complete);
         complete.map(|it| it.name.as_str()).collect()
     };
-    let raw = raw.iter().map(|it| (it.name.as_str(), Some(it.size), Some(snapshots(it.volume))));
-    let volumes: Vec<_> = [(RawVolume::FILE_SYSTEM, None, None)].into_iter().chain(raw).collect();
-    let json = volumes.iter().map(|(name, size, snapshots)| {
+    let origin = |volume: &VolumeRef| catalog.find_volume(&volume.name)?.origin.clone();
+    let volumes = VolumeRef::all(&catalog);
+    let json = volumes.iter().map(|volume| {
         serde_json::json!({
-            "name": name,
-            "size_bytes": size,
-            "snapshots": snapshots,
+            "name": volume.name,
+            "size_bytes": volume.size,
+            "clone_of": origin(volume),
+            "snapshots": snapshots(volume),
             "copies": copies,
             "groups": groups,
             "groups_that_lack_copies": incomplete,
@@ -75,18 +66,28 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
         })
     });
     output.json(&serde_json::json!({"volumes": json.collect::<Vec<_>>()}));
-    let rows = volumes.iter().map(|(name, size, snapshots)| {
+    let rows = volumes.iter().map(|volume| {
         vec![
-            output::printable(name),
+            volume.name.clone(),
             copies.to_string(),
             groups.to_string(),
             incomplete.to_string(),
             output::bytes(free),
-            size.map_or_else(|| "-".to_owned(), output::bytes),
-            snapshots.as_ref().map_or_else(|| "-".to_owned(), |names| names.join(" ")),
+            lifecycle::kind(volume),
+            origin(volume).unwrap_or_else(|| "-".to_owned()),
+            snapshots(volume).len().to_string(),
         ]
     });
-    let header = ["volume", "replicas", "groups", "incomplete groups", "free", "size", "snapshots"];
+    let header = [
+        "volume",
+        "replicas",
+        "groups",
+        "incomplete groups",
+        "free",
+        "kind",
+        "clone of",
+        "snapshots",
+    ];
     output.table(&header, rows.collect());
     Ok(())
 }

@@ -72,6 +72,9 @@ fn check_client(client: &mut Client, table: &str, paths: &Paths) -> Result<(), S
     }
     check_peers(&key("coordinators"), &mut client.coordinators, paths)?;
     check_peers(&key("workers"), &mut client.workers, paths)?;
+    if let Some(name) = &client.volume {
+        wire::auth::check_volume_name(name).map_err(|rule| format!("{}: {rule}", key("volume")))?;
+    }
     if let Some(tls) = &mut client.tls {
         paths.resolve(&key("tls.dir"), &mut tls.dir)?;
     }

@@ -30,13 +30,16 @@ pub(crate) struct Access {
     pub(crate) peers: mapreduce::Peers,
     /// The cache configuration of this client's file systems.
     pub(crate) cache: Cache,
+    /// The name of the volume that this client uses.
+    pub(crate) volume: String,
 }
 
 impl Access {
     /// The cluster as jobs and workers see it, on a started file system.
     pub(crate) fn cluster(&self, fs: Arc<Fs>, registry: Registry) -> mapreduce::Cluster {
         let peers = self.peers.clone();
-        mapreduce::Cluster { files: fs, peers, ballots: Some(Arc::new(registry)) }
+        let election = mapreduce::VolumeElection::new(registry, &self.volume);
+        mapreduce::Cluster { files: fs, peers, ballots: Some(Arc::new(election)) }
     }
 }
 
@@ -44,6 +47,7 @@ impl Access {
 pub(crate) struct Remote {
     pub(crate) me: Identity,
     cache: Cache,
+    volume: String,
     follower: Arc<Follower>,
 }
 
@@ -58,7 +62,8 @@ impl Remote {
     pub(super) fn with_tls_enabled(world: &World, client: &Client, role: Role, node: u64) -> Self {
         let node = NodeId(if node == 0 { world.rng().next_u64() >> 1 } else { node });
         let me = super::identity(client, node, role);
-        Self { me, cache: client.cache.clone(), follower: Follower::start(world, me, client) }
+        let (cache, volume) = (client.cache.clone(), client.volume().to_owned());
+        Self { me, cache, volume, follower: Follower::start(world, me, client) }
     }
 
     /// Queries the status of all coordinators.
@@ -95,6 +100,7 @@ impl Remote {
             block_pool,
             peers: mapreduce::Peers::new(world, Some(self.me)),
             cache: self.cache.clone(),
+            volume: self.volume.clone(),
         }
     }
 }

@@ -15,7 +15,11 @@ use lockservice::{Clerk, Locks as _, clerk, message::Kind as SessionKind};
 use serde_json::json;
 use world::{Task, World};
 
-use crate::role::{Access, client_report, membership};
+use crate::{
+    config::Client,
+    failure::Outcome,
+    role::{Access, Remote, client_report, membership},
+};
 
 /// How often the stats for `plumeria status` are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -91,14 +95,14 @@ impl ClientIdentity {
         }
     }
 
-    /// A connector that starts file systems with this identity.
-    pub(crate) fn connector(
+    /// A connector for the volume of `access`, with this identity.
+    pub(crate) async fn connector(
         self,
         world: &World,
         access: &Access,
         read_only: bool,
         timeout: Duration,
-    ) -> Connector {
+    ) -> Outcome<Connector> {
         let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         let config = client::Config {
             session: self.session(),
@@ -109,9 +113,20 @@ impl ClientIdentity {
             timeout,
         };
         let publisher = StatusPublisher { world: world.clone(), identity: self };
-        Connector::new(world.clone(), access.services.clone(), config)
-            .with_hooks(Arc::new(publisher))
+        let connector = Connector::new(world.clone(), access.services.clone(), config);
+        Ok(connector.with_hooks(Arc::new(publisher)).on_volume(&access.volume).await?)
     }
+}
+
+/// A connector for the command `name`, on the cluster and the volume of `client`.
+pub(crate) async fn tool_connector(
+    world: &World,
+    client: &Client,
+    name: &str,
+    timeout: Duration,
+) -> Outcome<Connector> {
+    let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
+    ClientIdentity::tool(name).connector(world, &access, false, timeout).await
 }
 
 /// Makes each connection of a client visible to `plumeria status`.

@@ -243,10 +243,19 @@ fn add_services(
     map: &Arc<MapServer>,
 ) -> wire::Server {
     server
-        .service(lockservice::adapter(world, locks.clone()))
+        .service(lockservice::adapter_with_volumes(world, locks.clone(), volume_names(map)))
         .service(lockservice::registry::adapter(world, locks.clone()))
         .service(MapRpc::serve_with_recovery(world, map.clone(), recoverers(home)))
         .rules(replica::rules().merge(lockservice::rules()).merge(blockstore::map::rules()))
+}
+
+/// Looks up in the volume map which volume has a namespace of locks.
+fn volume_names(map: &Arc<MapServer>) -> lockservice::VolumeNames {
+    let map = Arc::clone(map);
+    Arc::new(move |namespace| {
+        let catalog = map.local_catalog();
+        catalog.named_volumes().find(|it| it.namespace == namespace.0).map(|it| it.name.clone())
+    })
 }
 
 /// Looks up in the home shard which node may fence a session.

@@ -42,6 +42,7 @@ impl Embedded {
             block_pool,
             peers: mapreduce::Peers::new(world, Some(me)),
             cache: config::Cache::default(),
+            volume: client.volume().to_owned(),
         };
         let link: Arc<dyn MapLink> = Arc::new(map);
         let configs = dir.blocks();

@@ -77,6 +77,11 @@ impl Registration {
         Some((node, self.info["what"].as_str()?.parse().ok()?))
     }
 
+    /// The volume of a worker.
+    pub(super) fn volume(&self) -> &str {
+        self.info["volume"].as_str().unwrap_or(wire::rights::MAIN_VOLUME)
+    }
+
     pub(crate) fn json(&self) -> Value {
         json!({ "node": self.node, "about": self.info })
     }
@@ -141,7 +146,7 @@ pub(super) async fn read(
 }
 
 /// Reads the children of the nodes `groups` with their data. Needs no session.
-pub(super) async fn read_children(
+async fn read_children(
     store: &dyn lockservice::Service,
     groups: &[&str],
     deadline: Time,

@@ -87,7 +87,7 @@ impl Mounted {
         timeout: Duration,
     ) -> Outcome<(Self, Shutdown)> {
         let kernel_monitor = Arc::clone(&identity.kernel_monitor);
-        let connector = identity.connector(world, access, options.read_only, timeout);
+        let connector = identity.connector(world, access, options.read_only, timeout).await?;
         let connection = connector.connect().await?;
         let serve = async {
             let shutdown = Shutdown::listen()?;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use blockstore::{Fence, VirtualDisk, client::ClientConfig};
+use blockstore::VirtualDisk;
 use lockservice::{Holder, Locks, Mode, Span};
 use world::World;
 
@@ -30,15 +30,13 @@ pub(crate) async fn read_volume<T>(
     (name, timeout): (&'static str, Duration),
     work: impl AsyncFnOnce(&Arc<dyn VirtualDisk>, &dyn Locks) -> Result<T, fs::Error>,
 ) -> Outcome<T> {
-    let services = Remote::new(world, client, wire::Role::Tool, 0)?.access(world).services;
+    let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
     let run = async {
-        let (session, deadline) =
-            (ClientIdentity::tool(name).session(), world.clock.now() + timeout);
-        let clerk = services.open_session_until(world, session, deadline).await?;
-        let fence = Fence(clerk.session().0);
-        let config = ClientConfig { deadline: timeout, ..ClientConfig::new(fence) };
-        let disk: Arc<dyn VirtualDisk> =
-            client::open_volume(world, &services.map, &services.block_servers, config).await?;
+        let connector =
+            ClientIdentity::tool(name).connector(world, &access, false, timeout).await?;
+        connector.volume().require_file_system()?;
+        let (clerk, disk) = connector.open_tool().await?;
+        let disk: Arc<dyn VirtualDisk> = disk;
         clerk.attach(Arc::new(NoCache), Some(fs::Recovery::new(world.clone(), disk.clone())));
         let result = work(&disk, &*clerk).await;
         let closed = world.until(world.clock.now() + timeout, clerk.close()).await;
@@ -54,5 +52,5 @@ pub(crate) async fn read_volume<T>(
             result => result.or_fail(Kind::Failed, || "cannot check the volume".into()),
         }
     };
-    client::abort_if_suspended(world, &services.map, run).await
+    client::abort_if_suspended(world, &access.services.map, run).await
 }

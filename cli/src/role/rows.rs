@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use blockstore::map::{ServerInfo, ServerState};
+use lockservice::{Name, Namespace};
 use monitor::{ClientReport, SessionState};
 use serde_json::{Value, json};
 
@@ -170,17 +171,36 @@ impl From<lockservice::message::SessionRow> for SessionRow {
         let mut stats: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
         let latest = stats.as_object_mut().and_then(|stats| stats.remove(MONITOR_KEY));
         let latest = latest.and_then(|latest| serde_json::from_value(latest).ok());
-        let name = stats["mountpoint"].as_str().unwrap_or(&row.client.owner);
+        let (mut latest, mut suffix, mut owner) =
+            (latest.unwrap_or_default(), String::new(), &*row.client.owner);
+        if let Some((namespace, volume, rest)) = row.client.split_owner() {
+            (latest, suffix, owner) =
+                (qualify(latest, namespace, volume), format!(" (volume {volume})"), rest);
+        }
+        let name = stats["mountpoint"].as_str().unwrap_or(owner);
         Self {
             session: row.session.0,
             kind: row.client.kind.to_string(),
-            location: format!("{}:{name}", row.client.host),
+            location: format!("{}:{name}{suffix}", row.client.host),
             live: row.live,
             lease_left: row.lease_left,
             locks: row.spans,
             stats,
-            latest: latest.unwrap_or_default(),
+            latest,
         }
+    }
+}
+
+/// Makes the files in the report of a named volume's client unique in the cluster. An inode gets the
+/// number that the lock service has for it.
+fn qualify(report: ClientReport, namespace: Namespace, volume: &str) -> ClientReport {
+    let number = |inode| namespace.translate(Name(inode)).0;
+    let paths =
+        report.paths.iter().map(|(inode, path)| (number(*inode), format!("{volume}:{path}")));
+    ClientReport {
+        revocations: report.revocations.iter().map(|(it, count)| (number(*it), *count)).collect(),
+        paths: paths.collect(),
+        report: report.report,
     }
 }
 

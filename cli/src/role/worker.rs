@@ -26,6 +26,9 @@ use crate::{
 /// that caused it, and its own departure, to the job coordinators.
 const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
 
+/// How long a worker that a revert has stopped tries to close its session.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A running worker.
 pub(crate) struct Worker {
     world: World,
@@ -52,7 +55,7 @@ impl Worker {
         let host = Endpoint::of_worker(config).await?.advertise.host();
         workers::check_not_running(world, access, config.node, timeout).await?;
         let identity = ClientIdentity::worker(config.node, Some(host));
-        let connector = identity.connector(world, access, false, timeout);
+        let connector = identity.connector(world, access, false, timeout).await?;
         let connection = connector.connect().await?;
         let registry = connection.clerk().registry();
         let client = (connection.fs().clone(), &registry);
@@ -95,12 +98,12 @@ impl Worker {
     /// only its running tasks.
     pub(crate) async fn failed(&self) -> Failure {
         match &self.connection {
-            Some(connection) => drop(connection.fs().wait_until_failed().await),
+            Some(connection) => connection.wait_until_failed(&self.world, CLOSE_TIMEOUT).await,
             None => std::future::pending().await,
         }
         Failure::new(
             Kind::Unreachable,
-            "the lease is lost, or the volume was reverted: the worker is exiting and must be restarted",
+            "the lease is lost, or the volume was reverted or deleted: the worker is exiting and must be restarted",
         )
     }
 
@@ -166,7 +169,7 @@ async fn serve(
         wire::Server::new(world, me).service(mapreduce::server(&worker)).rules(mapreduce::rules());
     let reporter = reporter(world.clone(), worker.clone(), fs, has_own_fs);
     let serving = monitor::rpc::add_to(server, reporter.clone()).serve_on(listener);
-    let info = json!({ "what": address.to_string() });
+    let info = json!({ "what": address.to_string(), "volume": access.volume });
     let node = config.node.to_string();
     // Jobs find the worker only through its registration.
     let registered = membership::try_register(world, registry, (membership::WORKERS, &node), info);
@@ -192,11 +195,12 @@ fn reporter(
 }
 
 async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOptions> {
-    let cluster = config.client.cluster;
-    let mut options = WorkerOptions::default().with_mounts(move || {
+    let (cluster, volume) = (config.client.cluster, config.client.volume().to_owned());
+    let mut options = WorkerOptions::default().with_volume(&volume).with_mounts(move || {
         let mounts = mount_table::all().unwrap_or_default().into_iter();
         let own = mounts.filter(|mount| {
-            config::Client::find(&mount.source).is_ok_and(|client| client.cluster == cluster)
+            config::Client::of_source(&mount.source)
+                .is_ok_and(|it| it.cluster == cluster && it.volume() == volume)
                 && shows_whole_volume(&mount.mountpoint)
         });
         own.map(|mount| mount.mountpoint).collect()

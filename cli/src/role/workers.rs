@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use mapreduce::WorkerAddress;
+use wire::rights::MAIN_VOLUME;
 use world::{Address, World};
 
 use super::{
@@ -23,34 +24,52 @@ pub(crate) struct KnownWorker {
     pub(crate) address: Address,
     /// Whether the worker has a live session.
     pub(crate) is_registered: bool,
+    /// The volume whose jobs the worker runs.
+    volume: String,
 }
 
 /// The registered workers and the other listed ones, sorted by node.
 pub(crate) fn known_workers(client: &Client, registered: &[Registration]) -> Vec<KnownWorker> {
     let listed = client.workers.iter().map(|peer| {
         let (node, address) = (peer.node, peer.address.clone());
-        (node, KnownWorker { node, address, is_registered: false })
+        (node, KnownWorker { node, address, is_registered: false, volume: MAIN_VOLUME.to_owned() })
     });
     let mut workers: BTreeMap<_, _> = listed.collect();
-    for (node, address) in registered.iter().filter_map(Registration::worker) {
+    for registration in registered {
+        let Some((node, address)) = registration.worker() else { continue };
         // A version 4 worker registers its listen address, which may be a wildcard.
         let listed = workers.get(&node).filter(|_| address.is_wildcard());
         let address = listed.map_or(address, |worker| worker.address.clone());
-        workers.insert(node, KnownWorker { node, address, is_registered: true });
+        let volume = registration.volume().to_owned();
+        workers.insert(node, KnownWorker { node, address, is_registered: true, volume });
     }
     workers.into_values().collect()
 }
 
-/// The addresses of all known workers. Fails if there are none.
+/// The known workers of the client's volume.
+pub(crate) async fn known_workers_of(
+    world: &World,
+    client: &Client,
+    timeout: Duration,
+) -> Outcome<Vec<KnownWorker>> {
+    let all = known_workers(client, &membership::registered(world, client, timeout).await?);
+    Ok(all.into_iter().filter(|worker| worker.volume == client.volume()).collect())
+}
+
+/// The addresses of the known workers of the client's volume. Fails if there are none.
 pub(crate) async fn worker_addresses(
     world: &World,
     client: &Client,
     timeout: Duration,
 ) -> Outcome<Vec<WorkerAddress>> {
-    let workers = known_workers(client, &membership::registered(world, client, timeout).await?);
+    let workers = known_workers_of(world, client, timeout).await?;
     if workers.is_empty() {
+        let owner = match client.volume() {
+            MAIN_VOLUME => "the cluster".to_owned(),
+            name => format!("volume {name}"),
+        };
         let message =
-            "the cluster has no workers that are running: start one with `plumeria worker`";
+            format!("{owner} has no workers that are running: start one with `plumeria worker`");
         return Err(Failure::new(Kind::Failed, message));
     }
     if !workers.iter().any(|worker| worker.is_registered) {

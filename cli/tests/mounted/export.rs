@@ -5,25 +5,18 @@ use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     os::unix::{fs::PermissionsExt as _, net::UnixStream},
     path::Path,
-    process::{Child, Command, Output, Stdio},
+    process::{Command, Output, Stdio},
     time::Duration,
 };
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Frozen, assert_rejected, describe, eventually, program};
+use crate::{
+    harness::{Cluster, Frozen, assert_rejected, describe, program},
+    process::Process,
+};
 
 const MIB: usize = 1 << 20;
-
-/// A process that is killed on drop.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// A running export of the volume `disk`.
 struct Export {
@@ -45,9 +38,7 @@ impl Export {
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        let exited =
-            || self.process.0.try_wait().unwrap().ok_or("the export is running".to_owned());
-        eventually(Duration::from_secs(120), exited).code()
+        self.process.wait_for_exit(Duration::from_secs(120))
     }
 
     fn stop(mut self) {
@@ -129,18 +120,22 @@ fn images_are_copied_in_and_out_and_survive_a_restart() {
     assert!(!reader.io(&["write 0 512"]).status.success());
     assert_eq!(fs::read_to_string(cluster.path("mnt/file")).unwrap(), "not on the raw volume");
 
-    assert_rejected(&["volume", "create", &data, "disk", "--size", "1MiB"], 1, "exists already");
+    assert_rejected(
+        &["volume", "create", &data, "disk", "--size", "1MiB"],
+        1,
+        "volume disk exists",
+    );
     assert_rejected(&["volume", "create", &data, "odd", "--size", "1000"], 2, "multiple of 512");
-    assert_rejected(&["volume", "export", &data, "main"], 1, "holds the file system");
+    assert_rejected(&["volume", "export", &data, "main"], 1, "is a file system");
     // The volume does not exist, so nothing listens even if the address were accepted.
     assert_rejected(&["volume", "export", &data, "none", "--listen", "0.0.0.0:0"], 2, "no TLS");
-    assert_rejected(&["volume", "export", &data, "none"], 1, "there is no volume none");
+    assert_rejected(&["volume", "export", &data, "none"], 1, "there is no volume \"none\"");
 }
 
 #[test]
 fn snapshot_keeps_its_contents() {
     let cluster = cluster_with_disk(&[]);
-    let take = ["volume", "snapshot", &cluster.text("data"), "disk", "old"];
+    let take = ["snapshot", "create", &cluster.text("data"), "old", "--volume", "disk"];
     let writer = Export::start(&cluster, &[]);
     assert!(writer.io(&["write -P 1 0 8k"]).status.success());
     assert_rejected(&take, 1, "has a writer");
@@ -157,8 +152,18 @@ fn snapshot_keeps_its_contents() {
 
     let listed = || cluster.json(&["volume", "ls", take[2]])[0]["volumes"][1]["snapshots"].clone();
     assert_eq!(listed(), json!(["old"]));
-    cluster.run(&[&take[..], &["--delete"]].concat());
-    assert_eq!(listed(), json!([]));
+    let (data, revert) = (take[2], [&["snapshot", "revert"], &take[2..]].concat());
+    assert_rejected(&revert, 1, "has a writer");
+    assert_rejected(&["volume", "delete", data, "disk", "--with-snapshots"], 1, "has a writer");
+    writer.stop();
+    cluster.run(&["volume", "clone", data, "disk", "copy"]);
+    cluster.run(&revert);
+    assert!(Export::start(&cluster, &["--read-only"]).contents()[..8192] == [1; 8192]);
+
+    cluster.run(&["volume", "delete", data, "disk", "--with-snapshots"]);
+    cluster.run(&["volume", "clone", data, "copy", "disk"]);
+    let reader = Export::start(&cluster, &["--read-only"]);
+    assert!(reader.contents()[..8192] == [[2; 4096], [0; 4096]].concat());
 }
 
 #[test]
@@ -174,7 +179,7 @@ fn one_writer_at_a_time() {
     let mut first = Export::start(&cluster, &[]);
     assert!(first.io(&["write -P 1 0 4k"]).status.success());
     let (data, socket) = (cluster.text("data"), format!("unix:{}", cluster.text("second.sock")));
-    let name = format!("export of disk, process {}", first.process.0.id());
+    let name = format!("writer, process {}", first.process.0.id());
     assert_rejected(&["volume", "export", &data, "disk", "--listen", &socket], 1, &name);
 
     let mut connection = connect(&cluster.path("disk.sock"));

@@ -166,6 +166,31 @@ fn deleting_a_snapshot_frees_a_full_disk() {
 }
 
 #[test]
+fn clone_takes_space_only_for_its_changes_until_it_is_deleted() {
+    let cluster = Cluster::new();
+    let _disk = SmallDisk::mount(cluster.path("data"), "1g");
+    cluster.start(&[]);
+    let (data, clone) = (cluster.text("data"), cluster.text("mnt2"));
+    let available = || available_mib(&cluster.path("mnt"));
+    fs::write(cluster.path("mnt/file"), vec![1; 120 * MIB]).unwrap();
+    cluster.run(&["volume", "clone", &data, "main", "copy"]);
+    cluster.run(&["mount", &data, &clone, "--volume", "copy", "--detach"]);
+    // After a second copy of the file, less than this would fit.
+    let written = write_until_full(&cluster.path("mnt2/filler"));
+    assert!(written >= 60, "{written} MiB");
+    assert!(fs::read(cluster.path("mnt2/file")).unwrap() == vec![1; 120 * MIB]);
+    cluster.run(&["umount", &clone]);
+
+    cluster.run(&["volume", "delete", &data, "copy"]);
+    eventually(Duration::from_secs(60), || match available() {
+        60.. => Ok(()),
+        available => Err(format!("{available} MiB are free")),
+    });
+    assert!(fs::read(cluster.path("mnt/file")).unwrap() == vec![1; 120 * MIB]);
+    cluster.stop();
+}
+
+#[test]
 fn disk_without_fallocate_is_rejected() {
     for flags in [&[][..], &["--processes"]] {
         let cluster = Cluster::new();

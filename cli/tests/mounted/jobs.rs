@@ -1,44 +1,15 @@
 //! Jobs on a mounted cluster, with misbehaving user code or unusual paths.
 
-use std::{
-    ffi::OsStr,
-    fs,
-    os::unix::ffi::OsStrExt as _,
-    path::Path,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::{ffi::OsStr, fs, os::unix::ffi::OsStrExt as _, process::Command, time::Duration};
 
-use crate::harness::{Cluster, eventually, kill, program};
+use crate::{
+    harness::{Cluster, eventually, program},
+    process::Process,
+};
 
 /// The example `endless`, which cargo builds next to the tests.
 fn endless() -> Command {
     Command::new(program().with_file_name("examples").join("endless"))
-}
-
-/// A process that is killed if the test ends before it does.
-struct Process(Child);
-
-impl Process {
-    fn start(command: &mut Command, log: &Path) -> Self {
-        let log = fs::File::create(log).unwrap();
-        let command = command.stdout(log.try_clone().unwrap()).stderr(log);
-        Self(command.stdin(Stdio::null()).spawn().unwrap())
-    }
-
-    fn wait_for_exit(&mut self, timeout: Duration) -> Option<i32> {
-        eventually(timeout, || self.0.try_wait().unwrap().ok_or_else(|| "still running".into()))
-            .code()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        if matches!(self.0.try_wait(), Ok(None)) {
-            kill(self.0.id());
-            let _ = self.0.wait();
-        }
-    }
 }
 
 /// Writes the configuration of one custom worker, and of a client that uses only that worker.

@@ -8,6 +8,7 @@ mod mounts;
 mod registry;
 mod rpc_table;
 mod sessions;
+mod volumes;
 
 use self::{callers::Callers, cluster::SecuredCluster};
 
@@ -23,6 +24,7 @@ async fn servers_enforce_roles_and_session_owners() {
     sessions::check_claimed_identity(&callers).await;
     bulk::check_table(&callers).await;
     sessions::check_fencing(&callers).await;
+    volumes::check_table(&cluster, &callers).await;
     // Last, because the table closes the callers' sessions.
     rpc_table::check(&callers).await;
 }

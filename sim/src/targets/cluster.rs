@@ -16,6 +16,7 @@
 //! ([`world::World::fault_point`]) add delays in places where they are otherwise rare.
 
 mod check;
+mod clones;
 mod coordinators;
 mod faults;
 mod lock_transport;

@@ -35,7 +35,7 @@ pub(super) fn write(
     mut entries: Vec<(String, String)>,
 ) -> Outcome<Vec<String>> {
     entries.push(("system.txt".to_owned(), system()));
-    let client_file = cluster.and_then(|name| Client::locate(name).ok());
+    let client_file = cluster.and_then(|name| Some(Client::locate(name).ok()?.0));
     let config_dir =
         client_file.and_then(|file| Some(std::path::absolute(file).ok()?.parent()?.to_owned()));
     for (name, file) in config_dir.iter().flat_map(|dir| files_in(dir)) {

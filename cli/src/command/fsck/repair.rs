@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use blockstore::{Fence, VirtualDisk, client::ClientConfig, map::MAIN};
+use blockstore::VirtualDisk;
+use client::Connector;
 use fs::{
     InodeNo,
     check::Report,
@@ -14,11 +15,10 @@ use serde_json::{Value, json};
 use world::World;
 
 use crate::{
-    command::snapshot,
     config::Client,
     failure::{Kind, OrFail as _, Outcome},
     output::{self, Output},
-    role::{self, ClientIdentity},
+    role::{ClientIdentity, Remote},
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,9 +33,9 @@ pub(super) struct Repaired {
 
 struct Repair<'a> {
     world: &'a World,
-    client: &'a Client,
+    connector: &'a Connector,
     clerk: &'a Clerk,
-    disk: Arc<dyn VirtualDisk>,
+    disk: Arc<blockstore::client::Client>,
     timeout: Duration,
     /// The servers were started for this command, so the leases of killed clients started anew.
     has_own_servers: bool,
@@ -48,21 +48,19 @@ pub(super) async fn run(
     (timeout, has_own_servers): (Duration, bool),
     output: Output,
 ) -> Outcome<Repaired> {
-    let services = &role::tool_services(world, client)?;
+    let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
     let run = async {
-        let session = ClientIdentity::tool("fsck --repair").session();
-        let clerk =
-            services.open_session_until(world, session, world.clock.now() + timeout).await?;
-        let config = ClientConfig::new(Fence(clerk.session().0));
-        let disk =
-            client::open_volume(world, &services.map, &services.block_servers, config).await?;
+        let identity = ClientIdentity::tool("fsck --repair");
+        let connector = &identity.connector(world, &access, false, timeout).await?;
+        connector.volume().require_file_system()?;
+        let (clerk, disk) = connector.open_tool().await?;
         clerk
             .attach(Arc::new(NoopHolder), Some(TolerantRecovery::new(world.clone(), disk.clone())));
-        Repair { world, client, clerk: &clerk, disk, timeout, has_own_servers, output }
+        Repair { world, connector, clerk: &clerk, disk, timeout, has_own_servers, output }
             .run_and_close()
             .await
     };
-    client::abort_if_suspended(world, &services.map, run).await
+    client::abort_if_suspended(world, &access.services.map, run).await
 }
 
 impl Repair<'_> {
@@ -102,7 +100,8 @@ impl Repair<'_> {
 
     async fn repair(&self, exclusion: &Exclusion<'_>) -> Outcome<Repaired> {
         let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        let plan = Plan::new(self.world, &self.disk, exclusion, Root { uid, gid, mode: 0o755 });
+        let disk: Arc<dyn VirtualDisk> = self.disk.clone();
+        let plan = Plan::new(self.world, &disk, exclusion, Root { uid, gid, mode: 0o755 });
         let plan = plan.await.or_fail(Kind::Failed, || "cannot check the volume".into())?;
         let found: Vec<String> = plan.found().findings.iter().map(ToString::to_string).collect();
         if plan.actions().is_empty() {
@@ -118,8 +117,8 @@ impl Repair<'_> {
             "the repair is incomplete; run it again once the cause is removed".into()
         })?;
         let cannot = || "cannot check the volume after the repair".to_owned();
-        let report = fs::repair::verify(&self.disk).await.or_fail(Kind::Failed, cannot)?;
-        let paths = self.paths(plan.actions()).await.or_fail(Kind::Failed, cannot)?;
+        let report = fs::repair::verify(&disk).await.or_fail(Kind::Failed, cannot)?;
+        let paths = paths(&disk, plan.actions()).await.or_fail(Kind::Failed, cannot)?;
         let mut actions = Vec::new();
         for action in plan.actions() {
             let path = action.inode().and_then(|ino| paths.get(&ino));
@@ -133,24 +132,29 @@ impl Repair<'_> {
 
     /// Takes the snapshot that undoes the repair, and returns its name.
     async fn take_snapshot(&self) -> Outcome<String> {
-        let connector = snapshot::connector(self.world, self.client, self.timeout)?;
+        let (connector, volume) = (self.connector, self.connector.volume());
         let (catalog, now) = (connector.catalog().await?, self.world.clock.wall().seconds);
-        let name = client::unused_name(&catalog, MAIN, "before-repair", now);
-        connector.snapshot_idle_volume(MAIN, self.clerk, &name).await?;
+        let name = client::unused_name(&catalog, volume.handle, "before-repair", now);
+        connector.snapshot_idle_volume((self.clerk, &self.disk), &name).await?;
+        let flag =
+            if volume.is_main() { String::new() } else { format!(" --volume {}", volume.name) };
         self.output.line(&format!(
-            "took snapshot {name}; `plumeria snapshot revert CLUSTER {name}` undoes the repair"
+            "took snapshot {name}; `plumeria snapshot revert CLUSTER {name}{flag}` undoes the repair"
         ));
         Ok(name)
     }
+}
 
-    /// One path of each inode that `actions` name.
-    async fn paths(&self, actions: &[Action]) -> Result<BTreeMap<InodeNo, String>, fs::Error> {
-        let inodes = actions.iter().filter_map(Action::inode).map(|ino| (ino, Some(ino)));
-        let inodes: BTreeMap<_, _> = inodes.collect();
-        if inodes.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-        let found = fs::salvage::find_files(&self.disk, &inodes, |_| None, None, || {}).await?;
-        Ok(found.into_iter().filter_map(|(path, ino)| Some((ino?, path))).collect())
+/// One path of each inode that `actions` name.
+async fn paths(
+    disk: &Arc<dyn VirtualDisk>,
+    actions: &[Action],
+) -> Result<BTreeMap<InodeNo, String>, fs::Error> {
+    let inodes = actions.iter().filter_map(Action::inode).map(|ino| (ino, Some(ino)));
+    let inodes: BTreeMap<_, _> = inodes.collect();
+    if inodes.is_empty() {
+        return Ok(BTreeMap::new());
     }
+    let found = fs::salvage::find_files(disk, &inodes, |_| None, None, || {}).await?;
+    Ok(found.into_iter().filter_map(|(path, ino)| Some((ino?, path))).collect())
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fs::layout::geometry::{self, InodeNo};
-use lockservice::{Name, SessionId, Span, message::LockRow};
+use lockservice::{Name, Namespace, SessionId, Span, message::LockRow};
 use monitor::{ClusterState, ContendedFile};
 
 use crate::role::{self, SessionRow};
@@ -47,20 +47,24 @@ impl Names {
         let holders = self.cluster.sessions.iter().filter(|session| is_holder(session.id));
         let known = holders.flat_map(|session| session.latest.paths.keys().copied());
         let held = known.filter(|inode| {
-            InodeNo(*inode).is_valid() && row.span.contains(InodeNo(*inode).lock())
+            let namespace = Namespace::of(Name(*inode));
+            let inode = InodeNo(namespace.translate(Name(*inode)).0);
+            inode.is_valid() && row.span.contains(namespace.translate(inode.lock()))
         });
         held.map(|inode| self.path(inode)).collect()
     }
 
     /// Says what the locks of `span` protect.
     pub(super) fn describe(&self, span: Span) -> String {
-        let (first, count) = (span.start(), span.end().0 - span.start().0);
+        let namespace = Namespace::of(span.start());
+        let (first, count) = (namespace.translate(span.start()), span.end().0 - span.start().0);
+        let path = |inode: InodeNo| self.path(namespace.translate(Name(inode.0)).0);
         let (segment, index) = (first.segment(), first.index());
         let inode = InodeNo::of_lock(Name::new(geometry::LOCK_INODES, segment, index));
         match (first.kind(), inode.filter(|_| count == 1)) {
-            (geometry::LOCK_INODES, Some(inode)) => self.path(inode.0),
+            (geometry::LOCK_INODES, Some(inode)) => path(inode),
             (geometry::LOCK_OPENS, Some(inode)) => {
-                format!("{} (as an open file)", self.path(inode.0))
+                format!("{} (as an open file)", path(inode))
             }
             (geometry::LOCK_INODES | geometry::LOCK_OPENS, None) => {
                 format!("(inodes of segment {segment})")
@@ -69,7 +73,7 @@ impl Names {
             (geometry::LOCK_JOURNALS, _) if segment > 0 => "(snapshots)".to_owned(),
             (fs::layout::quota::LOCK_QUOTAS, _) => "(a directory quota)".to_owned(),
             (geometry::LOCK_JOURNALS, _) => format!("(journal {index})"),
-            (role::LOCK_RAW_VOLUMES, _) => format!("(export of raw volume {segment})"),
+            _ if first == role::LOCK_RAW_WRITER => "(export of a raw volume)".to_owned(),
             _ => "(the whole volume)".to_owned(),
         }
     }

@@ -15,6 +15,8 @@ use crate::{
 pub(super) struct Volume<'a> {
     /// The value of `--cluster`.
     pub(super) cluster: Option<&'a str>,
+    /// The value of `--volume`.
+    pub(super) name: Option<&'a str>,
     /// The value of `-output`.
     pub(super) output: &'a str,
     pub(super) is_local: bool,
@@ -47,14 +49,20 @@ impl Volume<'_> {
     /// A mount of the named cluster; else the mount of the output, the mount of the working
     /// directory, or a mount of the only mounted cluster.
     fn mount(&self) -> Outcome<Option<MountEntry>> {
-        let mounts = mount_table::all()?;
+        let mut mounts = mount_table::all()?;
+        let volume = |mount: &MountEntry| Client::volume_of_source(&mount.source).to_owned();
+        mounts.retain(|mount| self.name.is_none_or(|name| name == volume(mount)));
         if let Some(cluster) = self.cluster {
-            let id = Client::find(to_path(cluster))?.cluster;
+            let named = Client::find(to_path(cluster))?.on_volume(self.name);
+            let id = named.cluster;
             let is_named = |mount: &MountEntry| {
                 Client::find(&mount.source).is_ok_and(|client| client.cluster == id)
             };
             let mounts: Vec<_> = mounts.into_iter().filter(is_named).collect();
-            return Ok(self.nearest(&mounts).or(mounts.first()).cloned());
+            return Ok(self
+                .nearest(&mounts)
+                .or(mounts.iter().find(|it| volume(it) == named.volume()))
+                .cloned());
         }
         let only = mounts.first().filter(|one| mounts.iter().all(|any| any.source == one.source));
         Ok(self.nearest(&mounts).or(only).cloned())

@@ -35,7 +35,9 @@ impl Workers {
             if client.workers.is_empty() { timeout } else { REGISTRY_TIMEOUT.min(timeout / 2) };
         let addresses = match role::worker_addresses(world, &client, timeout).await {
             // Workers answer for their jobs without the coordinators.
-            Err(_) if !client.workers.is_empty() => {
+            Err(_)
+                if !client.workers.is_empty() && client.volume() == wire::rights::MAIN_VOLUME =>
+            {
                 client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect()
             }
             found => found?,

@@ -11,6 +11,7 @@ use std::{
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 
 use crate::{
+    config::Client,
     control,
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
@@ -21,24 +22,41 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The paths of a job. Bytes that are not UTF-8 are escaped with [`fs::path::escape`].
 pub(super) struct JobPaths {
-    /// The cluster's client configuration file; `None` for a local job.
-    pub(super) source: Option<PathBuf>,
-    /// Where the cluster is mounted; empty for a local job.
+    /// The job's cluster and volume; `None` for a local job.
+    pub(super) client: Option<Client>,
+    /// Where the volume is mounted; empty if the paths are not inside a mount.
     pub(super) mountpoint: String,
     pub(super) inputs: Vec<String>,
     pub(super) output: String,
 }
 
+/// The flags that say where a job runs.
+#[derive(Clone, Copy)]
+pub(super) struct Place<'a> {
+    pub(super) cluster: Option<&'a Path>,
+    pub(super) volume: Option<&'a str>,
+    pub(super) is_local: bool,
+}
+
 impl JobPaths {
-    /// Resolves paths inside mounts of one cluster.
-    pub(super) fn mounted(inputs: &[PathBuf], output: &Path) -> Outcome<Self> {
+    /// Resolves paths inside mounts of one volume.
+    fn mounted(inputs: &[PathBuf], output: &Path, place: Place<'_>) -> Outcome<Self> {
         let output_location = locate(output)?;
+        let source = &output_location.mount.source;
+        // The mount's configuration file may have been moved, if --cluster replaces it.
+        let mounted = Client::find(source);
+        let volume = Client::volume_of_source(source).to_owned();
+        if let Some(given) = place.volume.filter(|given| *given != volume) {
+            let message = format!("{} is in volume {volume}, not in {given}", output.display());
+            return Err(Failure::usage(message));
+        }
+        let client = place.cluster.map_or(mounted, Client::find)?.on_volume(Some(&volume));
         let mut found = Vec::new();
         for input in inputs {
             let location = locate(input)?;
-            if location.mount.source != output_location.mount.source {
+            if location.mount.source != *source {
                 return Err(Failure::usage(format!(
-                    "{} and {} are in different clusters",
+                    "{} and {} are in different clusters or volumes",
                     input.display(),
                     output.display()
                 )));
@@ -46,20 +64,40 @@ impl JobPaths {
             found.push(location.inside);
         }
         let mountpoint = escape(&output_location.mount.mountpoint);
-        let source = Some(output_location.mount.source);
-        Ok(Self { source, mountpoint, inputs: found, output: output_location.inside })
+        Ok(Self { client: Some(client), mountpoint, inputs: found, output: output_location.inside })
+    }
+
+    /// Takes paths that count from the root of `volume`.
+    fn in_volume(inputs: &[PathBuf], output: &Path, place: Place<'_>) -> Outcome<Self> {
+        let cluster = place.cluster.ok_or_else(|| {
+            Failure::usage(format!("{} is not inside a mount: add --cluster", output.display()))
+        })?;
+        let inside = |path: &Path| escape(&Path::new("/").join(path));
+        Ok(Self {
+            client: Some(Client::find(cluster)?.on_volume(place.volume)),
+            mountpoint: String::new(),
+            inputs: inputs.iter().map(|input| inside(input)).collect(),
+            output: inside(output),
+        })
     }
 
     /// Resolves local paths.
-    pub(super) fn local(inputs: &[PathBuf], output: &Path) -> Outcome<Self> {
+    fn local(inputs: &[PathBuf], output: &Path) -> Outcome<Self> {
         let inputs =
             inputs.iter().map(|input| Ok(escape(&resolved(input)?))).collect::<Outcome<_>>()?;
         let output = escape(&resolved(output)?);
-        Ok(Self { source: None, mountpoint: String::new(), inputs, output })
+        Ok(Self { client: None, mountpoint: String::new(), inputs, output })
     }
 
-    pub(super) fn resolve(inputs: &[PathBuf], output: &Path, local: bool) -> Outcome<Self> {
-        if local { Self::local(inputs, output) } else { Self::mounted(inputs, output) }
+    pub(super) fn resolve(inputs: &[PathBuf], output: &Path, place: Place<'_>) -> Outcome<Self> {
+        let is_mounted =
+            || resolved(output).is_ok_and(|it| matches!(mount_table::containing(&it), Ok(Some(_))));
+        match (place.is_local, place.volume) {
+            (true, None) => Self::local(inputs, output),
+            (true, Some(_)) => Err(Failure::usage("a job with --local has no --volume")),
+            (false, Some(_)) if !is_mounted() => Self::in_volume(inputs, output, place),
+            (false, _) => Self::mounted(inputs, output, place),
+        }
     }
 }
 

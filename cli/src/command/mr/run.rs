@@ -10,22 +10,27 @@ use std::{
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
     JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Watch, Worker,
-    WorkerAddress,
+    WorkerAddress, WorkerOptions,
 };
+use wire::rights::MAIN_VOLUME;
 use world::World;
 
-use super::{kind, paths::JobPaths, report};
+use super::{
+    kind,
+    paths::{JobPaths, Place},
+    report,
+};
 use crate::{
     args::{Job, JobOptions},
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
-    role::{ClientIdentity, Remote},
+    role::{self, ClientIdentity, Remote},
     signals,
 };
 
 /// The default number of workers of a local job.
-pub(super) const DEFAULT_LOCAL_WORKERS: u32 = 2;
+const DEFAULT_LOCAL_WORKERS: u32 = 2;
 /// After user code has crashed with a signal, how long to wait for the report that names the
 /// record.
 const CRASH_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -102,7 +107,8 @@ async fn run_native(
         skip_groups,
         ..
     } = native;
-    let paths = JobPaths::resolve(inputs, output_dir, *local)?;
+    let (cluster, volume) = (cluster.as_deref().map(Path::new), native.volume.as_deref());
+    let paths = JobPaths::resolve(inputs, output_dir, Place { cluster, volume, is_local: *local })?;
     let mut spec = JobSpec {
         name: name.clone(),
         program: Program::Native { name: name.clone(), arguments },
@@ -125,13 +131,8 @@ async fn run_native(
     if let Some(codec) = native.compress {
         spec = spec.with_output_codec(codec);
     }
-    let cluster = cluster.as_ref().map(PathBuf::from).or(paths.source);
     let submission = Submission { spec, uploads: Vec::new(), programs };
-    let target = if *local {
-        Target::Local(local_workers.unwrap_or(DEFAULT_LOCAL_WORKERS))
-    } else {
-        Target::Cluster { cluster, local_workers }
-    };
+    let target = Target::new(paths.client, local_workers);
     let options = Monitoring { page: native.page, timeout, output };
     let summary = submit(world, target, submission, options).await?;
     report::print_summary(&summary, &name, output_dir, output);
@@ -144,7 +145,17 @@ pub(super) enum Target {
     Local(u32),
     /// On a cluster's files, with `local_workers` workers in this process, or else with the
     /// cluster's workers.
-    Cluster { cluster: Option<PathBuf>, local_workers: Option<u32> },
+    Cluster { client: Box<Client>, local_workers: Option<u32> },
+}
+
+impl Target {
+    /// Without a `client`, the job runs on local files.
+    pub(super) fn new(client: Option<Client>, local_workers: Option<u32>) -> Self {
+        match client {
+            Some(client) => Self::Cluster { client: Box::new(client), local_workers },
+            None => Self::Local(local_workers.unwrap_or(DEFAULT_LOCAL_WORKERS)),
+        }
+    }
 }
 
 /// How a job is monitored.
@@ -179,10 +190,11 @@ pub(super) async fn submit(
             let job = run_local(world, workers, submission, &watch);
             kill_on_interrupt(world, &watch, job).await
         }
-        Target::Cluster { cluster, local_workers } => {
-            let cluster =
-                cluster.ok_or_else(|| Failure::usage("no cluster was specified".to_owned()))?;
-            let job = on_cluster(world, (&cluster, local_workers), submission, timeout, &watch);
+        Target::Cluster { client, mut local_workers } => {
+            if local_workers.is_none() {
+                local_workers = substitute_workers(world, &client, timeout).await?;
+            }
+            let job = on_cluster(world, (&client, local_workers), submission, timeout, &watch);
             match local_workers {
                 Some(_) => kill_on_interrupt(world, &watch, job).await,
                 None => job.await,
@@ -192,6 +204,22 @@ pub(super) async fn submit(
     bar.abort();
     drop(page);
     result
+}
+
+/// For a named volume without workers, the number of workers to run in this process.
+async fn substitute_workers(
+    world: &World,
+    client: &Client,
+    timeout: Duration,
+) -> Outcome<Option<u32>> {
+    let volume = client.volume();
+    if volume == MAIN_VOLUME || !role::known_workers_of(world, client, timeout).await?.is_empty() {
+        return Ok(None);
+    }
+    tracing::warn!("volume {volume} has no workers, so the job runs in this process");
+    Ok(Some(
+        std::thread::available_parallelism().map_or(DEFAULT_LOCAL_WORKERS, |it| it.get() as u32),
+    ))
 }
 
 /// Runs a job whose workers are in this process. On SIGINT or SIGTERM, kills the job so that it
@@ -244,33 +272,40 @@ async fn kill_on_interrupt(
 
 async fn on_cluster(
     world: &World,
-    (cluster, local_workers): (&Path, Option<u32>),
+    (client, local_workers): (&Client, Option<u32>),
     mut submission: Submission,
     timeout: Duration,
     watch: &Watch,
 ) -> Outcome<Summary> {
-    let client = Client::find(cluster)?;
-    let mut addresses: Vec<WorkerAddress> =
-        client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect();
+    let volume = client.volume();
+    if volume != MAIN_VOLUME {
+        submission.spec = submission.spec.with_volume(volume);
+    }
+    let mut addresses: Vec<WorkerAddress> = client
+        .workers
+        .iter()
+        .filter(|_| volume == MAIN_VOLUME)
+        .map(|peer| WorkerAddress::from(&peer.address))
+        .collect();
     // Only the listed workers are known to contain the functions of a user's job binary.
     let is_custom = matches!(&submission.spec.program, Program::Native { name, arguments }
         if JobRegistry::builtin().build(name, arguments).is_err());
     let discovers = local_workers.is_none() && (!is_custom || addresses.is_empty());
     if discovers {
-        addresses = crate::role::worker_addresses(world, &client, timeout).await?;
+        addresses = role::worker_addresses(world, client, timeout).await?;
     }
-    let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
+    let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
     submission.spec.user = super::user::submitter(world);
     let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
-    let connect = async { Ok(connector.connect().await?) };
-    let connection = crate::diagnose::explain_failure(world, &client, connect).await?;
+    let connect = async { Ok(connector.await?.connect().await?) };
+    let connection = crate::diagnose::explain_failure(world, client, connect).await?;
     let job_cluster = access.cluster(connection.fs().clone(), connection.clerk().registry());
     let scratch = Scratch::new(world);
     let mut workers = Vec::new();
     if let Some(count) = local_workers {
-        let programs = submission.programs.clone();
+        let setup = (submission.programs.clone(), WorkerOptions::default().with_volume(volume));
         workers =
-            mapreduce::start_local_workers(world, &job_cluster, (&scratch.0, count), programs)
+            mapreduce::start_local_workers_with(world, &job_cluster, (&scratch.0, count), setup)
                 .await
                 .or_fail(Kind::Failed, || "cannot start workers".into())?;
         addresses = workers.iter().map(|worker| worker.place().clone()).collect();

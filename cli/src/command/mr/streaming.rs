@@ -11,7 +11,7 @@ use world::World;
 use super::{
     hdfs::Volume,
     kind,
-    paths::{self, JobPaths},
+    paths::{self, JobPaths, Place},
     report,
     run::{self, Monitoring, Target},
 };
@@ -66,13 +66,15 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
     let output = output.or_json(options.json);
     let volume = Volume {
         cluster: options.cluster.as_deref(),
+        name: options.spec.given_volume(),
         output: &options.spec.output,
         is_local: options.local,
     };
     let inputs = options.spec.inputs.iter().map(|input| volume.to_path(input));
     let output_dir = volume.to_path(&options.spec.output)?;
-    let paths =
-        JobPaths::resolve(&inputs.collect::<Outcome<Vec<_>>>()?, &output_dir, options.local)?;
+    let cluster = volume.cluster.map(paths::to_path);
+    let place = Place { cluster: cluster.as_deref(), volume: volume.name, is_local: options.local };
+    let paths = JobPaths::resolve(&inputs.collect::<Outcome<Vec<_>>>()?, &output_dir, place)?;
     let (mut shipped, mut uploads) = (Vec::new(), Vec::new());
     for file in &options.give {
         let source = paths::from_uri(&volume.to_path(&file.path)?)?;
@@ -80,15 +82,7 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
         shipped.push(file);
         uploads.extend(upload);
     }
-    let cluster = options.cluster.clone();
-    let target = if options.local {
-        Target::Local(run::DEFAULT_LOCAL_WORKERS)
-    } else {
-        Target::Cluster {
-            cluster: cluster.as_deref().map(paths::to_path).or(paths.source),
-            local_workers: None,
-        }
-    };
+    let target = Target::new(paths.client, None);
     let (verbose, page) = (options.verbose, options.page);
     let mut spec = options.into_spec(paths.inputs, paths.output, shipped);
     spec.mountpoint = paths.mountpoint;
@@ -116,7 +110,7 @@ fn ship(
     let (name, is_dir) = (name.clone(), source.is_dir());
     let bytes = if is_dir {
         pack_directory(world.disk.as_ref(), source).or_fail(Kind::Usage, cannot)?
-    } else if job.source.is_some() {
+    } else if job.client.is_some() {
         std::fs::read(source).or_fail(Kind::Usage, cannot)?.into()
     } else {
         let path = paths::escape(&source.canonicalize().or_fail(Kind::Usage, cannot)?);

@@ -4,9 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use blockstore::{
     Offset,
-    map::MAIN,
+    ids::Volume,
     scrub::{DamagedBlock, Pass, Status},
 };
+use client::VolumeRef;
 use monitor::format;
 use serde_json::{Value, json};
 use world::World;
@@ -90,17 +91,32 @@ pub(super) async fn damaged_files(
     rows: &[Row],
     timeout: Duration,
 ) -> Outcome<Vec<String>> {
-    let blocks = rows.iter().flat_map(Row::damaged_blocks);
-    let blocks = blocks.filter(|block| blockstore::ids::Volume(block.volume).base() == MAIN);
-    let pages: BTreeSet<Offset> = blocks.flat_map(|block| block.page_offsets()).collect();
-    if pages.is_empty() {
+    let blocks: Vec<&DamagedBlock> = rows.iter().flat_map(Row::damaged_blocks).collect();
+    if blocks.is_empty() {
         return Ok(Vec::new());
     }
-    role::read_volume(world, client, ("scrub", timeout), async |disk, locks| {
-        fs::check::write_back_all(disk, locks).await?;
-        fs::salvage::find_files_with_pages(disk, &pages).await
-    })
-    .await
+    let catalog = role::tool_connector(world, client, "scrub", timeout).await?.catalog().await?;
+    let mut paths = Vec::new();
+    for volume in VolumeRef::all(&catalog) {
+        // A clone shares blocks with its source.
+        let own = blocks.iter().filter(|block| Volume(block.volume).base() == volume.handle.base());
+        let pages: BTreeSet<Offset> = own.flat_map(|block| block.page_offsets()).collect();
+        if pages.is_empty() {
+            continue;
+        }
+        if volume.size.is_some() {
+            paths.push(format!("{}: a raw disk", volume.name));
+            continue;
+        }
+        let client = client.clone().on_volume(Some(&volume.name));
+        let found = role::read_volume(world, &client, ("scrub", timeout), async |disk, locks| {
+            fs::check::write_back_all(disk, locks).await?;
+            fs::salvage::find_files_with_pages(disk, &pages).await
+        });
+        let prefix = if volume.is_main() { String::new() } else { format!("{}:", volume.name) };
+        paths.extend(found.await?.iter().map(|path| format!("{prefix}{path}")));
+    }
+    Ok(paths)
 }
 
 /// Prints the results. With `files`, damage is a failure.

@@ -18,7 +18,8 @@ pub(super) fn write(
     new_grants: &BTreeSet<Grant>,
     (cluster, settings): (ClusterId, &ClusterSettings),
 ) -> Outcome {
-    let client = client_table(dir, cluster, settings);
+    let mut client = client_table(dir, cluster, settings);
+    client.extend(default_volume(&node.grants).map(|name| ("volume".to_owned(), name.into())));
     let is_new_node = *new_grants == node.grants;
     let update = |table: &mut Table| {
         table.insert("coordinators".to_owned(), client["coordinators"].clone());
@@ -41,6 +42,16 @@ pub(super) fn write(
         if is_new_node || !file.is_file() { client.clone() } else { config::read(&file)? };
     update(&mut table);
     Ok(dir.store(&file, &table)?)
+}
+
+/// The first volume of a node that may not use the main one.
+fn default_volume(grants: &BTreeSet<Grant>) -> Option<&str> {
+    let mut names = grants.iter().filter_map(|grant| match grant {
+        Grant::Volume(right) => Some(right.name.as_str()),
+        _ => None,
+    });
+    let may_use_main = names.clone().any(|name| name == wire::rights::MAIN_VOLUME);
+    names.next().filter(|_| !may_use_main)
 }
 
 fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {

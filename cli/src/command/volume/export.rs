@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use blockstore::{Fence, client::ClientConfig};
+use client::VolumeRef;
 use lockservice::Locks as _;
 use nbd::{Access, Device};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rustix::{fs::Mode, process::umask};
 use world::{Address, Listener, World};
 
-use super::{snapshots, writer_lock::WriterLock};
 use crate::{
     args::volume::Export,
-    command::snapshot::connector,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output},
-    role::{self, RawVolume},
+    role::{self, Remote, WriterLock},
     signals::Shutdown,
 };
 
@@ -29,21 +28,26 @@ pub(super) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let client = Client::find(&request.cluster)?;
-    let services = role::tool_services(world, &client)?;
-    let volume = RawVolume::find(world, &services, &request.name, timeout).await?;
-    let export = Exporter { world, services: &services, request, volume: &volume, output };
+    let client = Client::find(&request.cluster)?.on_volume(Some(&request.name));
+    let connector = role::tool_connector(world, &client, "export", timeout).await?;
+    let volume = connector.volume();
+    let size = volume.size.filter(|size| *size <= nbd::MAX_SIZE).ok_or_else(|| {
+        let message = format!("volume {} is a file system, not a raw disk: mount it", volume.name);
+        Failure::new(Kind::Failed, message)
+    })?;
+    let services = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services;
+    let export = Exporter { world, services: &services, request, volume, size, output };
     if let Some(name) = &request.snapshot {
-        let connector = connector(world, &client, timeout)?;
         let catalog = connector.catalog().await?;
-        let disk = connector.open_snapshot_disk(snapshots::find(&catalog, &volume, name)?).await?;
-        let device = Device::new(world, disk, (&volume.name, volume.size), Access::ReadOnly);
+        let snapshot = client::find_snapshot(&catalog, volume.handle, name)?;
+        let disk = connector.open_snapshot_disk(snapshot).await?;
+        let device = Device::new(world, disk, (&volume.name, size), Access::ReadOnly);
         return export.serve(&device, None).await;
     }
     if request.read_only {
         return export.serve(&export.open(Fence::default(), Access::ReadOnly).await?, None).await;
     }
-    let lock = WriterLock::acquire(world, (&client, &services), &volume, timeout).await?;
+    let lock = WriterLock::acquire(world, (&client, &connector), timeout).await?;
     let device = export.open(Fence(lock.clerk.session().0), Access::ReadWrite).await?;
     let served = export.serve(&device, Some(&lock)).await;
     // After a failed flush the lock stays, so that the session is fenced before the next writer.
@@ -59,17 +63,18 @@ struct Exporter<'a> {
     world: &'a World,
     services: &'a client::Cluster,
     request: &'a Export,
-    volume: &'a RawVolume,
+    volume: &'a VolumeRef,
+    size: u64,
     output: Output,
 }
 
 impl Exporter<'_> {
     async fn open(&self, fence: Fence, access: Access) -> Outcome<Device> {
         let Self { world, services, volume, .. } = self;
-        let config = ClientConfig { volume: volume.volume, ..ClientConfig::new(fence) };
+        let config = ClientConfig { volume: volume.handle, ..ClientConfig::new(fence) };
         let disk =
             client::open_volume(world, &services.map, &services.block_servers, config).await?;
-        Ok(Device::new(world, disk, (&volume.name, volume.size), access))
+        Ok(Device::new(world, disk, (&volume.name, self.size), access))
     }
 
     /// Serves clients until a signal arrives or `lock` expires.
@@ -111,7 +116,7 @@ impl Exporter<'_> {
     }
 
     fn announce(&self, address: &Address, is_read_only: bool) {
-        let RawVolume { name, size, .. } = self.volume;
+        let (name, size) = (&self.volume.name, self.size);
         let uri = match address {
             Address::Unix(path) => {
                 let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
@@ -127,6 +132,6 @@ impl Exporter<'_> {
             "uri": uri,
         }));
         let access = if is_read_only { "read-only" } else { "writable" };
-        self.output.line(&format!("serving {name} ({}, {access}) at {uri}", output::bytes(*size)));
+        self.output.line(&format!("serving {name} ({}, {access}) at {uri}", output::bytes(size)));
     }
 }

@@ -48,6 +48,25 @@ fn tokens_are_revoked_and_a_mounted_client_is_removed_by_force() {
     cluster.run(&["umount", &cluster.text("mnt2")]);
 }
 
+#[test]
+fn token_limits_a_node_to_its_volumes() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
+    cluster.start("a");
+    sh(
+        &cluster,
+        "for name in own shared; do $P volume create a $name; done
+        $P token create a --roles mount --volume own,shared:ro | $P join client - --name client
+        mkdir -p mnt mnt2; $P mount client mnt --detach; echo kept >mnt/file; $P umount mnt
+        $P mount client mnt --volume shared -o ro --detach; $P umount mnt
+        $P mount a mnt --volume own --detach; grep kept mnt/file; $P umount mnt",
+    );
+    let (client, mnt) = (cluster.text("client"), cluster.text("mnt"));
+    assert_rejected(&["mount", &client, &mnt, "--volume", "shared"], 1, "does not allow changing");
+    assert_rejected(&["mount", &client, &mnt, "--volume", "main"], 1, "for the volume");
+    assert_rejected(&["volume", "clone", &client, "own", "more"], 1, "may not manage");
+}
+
 /// An RSA root and an intermediate CA that OpenSSL makes.
 const MAKE_CA: &str = r"
 request() { openssl req -x509 -nodes -days 2 -keyout $1.key -out $1.pem -subj /O=Example/CN=$1 ${*:2}; }

@@ -92,7 +92,7 @@ fn every_bulk_request_has_a_row() {
     assert_eq!(covered, (0..=255).filter(exists).collect::<BTreeSet<u16>>());
 }
 
-async fn send(caller: &Caller, client: &Client, request: &Request) -> Outcome {
+pub(super) async fn send(caller: &Caller, client: &Client, request: &Request) -> Outcome {
     let (kind, header, body) = encode_request(request);
     let head = [&30_000_u32.to_le_bytes()[..], &header[..]].concat().into();
     match client.call(Message { kind, head, body }, caller.deadline()).await {

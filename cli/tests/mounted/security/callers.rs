@@ -52,8 +52,15 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    /// A caller that presents itself as a tool, and has no session yet.
+    pub(super) fn tool(name: &'static str, world: World, coordinator: &Address) -> Self {
+        let identities = vec![identity(Role::Tool, 1)];
+        let locks = Remote::new(&world, identities[0], coordinator);
+        Self { name, world, identities, locks, session: SessionId(0), seq: AtomicU64::new(0) }
+    }
+
     pub(super) fn has_valid_certificate(&self) -> bool {
-        contains(ANY_NODE, self.name)
+        !contains("plain anonymous expired revoked foreign", self.name)
     }
 
     pub(super) fn deadline(&self) -> Time {
@@ -85,10 +92,9 @@ impl Callers {
     pub(super) async fn connect(cluster: &SecuredCluster) -> Self {
         let (ca, coordinator) = (&cluster.ca, cluster.coordinator.clone());
         let caller = |name, world: World, role: Option<(Role, u64)>, session| {
-            let roles = [(Role::Tool, 1)].into_iter().chain(role);
-            let identities: Vec<_> = roles.map(|(role, id)| identity(role, id)).collect();
-            let locks = Remote::new(&world, identities[0], &coordinator);
-            Caller { name, world, identities, locks, session, seq: AtomicU64::new(0) }
+            let mut caller = Caller { session, ..Caller::tool(name, world, &coordinator) };
+            caller.identities.extend(role.map(|(role, id)| identity(role, id)));
+            caller
         };
         let bystander = caller("bystander", ca.world(99, &[Grant::Mount]), None, SessionId(0));
         let foreign_session = bystander.open("mount", false).await;

@@ -38,7 +38,7 @@ fn read_only_certificate_reads_and_never_writes() {
     eventually(TIMEOUT, || is_mounted(rw_dir).then_some(()).ok_or_else(|| "no mount".to_owned()));
     fs::write(rw_dir.join("file"), "one").unwrap();
 
-    assert_fails(&["mount", &reader, &ro], "allows only reading: mount with `-o ro`");
+    assert_fails(&["mount", &reader, &ro], "mount with `-o ro`");
     assert_fails(&["mount", &cluster.client(33, Grant::Jobs(None)), &ro], "node 33");
     assert_fails(&["server", "drain", &writer, "11"], "permission denied");
     files.run(&["status", &cluster.client(34, Grant::Monitor)]);

@@ -106,11 +106,13 @@ impl Coordinators {
         self.quorum.group.inject(rng, fault, victim, until);
     }
 
-    /// Returns whether no replica lists a dead session that still needs recovery.
+    /// Returns whether no replica lists a dead session of the main volume.
     pub(super) fn are_all_recovered(&self) -> bool {
         self.quorum.replicas.iter().all(|replica| {
             let table = &replica.lock().table;
-            table.known_sessions().1.all(|session| table.is_live(session))
+            let of_main =
+                |session: &_| table.namespace_of(*session) == Some(lockservice::Namespace(0));
+            table.known_sessions().1.filter(of_main).all(|session| table.is_live(session))
         })
     }
 

@@ -80,7 +80,12 @@ impl Mount {
         let connect_task = world.spawn("mount", async move {
             let (connection, view) = mount(&task_world, &connector, kernel_caches).await;
             if takes_snapshots {
-                let take = snapshots::take(task_world.clone(), connector.clone(), recorder.clone());
+                let take = snapshots::take(
+                    task_world.clone(),
+                    connector.clone(),
+                    recorder.clone(),
+                    observers.clone(),
+                );
                 task_world.spawn("snapshots", take);
             }
             let clerk = Arc::clone(connection.clerk());

@@ -46,11 +46,7 @@ pub(super) struct ObserverHooks {
 impl Hooks for ObserverHooks {
     fn session_opened(&self, clerk: &Arc<Clerk>) {
         self.observers.checker.lock().record_mount(clerk.session());
-        let guard = DetachOnDrop(Arc::downgrade(clerk));
-        self.world.spawn("detach on kill", async move {
-            let _guard = guard;
-            std::future::pending::<()>().await;
-        });
+        UnobservedHooks(self.world.clone()).session_opened(clerk);
     }
 
     fn wrap_disk(&self, session: SessionId, disk: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
@@ -63,6 +59,19 @@ impl Hooks for ObserverHooks {
 
     fn wrap_recoverer(&self, by: SessionId, recovery: Arc<Recovery>) -> Arc<dyn Recoverer> {
         Arc::new(ObservedRecoverer { recovery, by, observers: self.observers.clone() })
+    }
+}
+
+/// The hooks of a client of a clone, on the given machine. The checkers know only the main volume.
+pub(super) struct UnobservedHooks(pub(super) World);
+
+impl Hooks for UnobservedHooks {
+    fn session_opened(&self, clerk: &Arc<Clerk>) {
+        let guard = DetachOnDrop(Arc::downgrade(clerk));
+        self.0.spawn("detach on kill", async move {
+            let _guard = guard;
+            std::future::pending::<()>().await;
+        });
     }
 }
 

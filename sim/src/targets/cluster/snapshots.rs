@@ -1,4 +1,5 @@
-//! A client that takes and deletes snapshots while the workers run, and the check of those snapshots.
+//! A client that takes, clones and deletes snapshots while the workers run, and the check of those
+//! snapshots.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +9,7 @@ use fs::check::{self, Finding};
 use parking_lot::Mutex;
 use world::World;
 
-use super::recorder::Recorder;
+use super::{clones, observers::Observers, recorder::Recorder};
 
 /// The invariant's name in reports.
 pub(super) const NAME: &str = "F6 a snapshot passes fsck without replay";
@@ -19,7 +20,12 @@ const MAX_SNAPSHOTS: usize = 3;
 const MAX_PAUSE_MILLIS: u64 = 15_000;
 
 /// Takes snapshots until the workers are stopped.
-pub(super) async fn take(world: World, connector: Connector, recorder: Arc<Mutex<Recorder>>) {
+pub(super) async fn take(
+    world: World,
+    connector: Connector,
+    recorder: Arc<Mutex<Recorder>>,
+    observers: Observers,
+) {
     loop {
         let number = world.rng().next_u64();
         world.clock.sleep(Duration::from_millis(number % MAX_PAUSE_MILLIS)).await;
@@ -30,12 +36,17 @@ pub(super) async fn take(world: World, connector: Connector, recorder: Arc<Mutex
         let taken = session.create(&number.to_string()).await;
         session.close().await;
         tracing::info!(?taken, "snapshot");
+        if let Some(snapshot) = taken.ok().filter(|_| number.is_multiple_of(2)) {
+            let exercise =
+                clones::exercise(world.clone(), connector.clone(), snapshot, observers.clone());
+            world.spawn("clone", exercise);
+        }
         if let Ok(catalog) = connector.catalog().await
             && let snapshots = catalog.snapshots(MAIN)
             && snapshots.len() > MAX_SNAPSHOTS
         {
             let id = snapshots[number as usize % snapshots.len()].id;
-            let _ = connector.change_snapshots(MAIN, Command::Delete { id }).await;
+            let _ = connector.change_catalog(Command::Delete { id }).await;
         }
     }
 }

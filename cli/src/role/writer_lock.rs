@@ -1,27 +1,33 @@
 //! The lock that gives a raw volume one writer.
 //!
 //! The lock service releases the lock of a dead writer only after another client has fenced it.
-//! The writer's own session recovers nobody, because it would then count as a client of the file
-//! system. A temporary session does that while the lock is awaited.
+//! The writer's own session recovers nobody, because a snapshot or a deletion under this lock would
+//! then count it as a user of the volume. A temporary session does that while the lock is awaited.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use lockservice::{Clerk, Holder, Locks as _, Mode, Pin, Span, message::SessionRow};
+use client::{Connector, VolumeRef};
+use lockservice::{Clerk, Holder, Locks as _, Mode, Name, Pin, Span, message::SessionRow};
 use tokio::sync::Notify;
 use world::{Time, World};
 
 use crate::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{self, ClientIdentity, RawVolume},
+    role::{ClientIdentity, Remote},
 };
 
+/// The lock that the writer of a raw volume holds exclusively.
+pub(crate) const LOCK_RAW_WRITER: Name = Name::new(7, 0, 0);
+
+/// The start of the owner name of a writer's session. The process ID follows.
+const OWNER: &str = "writer, process";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A session that holds the writer lock of a volume.
-pub(super) struct WriterLock {
-    pub(super) clerk: Arc<Clerk>,
+pub(crate) struct WriterLock {
+    pub(crate) clerk: Arc<Clerk>,
     lease: Arc<LeaseWatch>,
     pin: Pin,
 }
@@ -41,13 +47,14 @@ impl Holder for LeaseWatch {
 
 impl WriterLock {
     /// Takes the lock, unless its holder is alive.
-    pub(super) async fn acquire(
+    pub(crate) async fn acquire(
         world: &World,
-        (client, services): (&Client, &client::Cluster),
-        volume: &RawVolume,
+        (client, connector): (&Client, &Connector),
         timeout: Duration,
     ) -> Outcome<Self> {
-        let session = ClientIdentity::tool(&owner_prefix(volume)).session();
+        let services = &Remote::new(world, client, wire::Role::Tool, 0)?.access(world).services;
+        let (volume, mut session) = (connector.volume(), ClientIdentity::tool(OWNER).session());
+        session.owner = volume.owner(&session.owner);
         let clerk =
             services.open_session_until(world, session, world.clock.now() + timeout).await?;
         let lease = Arc::new(LeaseWatch::default());
@@ -58,10 +65,10 @@ impl WriterLock {
             if let Some(pin) = contest.wait_while_leased().await? {
                 return Ok(pin);
             }
-            role::read_volume(world, client, ("fence", timeout), async |_, _| {
-                Ok(contest.wait_for_recovery().await)
-            })
-            .await?
+            let recoverer = connector.snapshot_session().await?;
+            let pin = contest.wait_for_recovery().await;
+            recoverer.close().await;
+            pin
         };
         match acquire.await {
             Ok(pin) => Ok(Self { clerk, lease, pin }),
@@ -72,22 +79,37 @@ impl WriterLock {
         }
     }
 
+    /// Runs `work`. For a raw volume, holds the lock meanwhile.
+    pub(crate) async fn excluding_writer<T>(
+        world: &World,
+        (client, connector): (&Client, &Connector),
+        timeout: Duration,
+        work: impl Future<Output = Outcome<T>>,
+    ) -> Outcome<T> {
+        if connector.volume().size.is_none() {
+            return work.await;
+        }
+        let lock = Self::acquire(world, (client, connector), timeout).await?;
+        let result = tokio::select! {
+            biased;
+            () = lock.expired() => Err(Failure::new(Kind::Failed, "the lease was lost; try again")),
+            result = work => result,
+        };
+        lock.release(world, timeout).await;
+        result
+    }
+
     /// Waits until the session has lost its lease.
-    pub(super) async fn expired(&self) {
+    pub(crate) async fn expired(&self) {
         self.lease.0.notified().await;
     }
 
     /// Releases the lock. All writes must be flushed.
-    pub(super) async fn release(self, world: &World, timeout: Duration) {
+    pub(crate) async fn release(self, world: &World, timeout: Duration) {
         drop(self.pin);
         // If closing fails, the session expires with its lease.
         let _ = world.until(world.clock.now() + timeout, self.clerk.close()).await;
     }
-}
-
-/// The start of the owner name of a writer's session. The process ID follows.
-fn owner_prefix(volume: &RawVolume) -> String {
-    format!("export of {}, process", volume.name)
 }
 
 /// An attempt to get the lock.
@@ -95,7 +117,7 @@ struct Contest<'a> {
     world: &'a World,
     services: &'a client::Cluster,
     clerk: &'a Clerk,
-    volume: &'a RawVolume,
+    volume: &'a VolumeRef,
     deadline: Time,
 }
 
@@ -142,7 +164,7 @@ impl Contest<'_> {
 
     /// Never waits, because a waiting request would revoke the lock of a running writer.
     async fn try_acquire(&self) -> Outcome<Option<Pin>> {
-        let lock = Span::one(self.volume.writer_lock());
+        let lock = Span::one(LOCK_RAW_WRITER);
         match self.clerk.try_acquire(lock, Mode::Exclusive).await {
             Err(lockservice::Error::Denied(reason)) => Err(Failure::new(
                 Kind::Failed,
@@ -157,7 +179,7 @@ impl Contest<'_> {
         let locks = Arc::clone(&self.services.locks);
         let sessions = lockservice::shards::sessions(locks, self.deadline).await;
         let sessions = sessions.or_fail(Kind::Unreachable, || "cannot list the sessions".into())?;
-        let prefix = owner_prefix(self.volume);
+        let prefix = self.volume.owner(OWNER);
         Ok(sessions.into_iter().find(|row| row.spans > 0 && row.client.owner.starts_with(&prefix)))
     }
 

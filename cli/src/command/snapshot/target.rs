@@ -1,0 +1,91 @@
+//! The volume of a command, and the sessions in which the command takes snapshots of it.
+
+use std::time::Duration;
+
+use blockstore::snapshot::{Command, Snapshot};
+use client::{Connector, SnapshotSession};
+use world::World;
+
+use crate::{
+    args::volume::ClusterVolume,
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+    role::{self, WriterLock},
+    signals,
+};
+
+/// The configuration that a command's cluster and `--volume` select.
+pub(crate) fn find_client(target: &ClusterVolume) -> Outcome<Client> {
+    Ok(Client::find(&target.cluster)?.on_volume(target.volume.as_deref()))
+}
+
+/// A volume that a command works on.
+pub(crate) struct Target<'a> {
+    pub(super) world: &'a World,
+    pub(super) client: Client,
+    pub(crate) connector: Connector,
+    pub(super) timeout: Duration,
+}
+
+impl<'a> Target<'a> {
+    /// Looks up the volume of `client`.
+    pub(crate) async fn open(world: &'a World, client: Client, timeout: Duration) -> Outcome<Self> {
+        let connector = role::tool_connector(world, &client, "command", timeout).await?;
+        Ok(Self { world, client, connector, timeout })
+    }
+
+    /// Takes a snapshot.
+    pub(super) async fn create(&self, name: &str) -> Outcome<Snapshot> {
+        self.in_session(async |session| session.create(name).await).await
+    }
+
+    /// Runs `work` on the snapshot `name`. Without a name, takes a snapshot whose name starts with
+    /// `prefix`, and deletes it afterwards.
+    pub(crate) async fn with_snapshot<T>(
+        &self,
+        name: Option<&str>,
+        prefix: &str,
+        work: impl AsyncFnOnce(&Snapshot) -> Outcome<T>,
+    ) -> Outcome<T> {
+        let (catalog, volume) = (self.connector.catalog().await?, self.connector.volume().handle);
+        if let Some(name) = name {
+            return work(client::find_snapshot(&catalog, volume, name)?).await;
+        }
+        // Several commands may start in the same second.
+        let prefix = format!("{prefix}-{:04x}", self.world.rng().next_u64() as u16);
+        let name = client::unused_name(&catalog, volume, &prefix, self.world.clock.wall().seconds);
+        let snapshot = self.create(&name).await?;
+        let result = tokio::select! {
+            biased;
+            _ = signals::interrupted() => Err(Failure::new(Kind::Interrupted, "interrupted")),
+            result = work(&snapshot) => result,
+        };
+        if let Err(error) = self.connector.change_catalog(Command::Delete { id: snapshot.id }).await
+        {
+            tracing::warn!(%error, "cannot delete the temporary snapshot {name}; delete it later");
+        }
+        result
+    }
+
+    /// Runs `work`, and closes its session even after a signal, because writers wait for that.
+    pub(crate) async fn in_session<T>(
+        &self,
+        work: impl AsyncFnOnce(&mut SnapshotSession) -> Result<T, client::Error>,
+    ) -> Outcome<T> {
+        let run = async {
+            let mut session = self.connector.snapshot_session().await?;
+            let result = tokio::select! {
+                biased;
+                _ = signals::interrupted() => Err(Failure::new(
+                    Kind::Interrupted,
+                    "interrupted: see `plumeria snapshot ls` and `plumeria volume ls`",
+                )),
+                result = work(&mut session) => result.map_err(Failure::from),
+            };
+            session.close().await;
+            result
+        };
+        let volume = (&self.client, &self.connector);
+        WriterLock::excluding_writer(self.world, volume, self.timeout, run).await
+    }
+}

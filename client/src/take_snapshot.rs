@@ -1,0 +1,77 @@
+//! The steps of a snapshot while the volume's writers are stopped.
+
+use blockstore::{
+    Fence,
+    client::Client,
+    ids::Volume,
+    snapshot::{Catalog, Command, Period, Snapshot},
+};
+use lockservice::Locks;
+
+use crate::{
+    connect::Connector,
+    error::{Context as _, Error},
+};
+
+impl Connector {
+    /// Takes the snapshot `name` in a session from [`Self::open_tool`] whose locks keep all writers
+    /// out.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] for a name that is invalid or in use, or if the session's lease has ended;
+    /// otherwise the step that failed or timed out.
+    pub async fn snapshot_idle_volume(
+        &self,
+        (session, disk): (&dyn Locks, &Client),
+        name: &str,
+    ) -> Result<Snapshot, Error> {
+        let fence = Fence(session.session().0);
+        let check = async {
+            let expired =
+                || Error::Refused("the lease ended during the snapshot; try again".into());
+            (self.world.clock.now() < session.valid_until()).then_some(()).ok_or_else(expired)
+        };
+        let taken = self.take_snapshot((fence, disk), (name, None), check).await;
+        if taken.is_err() {
+            // If this fails too, the next snapshot replaces the incomplete one.
+            let _ = self.change_catalog(Command::Abort { session: fence }).await;
+        }
+        taken
+    }
+
+    /// Begins a snapshot in every chain, and completes it if `check` finds that the writers are
+    /// still stopped. An error may leave the snapshot incomplete.
+    pub(crate) async fn take_snapshot(
+        &self,
+        (session, disk): (Fence, &Client),
+        (name, period): (&str, Option<Period>),
+        check: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Snapshot, Error> {
+        let volume = self.volume.handle;
+        let begin = Command::Begin { session, name: name.to_owned(), period, created: 0 };
+        let catalog = self.change_catalog(begin).await?;
+        let begun = catalog.snapshots(volume).iter().find(|it| it.name == name);
+        let id = begun.ok_or_else(|| no_such_snapshot(name))?.id;
+        sync(disk, &catalog).await?;
+        check.await?;
+        let catalog = self.change_catalog(Command::Complete { session, id }).await?;
+        find(&catalog, volume, name).cloned()
+    }
+}
+
+/// Waits until all chains have `catalog`.
+pub(crate) async fn sync(disk: &Client, catalog: &Catalog) -> Result<(), Error> {
+    disk.sync_catalog(catalog).await.or_unreachable("cannot reach all of the volume")
+}
+
+/// The complete snapshot `name` of `volume`.
+///
+/// # Errors
+/// [`Error::Refused`] if there is none.
+pub fn find<'a>(catalog: &'a Catalog, volume: Volume, name: &str) -> Result<&'a Snapshot, Error> {
+    catalog.find(volume, name).ok_or_else(|| no_such_snapshot(name))
+}
+
+fn no_such_snapshot(name: &str) -> Error {
+    Error::Refused(format!("there is no snapshot {name:?}: see `plumeria snapshot ls`"))
+}
