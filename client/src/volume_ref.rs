@@ -55,6 +55,12 @@ impl VolumeRef {
         self.handle == MAIN
     }
 
+    /// What precedes a path of this volume in a report on all volumes.
+    #[must_use]
+    pub fn path_prefix(&self) -> String {
+        if self.is_main() { String::new() } else { format!("{}:", self.name) }
+    }
+
     /// The owner with which `owner` opens a session for this volume.
     #[must_use]
     pub fn owner(&self, owner: &str) -> String {

@@ -234,7 +234,7 @@ pub(crate) struct Subject {
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..=wire::rights::MAX_NODE))]
     pub(crate) node: u64,
     /// Grants, separated by commas: coordinator:ID (includes admin), block:ID, worker:ID, mount,
-    /// mount-ro, jobs, jobs:UID:GID, monitor, admin.
+    /// mount-ro, jobs, jobs:UID:GID, monitor, admin, volume:NAME, volume:NAME:ro.
     #[arg(long, value_name = "LIST", value_delimiter = ',', required = true)]
     pub(crate) grants: Vec<Grant>,
     /// Lifetime of the certificate and of its renewals.

@@ -69,6 +69,31 @@ fn cluster_is_recovered_twice_and_only_with_consent() {
 }
 
 #[test]
+fn journal_of_a_clone_is_replayed() {
+    let cluster = Cluster::new();
+    let (data, clone) = (cluster.text("data"), cluster.text("mnt2"));
+    cluster.start(&["--lease", "3s"]);
+    write_files(&cluster.path("mnt"));
+    cluster.run(&["volume", "clone", &data, "main", "copy"]);
+    let mount = ["mount", &data, &clone, "--volume", "copy", "--detach"];
+    let pid = cluster.json(&mount)[0]["pid"].as_u64().unwrap();
+    fs::write(cluster.path("mnt2/synced"), "synced").unwrap();
+    fs::File::open(cluster.path("mnt2/synced")).unwrap().sync_all().unwrap();
+    crate::harness::kill(pid as u32);
+    cluster.run(&["stop", "--force", &data]);
+
+    fs::remove_dir_all(cluster.path("data/coordinator-1")).unwrap();
+    let report = cluster.json(&["recover", "from-blocks", &data, "--yes"]).remove(0);
+    assert_eq!(report["journals"][0]["volume"], "copy");
+    assert!(report["files"].to_string().contains("copy:/synced"), "{report}");
+    cluster.start(&[]);
+    cluster.run(&mount);
+    assert_eq!(fs::read(cluster.path("mnt2/synced")).unwrap(), b"synced");
+    assert_eq!(wrong_files(&cluster.path("mnt2")), [""; 0]);
+    cluster.run(&["fsck", &clone]);
+}
+
+#[test]
 fn files_on_a_lost_block_server_are_named() {
     let cluster = Cluster::new();
     let data = cluster.text("data");

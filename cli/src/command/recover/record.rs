@@ -8,8 +8,7 @@ use std::{
 
 use blockstore::{
     Offset,
-    ids::{BlockId, GroupBits},
-    map::MAIN,
+    ids::{BlockId, GroupBits, Volume},
     rebuild::{Doubt, Plan},
 };
 use fs::salvage::Journals;
@@ -80,6 +79,7 @@ impl From<Doubt> for Label {
 /// A journal that had records.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct JournalRow {
+    pub(super) volume: String,
     pub(super) slot: u32,
     pub(super) session: u64,
     pub(super) records: usize,
@@ -102,10 +102,9 @@ pub(super) struct Record {
     /// The block servers that an attempt has left out. The others have since changed without them.
     pub(super) without: BTreeSet<u64>,
     doubts: Vec<Doubts>,
-    /// By slot.
-    pub(super) journals: BTreeMap<u32, JournalRow>,
-    /// The inodes that the journals had changes of.
-    pub(super) inodes: BTreeMap<u64, Label>,
+    pub(super) journals: Vec<JournalRow>,
+    /// For each volume's name, the inodes that its journals had changes of.
+    pub(super) inodes: BTreeMap<String, BTreeMap<u64, Label>>,
 }
 
 fn file(dir: &Path) -> PathBuf {
@@ -139,21 +138,24 @@ impl Record {
         self.doubts.push(Doubts { bits: plan.bits.0, groups: groups.collect() });
     }
 
-    pub(super) fn add_journals(&mut self, found: &Journals) {
+    pub(super) fn add_journals(&mut self, volume: &str, found: &Journals) {
         for journal in &found.journals {
             let (slot, session) = (journal.slot, journal.session.0);
             let row = JournalRow {
+                volume: volume.to_owned(),
                 slot,
                 session,
                 records: journal.records,
                 error: journal.error.clone(),
             };
-            self.journals.insert(slot, row);
+            self.journals.retain(|old| (&*old.volume, old.slot) != (volume, slot));
+            self.journals.push(row);
         }
+        let inodes = self.inodes.entry(volume.to_owned()).or_default();
         for ino in &found.replayed {
-            self.inodes.entry(ino.0).or_insert(Label::Replayed);
+            inodes.entry(ino.0).or_insert(Label::Replayed);
         }
-        self.inodes.extend(found.undecided.iter().map(|ino| (ino.0, Label::Undecided)));
+        inodes.extend(found.undecided.iter().map(|ino| (ino.0, Label::Undecided)));
     }
 
     /// The worst doubt of any attempt about any group.
@@ -161,9 +163,9 @@ impl Record {
         self.doubts.iter().flat_map(|doubts| doubts.groups.values().copied()).max()
     }
 
-    /// The worst doubt of any attempt about the data at `at`.
-    pub(super) fn doubt_at(&self, at: Offset) -> Option<Label> {
-        let hash = BlockId::containing(MAIN, at.0).hash();
+    /// The worst doubt of any attempt about the data at `at` in `volume`.
+    pub(super) fn doubt_at(&self, volume: Volume, at: Offset) -> Option<Label> {
+        let hash = BlockId::containing(volume, at.0).hash();
         let of_attempt = |doubts: &Doubts| {
             let bits = GroupBits(doubts.bits).min(GroupBits::MAX);
             doubts.groups.get(&bits.of_hash(hash).0).copied()

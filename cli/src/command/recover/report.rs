@@ -45,7 +45,7 @@ impl<'a> Report<'a> {
         let mut report = self.proposal.json();
         report["generation"] = json!(self.record.generation);
         report["backup"] = json!(self.dir.to_string_lossy());
-        report["journals"] = json!(self.record.journals.values().collect::<Vec<_>>());
+        report["journals"] = json!(self.record.journals);
         report["checked_files"] = json!(self.findings.checked_files);
         report["files"] = self.findings.files.iter().map(file).collect();
         report["damage"] = json!(self.findings.damage);
@@ -56,12 +56,13 @@ impl<'a> Report<'a> {
     pub(super) fn print(&self, target: &Target, output: Output) -> Outcome {
         output.json(&self.json());
         output.heading("Journals");
-        let mut journals = self.record.journals.values();
+        let mut journals = self.record.journals.iter();
         let rows = journals.clone().map(|row| {
             let result = row.error.clone().unwrap_or_else(|| "replayed".to_owned());
-            vec![row.slot.to_string(), row.session.to_string(), row.records.to_string(), result]
+            let [slot, session] = [row.slot.into(), row.session].map(|number| number.to_string());
+            vec![row.volume.clone(), slot, session, row.records.to_string(), result]
         });
-        output.table(&["slot", "session", "records", "result"], rows.collect());
+        output.table(&["volume", "slot", "session", "records", "result"], rows.collect());
         let mut labels: Vec<Label> = self.findings.files.values().copied().collect();
         labels.sort_unstable();
         labels.dedup();

@@ -1,14 +1,16 @@
-//! Serves the rebuilt map from memory, replays the journals on it, and checks the file system.
+//! Serves the rebuilt map from memory, replays the journals on it, and checks the file systems.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use blockstore::{
     Fence, VirtualDisk,
     client::ClientConfig,
+    ids::Volume,
     map::{Map, MapClient},
     protocol::{bulk::ConnectionPool, message::Dial},
     rebuild::{Plan, TemporaryMap},
 };
+use client::VolumeRef;
 use fs::{InodeNo, salvage};
 use wire::Role;
 use world::World;
@@ -36,6 +38,15 @@ pub(super) struct Findings {
     pub(super) files: BTreeMap<String, Label>,
     /// The damage that `fsck` reports.
     pub(super) damage: Vec<String>,
+}
+
+impl Findings {
+    fn add(&mut self, volume: &VolumeRef, found: Self) {
+        let qualify = |text: String| volume.path_prefix() + &text;
+        self.checked_files += found.checked_files;
+        self.files.extend(found.files.into_iter().map(|(path, label)| (qualify(path), label)));
+        self.damage.extend(found.damage.into_iter().map(qualify));
+    }
 }
 
 /// The result of [`Restore::run`].
@@ -80,9 +91,22 @@ impl Restore<'_> {
                 // The volume was never formatted.
                 return Ok(Findings::default());
             }
-            let disk = self.open_disk(&map, session).await?;
-            self.replay_journals(&disk, record).await?;
-            self.check(&disk, record).await
+            let (catalog, mut findings) = (map.service().local_catalog(), Findings::default());
+            for volume in VolumeRef::all(&catalog).iter().filter(|it| it.size.is_none()) {
+                let disk = self.open_disk(&map, volume.handle, session).await?;
+                let named = catalog.find_volume(&volume.name);
+                // The loss of one named volume must not keep the others from being recovered.
+                if let Some(named) = named
+                    && !has_superblock(&disk).await?
+                {
+                    let lost = format!("{}the superblock is lost", volume.path_prefix());
+                    findings.damage.extend(named.is_formatted.then_some(lost));
+                    continue;
+                }
+                self.replay_journals(&disk, volume, record).await?;
+                findings.add(volume, self.check(&disk, volume, record).await?);
+            }
+            Outcome::Ok(findings)
         };
         let findings = restore.await;
         target::stop_serving(world, listener).await;
@@ -119,29 +143,50 @@ impl Restore<'_> {
         }
     }
 
-    async fn open_disk(&self, map: &TemporaryMap, session: u64) -> Outcome<Arc<dyn VirtualDisk>> {
+    async fn open_disk(
+        &self,
+        map: &TemporaryMap,
+        volume: Volume,
+        session: u64,
+    ) -> Outcome<Arc<dyn VirtualDisk>> {
         let (world, config) = (self.world, self.target.coordinator());
         let map = MapClient::new(world, vec![(config.node, map.service())]);
         let me = role::identity(&config.client, wire::NodeId(config.node), Role::Tool);
         let servers: Arc<dyn Dial> = Arc::new(ConnectionPool::new(world, me));
-        Ok(client::open_volume(world, &map, &servers, ClientConfig::new(Fence(session))).await?)
+        let config = ClientConfig { volume, ..ClientConfig::new(Fence(session)) };
+        Ok(client::open_volume(world, &map, &servers, config).await?)
     }
 
-    async fn replay_journals(&self, disk: &Arc<dyn VirtualDisk>, record: &mut Record) -> Outcome {
-        self.output.line("replaying the journals");
+    async fn replay_journals(
+        &self,
+        disk: &Arc<dyn VirtualDisk>,
+        volume: &VolumeRef,
+        record: &mut Record,
+    ) -> Outcome {
+        self.output.line(&format!("replaying the journals of volume {}", volume.name));
         let cannot = || "cannot replay the journals".to_owned();
         let journals = salvage::replay_all_journals(disk).await.or_fail(Kind::Failed, cannot)?;
-        record.add_journals(&journals);
+        record.add_journals(&volume.name, &journals);
         record.store(self.world, &self.target.coordinator().dir)?;
         journals.clear(disk).await.or_fail(Kind::Failed, cannot)
     }
 
-    async fn check(&self, disk: &Arc<dyn VirtualDisk>, record: &Record) -> Outcome<Findings> {
-        self.output.line("checking the file system");
+    async fn check(
+        &self,
+        disk: &Arc<dyn VirtualDisk>,
+        volume: &VolumeRef,
+        record: &Record,
+    ) -> Outcome<Findings> {
+        self.output.line(&format!("checking volume {}", volume.name));
         let cannot = || "cannot check the file system".to_owned();
         let mut findings = Findings::default();
-        let mut inodes: BTreeMap<InodeNo, Label> =
-            record.inodes.iter().map(|(ino, label)| (InodeNo(*ino), *label)).collect();
+        let mut inodes: BTreeMap<InodeNo, Label> = record
+            .inodes
+            .get(&volume.name)
+            .into_iter()
+            .flatten()
+            .map(|(ino, label)| (InodeNo(*ino), *label))
+            .collect();
         let mut entries = 0;
         match fs::check::check(disk.clone(), None).await {
             Ok(report) => {
@@ -164,11 +209,19 @@ impl Restore<'_> {
         if !inodes.is_empty() || !findings.damage.is_empty() || record.worst_doubt().is_some() {
             let bar =
                 progress_bar(entries + 1, "{wide_bar} {pos}/{len} names, {per_sec}, {eta} left");
-            let doubt = |at| record.doubt_at(at);
+            let doubt = |at| record.doubt_at(volume.handle, at);
             let found = salvage::find_files(disk, &inodes, doubt, Label::Damaged, || bar.inc(1));
             findings.files = found.await.or_fail(Kind::Failed, cannot)?;
         }
         Ok(findings)
+    }
+}
+
+async fn has_superblock(disk: &Arc<dyn VirtualDisk>) -> Outcome<bool> {
+    match disk.read(fs::layout::geometry::SUPERBLOCK, blockstore::PAGE).await {
+        Ok(page) => Ok(page.iter().any(|byte| *byte != 0)),
+        Err(blockstore::Error::Damaged { .. }) => Ok(false),
+        Err(error) => Err(error).or_fail(Kind::Failed, || "cannot read a superblock".into()),
     }
 }
 

@@ -113,7 +113,7 @@ pub(super) async fn damaged_files(
             fs::check::write_back_all(disk, locks).await?;
             fs::salvage::find_files_with_pages(disk, &pages).await
         });
-        let prefix = if volume.is_main() { String::new() } else { format!("{}:", volume.name) };
+        let prefix = volume.path_prefix();
         paths.extend(found.await?.iter().map(|path| format!("{prefix}{path}")));
     }
     Ok(paths)
