@@ -8,7 +8,7 @@ use client::{Connection, Connector};
 use fs::{Caller, Error, path};
 use world::World;
 
-use super::observers::{Observers, UnobservedHooks};
+use super::observers::{ObserverHooks, Observers};
 
 /// The invariant's name in reports.
 const NAME: &str = "F1 what was synced in a clone survives";
@@ -24,7 +24,9 @@ pub(super) async fn exercise(
     observers: Observers,
 ) {
     let Ok(volume) = connector.clone_volume(&snapshot, &snapshot.name).await else { return };
-    let clone = connector.with_volume(volume).with_hooks(Arc::new(UnobservedHooks(world.clone())));
+    let hooks =
+        ObserverHooks { world: world.clone(), observers: observers.clone(), is_clone: true };
+    let clone = connector.with_volume(volume).with_hooks(Arc::new(hooks));
     let content = Bytes::from(snapshot.name.repeat(300));
     let first = connect(&world, &clone).await;
     let write = async {

@@ -145,7 +145,11 @@ fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connect
         root: mkfs::Root { uid: 0, gid: 0, mode: 0o777 },
         timeout: CONNECT_TIMEOUT,
     };
-    let hooks = ObserverHooks { world: world.clone(), observers: params.observers.clone() };
+    let hooks = ObserverHooks {
+        world: world.clone(),
+        observers: params.observers.clone(),
+        is_clone: false,
+    };
     Connector::new(world.clone(), cluster, config).with_hooks(Arc::new(hooks))
 }
 

@@ -41,15 +41,24 @@ pub(super) struct ObserverHooks {
     /// The mount's machine.
     pub(super) world: World,
     pub(super) observers: Observers,
+    /// The sessions use a clone. The history of blocks covers only the main volume.
+    pub(super) is_clone: bool,
 }
 
 impl Hooks for ObserverHooks {
     fn session_opened(&self, clerk: &Arc<Clerk>) {
         self.observers.checker.lock().record_mount(clerk.session());
-        UnobservedHooks(self.world.clone()).session_opened(clerk);
+        let guard = DetachOnDrop(Arc::downgrade(clerk));
+        self.world.spawn("detach on kill", async move {
+            let _guard = guard;
+            std::future::pending::<()>().await;
+        });
     }
 
     fn wrap_disk(&self, session: SessionId, disk: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
+        if self.is_clone {
+            return disk;
+        }
         Arc::new(ObservedDisk { disk, session: session.0, observers: self.observers.clone() })
     }
 
@@ -58,20 +67,12 @@ impl Hooks for ObserverHooks {
     }
 
     fn wrap_recoverer(&self, by: SessionId, recovery: Arc<Recovery>) -> Arc<dyn Recoverer> {
-        Arc::new(ObservedRecoverer { recovery, by, observers: self.observers.clone() })
-    }
-}
-
-/// The hooks of a client of a clone, on the given machine. The checkers know only the main volume.
-pub(super) struct UnobservedHooks(pub(super) World);
-
-impl Hooks for UnobservedHooks {
-    fn session_opened(&self, clerk: &Arc<Clerk>) {
-        let guard = DetachOnDrop(Arc::downgrade(clerk));
-        self.0.spawn("detach on kill", async move {
-            let _guard = guard;
-            std::future::pending::<()>().await;
-        });
+        Arc::new(ObservedRecoverer {
+            recovery,
+            by,
+            observers: self.observers.clone(),
+            is_clone: self.is_clone,
+        })
     }
 }
 
@@ -183,6 +184,8 @@ struct ObservedRecoverer {
     recovery: Arc<Recovery>,
     by: SessionId,
     observers: Observers,
+    /// The disk is not observed, so a completed recovery counts as a fence.
+    is_clone: bool,
 }
 
 #[async_trait]
@@ -192,6 +195,9 @@ impl Recoverer for ObservedRecoverer {
         let done = self.recovery.recover(dead, held).await;
         let mut checker = self.observers.checker.lock();
         if done.is_ok() {
+            if self.is_clone {
+                checker.record_fence(dead);
+            }
             checker.record_recovery(dead, self.by);
         } else {
             checker.end_replay(dead, self.by);
