@@ -9,6 +9,7 @@ use crate::{
     connect::Connector,
     error::{Context as _, Error},
     fences::FenceOnly,
+    volume::is_blank,
     volume_ref::VolumeRef,
 };
 
@@ -36,8 +37,17 @@ impl Connector {
     /// Creates the volume `name` with the content of a snapshot of this connector's volume.
     ///
     /// # Errors
-    /// [`Error::Refused`] for a name that is invalid or in use, or if the snapshot was deleted.
+    /// [`Error::Refused`] for a name that is invalid or in use, or if the snapshot was deleted or is
+    /// of a file system that was never formatted.
     pub async fn clone_volume(&self, snapshot: &Snapshot, name: &str) -> Result<VolumeRef, Error> {
+        // A clone counts as formatted, so its first mount would report lost data.
+        if self.volume.size.is_none() && is_blank(&self.open_snapshot_disk(snapshot).await?).await?
+        {
+            let source = &self.volume.name;
+            return Err(Error::Refused(format!(
+                "volume {source} has no file system yet: mount it once, then clone it"
+            )));
+        }
         let request = self.world.rng().next_u64();
         let clone = VolumeCommand::Clone { request, name: name.to_owned(), snapshot: snapshot.id };
         VolumeRef::find(&*self.change_catalog(Command::Volume(clone)).await?, name)

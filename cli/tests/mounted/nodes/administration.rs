@@ -53,6 +53,7 @@ fn token_limits_a_node_to_its_volumes() {
     let mut cluster = Machines::new();
     cluster.init("a", &["--replicas", "1", "--no-worker"]);
     cluster.start("a");
+    assert_rejected(&["volume", "clone", &cluster.text("a"), "main", "early"], 1, "mount it once");
     sh(
         &cluster,
         "for name in own shared; do $P volume create a $name; done
