@@ -173,6 +173,9 @@ fn clone_takes_space_only_for_its_changes_until_it_is_deleted() {
     let (data, clone) = (cluster.text("data"), cluster.text("mnt2"));
     let available = || available_mib(&cluster.path("mnt"));
     fs::write(cluster.path("mnt/file"), vec![1; 120 * MIB]).unwrap();
+    // The restart returns the mount's unused space grant.
+    cluster.stop();
+    cluster.start(&[]);
     cluster.run(&["volume", "clone", &data, "main", "copy"]);
     cluster.run(&["mount", &data, &clone, "--volume", "copy", "--detach"]);
     // After a second copy of the file, less than this would fit.
