@@ -19,12 +19,12 @@ use crate::{
     measure::{cpu_time_of, median, percentile, resident_memory_of, system_cpu_time},
 };
 
-/// The number of changes of each kind in the visibility workload.
-const CHANGES: u64 = 500;
-/// The total number of alternating appends.
-const APPENDS: u64 = 2_000;
-/// The number of lines in the tail workload.
-const LINES: u64 = 1_500;
+/// The number of changes of each kind in the visibility workload, in percent of `--files`.
+const CHANGES: u64 = 10;
+/// The total number of alternating appends, in percent of `--files`.
+const APPENDS: u64 = 40;
+/// The number of lines in the tail workload, in percent of `--files`.
+const LINES: u64 = 30;
 /// The writer's pause after each line.
 const LINE_INTERVAL: Duration = Duration::from_millis(2);
 /// The duration of the counter workload.
@@ -33,6 +33,10 @@ const COUNTER_DURATION: Duration = Duration::from_secs(2);
 const IDLE_DURATION: Duration = Duration::from_secs(10);
 /// How long a change may take to become visible before the workload fails.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
+
+fn percent_of_files(input: &Input, percent: u64) -> u64 {
+    (input.files as u64 * percent).div_ceil(100)
+}
 
 /// Creates a directory through the first mount.
 fn directory(cluster: &Cluster, name: &str) -> Result<std::path::PathBuf> {
@@ -86,13 +90,13 @@ fn wait_until_visible(path: &Path, content: &[u8]) -> Result<(Duration, bool)> {
     Ok((started.elapsed(), stale))
 }
 
-pub(super) fn visible(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+pub(super) fn visible(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
     let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
     let second_path = other.path.join(name);
     let same = fs::File::create_new(first_path.join("same"))?;
     let (mut times, mut stale) = ([const { Vec::new() }; 3], 0);
-    for number in 0..CHANGES {
+    for number in 0..percent_of_files(input, CHANGES) {
         let (new, content) = (format!("new-{number}"), format!("{number:08}"));
         ensure!(!second_path.join(&new).exists(), "{new} already exists");
         fs::write(first_path.join(&new), &content)?;
@@ -113,32 +117,34 @@ pub(super) fn visible(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f6
     Ok(results)
 }
 
-pub(super) fn appends(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+pub(super) fn appends(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+    let count = percent_of_files(input, APPENDS);
     let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
     let open = |dir: &Path| fs::File::options().append(true).create(true).open(dir.join("log"));
     let mut files = [open(&first_path)?, open(&other.path.join(name))?];
     let started = Instant::now();
-    for (number, end) in (0..APPENDS).zip([0, 1].into_iter().cycle()) {
+    for (number, end) in (0..count).zip([0, 1].into_iter().cycle()) {
         files[end].write_all(format!("{number:08}\n").as_bytes())?;
     }
     let took = started.elapsed();
-    let expected: String = (0..APPENDS).map(|number| format!("{number:08}\n")).collect();
+    let expected: String = (0..count).map(|number| format!("{number:08}\n")).collect();
     ensure!(
         fs::read_to_string(first_path.join("log"))? == expected,
         "appends were lost or reordered"
     );
-    Ok(vec![APPENDS as f64 / took.as_secs_f64()])
+    Ok(vec![count as f64 / took.as_secs_f64()])
 }
 
-pub(super) fn tail(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+pub(super) fn tail(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+    let lines = percent_of_files(input, LINES);
     let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
     let mut log = fs::File::create_new(first_path.join("log"))?;
     let mut reader = fs::File::open(other.path.join(name).join("log"))?;
     let started = Instant::now();
     let write = move || {
-        for number in 0..LINES {
+        for number in 0..lines {
             let time = started.elapsed().as_nanos();
             // One write per line, like a typical logger.
             log.write_all(format!("{number:08} {time:020} {}\n", "x".repeat(60)).as_bytes())?;
@@ -148,9 +154,9 @@ pub(super) fn tail(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>>
     };
     let (mut times, mut corrupt, mut rest) = (Vec::new(), 0, Vec::new());
     let writer = thread::spawn(write);
-    while (times.len() as u64) + corrupt < LINES {
+    while (times.len() as u64) + corrupt < lines {
         ensure!(
-            started.elapsed() < VISIBILITY_TIMEOUT + LINE_INTERVAL * LINES as u32,
+            started.elapsed() < VISIBILITY_TIMEOUT + LINE_INTERVAL * lines as u32,
             "timed out waiting for lines"
         );
         if reader.read_to_end(&mut rest)? == 0 {

@@ -23,12 +23,13 @@ use crate::{
     tree,
 };
 
-/// Both clusters are replaced after this many rounds. Two starts of one build differ by a few
-/// percent for as long as they run.
-const ROUNDS_PER_START: usize = 6;
+/// Both clusters are replaced after this many rounds, so each goes first once. Two starts of one
+/// build differ by a few percent for as long as they run.
+const ROUNDS_PER_START: usize = 2;
 /// The workloads whose size follows `--files` are cut into [`SLICES`] shorter rounds, so that both
 /// clusters run at nearly the same moment.
-const SLICED_WORKLOADS: [&str; 4] = ["create", "synced", "names", "append"];
+const SLICED_WORKLOADS: [&str; 7] =
+    ["create", "synced", "names", "append", "visible", "appends", "tail"];
 const SLICES: usize = 5;
 /// The time over which the processor use of an idle mount is measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
@@ -110,12 +111,16 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    fn start(&self) -> Result<[Cluster; 2]> {
+    /// Starts both clusters. The parity of `number` decides which one starts first.
+    fn start(&self, number: usize) -> Result<[Cluster; 2]> {
         let start = |side: &Side<'_>| {
             let name = format!("plumeria-bench-{}-{}", std::process::id(), side.name);
             Cluster::start_tcp(self.options.dir.join(name), side.program.to_owned(), side.tls)
         };
-        Ok([start(&self.sides[0])?, start(&self.sides[1])?])
+        let first = number % 2;
+        let mut clusters = [start(&self.sides[first])?, start(&self.sides[1 - first])?];
+        clusters.rotate_left(first);
+        Ok(clusters)
     }
 
     fn measure(&self, input: &Input, workload: &Workload) -> Result<()> {
@@ -124,9 +129,10 @@ impl Comparison<'_> {
         let input =
             &Input { files: input.files.div_ceil(slices), tar: input.tar.clone(), ..*input };
         let rounds = Vec::from_iter(0..self.options.rounds * slices);
-        for rounds in rounds.chunks(ROUNDS_PER_START * slices) {
-            let clusters = self.start()?;
-            for (round, index) in rounds.iter().flat_map(|it| [(it, it % 2), (it, (it + 1) % 2)]) {
+        for (start, rounds) in rounds.chunks(ROUNDS_PER_START * slices).enumerate() {
+            let clusters = self.start(start)?;
+            let turns = |round: &usize| [0, 1].map(|turn| (*round, (start + round + turn) % 2));
+            for (round, index) in rounds.iter().flat_map(turns) {
                 let (cluster, name) = (&clusters[index], format!("{}-{round}", workload.name));
                 let results = match workload.run {
                     Run::Everywhere(run) => {
@@ -151,7 +157,7 @@ impl Comparison<'_> {
 
     /// Measures a mount that has done some work, and so has caches and statistics.
     fn idle(&self) -> Result<()> {
-        let clusters = self.start()?;
+        let clusters = self.start(0)?;
         let mounts = [clusters[0].mount("idle")?, clusters[1].mount("idle")?];
         for mount in &mounts {
             super::single_mount::fill(&mount.path, self.options.files)?;
