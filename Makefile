@@ -38,8 +38,10 @@ crash: build ## kill, freeze, cut off and unplug real processes (ROUNDS=20 SEED=
 	@$(NEXT)
 	@./scripts/crash/all --rounds $(or $(ROUNDS),3) --seed $(or $(SEED),1)
 
-bench: need ## compare with bindfs over the local disk
-	cargo xtask bench
+bench: ## compare with MooseFS, bindfs and the local disk, as root (ARGS="--mib 256"; PAGE= keeps the docs)
+	@./scripts/need git python3 iproute2 moosefs-master moosefs-chunkserver moosefs-client
+	cargo xtask bench compare --rounds 3 --time-limit 30 --mib 4096 --round-trip 1 \
+		$(addprefix --page ,$(if $(filter undefined,$(origin PAGE)),docs/benchmarks.md,$(PAGE))) $(ARGS)
 
 clean: ## delete the build cache
 	rm -rf "$(CARGO_TARGET_DIR)"

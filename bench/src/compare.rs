@@ -1,25 +1,36 @@
-//! Compares Plumeria with bindfs and the local disk, and measures coherence between mounts.
-//!
-//! Each round runs a workload on all three file systems, in rotating order. The report shows the
-//! medians next to their goals.
+//! Compares Plumeria with MooseFS, bindfs and the local disk, and reports the results with their
+//! goals.
 
+mod chart;
+mod goal;
+mod large_file;
 mod multi_mount;
+mod page;
 pub(crate) mod paired;
+mod runner;
+mod shared_files;
 mod single_mount;
+mod table;
 mod workloads;
 
-use std::path::PathBuf;
-
-use anyhow::{Context as _, Result, bail};
-use clap::Args;
-
-use self::workloads::{Goal, Row, Run, WORKLOADS, Workload};
-use crate::{
-    cluster::{Cluster, Target, TestDir},
-    tree,
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::{Duration, Instant},
 };
 
-/// Options of the comparison.
+use anyhow::{Result, bail, ensure};
+use clap::{Args, Parser};
+
+use self::{
+    goal::{Kind, System},
+    runner::Runner,
+    table::{Report, format_value},
+    workloads::Workload,
+};
+use crate::supervisor;
+
+/// The options that all comparisons of mounted file systems share.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Runs of each workload on each file system; the median is reported.
@@ -32,7 +43,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 256)]
     mib: u64,
     /// Only these workloads, separated by commas.
-    #[arg(long, value_delimiter = ',', value_parser = WORKLOADS.iter().map(|workload| workload.name).collect::<Vec<_>>())]
+    #[arg(long, value_delimiter = ',', value_parser = workloads::all().map(|workload| workload.name).collect::<Vec<_>>())]
     only: Vec<String>,
     /// A directory on the disk to measure; a scratch directory is created in it.
     #[arg(long, default_value = "/var/tmp")]
@@ -42,11 +53,31 @@ pub(crate) struct Options {
     json: bool,
 }
 
-impl Default for Options {
-    fn default() -> Self {
-        let dir = PathBuf::from("/var/tmp");
-        Self { rounds: 5, files: 5_000, mib: 256, only: Vec::new(), dir, json: false }
-    }
+/// Options of the comparison with other file systems.
+#[derive(Parser)]
+pub(crate) struct CompareOptions {
+    #[command(flatten)]
+    shared: Options,
+    /// Add a column for another `plumeria` binary, such as the last release.
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
+    /// Leave out these file systems, separated by commas.
+    #[arg(long, value_delimiter = ',', value_name = "SYSTEMS")]
+    without: Vec<System>,
+    /// Start no further round of a workload that has run for this many seconds.
+    #[arg(long, value_name = "SECONDS")]
+    time_limit: Option<u64>,
+    /// Also run the metadata workloads, at a tenth of their size, between hosts with this round trip
+    /// in milliseconds. 0 turns that off.
+    #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=100))]
+    round_trip: u64,
+    /// Run only the workloads of `--round-trip`.
+    #[arg(long, requires = "round_trip")]
+    no_loopback: bool,
+    /// Replace the tables in this Markdown page, and write the chart to images/benchmarks.svg beside
+    /// it.
+    #[arg(long, value_name = "FILE")]
+    page: Option<PathBuf>,
 }
 
 /// The parameters that workloads share.
@@ -57,50 +88,57 @@ struct Input {
     tar: PathBuf,
 }
 
+impl Input {
+    fn percent_of_files(&self, percent: u64) -> u64 {
+        (self.files as u64 * percent).div_ceil(100)
+    }
+}
+
 /// The results of one workload, indexed by run and then by row.
 type Series = Vec<Vec<f64>>;
 
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let root = options.dir.join(format!("plumeria-bench-{}", std::process::id()));
-    std::fs::create_dir_all(&root).with_context(|| format!("create {}", root.display()))?;
-    let tar = root.join("tree.tar");
-    let packed = tree::pack(&tar, 3_300)?;
-    let input = Input { files: options.files, mib: options.mib, tar };
-    let cluster = Cluster::start(root)?;
-    if !options.json {
-        println!("source tree: {} files, {} bytes", packed.files, packed.bytes);
-        println!("{:48} {:>10} {:>10} {:>10}  goal", "medians", "Plumeria", "bindfs", "local");
+pub(crate) fn run(options: &CompareOptions) -> Result<ExitCode> {
+    let Options { rounds, files, mib, dir, .. } = &options.shared;
+    ensure!(
+        *rounds > 0 && *files > 0 && *mib > 0,
+        "`--rounds`, `--files` and `--mib` must not be 0"
+    );
+    if let Some(program) = &options.baseline {
+        ensure!(program.is_file(), "`--baseline`: {} is not a file", program.display());
     }
-    let wanted = |workload: &&Workload| {
-        options.only.is_empty() || options.only.iter().any(|name| name == workload.name)
-    };
-    for workload in WORKLOADS.iter().filter(wanted) {
-        measure(options, &input, &cluster, workload)
-            .with_context(|| format!("the workload `{}`", workload.name))?;
+    if let Some(page) = &options.page {
+        page::check(page)?;
     }
-    Ok(())
+    match supervisor::worker_scratch() {
+        Some(scratch) => measure_and_report(options, &scratch).map(|()| ExitCode::SUCCESS),
+        None => supervisor::supervise(dir),
+    }
 }
 
-/// Runs all rounds of a workload and prints its rows.
-fn measure(options: &Options, input: &Input, cluster: &Cluster, workload: &Workload) -> Result<()> {
-    let mut series: [Series; 3] = Default::default();
-    for round in 0..options.rounds {
-        let name = format!("{}-{round}", workload.name);
-        match workload.run {
-            Run::Everywhere(run) => {
-                for turn in 0..Target::ALL.len() {
-                    let index = (round + turn) % Target::ALL.len();
-                    let results = run(input, &TestDir::new(cluster, Target::ALL[index], &name)?)?;
-                    add(&mut series[index], workload, results)?;
-                }
-            }
-            Run::Mounts(run) => add(&mut series[0], workload, run(input, cluster, &name)?)?,
-        }
+fn measure_and_report(options: &CompareOptions, scratch: &Path) -> Result<()> {
+    let started = Instant::now();
+    let mut runner = Runner::new(options, scratch)?;
+    let mut report = Report::default();
+    if !options.no_loopback {
+        report.loopback = runner.run_on_loopback()?;
     }
-    for (number, row) in workload.rows.iter().enumerate() {
-        let [plumeria, bindfs, local] = series.each_ref().map(|results| median(results, number));
-        print_row(options, row, plumeria.context("no runs: `--rounds` is zero")?, bindfs, local);
+    if options.round_trip > 0 {
+        report.delayed = runner.run_with_delay(Duration::from_millis(options.round_trip))?;
     }
+    drop(runner);
+    if !options.shared.json {
+        print!("{}", report.to_text());
+    }
+    if let Some(path) = &options.page {
+        page::write(path, &report, &page::describe_run(options, started.elapsed()))?;
+        eprintln!("wrote the tables in {}, and the chart", path.display());
+    }
+    let all = report.loopback.measurements.iter().chain(&report.delayed.measurements);
+    let wrong: Vec<_> = all
+        .filter(|one| one.row.kind == Kind::Errors && one.value(System::Plumeria) != Some(0.0))
+        .map(|one| one.row.name)
+        .collect();
+    ensure!(wrong.is_empty(), "Plumeria returned wrong results: {}", wrong.join("; "));
     Ok(())
 }
 
@@ -117,52 +155,4 @@ fn median(series: &Series, row: usize) -> Option<f64> {
     let mut all: Vec<f64> = series.iter().map(|results| results[row]).collect();
     all.sort_unstable_by(f64::total_cmp);
     all.get(all.len() / 2).copied()
-}
-
-fn print_row(options: &Options, row: &Row, plumeria: f64, bindfs: Option<f64>, local: Option<f64>) {
-    let (reached, goal) = match row.goal {
-        Goal::Bindfs(factor) => {
-            let speed = bindfs.map(|baseline| row.speed(plumeria, baseline));
-            (speed.map(|speed| (speed, speed >= factor)), format!("{factor} x bindfs"))
-        }
-        Goal::Local(factor) => {
-            let speed = local.map(|baseline| row.speed(plumeria, baseline));
-            (speed.map(|speed| (speed, speed >= factor)), format!("{factor:.2} x local"))
-        }
-        Goal::Value(value) => {
-            let reached = if row.lower_is_better { plumeria <= value } else { plumeria >= value };
-            (
-                Some((plumeria, reached)),
-                format!("{} {value}", if row.lower_is_better { "<=" } else { ">=" }),
-            )
-        }
-    };
-    let number = |value: Option<f64>| value.map_or("-".to_owned(), format_value);
-    if options.json {
-        let (value, reached) = reached.unzip();
-        println!(
-            "{}",
-            serde_json::json!({
-                "what": row.name, "plumeria": plumeria, "bindfs": bindfs, "local": local,
-                "goal": goal, "value": value, "reached": reached,
-            })
-        );
-    } else {
-        let verdict = match reached {
-            Some((_, true)) => "reached".to_owned(),
-            Some((value, false)) => format!("missed: {}", format_value(value)),
-            None => "-".to_owned(),
-        };
-        let (plumeria, bindfs, local) = (format_value(plumeria), number(bindfs), number(local));
-        println!("{:48} {plumeria:>10} {bindfs:>10} {local:>10}  {goal}: {verdict}", row.name);
-    }
-}
-
-/// Formats a value with about three significant digits.
-fn format_value(value: f64) -> String {
-    match value.abs() {
-        size if size >= 100.0 || size == 0.0 => format!("{value:.0}"),
-        size if size >= 10.0 => format!("{value:.1}"),
-        _ => format!("{value:.2}"),
-    }
 }

@@ -13,8 +13,10 @@ mod data;
 mod disk;
 mod locks;
 mod measure;
+mod network;
 mod raft_core;
 mod replication;
+mod supervisor;
 mod tree;
 
 use std::{path::PathBuf, process::ExitCode};
@@ -32,8 +34,13 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare Plumeria with bindfs and the local disk, and measure several mounts (default).
-    Compare(compare::Options),
+    /// Compare Plumeria with MooseFS, bindfs and the local disk (default).
+    ///
+    /// Plumeria runs as three coordinators and three block servers on TCP. MooseFS, `--round-trip`
+    /// and the workloads with cold caches need root. The exit code is 1 if Plumeria returns stale
+    /// or damaged data; a missed speed goal is only reported.
+    #[command(args_override_self = true)]
+    Compare(compare::CompareOptions),
     /// Compare TLS with plain TCP, on two clusters of separate processes on loopback.
     Tls(compare::Options),
     /// Compare this build with another in the same way, and measure an idle mount.
@@ -69,7 +76,7 @@ enum Command {
 
 fn main() -> ExitCode {
     match run(Arguments::parse().command) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
@@ -77,9 +84,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Option<Command>) -> Result<()> {
-    match command.unwrap_or(Command::Compare(compare::Options::default())) {
-        Command::Compare(options) => compare::run(&options),
+fn run(command: Option<Command>) -> Result<ExitCode> {
+    let default = || Command::Compare(compare::CompareOptions::parse_from(["compare"]));
+    let result = match command.unwrap_or_else(default) {
+        Command::Compare(options) => return compare::run(&options),
         Command::Tls(options) => compare::paired::tls(&options),
         Command::Overhead(options) => compare::paired::overhead(&options),
         Command::RaftCore(options) => raft_core::run(&options),
@@ -96,5 +104,6 @@ fn run(command: Option<Command>) -> Result<()> {
             println!("{} files, {} bytes in {}", tree.files, tree.bytes, out.display());
             Ok(())
         }
-    }
+    };
+    result.map(|()| ExitCode::SUCCESS)
 }

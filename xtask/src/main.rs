@@ -50,7 +50,7 @@ enum Task {
     },
     /// Run the long simulations, seeded-bug checks and stress tests.
     Soak,
-    /// Compare the mounted file system with bindfs over the local disk.
+    /// Compare the mounted file system with MooseFS, bindfs and the local disk.
     Bench {
         /// Arguments for the benchmark; `--help` lists them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -1,72 +1,77 @@
-//! A coordinator and three block servers as processes on loopback TCP, with or without TLS.
+//! Plumeria's coordinators and three block servers as processes on TCP, with or without TLS.
 
-use std::{
-    fs,
-    net::TcpListener,
-    path::Path,
-    process::{Child, Command},
-};
+use std::{fs, net::TcpListener, path::Path};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use wire::{ClusterId, NodeId, auth::Grant, tls::testing::TestCa};
 use world::World;
+
+use crate::network::{Host, Process};
 
 const CLUSTER: ClusterId = ClusterId(0xbe);
 const BLOCK_SERVERS: [u64; 3] = [11, 12, 13];
 
-/// The server processes, which are killed on drop.
-pub(super) struct TcpServers(Vec<Child>);
-
-impl TcpServers {
-    /// Starts the servers in `data`. Like that of `plumeria dev`, the directory then names the
-    /// cluster on the command line.
-    pub(super) fn start(program: &Path, data: &Path, tls: bool) -> Result<Self> {
-        fs::create_dir_all(data.join("run"))?;
-        let addresses = free_addresses(1 + BLOCK_SERVERS.len())?;
-        let mut client = format!(
-            "cluster = \"{CLUSTER}\"\nlease = \"30s\"\n\
-             coordinators = [{{ node = 1, address = \"{}\" }}]\n",
-            addresses[0]
-        );
-        if tls {
-            let dir = data.join("tls");
-            write_credentials(&dir)?;
-            client += &format!("tls = {{ dir = {dir:?} }}\n");
-        }
-        fs::write(data.join("run/client.toml"), &client)?;
-        let mut servers = Self(Vec::new());
-        let mut start = |role: &str, node: u64, settings: String| -> Result<()> {
-            let dir = data.join(format!("{role}-{node}"));
-            let config = dir.with_extension("toml");
-            let text = format!("node = {node}\ndir = {dir:?}\n{settings}\n[client]\n{client}");
-            fs::write(&config, text)?;
-            let mut command = Command::new(program);
-            let child =
-                command.args([role, "--config"]).arg(config).env("PLUMERIA_LOG", "warn").spawn();
-            servers.0.push(child.with_context(|| format!("start {role} {node}"))?);
-            Ok(())
-        };
-        start("coordinator", 1, format!("replicas = 3\nservers = {BLOCK_SERVERS:?}"))?;
-        for (node, address) in BLOCK_SERVERS.into_iter().zip(&addresses[1..]) {
-            start("block", node, format!("listen = \"{address}\""))?;
-        }
-        Ok(servers)
-    }
+/// The variable parts of a Plumeria cluster.
+#[derive(Clone, Copy)]
+pub(super) enum Layout {
+    OneCoordinator { tls: bool },
+    ThreeCoordinators,
 }
 
-impl Drop for TcpServers {
-    fn drop(&mut self) {
-        for child in self.0.iter_mut().rev() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+/// Starts the servers in `data`, with one block server and at most one coordinator per host. Like
+/// that of `plumeria dev`, the directory then names the cluster on the command line.
+pub(super) fn start(
+    program: &Path,
+    data: &Path,
+    hosts: &[Host; 3],
+    layout: Layout,
+) -> Result<Vec<Process>> {
+    fs::create_dir_all(data.join("run"))?;
+    let (coordinators, tls) = match layout {
+        Layout::OneCoordinator { tls } => (1, tls),
+        Layout::ThreeCoordinators => (3, false),
+    };
+    let ports = free_ports(2 * hosts.len())?;
+    let address = |index: usize| format!("{}:{}", hosts[index % hosts.len()].address, ports[index]);
+    let peer =
+        |index: usize| format!("{{ node = {}, address = \"{}\" }}", index + 1, address(index));
+    let peers = (0..coordinators).map(peer).collect::<Vec<_>>().join(", ");
+    let mut client =
+        format!("cluster = \"{CLUSTER}\"\nlease = \"30s\"\ncoordinators = [{peers}]\n");
+    if tls {
+        let dir = data.join("tls");
+        write_credentials(&dir)?;
+        client += &format!("tls = {{ dir = {dir:?} }}\n");
     }
+    fs::write(data.join("run/client.toml"), &client)?;
+    let start = |host: &Host, role: &str, node: u64, settings: &str| {
+        let dir = data.join(format!("{role}-{node}"));
+        let config = dir.with_extension("toml");
+        let text = format!("node = {node}\ndir = {dir:?}\n{settings}\n[client]\n{client}");
+        fs::write(&config, text)?;
+        let mut command = host.command(program);
+        command.args([role, "--config"]).arg(config).env("PLUMERIA_LOG", "warn");
+        if !host.address.is_loopback() {
+            command.args(["--exposure", "insecure"]);
+        }
+        Process::start(&mut command, &dir.with_extension("log"))
+    };
+    let mut servers = Vec::new();
+    let settings = format!("replicas = 3\nservers = {BLOCK_SERVERS:?}");
+    for (host, node) in hosts.iter().zip(1..).take(coordinators) {
+        servers.push(start(host, "coordinator", node, &settings)?);
+    }
+    for (index, node) in BLOCK_SERVERS.into_iter().enumerate() {
+        let listen = format!("listen = \"{}\"", address(hosts.len() + index));
+        servers.push(start(&hosts[index], "block", node, &listen)?);
+    }
+    Ok(servers)
 }
 
-fn free_addresses(count: usize) -> Result<Vec<String>> {
+fn free_ports(count: usize) -> Result<Vec<u16>> {
     let listeners: Vec<_> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
+    listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
 }
 
 /// Writes the credentials of one node that runs every role.

@@ -21,8 +21,8 @@ use crate::{
 
 /// The number of changes of each kind in the visibility workload, in percent of `--files`.
 const CHANGES: u64 = 10;
-/// The total number of alternating appends, in percent of `--files`.
-const APPENDS: u64 = 40;
+/// The time limit of a loop of samples. With a cache that expires, one sample can take a second.
+const MAX_SAMPLE_TIME: Duration = Duration::from_secs(3);
 /// The number of lines in the tail workload, in percent of `--files`.
 const LINES: u64 = 30;
 /// The writer's pause after each line.
@@ -34,12 +34,14 @@ const IDLE_DURATION: Duration = Duration::from_secs(10);
 /// How long a change may take to become visible before the workload fails.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn percent_of_files(input: &Input, percent: u64) -> u64 {
-    (input.files as u64 * percent).div_ceil(100)
+/// Counts up to `count`, but ends after [`MAX_SAMPLE_TIME`].
+pub(super) fn samples(count: u64) -> impl Iterator<Item = u64> {
+    let started = Instant::now();
+    (0..count).take_while(move |number| *number == 0 || started.elapsed() < MAX_SAMPLE_TIME)
 }
 
 /// Creates a directory through the first mount.
-fn directory(cluster: &Cluster, name: &str) -> Result<std::path::PathBuf> {
+pub(super) fn directory(cluster: &Cluster, name: &str) -> Result<std::path::PathBuf> {
     let dir = cluster.mounted().join(name);
     fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
     Ok(dir)
@@ -76,7 +78,7 @@ pub(super) fn stat(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f
 }
 
 /// Polls `path` until it has `content`. Returns the delay, and whether the first read was stale.
-fn wait_until_visible(path: &Path, content: &[u8]) -> Result<(Duration, bool)> {
+pub(super) fn wait_until_visible(path: &Path, content: &[u8]) -> Result<(Duration, bool)> {
     let started = Instant::now();
     let mut stale = false;
     while fs::read(path).ok().as_deref() != Some(content) {
@@ -96,7 +98,7 @@ pub(super) fn visible(input: &Input, cluster: &Cluster, name: &str) -> Result<Ve
     let second_path = other.path.join(name);
     let same = fs::File::create_new(first_path.join("same"))?;
     let (mut times, mut stale) = ([const { Vec::new() }; 3], 0);
-    for number in 0..percent_of_files(input, CHANGES) {
+    for number in samples(input.percent_of_files(CHANGES)) {
         let (new, content) = (format!("new-{number}"), format!("{number:08}"));
         ensure!(!second_path.join(&new).exists(), "{new} already exists");
         fs::write(first_path.join(&new), &content)?;
@@ -117,27 +119,8 @@ pub(super) fn visible(input: &Input, cluster: &Cluster, name: &str) -> Result<Ve
     Ok(results)
 }
 
-pub(super) fn appends(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let count = percent_of_files(input, APPENDS);
-    let first_path = directory(cluster, name)?;
-    let other = cluster.mount("other")?;
-    let open = |dir: &Path| fs::File::options().append(true).create(true).open(dir.join("log"));
-    let mut files = [open(&first_path)?, open(&other.path.join(name))?];
-    let started = Instant::now();
-    for (number, end) in (0..count).zip([0, 1].into_iter().cycle()) {
-        files[end].write_all(format!("{number:08}\n").as_bytes())?;
-    }
-    let took = started.elapsed();
-    let expected: String = (0..count).map(|number| format!("{number:08}\n")).collect();
-    ensure!(
-        fs::read_to_string(first_path.join("log"))? == expected,
-        "appends were lost or reordered"
-    );
-    Ok(vec![count as f64 / took.as_secs_f64()])
-}
-
 pub(super) fn tail(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let lines = percent_of_files(input, LINES);
+    let lines = input.percent_of_files(LINES);
     let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
     let mut log = fs::File::create_new(first_path.join("log"))?;

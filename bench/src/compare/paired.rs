@@ -18,7 +18,7 @@ use super::{
     workloads::{Row, Run, UNPACK, WORKLOADS, Workload},
 };
 use crate::{
-    cluster::{Cluster, Target, TestDir, find_program},
+    cluster::{Cluster, TestDir, find_program},
     measure::Scratch,
     tree,
 };
@@ -135,9 +135,7 @@ impl Comparison<'_> {
             for (round, index) in rounds.iter().flat_map(turns) {
                 let (cluster, name) = (&clusters[index], format!("{}-{round}", workload.name));
                 let results = match workload.run {
-                    Run::Everywhere(run) => {
-                        run(input, &TestDir::new(cluster, Target::Plumeria, &name)?)?
-                    }
+                    Run::Everywhere(run) => run(input, &TestDir::new(cluster, &name)?)?,
                     Run::Mounts(run) => run(input, cluster, &name)?,
                 };
                 // Otherwise this cluster's write-back would slow the other one.

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{Read as _, Write as _},
+    io::Write as _,
     path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
@@ -13,17 +13,15 @@ use anyhow::{Context as _, Result};
 use super::Input;
 use crate::{
     cluster::{TestDir, run_checked},
-    measure::median,
+    measure::{median, percentile},
 };
 
 /// The workloads with fsync do one operation for this many files of the others.
 const FILES_PER_FSYNC: usize = 5;
-/// The number of directories that the mkdir workload creates.
-const DIRECTORIES: usize = 2_000;
+/// The number of directories that the mkdir workload creates, in percent of `--files`.
+const DIRECTORIES: u64 = 40;
 /// The contents of a small file.
-const SMALL_FILE: [u8; 4096] = [0x5a; 4096];
-/// The I/O size for large files, in bytes.
-const IO_SIZE: usize = 1 << 20;
+pub(super) const SMALL_FILE: [u8; 4096] = [0x5a; 4096];
 /// A Python script that commits one row at a time and prints commits per second.
 const SQLITE_SCRIPT: &str = "
 import sqlite3, sys, time
@@ -37,14 +35,14 @@ assert db.execute('pragma integrity_check').fetchone()[0] == 'ok'
 ";
 
 /// Returns the duration of `work` in seconds.
-fn timed(work: impl FnOnce() -> Result<()>) -> Result<f64> {
+pub(super) fn timed(work: impl FnOnce() -> Result<()>) -> Result<f64> {
     let started = Instant::now();
     work()?;
     Ok(started.elapsed().as_secs_f64())
 }
 
 /// Returns operations per second, given that `work` does `count` of them.
-fn rate(count: usize, work: impl FnOnce() -> Result<()>) -> Result<f64> {
+pub(super) fn rate(count: usize, work: impl FnOnce() -> Result<()>) -> Result<f64> {
     Ok(count as f64 / timed(work)?)
 }
 
@@ -135,7 +133,9 @@ pub(super) fn names(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
     Ok(vec![
         each(input.files, &|number| fs::rename(name("file", number), name("renamed", number)))?,
         each(input.files, &|number| fs::remove_file(name("renamed", number)))?,
-        each(DIRECTORIES, &|number| fs::create_dir(name("dir", number)))?,
+        each(input.percent_of_files(DIRECTORIES) as usize, &|number| {
+            fs::create_dir(name("dir", number))
+        })?,
     ])
 }
 
@@ -149,29 +149,7 @@ pub(super) fn append(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     };
     let count = input.files.div_ceil(FILES_PER_FSYNC);
     let times: Vec<Duration> = (0..count).map(|_| one()).collect::<Result<_>>()?;
-    Ok(vec![median(times).as_secs_f64() * 1e6])
-}
-
-pub(super) fn stream(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
-    const NAME: &str = "large";
-    let buffer = vec![0x5a; IO_SIZE];
-    let bytes = (input.mib << 20) as f64 / 1e6;
-    let write = timed(|| {
-        let mut file = fs::File::create_new(test_dir.dir().join(NAME))?;
-        (0..input.mib).try_for_each(|_| file.write_all(&buffer))?;
-        Ok(file.sync_all()?)
-    })?;
-    let read = |dir: &Path| {
-        let mut buffer = vec![0; IO_SIZE];
-        timed(|| {
-            let mut file = fs::File::open(dir.join(NAME))?;
-            while file.read(&mut buffer)? > 0 {}
-            Ok(())
-        })
-    };
-    let cold = test_dir.cold()?;
-    let (first, second) = (read(&cold.dir)?, read(&cold.dir)?);
-    Ok([write, first, second].map(|time| bytes / time).to_vec())
+    Ok([median(times.clone()), percentile(times, 99)].map(|time| time.as_secs_f64() * 1e6).to_vec())
 }
 
 pub(super) fn sqlite(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {

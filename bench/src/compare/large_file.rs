@@ -1,0 +1,93 @@
+//! Workloads on one large file of incompressible data: sequential I/O and random reads.
+
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    os::unix::fs::FileExt as _,
+    path::Path,
+};
+
+use anyhow::{Result, ensure};
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
+
+use super::{
+    Input,
+    single_mount::{rate, timed},
+};
+use crate::cluster::TestDir;
+
+const FILE_NAME: &str = "large";
+/// The size of a sequential read or write, in bytes.
+const IO_SIZE: usize = 1 << 20;
+/// Each block starts with its offset in the file, so no two are equal and reads can be checked.
+const BLOCK_SIZE: usize = 4096;
+/// The amount of random data that is generated before the clock starts, in MiB.
+const RANDOM_DATA_MIB: usize = 16;
+/// The largest file for random reads, in MiB.
+pub(super) const MAX_RANDOM_FILE_MIB: u64 = 512;
+/// The number of random reads, in percent of `--files`.
+const RANDOM_READS: u64 = 40;
+
+/// Writes and syncs the file, and returns the duration in seconds.
+fn write(dir: &Path, mib: u64) -> Result<f64> {
+    let mut data = vec![0; RANDOM_DATA_MIB * IO_SIZE];
+    SplitMix64::seed_from_u64(1).fill_bytes(&mut data);
+    timed(|| {
+        let mut file = fs::File::create_new(dir.join(FILE_NAME))?;
+        for number in 0..mib {
+            let buffer = &mut data[number as usize % RANDOM_DATA_MIB * IO_SIZE..][..IO_SIZE];
+            for start in (0..IO_SIZE).step_by(BLOCK_SIZE) {
+                let offset = (number << 20) + start as u64;
+                buffer[start..start + 8].copy_from_slice(&offset.to_le_bytes());
+            }
+            file.write_all(buffer)?;
+        }
+        Ok(file.sync_all()?)
+    })
+}
+
+fn check_offset(buffer: &[u8], offset: u64) -> Result<()> {
+    ensure!(buffer.starts_with(&offset.to_le_bytes()), "read wrong data at offset {offset}");
+    Ok(())
+}
+
+pub(super) fn stream(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let written = write(&test_dir.dir(), input.mib)?;
+    let cold = test_dir.cold()?;
+    let mut buffer = vec![0; IO_SIZE];
+    let mut read = || {
+        let mut file = fs::File::open(cold.dir.join(FILE_NAME))?;
+        (0..input.mib).try_for_each(|number| {
+            file.read_exact(&mut buffer)?;
+            check_offset(&buffer, number << 20)
+        })
+    };
+    let times = [written, timed(&mut read)?, timed(&mut read)?];
+    drop(cold);
+    fs::remove_file(test_dir.dir().join(FILE_NAME))?;
+    Ok(times.map(|time| (input.mib << 20) as f64 / 1e6 / time).to_vec())
+}
+
+pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let mib = input.mib.min(MAX_RANDOM_FILE_MIB);
+    write(&test_dir.dir(), mib)?;
+    let mut rng = SplitMix64::seed_from_u64(2);
+    let mut offsets: Vec<u64> = (0..mib << 20).step_by(BLOCK_SIZE).collect();
+    offsets.sort_by_cached_key(|_| rng.next_u64());
+    offsets.truncate(input.percent_of_files(RANDOM_READS) as usize);
+    let cold = test_dir.cold()?;
+    let file = fs::File::open(cold.dir.join(FILE_NAME))?;
+    let mut block = [0; BLOCK_SIZE];
+    let reads = rate(offsets.len(), || {
+        offsets.iter().try_for_each(|offset| {
+            file.read_exact_at(&mut block, *offset)?;
+            check_offset(&block, *offset)
+        })
+    })?;
+    drop((file, cold));
+    fs::remove_file(test_dir.dir().join(FILE_NAME))?;
+    Ok(vec![reads])
+}
