@@ -250,6 +250,7 @@ impl<'a> Runner<'a> {
         let mut file = std::fs::File::create_new(cluster.mounted().join("warm-up"))?;
         file.write_all(b"warm-up")?;
         file.sync_all()?;
+        drop(file);
         cluster.sync()?;
         Ok(cluster)
     }
