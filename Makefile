@@ -40,7 +40,7 @@ crash: build ## kill, freeze, cut off and unplug real processes (ROUNDS=20 SEED=
 
 bench: ## compare with MooseFS, bindfs and the local disk, as root (ARGS="--mib 256"; PAGE= keeps the docs)
 	@./scripts/need git python3 iproute2 moosefs-master moosefs-chunkserver moosefs-client
-	cargo xtask bench compare --rounds 3 --time-limit 30 --mib 4096 --round-trip 1 \
+	cargo xtask bench compare --rounds 3 --time-limit 24 --mib 4096 --round-trip 1 \
 		$(addprefix --page ,$(if $(filter undefined,$(origin PAGE)),docs/benchmarks.md,$(PAGE))) $(ARGS)
 
 clean: ## delete the build cache

@@ -64,7 +64,8 @@ pub(crate) struct CompareOptions {
     /// Leave out these file systems, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "SYSTEMS")]
     without: Vec<System>,
-    /// Start no further round of a workload that has run for this many seconds.
+    /// Start no further round of a workload that has run for this many seconds, or for a third
+    /// of that if the workload has no required speed.
     #[arg(long, value_name = "SECONDS")]
     time_limit: Option<u64>,
     /// Also run the metadata workloads, at a tenth of their size, between hosts with this round trip

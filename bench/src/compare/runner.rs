@@ -146,7 +146,7 @@ impl<'a> Runner<'a> {
         let mut order = self.systems.clone();
         order.retain(|system| workload.runs_on(*system));
         let (mut series, mut failed) = (BTreeMap::<System, Series>::new(), Vec::new());
-        let limit = self.options.time_limit.map_or(Duration::MAX, Duration::from_secs);
+        let limit = self.time_limit(workload);
         let (started, mut rounds) = (Instant::now(), 0);
         while rounds == 0 || (rounds < self.options.shared.rounds && started.elapsed() < limit) {
             for &system in &order {
@@ -182,6 +182,14 @@ impl<'a> Runner<'a> {
             rounds,
         };
         Ok(workload.rows.iter().enumerate().map(measurement).collect())
+    }
+
+    /// The time after which no further round starts. Required figures get more rounds.
+    fn time_limit(&self, workload: &Workload) -> Duration {
+        let limit = self.options.time_limit.map_or(Duration::MAX, Duration::from_secs);
+        let mut speeds = workload.rows.iter().filter(|row| row.kind != Kind::Errors);
+        let is_required = speeds.any(|row| !self.with_applicable_goals(*row).required.is_empty());
+        if is_required { limit } else { limit / 3 }
     }
 
     /// The speed goals are set for loopback. With a delay, the target is the speed of MooseFS.
