@@ -15,7 +15,10 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 
 use self::tcp::Layout;
-use crate::network::{Host, Network, Process, wait_for};
+use crate::{
+    network::{Host, Network, Process, wait_for},
+    remove::remove_tree,
+};
 
 /// The number of lines of each server's log that a failed start shows.
 const LOG_LINES: usize = 3;
@@ -272,7 +275,7 @@ impl Drop for Cluster {
         self.first_mount = None;
         self.servers.clear();
         if mount_points(&self.root).is_ok_and(|mounted| mounted.is_empty()) {
-            let _ = fs::remove_dir_all(&self.root);
+            let _ = remove_tree(&self.root);
         }
     }
 }

@@ -15,6 +15,7 @@ mod locks;
 mod measure;
 mod network;
 mod raft_core;
+mod remove;
 mod replication;
 mod supervisor;
 mod tree;

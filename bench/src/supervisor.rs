@@ -15,7 +15,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cluster::{mount_points, unmount};
+use crate::{
+    cluster::{mount_points, unmount},
+    remove::remove_tree,
+};
 
 /// The environment variable that passes the scratch directory to the worker.
 const SCRATCH_VARIABLE: &str = "PLUMERIA_BENCH_SCRATCH";
@@ -100,7 +103,7 @@ fn clean_up(scratch: &Path) -> Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     mount_points(scratch)?.iter().try_for_each(|path| unmount(path))?;
-    Ok(fs::remove_dir_all(scratch)?)
+    Ok(remove_tree(scratch)?)
 }
 
 /// The id and the parent's id of every process.

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 
 use super::{
     CompareOptions, chart,
+    goal::System,
     table::{Format, Report},
 };
 use crate::cluster::moosefs;
@@ -59,12 +60,14 @@ pub(super) fn describe_run(options: &CompareOptions, took: Duration) -> String {
     let mut findmnt = Command::new("findmnt");
     let disk = output_of(findmnt.args(["-nfo", "FSTYPE", "-T"]).arg(&options.shared.dir));
     let mut text = format!(
-        "Measured in {:.0} minutes on {cores} cores of {cpu}, Linux {kernel} and {disk}.\n\
+        "Measured in {:.0} min on {cores} cores of {cpu}, Linux {kernel} and {disk}.\n\
          The large file has {} MiB.",
         (took.as_secs_f64() / 60.0).ceil(),
         options.shared.mib,
     );
-    if let Some(version) = moosefs::version() {
+    if !options.without.contains(&System::MooseFs)
+        && let Some(version) = moosefs::version()
+    {
         text += &format!(" MooseFS is version {version}.");
     }
     if let Some(program) = &options.baseline {

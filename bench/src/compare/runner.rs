@@ -137,6 +137,8 @@ impl<'a> Runner<'a> {
             }
             self.progress.inc(1);
         }
+        supervisor::heartbeat(self.scratch, "the removal of the files")?;
+        self.progress.set_message("removing the files");
         self.clusters.clear();
         Ok(())
     }
