@@ -76,6 +76,15 @@ pub trait File: Send + Sync {
     /// # Errors
     /// Any I/O error.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Writes the concatenation of `parts` at `offset`, to be synced soon. If all addresses, lengths
+    /// and the offset are multiples of [`crate::buffer::ALIGNMENT`], the write may bypass the page
+    /// cache and wait for the device. Only [`File::sync`] makes the write durable.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        write_cached(self, parts, offset)
+    }
     /// Hints that this synced range may be dropped from the page cache.
     fn uncache(&self, offset: u64, length: u64) {
         let _ = (offset, length);
@@ -123,6 +132,18 @@ pub trait File: Send + Sync {
     /// # Errors
     /// `WouldBlock` if another process holds it.
     fn lock(&self) -> io::Result<()>;
+}
+
+/// [`File::write_direct_at`] through the page cache.
+pub(crate) fn write_cached(
+    file: &(impl File + ?Sized),
+    parts: &[&[u8]],
+    offset: u64,
+) -> io::Result<()> {
+    let bytes = crate::buffer::concatenate(parts);
+    file.write_all_at(&bytes, offset)?;
+    file.begin_sync(offset, bytes.len() as u64);
+    Ok(())
 }
 
 /// Membership in a group whose members share a file system. Dropping the value ends the membership.

@@ -5,6 +5,7 @@
 //!
 //! This crate contains no protocol or file-system logic.
 
+pub mod buffer;
 pub mod bug;
 pub mod clock;
 pub mod disk;

@@ -9,6 +9,7 @@
 pub(crate) mod clock;
 pub(crate) mod crash;
 pub(crate) mod descriptors;
+mod direct;
 pub(crate) mod disk;
 pub(crate) mod net;
 mod private;

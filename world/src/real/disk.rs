@@ -17,8 +17,8 @@ use std::{
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
-use super::{descriptors, private, sharing::Membership, user};
-use crate::disk::{Disk, File, FileKind, Metadata, OpenMode, Sharers, Space};
+use super::{descriptors, direct, private, sharing::Membership, user};
+use crate::disk::{Disk, File, FileKind, Metadata, OpenMode, Sharers, Space, write_cached};
 
 pub(crate) struct RealDisk {
     /// New files and directories give no access to group and others.
@@ -175,6 +175,13 @@ impl File for RealFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
+    }
+
+    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        if direct::write(&self.0, parts, offset)? {
+            return Ok(());
+        }
+        write_cached(self, parts, offset)
     }
 
     #[expect(unsafe_code, reason = "rustix does not have this call")]
