@@ -50,6 +50,12 @@ pub trait Service: Send + Sync {
         0
     }
 
+    /// Whether the head of `reply` holds checksums of its body that the client verifies. The
+    /// transport then adds no checksum of the body.
+    fn is_checksummed(&self, _reply: &Message) -> bool {
+        false
+    }
+
     /// Returns the maximum request size in bytes. A larger request closes the connection before its
     /// payload is read.
     fn limit(&self) -> u32 {

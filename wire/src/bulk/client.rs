@@ -111,6 +111,28 @@ impl Client {
     /// # Errors
     /// [`Error::happened`] says whether the server may have executed the request.
     pub async fn call(&self, request: Message, deadline: Time) -> Result<Message, Error> {
+        self.send(request, deadline, false).await
+    }
+
+    /// As [`Client::call`], for a request whose head holds checksums of its body that the service
+    /// verifies. The transport then adds no checksum of the body.
+    ///
+    /// # Errors
+    /// As for [`Client::call`].
+    pub async fn call_checksummed(
+        &self,
+        request: Message,
+        deadline: Time,
+    ) -> Result<Message, Error> {
+        self.send(request, deadline, true).await
+    }
+
+    async fn send(
+        &self,
+        request: Message,
+        deadline: Time,
+        is_checksummed: bool,
+    ) -> Result<Message, Error> {
         let world = &self.0.world;
         let timed_out = |_| Error::Deadline { happened: Happened::No };
         let remaining = deadline.since(world.clock.now());
@@ -119,11 +141,19 @@ impl Client {
         }
         let milliseconds = u32::try_from(remaining.as_millis()).unwrap_or(0).max(1);
         let size = request.head.len() + request.body.len();
-        let header = Header::for_message(FrameType::Request, 0, milliseconds, &request)?;
+        if size > FRAME_LIMIT as usize {
+            return Err(Error::TooLarge { size: size as u64, limit: u64::from(FRAME_LIMIT) });
+        }
         loop {
             let connection = match self.current() {
                 Some(connection) => connection,
                 None => world.until(deadline, self.connect()).await.map_err(timed_out)??,
+            };
+            let (frame, version) = (FrameType::Request, connection.writer.version());
+            let header = if is_checksummed {
+                Header::for_checksummed((frame, version), 0, milliseconds, &request)?
+            } else {
+                Header::for_message(frame, 0, milliseconds, &request)?
             };
             let need = permits_for(size, connection.window);
             let credit = match connection.credits.clone().try_acquire_many_owned(need) {

@@ -22,7 +22,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWrite, ReadHalf, WriteHalf},
     sync::OwnedSemaphorePermit,
 };
-use world::World;
+use world::{World, buffer};
 
 use super::frame::{FrameType, HANDSHAKE, HEADER_SIZE, Header, Message};
 use crate::{error::Error, shutdown::AbortableStream, version::Version};
@@ -97,6 +97,11 @@ impl Writer {
         self.version.store(version.0, Relaxed);
     }
 
+    /// The version of the frames that are queued now.
+    pub(crate) fn version(&self) -> Version {
+        Version(self.version.load(Relaxed))
+    }
+
     /// Queues a frame for the next [`Writer::dispatch`]. A large frame or a long queue is written
     /// immediately.
     pub(crate) fn queue(
@@ -106,7 +111,7 @@ impl Writer {
         permits: Permits,
     ) -> Result<(), Closed> {
         let mut front = BytesMut::with_capacity(HEADER_SIZE + message.head.len());
-        front.put_slice(&header.encode(Version(self.version.load(Relaxed))));
+        front.put_slice(&header.encode(self.version()));
         front.put_slice(&message.head);
         let flush_now = {
             let mut queue = self.queue.lock();
@@ -324,8 +329,13 @@ impl Reader {
         if length == 0 {
             return Ok(Bytes::new());
         }
-        let mut part = BytesMut::with_capacity(length);
         let buffered = length.min(self.buffer.len());
+        if let Some(mut part) = buffer::Buffer::pooled(length) {
+            self.buffer.copy_to_slice(&mut part[..buffered]);
+            self.stream.read_exact(&mut part[buffered..]).await?;
+            return Ok(part.freeze());
+        }
+        let mut part = BytesMut::with_capacity(length);
         part.put_slice(&self.buffer[..buffered]);
         self.buffer.advance(buffered);
         while part.len() < length {

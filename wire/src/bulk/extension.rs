@@ -58,6 +58,10 @@ impl<S: Service, E: Extension> Service for Extended<S, E> {
         self.service.answer_size(request)
     }
 
+    fn is_checksummed(&self, reply: &Message) -> bool {
+        self.service.is_checksummed(reply)
+    }
+
     fn limit(&self) -> u32 {
         self.service.limit()
     }

@@ -3,14 +3,15 @@
 //! ```text
 //!  0 magic u16 | 2 version u16 | 4 CRC32C of the header without this field u32
 //!  8 request id u64
-//! 16 kind u16 | 18 type u8 | 19 flags u8 (zero) | 20 deadline in ms, 0 = none, u32
+//! 16 kind u16 | 18 type u8 | 19 flags u8 | 20 deadline in ms, 0 = none, u32
 //! 24 head length u32 | 28 body length u32
 //! 32 CRC32C of the head u32 | 36 CRC32C of the body u32
 //! 40..64 zero
 //! 64 head, then body
 //! ```
 //! All integers are little-endian. Handshake frames always have version 1. Later frames have the
-//! negotiated version.
+//! negotiated version. From version 5 on, flag 1 means that the body has no CRC, because the head
+//! holds checksums that the receiver verifies.
 
 use bytes::Bytes;
 
@@ -27,6 +28,10 @@ pub(crate) const HEADER_SIZE: usize = 64;
 const MAGIC: u16 = 0x4c50;
 /// The version of handshake frames.
 pub(crate) const HANDSHAKE: Version = Version(1);
+
+/// The flag of a frame whose body has no CRC, and the first version that has the flag.
+const NO_BODY_CRC: u8 = 1;
+const NO_BODY_CRC_SINCE: Version = Version(5);
 
 /// A request or reply: a type, small metadata, and a payload that is never copied.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -80,7 +85,7 @@ pub(crate) struct Header {
     pub(crate) head_length: u32,
     pub(crate) body_length: u32,
     head_crc: u32,
-    body_crc: u32,
+    body_crc: Option<u32>,
 }
 
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
@@ -107,6 +112,30 @@ impl Header {
         deadline_ms: u32,
         message: &Message,
     ) -> Result<Self, Error> {
+        let header = Self::without_body_crc(frame, id, deadline_ms, message)?;
+        Ok(Self { body_crc: Some(crc32c(&message.body)), ..header })
+    }
+
+    /// As [`Header::for_message`], for a body whose checksums are in the head. The header has a CRC
+    /// of the body only if `version` requires one.
+    pub(crate) fn for_checksummed(
+        (frame, version): (FrameType, Version),
+        id: u64,
+        deadline_ms: u32,
+        message: &Message,
+    ) -> Result<Self, Error> {
+        if version < NO_BODY_CRC_SINCE {
+            return Self::for_message(frame, id, deadline_ms, message);
+        }
+        Self::without_body_crc(frame, id, deadline_ms, message)
+    }
+
+    fn without_body_crc(
+        frame: FrameType,
+        id: u64,
+        deadline_ms: u32,
+        message: &Message,
+    ) -> Result<Self, Error> {
         let size = message.head.len() as u64 + message.body.len() as u64;
         if size > u64::from(FRAME_LIMIT) {
             return Err(Error::TooLarge { size, limit: u64::from(FRAME_LIMIT) });
@@ -119,7 +148,7 @@ impl Header {
             head_length: message.head.len() as u32,
             body_length: message.body.len() as u32,
             head_crc: crc32c(&message.head),
-            body_crc: crc32c(&message.body),
+            body_crc: None,
         })
     }
 
@@ -135,11 +164,12 @@ impl Header {
         bytes[8..16].copy_from_slice(&self.id.to_le_bytes());
         bytes[16..18].copy_from_slice(&self.kind.to_le_bytes());
         bytes[18] = self.frame as u8;
+        bytes[19] = if self.body_crc.is_none() { NO_BODY_CRC } else { 0 };
         bytes[20..24].copy_from_slice(&self.deadline_ms.to_le_bytes());
         bytes[24..28].copy_from_slice(&self.head_length.to_le_bytes());
         bytes[28..32].copy_from_slice(&self.body_length.to_le_bytes());
         bytes[32..36].copy_from_slice(&self.head_crc.to_le_bytes());
-        bytes[36..40].copy_from_slice(&self.body_crc.to_le_bytes());
+        bytes[36..40].copy_from_slice(&self.body_crc.unwrap_or(0).to_le_bytes());
         let crc = crc32c(&bytes);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -167,7 +197,12 @@ impl Header {
         }
         let frame =
             FrameType::from_number(bytes[18]).ok_or(Error::Damaged("unknown frame type"))?;
-        if bytes[19] != 0 || bytes[40..].iter().any(|byte| *byte != 0) {
+        let body_crc = match (bytes[19], u32_at(bytes, 36)) {
+            (0, crc) => Some(crc),
+            (NO_BODY_CRC, 0) if version >= NO_BODY_CRC_SINCE => None,
+            _ => return Err(Error::Damaged("unknown flags")),
+        };
+        if bytes[40..].iter().any(|byte| *byte != 0) {
             return Err(Error::Damaged("unknown flags"));
         }
         let header = Self {
@@ -178,7 +213,7 @@ impl Header {
             head_length: u32_at(bytes, 24),
             body_length: u32_at(bytes, 28),
             head_crc: u32_at(bytes, 32),
-            body_crc: u32_at(bytes, 36),
+            body_crc,
         };
         let size = u64::from(header.head_length) + u64::from(header.body_length);
         if size > u64::from(limit) {
@@ -192,7 +227,7 @@ impl Header {
         if crc32c(&message.head) != self.head_crc {
             return Err(Error::Damaged("head checksum mismatch"));
         }
-        if crc32c(&message.body) != self.body_crc {
+        if self.body_crc.is_some_and(|crc| crc != crc32c(&message.body)) {
             return Err(Error::Damaged("body checksum mismatch"));
         }
         Ok(())
@@ -265,6 +300,23 @@ mod tests {
         let refused = Header::decode(&header.encode(VERSION), VERSION, 109);
         assert_eq!(refused, Err(Error::TooLarge { size: 110, limit: 109 }));
         assert!(Header::decode(&header.encode(VERSION), VERSION, 110).is_ok());
+    }
+
+    #[test]
+    fn body_crc_is_omitted_only_from_version_5_on() {
+        let (sent, changed) = (Message::new(1, "head", "body"), Message::new(1, "head", "BODY"));
+        let header = |version| {
+            Header::for_checksummed((FrameType::Reply, Version(version)), 1, 0, &sent).unwrap()
+        };
+        let decode = |header: Header, version| {
+            Header::decode(&header.encode(Version(version)), Version(version), FRAME_LIMIT)
+        };
+        assert_eq!(Ok(header(4)), Header::for_message(FrameType::Reply, 1, 0, &sent));
+        assert!(decode(header(4), 4).unwrap().check(&changed).is_err());
+        assert!(decode(header(5), 4).is_err());
+        let received = decode(header(5), 5).unwrap();
+        assert_eq!(received.check(&changed), Ok(()));
+        assert!(received.check(&Message::new(1, "HEAD", "body")).is_err());
     }
 
     #[test]

@@ -352,7 +352,7 @@ impl Connection {
     ) {
         let Request { id, message, permits, expired } = request;
         if expired {
-            reply(writer, FrameType::Expired, id, Message::default(), permits);
+            reply(writer, &*self.service, (FrameType::Expired, Message::default()), id, permits);
             return;
         }
         let service = self.service.clone();
@@ -369,12 +369,13 @@ impl Connection {
         // Most calls are ready at the first poll and need no task switch.
         let first = poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await;
         match first {
-            Poll::Ready((frame, message)) => reply(writer, frame, id, message, permits),
+            Poll::Ready(answer) => reply(writer, &*self.service, answer, id, permits),
             Poll::Pending => {
                 let (writer, calls) = (writer.clone(), credits.calls.clone());
+                let service = self.service.clone();
                 self.world.spawn("bulk call", async move {
-                    let (frame, message) = call.await;
-                    reply(&writer, frame, id, message, permits);
+                    let answer = call.await;
+                    reply(&writer, &*service, answer, id, permits);
                     writer.dispatch(MAX_CONCURRENT_CALLS as usize - calls.available_permits());
                 });
             }
@@ -403,8 +404,19 @@ struct Request {
 }
 
 /// Queues a reply.
-fn reply(writer: &Writer, frame: FrameType, id: u64, message: Message, permits: Permits) {
-    match Header::for_message(frame, id, 0, &message) {
+fn reply(
+    writer: &Writer,
+    service: &dyn Service,
+    (frame, message): (FrameType, Message),
+    id: u64,
+    permits: Permits,
+) {
+    let header = if frame == FrameType::Reply && service.is_checksummed(&message) {
+        Header::for_checksummed((frame, writer.version()), id, 0, &message)
+    } else {
+        Header::for_message(frame, id, 0, &message)
+    };
+    match header {
         // Queueing fails only if the connection is closed, which fails the peer's calls.
         Ok(header) => drop(writer.queue(&header, message, permits)),
         Err(error) => {
