@@ -8,6 +8,7 @@ mod conditional;
 mod detach;
 mod flush;
 mod group_state;
+mod hedge;
 mod map_cache;
 mod read;
 mod routing;
@@ -33,6 +34,7 @@ use world::{Address, Task, Time, World};
 use self::{
     detach::DetachOnDrop,
     group_state::{Content, GroupState, GroupTable, Part},
+    hedge::Hedging,
     map_cache::MapCache,
     send::Outcome,
 };
@@ -118,6 +120,7 @@ struct ClientCore {
     services: Mutex<BTreeMap<ServerId, DialledServer>>,
     /// Slow or unresponsive servers. Reads try each of them last until the given time.
     slow_servers: Mutex<BTreeMap<ServerId, Time>>,
+    hedging: Mutex<Hedging>,
     /// Bytes retained for replay, over all groups.
     retained: AtomicU64,
     /// A server reported that this session is fenced.
@@ -174,6 +177,7 @@ impl Client {
             outdated: Arc::default(),
             services: Mutex::default(),
             slow_servers: Mutex::default(),
+            hedging: Mutex::default(),
             retained: AtomicU64::new(0),
             fenced: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -293,15 +297,11 @@ fn split_range(at: u64, length: u64, unit: u64) -> impl Iterator<Item = (u64, u6
 }
 
 /// Concatenates buffers; a single buffer is not copied.
-fn concatenate(mut data: Vec<Bytes>, length: u64) -> Bytes {
+fn concatenate(mut data: Vec<Bytes>) -> Bytes {
     if data.len() == 1 {
         return data.pop().unwrap_or_default();
     }
-    let mut bytes = BytesMut::with_capacity(length as usize);
-    for piece in data {
-        bytes.extend_from_slice(&piece);
-    }
-    bytes.freeze()
+    world::buffer::concatenate(&data)
 }
 
 impl ClientCore {
@@ -425,7 +425,7 @@ impl VirtualDisk for Client {
         if core.retained.load(Ordering::Relaxed) > core.config.unflushed {
             core.flush().await?;
         }
-        let bytes = concatenate(data, length);
+        let bytes = concatenate(data);
         let part = |(offset, length): (u64, u64)| {
             let from = (offset - at.0) as usize;
             let content = Content::Bytes(bytes.slice(from..from + length as usize));

@@ -27,7 +27,7 @@ use crate::{
     ids::{BlockId, BlockVersion, ServerId, Volume},
     protocol::message::{BlockContent, Change},
     store::{
-        CommitFuture, HashRange, ReadResult, Store, StoreError, Usage,
+        CommitFuture, HashRange, ReadResult, Store, StoreError, Usage, Verify,
         overlay::{Key, Layer},
     },
 };
@@ -73,8 +73,8 @@ pub struct EngineConfig {
     pub server: ServerId,
     /// The format versions that the engine reads. The newest one is written.
     pub versions: wire::Versions,
-    /// Uncommitted bytes above which background commits start. Writers wait at three times this
-    /// value.
+    /// Uncommitted bytes above which background commits start; an eighth of it for large writes.
+    /// Writers wait at three times this value.
     pub dirty_limit: u64,
     /// Journaled pages above which an idle engine runs a checkpoint.
     pub noted: u64,
@@ -148,6 +148,14 @@ impl State {
     /// The layers over the index, oldest first.
     fn layers(&self) -> [&Layer; 4] {
         [&self.checkpointing, &self.journaled, &self.committing, &self.current]
+    }
+
+    /// Whether changes are committed without a request. Large writes gain nothing from waiting, so
+    /// they start early and the disk works while the next ones arrive.
+    fn needs_background_commit(&self, config: &EngineConfig) -> bool {
+        let Layer { bytes, blocks, .. } = &self.current;
+        let is_bulk = *bytes > blocks.len() as u64 * (crate::disk::BLOCK / 2);
+        *bytes > if is_bulk { config.dirty_limit / 8 } else { config.dirty_limit }
     }
 
     /// Bytes that are not durable yet.
@@ -356,7 +364,7 @@ impl EngineCore {
         change(&mut state.current);
         self.publish_dirty(&state);
         // The end of a checkpoint wakes the committer anyway.
-        Ok(state.current.bytes > self.config.dirty_limit && state.checkpoint.is_none())
+        Ok(state.needs_background_commit(&self.config) && state.checkpoint.is_none())
     }
 
     /// Requires the state lock: a stale value published last would block writers.
@@ -399,11 +407,31 @@ impl Store for Engine {
     }
 
     fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
-        self.core.try_read(volume, offset, length)
+        self.core.try_read(volume, offset, length, Verify::AllPages)
     }
 
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError> {
-        self.core.read(volume, offset, length)
+        self.core.read(volume, offset, length, Verify::AllPages)
+    }
+
+    fn try_read_with(
+        &self,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        verify: Verify,
+    ) -> Option<ReadResult> {
+        self.core.try_read(volume, offset, length, verify)
+    }
+
+    fn read_with(
+        &self,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        verify: Verify,
+    ) -> Result<ReadResult, StoreError> {
+        self.core.read(volume, offset, length, verify)
     }
 
     fn commit(&self, scope: Vec<HashRange>) -> CommitFuture {

@@ -25,7 +25,7 @@ use crate::{
         link::{KnownVersions, LinkError, MapLink, Member, RestartState},
         message::{Dial, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
     },
-    store::{HashRange, Store, StoreError},
+    store::{HashRange, Store, StoreError, Verify},
 };
 
 use backfill::Backfill;
@@ -47,6 +47,7 @@ mod heartbeat;
 mod lease;
 mod monitoring;
 mod mutate;
+mod polling;
 mod prepare;
 mod registration;
 mod repair;
@@ -126,6 +127,7 @@ struct ServerCore {
     collector: Collector,
     /// Damaged blocks that are being repaired.
     repairing: Mutex<BTreeSet<BlockId>>,
+    polling: polling::Polling,
     metrics: ServerMetrics,
 
     /// The server is shutting down, and refuses new writes.
@@ -182,6 +184,7 @@ impl Server {
             resync_permits: Semaphore::new(resync::MAX_CONCURRENT_RESYNCS),
             large_discards: Arc::new(Semaphore::new(prepare::MAX_LARGE_DISCARDS)),
             collector: Collector::default(),
+            polling: polling::Polling::default(),
             repairing: Mutex::default(),
             metrics: ServerMetrics::default(),
             draining: AtomicBool::new(false),
@@ -362,13 +365,11 @@ impl ServerCore {
 #[async_trait]
 impl Service for Server {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let (core, clock) = (&self.core, &self.core.world.clock);
-        let (histogram, started) = (core.metrics.count(&request), clock.now());
-        let answer = core.handle(request, deadline).await;
-        if let Some(histogram) = histogram.filter(|_| answer.is_ok()) {
-            histogram.record(clock.now().since(started));
-        }
-        Ok(answer.unwrap_or_else(Reply::Refused))
+        Ok(self.core.answer(request, Verify::AllPages, deadline).await)
+    }
+
+    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
+        Ok(self.core.answer(read, Verify::ChangedPages, deadline).await)
     }
 
     fn chain_members(&self, group: Group, chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
@@ -385,7 +386,22 @@ impl Service for Server {
 }
 
 impl ServerCore {
-    async fn handle(self: &Arc<Self>, request: Request, deadline: Time) -> Result<Reply, Refusal> {
+    /// Handles a request and records its metrics. `verify` applies to reads.
+    async fn answer(self: &Arc<Self>, request: Request, verify: Verify, deadline: Time) -> Reply {
+        let (histogram, started) = (self.metrics.count(&request), self.world.clock.now());
+        let answer = self.handle(request, verify, deadline).await;
+        if let Some(histogram) = histogram.filter(|_| answer.is_ok()) {
+            histogram.record(self.world.clock.now().since(started));
+        }
+        answer.unwrap_or_else(Reply::Refused)
+    }
+
+    async fn handle(
+        self: &Arc<Self>,
+        request: Request,
+        verify: Verify,
+        deadline: Time,
+    ) -> Result<Reply, Refusal> {
         match &request {
             Request::Status => return Ok(Reply::Status(self.status())),
             Request::Read { freshness, .. } => self.check_fresh(*freshness)?,
@@ -394,7 +410,7 @@ impl ServerCore {
         match request {
             Request::Read { group, chain, volume, offset, length, freshness } => {
                 let read = requests::Read { group, chain, volume, offset, length, freshness };
-                self.read(read, deadline).await
+                self.read(read, verify, deadline).await
             }
             Request::Mutate { group, chain, ticket, change } => {
                 self.mutate((group, chain), ticket, change, deadline).await

@@ -53,6 +53,16 @@ pub struct ReadResult {
     pub body: Bytes,
 }
 
+/// Which pages from the disk a read compares with their checksums.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verify {
+    /// All of them.
+    AllPages,
+    /// Only pages that get a new checksum, because they are read in part or partly overwritten. The
+    /// others are returned with their stored checksums, for the client to verify.
+    ChangedPages,
+}
+
 /// The resource usage of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
@@ -107,6 +117,31 @@ pub trait Store: Send + Sync {
     /// # Errors
     /// [`StoreError::Damaged`] or [`StoreError::Stopped`].
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError>;
+
+    /// As [`Store::try_read`], which verifies all pages.
+    fn try_read_with(
+        &self,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        _verify: Verify,
+    ) -> Option<ReadResult> {
+        self.try_read(volume, offset, length)
+    }
+
+    /// As [`Store::read`], which verifies all pages.
+    ///
+    /// # Errors
+    /// As for [`Store::read`].
+    fn read_with(
+        &self,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        _verify: Verify,
+    ) -> Result<ReadResult, StoreError> {
+        self.read(volume, offset, length)
+    }
 
     /// Makes all changes applied to `scope` before the call durable.
     fn commit(&self, scope: Vec<HashRange>) -> CommitFuture;

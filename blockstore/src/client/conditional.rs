@@ -30,8 +30,7 @@ impl ClientCore {
         if length == 0 || at.0 / BLOCK != (at.0 + (length - 1)) / BLOCK {
             return Err(Error::Invalid("a conditional write must stay within one block"));
         }
-        let part =
-            Part { offset: at.0, length, content: Content::Bytes(concatenate(data, length)) };
+        let part = Part { offset: at.0, length, content: Content::Bytes(concatenate(data)) };
         // Always durable, because a replay after a power loss would be unconditional.
         let options = MutationOptions { durable: true, condition: Some(expected) };
         self.mutate(vec![(self.group_at(at.0), part)], options).await

@@ -24,12 +24,10 @@ use crate::{
 
 /// Timeout of an attempt in the first round. Later rounds double it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Delay after which a hedged read is also sent to the next member.
-const HEDGE_DELAY: Duration = Duration::from_millis(40);
 /// How long a server is tried last after it failed to answer or lost to a hedged read.
 const SLOW_SERVER_PENALTY: Duration = Duration::from_secs(2);
 /// Each stripe of this size is read from one member, so that the member's read-ahead is effective.
-const READ_STRIPE: u64 = 4 << 20;
+const READ_STRIPE: u64 = 16 << 20;
 
 /// The result of reading from one member.
 enum Outcome {
@@ -37,6 +35,8 @@ enum Outcome {
     Bytes(Bytes),
     /// The cached chain version is out of date.
     Outdated,
+    /// The data does not match its checksums.
+    Mismatch,
     /// The member's copy is damaged at this offset.
     Damaged(u64),
     /// Try another member.
@@ -56,17 +56,9 @@ impl ClientCore {
         let mut round = 0;
         loop {
             let state = self.group_at(offset);
-            let cached = self.chain(&state).filter(|_| freshness != Freshness::Strong);
-            let chain = match cached {
-                Some(chain) => chain,
-                // Replay lost writes first, so that the client reads its own writes.
-                None => match self.ready(&state).await? {
-                    Some(chain) => chain,
-                    None => {
-                        self.backoff(0).await;
-                        continue;
-                    }
-                },
+            let Some(chain) = self.chain_to_read(&state, freshness).await? else {
+                self.backoff(0).await;
+                continue;
             };
             let mut damaged = Vec::new();
             let members = self.read_order(&chain, offset);
@@ -94,11 +86,14 @@ impl ClientCore {
                 let hedge = if next.len() == 0 {
                     Time::NEVER
                 } else {
-                    self.world.clock.now() + HEDGE_DELAY
+                    self.world.clock.now() + self.hedging.lock().delay(length)
                 };
                 let Ok(answer) = self.world.until(hedge, requests.next()).await else {
-                    slow = members.get(members.len() - next.len() - 1);
-                    requests.extend(next.next().map(start_read));
+                    let tried = members.len() - next.len();
+                    if self.may_hedge(members[tried - 1].server, members[tried].server) {
+                        slow = members.get(tried - 1);
+                        requests.extend(next.next().map(start_read));
+                    }
                     continue;
                 };
                 let Some((server, outcome)) = answer else { continue };
@@ -113,7 +108,9 @@ impl ClientCore {
                     Outcome::Failed(error) => return Err(error),
                     Outcome::Outdated => break,
                     Outcome::Damaged(at) => damaged.push(at),
-                    Outcome::TryAnother => state.tracker.lock().blocked_by = Some(server),
+                    Outcome::TryAnother | Outcome::Mismatch => {
+                        state.tracker.lock().blocked_by = Some(server);
+                    }
                 }
             }
             drop(requests);
@@ -122,6 +119,19 @@ impl ClientCore {
             }
             self.backoff(round).await;
             round += 1;
+        }
+    }
+
+    /// The chain that serves a read; `None` if the group was split.
+    async fn chain_to_read(
+        self: &Arc<Self>,
+        state: &Arc<GroupState>,
+        freshness: Freshness,
+    ) -> Result<Option<Chain>, Error> {
+        match self.chain(state).filter(|_| freshness != Freshness::Strong) {
+            Some(chain) => Ok(Some(chain)),
+            // Replay lost writes first, so that the client reads its own writes.
+            None => self.ready(state).await,
         }
     }
 
@@ -178,14 +188,21 @@ impl ClientCore {
         read: Request,
         round: u32,
     ) -> (ServerId, Outcome) {
-        (member.server, self.read_member(chain, &member, read, round).await)
+        let unverified = self.read_member(chain, &member, (read.clone(), false), round).await;
+        let Outcome::Mismatch = unverified else { return (member.server, unverified) };
+        // If the member's copy is damaged, a verified read makes the member repair it.
+        let verified = self.read_member(chain, &member, (read, true), round).await;
+        if matches!(verified, Outcome::Bytes(_) | Outcome::Mismatch) {
+            tracing::warn!(server = %member.server, "a read failed its checksums in transit");
+        }
+        (member.server, verified)
     }
 
     async fn read_member(
         &self,
         (state, chain): (&GroupState, &Chain),
         member: &Member,
-        request: Request,
+        (request, server_verifies): (Request, bool),
         round: u32,
     ) -> Outcome {
         let Request::Read { offset, length, .. } = request else { return Outcome::TryAnother };
@@ -194,21 +211,26 @@ impl ClientCore {
         let service = self.service(member.server, &member.address);
         let now = self.world.clock.now();
         let deadline = now + ATTEMPT_TIMEOUT * (1 << round.min(4));
-        let call =
-            DetachOnDrop::new(&self.world, async move { service.call(request, deadline).await });
+        let call = DetachOnDrop::new(&self.world, async move {
+            if server_verifies {
+                service.call(request, deadline).await
+            } else {
+                service.read_unverified(request, deadline).await
+            }
+        });
         match self.unless_outdated(state, chain.version, call).await {
             None => Outcome::Outdated,
             Some(Ok(Reply::Data { chain: version, .. })) if version > chain.version => {
                 Outcome::Outdated
             }
             Some(Ok(Reply::Data { sums, body, .. })) => {
+                self.hedging.lock().record(length, self.world.clock.now().since(now));
                 if body.is_empty() {
                     increment(&self.counters.read_bytes, length);
                     return Outcome::Bytes(body);
                 }
                 if body.len() as u64 != length || page_sums(offset, &body) != sums {
-                    tracing::warn!(server = %member.server, offset, "checksum mismatch in transit; retrying the read");
-                    return Outcome::TryAnother;
+                    return Outcome::Mismatch;
                 }
                 increment(&self.counters.read_bytes, length);
                 Outcome::Bytes(body)
@@ -231,6 +253,14 @@ impl ClientCore {
                 Outcome::TryAnother
             }
         }
+    }
+
+    /// Whether a read that waits for `current` may also be sent to `next`. Leaving a server that is
+    /// known to be slow is free, so that all reads in flight to a frozen server move on.
+    fn may_hedge(&self, current: ServerId, next: ServerId) -> bool {
+        let (slow_servers, now) = (self.slow_servers.lock(), self.world.clock.now());
+        let is_slow = |server| slow_servers.get(&server).is_some_and(|until| *until > now);
+        is_slow(current) && !is_slow(next) || self.hedging.lock().try_spend()
     }
 
     /// Makes reads try `server` last for a while.

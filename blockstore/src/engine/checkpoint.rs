@@ -24,8 +24,8 @@ use crate::{
     },
 };
 
-/// Limit on the size of one write call.
-const MAX_WRITE_BYTES: usize = 1 << 20;
+/// Limit on the pages of one write call: 4 MiB.
+const MAX_WRITE_PAGES: usize = 1024;
 
 /// Runs checkpoints, one at a time.
 pub(super) struct Checkpointer {
@@ -43,7 +43,7 @@ struct CheckpointWrites<'a> {
     /// not displace client data.
     installed: Vec<Slot>,
     /// Adjacent pages, collected for one write call.
-    buffer: Vec<u8>,
+    buffer: Vec<Bytes>,
     /// The slot and page where `buffer` starts.
     buffer_start: Option<(Slot, usize)>,
 }
@@ -187,7 +187,7 @@ impl Checkpointer {
                 _ => continue,
             };
             entry.sums[page] = sum;
-            writes.put((slot, page), &bytes)?;
+            writes.put((slot, page), bytes)?;
         }
         if let Some(old) = old.filter(|_| relocate) {
             self.release(old.slot);
@@ -308,18 +308,18 @@ impl<'a> CheckpointWrites<'a> {
     }
 
     /// Buffers a page, so that adjacent pages are written with one call.
-    fn put(&mut self, (slot, page): (Slot, usize), bytes: &[u8]) -> Result<(), StoreError> {
+    fn put(&mut self, (slot, page): (Slot, usize), bytes: Bytes) -> Result<(), StoreError> {
         let page_number = |(slot, page): (Slot, usize)| slot.0 * PAGES as u64 + page as u64;
-        let buffered = (self.buffer.len() / PAGE_BYTES) as u64;
+        let buffered = self.buffer.len() as u64;
         let next = self.buffer_start.is_some_and(|first| {
             page_number(first) + buffered == page_number((slot, page))
                 && Files::number(first.0) == Files::number(slot)
         });
-        if !next || self.buffer.len() >= MAX_WRITE_BYTES {
+        if !next || self.buffer.len() >= MAX_WRITE_PAGES {
             self.flush()?;
             self.buffer_start = Some((slot, page));
         }
-        self.buffer.extend_from_slice(bytes);
+        self.buffer.push(bytes);
         Ok(())
     }
 

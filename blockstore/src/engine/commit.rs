@@ -32,6 +32,8 @@ const FORCED_CHECKPOINT_FACTOR: u64 = 4;
 const BACKGROUND_COMMIT_BYTES: u64 = 16 << 20;
 /// Unflushed changes are committed after this many consecutive idle ticks.
 const IDLE_TICKS_PER_COMMIT: u32 = 100;
+/// The consecutive idle ticks between two offers to free the pooled buffers.
+const IDLE_TICKS_PER_BUFFER_RELEASE: u32 = 20;
 
 pub(super) struct Committer {
     core: Arc<EngineCore>,
@@ -137,7 +139,7 @@ impl Committer {
         } else if !self.requests.is_empty() {
             let scope = scope_of(&self.requests);
             self.begin_checkpoint(|layer| layer.freeze(&scope))
-        } else if self.core.state.lock().current.bytes > config.dirty_limit {
+        } else if self.core.state.lock().needs_background_commit(config) {
             self.begin_checkpoint(|layer| layer.freeze_some(BACKGROUND_COMMIT_BYTES))
         } else if self.journal.is_long()
             || self.journaled_pages() > config.noted * FORCED_CHECKPOINT_FACTOR
@@ -250,6 +252,9 @@ impl Committer {
 
     /// Uses an idle tick for a background commit or checkpoint.
     fn idle(&mut self) -> Result<(), StoreError> {
+        if self.idle.is_multiple_of(IDLE_TICKS_PER_BUFFER_RELEASE) {
+            world::buffer::release_if_unused();
+        }
         if !self.requests.is_empty() || self.core.state.lock().checkpoint.is_some() {
             Ok(())
         } else if self.idle.is_multiple_of(IDLE_TICKS_PER_COMMIT) {

@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use world::{OpenMode, World};
+use bytes::Bytes;
+use world::{OpenMode, World, buffer::concatenate};
 
 use super::{
     handles::{Handle, HandleCache},
@@ -22,6 +23,9 @@ const FILE_SLOTS: u64 = FILE_UNITS as u64 * UNIT_SLOTS;
 /// Write-back of a write of this size starts at once, so that the device works while the next
 /// write is copied. Smaller writes are left to the sync, which sends them together.
 const EARLY_WRITEBACK_BYTES: u64 = 4 * BLOCK;
+/// Writes of this size bypass the page cache, whose pages cost more to allocate and fill than the
+/// rest of the write path. Smaller ones would leave the device idle between calls.
+const DIRECT_WRITE_BYTES: u64 = 16 * BLOCK;
 
 /// Whether a read may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,7 +142,7 @@ impl<'a> Writer<'a> {
 
     /// Writes at offset `within` of a slot. The data may extend into the following slots of the
     /// same file.
-    pub(super) fn write(&mut self, slot: Slot, within: u64, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&mut self, slot: Slot, within: u64, pages: &[Bytes]) -> io::Result<()> {
         let number = Files::number(slot);
         if !self.unsynced.contains_key(&number) {
             if self.unsynced.len() >= self.files.handles.capacity() / 2 {
@@ -147,8 +151,13 @@ impl<'a> Writer<'a> {
             self.unsynced.insert(number, self.files.file(number)?);
         }
         let file = &self.unsynced[&number];
-        let (offset, length) = (offset_of(slot) + within, bytes.len() as u64);
-        file.write_all_at(bytes, offset)?;
+        let parts: Vec<&[u8]> = pages.iter().map(|page| &page[..]).collect();
+        let offset = offset_of(slot) + within;
+        let length = parts.iter().map(|part| part.len() as u64).sum();
+        if length >= DIRECT_WRITE_BYTES {
+            return file.write_direct_at(&parts, offset);
+        }
+        file.write_all_at(&concatenate(&parts), offset)?;
         if length >= EARLY_WRITEBACK_BYTES {
             file.begin_sync(offset, length);
         }

@@ -20,8 +20,10 @@ pub(crate) mod header;
 
 use header::{FIXED_BYTES, FixedHeader, Header, RecordId};
 
-/// A file grows in steps of this size.
+/// A file grows by multiples of this size.
 const GROWTH_STEP: u64 = 256 << 10;
+/// With this factor a file reaches its full size in three steps.
+const GROWTH_FACTOR: u64 = 8;
 /// A generation longer than this triggers a checkpoint. A reused file is truncated to this size.
 const MAX_GENERATION_BYTES: u64 = 16 << 20;
 /// Limit on the size of one write call.
@@ -233,9 +235,8 @@ impl Journal {
     fn write(&mut self, bytes: &[u8], to: &mut Position) -> io::Result<()> {
         let file = &mut self.files[to.file()];
         let end = to.at + bytes.len() as u64;
-        while file.size < end {
-            file.file.write_all_at(&[0; GROWTH_STEP as usize], file.size)?;
-            file.size += GROWTH_STEP;
+        if file.size < end {
+            file.grow(end)?;
         }
         file.file.write_all_at(bytes, to.at)?;
         to.at = end;
@@ -296,6 +297,22 @@ impl Journal {
 }
 
 impl JournalFile {
+    /// Extends the file with zeros to at least `end`. The next sync is several times slower, so the
+    /// file grows by [`GROWTH_FACTOR`] if the disk has room.
+    fn grow(&mut self, end: u64) -> io::Result<()> {
+        let wanted = (GROWTH_FACTOR * self.size).min(MAX_GENERATION_BYTES);
+        while self.size < end.max(wanted) {
+            match self.file.write_all_at(&[0; GROWTH_STEP as usize], self.size) {
+                Ok(()) => self.size += GROWTH_STEP,
+                Err(error) if self.size >= end && error.kind() == io::ErrorKind::StorageFull => {
+                    break;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
     /// The possible record offsets from `from` on.
     fn pages(&self, from: u64) -> impl Iterator<Item = u64> {
         (from..self.size).step_by(PAGE_BYTES)

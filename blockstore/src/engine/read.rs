@@ -1,5 +1,5 @@
-//! Reads from the layers in memory, and then from slots, verifying the checksum of each page on
-//! disk.
+//! Reads from the layers in memory, and then from slots. Pages that are adjacent in an extent file
+//! are read with one call.
 //!
 //! Commits run concurrently. A read sees a consistent snapshot of memory and index, and slots are
 //! not reused while it holds the gate.
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     EngineCore,
-    files::ReadMode,
+    files::{Files, ReadMode},
     index::{self, Rows},
     rows::Slot,
 };
@@ -19,7 +19,7 @@ use crate::{
     ids::{BlockId, BlockVersion, Volume},
     protocol::message::BlockContent,
     store::{
-        HashRange, ReadResult, StoreError,
+        HashRange, ReadResult, StoreError, Verify,
         gather::{Gather, PageAddress},
         overlay::{Key, Layer, Lookup, PAGES, RangeDiscard, lookup_layers},
     },
@@ -27,6 +27,41 @@ use crate::{
 
 /// A page that must be read from its slot, and the partial writes to apply to it.
 type DiskPage = (PageAddress, Vec<(u8, Bytes)>);
+
+/// A page that a slot holds.
+struct StoredPage {
+    address: PageAddress,
+    slot: Slot,
+    sum: u32,
+    /// Partial writes in memory apply to the page.
+    has_newer_sectors: bool,
+}
+
+impl StoredPage {
+    /// Whether `next` follows this page both in the read and in an extent file.
+    fn is_followed_by(&self, next: &Self) -> bool {
+        let position = |page: &Self| page.slot.0 * PAGES as u64 + page.address.page as u64;
+        self.address.index + 1 == next.address.index
+            && position(self) + 1 == position(next)
+            && Files::number(self.slot) == Files::number(next.slot)
+    }
+}
+
+/// Looks up the slots of `pages`. Pages that no slot holds are left out.
+fn locate(pages: &[DiskPage], rows: &dyn Rows) -> Result<Vec<StoredPage>, StoreError> {
+    let mut stored = Vec::with_capacity(pages.len());
+    for block in pages.chunk_by(|(a, _), (b, _)| a.key == b.key) {
+        let Some(entry) = index::entry(rows, block[0].0.key)? else { continue };
+        let valid = block.iter().filter(|(address, _)| entry.valid & (1 << address.page) != 0);
+        stored.extend(valid.map(|(address, parts)| StoredPage {
+            address: *address,
+            slot: entry.slot,
+            sum: entry.sums[address.page],
+            has_newer_sectors: !parts.is_empty(),
+        }));
+    }
+    Ok(stored)
+}
 
 /// A consistent snapshot for one read.
 struct ReadSnapshot<'a> {
@@ -45,12 +80,18 @@ const MAX_NONBLOCKING_READ: u32 = 1 << 20;
 
 impl EngineCore {
     /// Reads from memory and the page cache. Returns `None` on a miss or any error.
-    pub(super) fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
+    pub(super) fn try_read(
+        &self,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        verify: Verify,
+    ) -> Option<ReadResult> {
         if length > MAX_NONBLOCKING_READ {
             return None;
         }
         let mut gather = Gather::new(volume, offset, length);
-        self.fill(&mut gather, ReadMode::Memory).ok()?;
+        self.fill(&mut gather, ReadMode::Memory, verify).ok()?;
         Some(gather.finish())
     }
 
@@ -59,9 +100,10 @@ impl EngineCore {
         volume: Volume,
         offset: u64,
         length: u32,
+        verify: Verify,
     ) -> Result<ReadResult, StoreError> {
         let mut gather = Gather::new(volume, offset, length);
-        self.fill(&mut gather, ReadMode::Disk)?;
+        self.fill(&mut gather, ReadMode::Disk, verify)?;
         Ok(gather.finish())
     }
 
@@ -87,7 +129,7 @@ impl EngineCore {
         Ok(ReadSnapshot { whole, on_disk, rows, slot_epoch: state.slot_epoch })
     }
 
-    fn fill(&self, gather: &mut Gather, mode: ReadMode) -> Result<(), StoreError> {
+    fn fill(&self, gather: &mut Gather, mode: ReadMode, verify: Verify) -> Result<(), StoreError> {
         loop {
             let ReadSnapshot { whole, on_disk, rows, slot_epoch } =
                 self.snapshot(gather.addresses())?;
@@ -103,7 +145,7 @@ impl EngineCore {
                 if self.state.lock().slot_epoch != slot_epoch {
                     continue;
                 }
-                self.fill_from_slots(gather, &on_disk, &*rows, mode)?;
+                self.fill_from_slots(gather, &locate(&on_disk, &*rows)?, mode, verify)?;
             }
             on_disk.iter().for_each(|(address, parts)| gather.apply_sectors(address.index, parts));
             whole.iter().for_each(|(address, bytes, sum)| gather.put(address.index, bytes, *sum));
@@ -115,30 +157,39 @@ impl EngineCore {
     fn fill_from_slots(
         &self,
         gather: &mut Gather,
-        on_disk: &[DiskPage],
-        rows: &dyn Rows,
+        stored: &[StoredPage],
         mode: ReadMode,
+        verify: Verify,
     ) -> Result<(), StoreError> {
-        for block in on_disk.chunk_by(|(a, _), (b, _)| a.key == b.key) {
-            let Some(entry) = index::entry(rows, block[0].0.key)? else { continue };
-            let in_slot = |address: &PageAddress| entry.valid & (1 << address.page) != 0;
-            // Adjacent pages are read with one call.
-            let adjacent =
-                block.chunk_by(|(a, _), (b, _)| a.page + 1 == b.page && in_slot(a) && in_slot(b));
-            for pages in adjacent.filter(|pages| in_slot(&pages[0].0)) {
-                let first = pages[0].0;
-                let buffer = gather.buffer_mut(first.index..first.index + pages.len());
-                if !self.read_slot((entry.slot, first.page), buffer, mode) {
-                    return Err(StoreError::Damaged { offset: first.offset() });
+        for run in stored.chunk_by(StoredPage::is_followed_by) {
+            if !self.read_run(gather, run, mode) {
+                // The error must name the unreadable block, which is the one to repair.
+                let mut blocks = run.chunk_by(|a, b| a.slot == b.slot);
+                let unreadable = match mode {
+                    ReadMode::Memory => blocks.next(),
+                    ReadMode::Disk => blocks.find(|block| !self.read_run(gather, block, mode)),
+                };
+                if let Some(block) = unreadable {
+                    return Err(StoreError::Damaged { offset: block[0].address.offset() });
                 }
-                for (address, _) in pages {
-                    if !gather.verify(address.index, entry.sums[address.page]) {
-                        return Err(StoreError::Damaged { offset: address.offset() });
-                    }
+            }
+            for StoredPage { address, sum, has_newer_sectors, .. } in run {
+                let is_unchanged = !has_newer_sectors && gather.is_whole(address.index);
+                if verify == Verify::ChangedPages && is_unchanged {
+                    gather.accept(address.index, *sum);
+                } else if !gather.verify(address.index, *sum) {
+                    return Err(StoreError::Damaged { offset: address.offset() });
                 }
             }
         }
         Ok(())
+    }
+
+    /// Reads adjacent pages with one call. Returns whether the read succeeded.
+    fn read_run(&self, gather: &mut Gather, run: &[StoredPage], mode: ReadMode) -> bool {
+        let StoredPage { address, slot, .. } = run[0];
+        let buffer = gather.buffer_mut(address.index..address.index + run.len());
+        self.read_slot((slot, address.page), buffer, mode)
     }
 
     /// Fills `buffer` from a slot, starting at `page`, without verifying it. Returns whether the
@@ -176,7 +227,7 @@ impl EngineCore {
         let length = u32::try_from(BLOCK).expect("64 KiB");
         let mut gather = Gather::new(id.volume, id.start(), length);
         let mut lost = 0;
-        if let Err(error) = self.fill(&mut gather, ReadMode::Disk) {
+        if let Err(error) = self.fill(&mut gather, ReadMode::Disk, Verify::AllPages) {
             let StoreError::Damaged { .. } = error else { return Err(error) };
             gather = Gather::new(id.volume, id.start(), length);
             lost = self.fill_pages(&mut gather)?;
@@ -189,7 +240,7 @@ impl EngineCore {
         let mut lost = 0;
         for address in gather.addresses() {
             let length = u32::try_from(PAGE).expect("4 KiB");
-            match self.read(address.key.id.volume, address.offset(), length) {
+            match self.read(address.key.id.volume, address.offset(), length, Verify::AllPages) {
                 Ok(found) if found.body.is_empty() => {}
                 Ok(found) => gather.put(address.index, &found.body, found.sums[0]),
                 Err(StoreError::Damaged { .. }) => lost |= 1 << address.page,

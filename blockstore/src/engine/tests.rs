@@ -12,6 +12,7 @@ use crate::{
     protocol::message::{Discard, Write, page_sums},
 };
 
+mod bulk;
 mod concurrent;
 mod host;
 mod resources;

@@ -30,10 +30,21 @@ const TIMEOUT_BYTES: usize = 4;
 /// Limit on the size of a request: a body, plus the deduplication records of all writers.
 const MAX_REQUEST: u32 = 2 * MAX_BODY as u32;
 
+/// The body that marks a read as [`Service::read_unverified`]. Servers of version 4 ignore the body
+/// of a read, and verify the pages.
+const UNVERIFIED: &[u8] = &[1];
+
 /// Adapts a block server to `wire::bulk::serve`.
 pub struct BulkService {
     world: World,
     service: Arc<dyn Service>,
+}
+
+/// A decoded request.
+struct Call {
+    request: Request,
+    deadline: Time,
+    is_unverified_read: bool,
 }
 
 impl BulkService {
@@ -43,19 +54,27 @@ impl BulkService {
         Self { world: world.clone(), service }
     }
 
-    /// Decodes a request and its deadline.
-    fn decode(&self, message: Message) -> Result<(Request, Time), Malformed> {
+    fn decode(&self, message: Message) -> Result<Call, Malformed> {
         let (timeout, header) =
             message.head.split_first_chunk::<TIMEOUT_BYTES>().ok_or(Malformed)?;
         let timeout = std::time::Duration::from_millis(u64::from(u32::from_le_bytes(*timeout)));
-        Ok((decode_request(message.kind, header, message.body)?, self.world.clock.now() + timeout))
+        let is_marked = message.body == UNVERIFIED;
+        let request = decode_request(message.kind, header, message.body)?;
+        let is_unverified_read = is_marked && matches!(request, Request::Read { .. });
+        Ok(Call { request, deadline: self.world.clock.now() + timeout, is_unverified_read })
     }
 
-    async fn execute(&self, peer: Identity, (request, deadline): (Request, Time)) -> Message {
+    async fn execute(&self, peer: Identity, call: Call) -> Message {
+        let Call { request, deadline, is_unverified_read } = call;
         if request.is_internal() && peer.role != Role::Block {
             return invalid("only block servers may send this request");
         }
-        let reply = self.service.call(request, deadline).await.unwrap_or_else(|error| {
+        let reply = if is_unverified_read {
+            self.service.read_unverified(request, deadline).await
+        } else {
+            self.service.call(request, deadline).await
+        };
+        let reply = reply.unwrap_or_else(|error| {
             tracing::debug!(%error, "block request failed without a reply");
             Reply::Refused(Refusal::NotReady)
         });
@@ -87,13 +106,13 @@ impl wire::bulk::Service for BulkService {
         principal: &Principal,
         request: Message,
     ) -> Result<Message, Denied> {
-        let (request, deadline) = match self.decode(request) {
+        let call = match self.decode(request) {
             Ok(decoded) => decoded,
             Err(error) => return Ok(invalid(&error.to_string())),
         };
-        Ok(match access::check(principal, &request, &*self.service)? {
+        Ok(match access::check(principal, &call.request, &*self.service)? {
             Some(refusal) => to_message(&Reply::Refused(refusal)),
-            None => self.execute(peer, (request, deadline)).await,
+            None => self.execute(peer, call).await,
         })
     }
 
@@ -102,6 +121,10 @@ impl wire::bulk::Service for BulkService {
             .head
             .get(TIMEOUT_BYTES..)
             .map_or(0, |header| codec::reply_size(request.kind, header))
+    }
+
+    fn is_checksummed(&self, reply: &Message) -> bool {
+        reply.kind == codec::DATA_REPLY
     }
 
     fn limit(&self) -> u32 {
@@ -121,19 +144,29 @@ impl Remote {
     pub fn new(world: &World, me: Identity, address: &Address) -> Self {
         Self { world: world.clone(), client: Client::new(world, me, address.clone()) }
     }
-}
 
-#[async_trait]
-impl Service for Remote {
-    async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
+    /// Sends `request`, with `marker` as its body if there is one.
+    async fn send(
+        &self,
+        request: Request,
+        marker: Option<&'static [u8]>,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
         let (kind, header, body) = encode_request(&request);
+        let body = marker.map_or(body, Bytes::from_static);
         let timeout = deadline.since(self.world.clock.now()).as_millis();
         let timeout = u32::try_from(timeout).unwrap_or(u32::MAX);
         let mut buffer = Vec::with_capacity(TIMEOUT_BYTES + header.len());
         buffer.extend_from_slice(&timeout.to_le_bytes());
         buffer.extend_from_slice(&header);
         let message = Message { kind, head: Bytes::from(buffer), body };
-        match self.client.call(message, deadline).await {
+        // Each member verifies the page checksums of a write before it applies the write.
+        let result = if matches!(request, Request::Mutate { .. } | Request::Forward { .. }) {
+            self.client.call_checksummed(message, deadline).await
+        } else {
+            self.client.call(message, deadline).await
+        };
+        match result {
             Ok(reply) => decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
             Err(error) if error.is_denied() => {
@@ -141,6 +174,18 @@ impl Service for Remote {
             }
             Err(error) => Err(Unanswered(error.to_string())),
         }
+    }
+}
+
+#[async_trait]
+impl Service for Remote {
+    async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
+        self.send(request, None, deadline).await
+    }
+
+    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
+        let marker = matches!(read, Request::Read { .. }).then_some(UNVERIFIED);
+        self.send(read, marker, deadline).await
     }
 }
 
@@ -212,5 +257,10 @@ struct PooledService {
 impl Service for PooledService {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
         self.pool.resolve(self.server, &self.address, self.hops).call(request, deadline).await
+    }
+
+    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
+        let service = self.pool.resolve(self.server, &self.address, self.hops);
+        service.read_unverified(read, deadline).await
     }
 }

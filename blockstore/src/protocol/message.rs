@@ -499,6 +499,13 @@ pub trait Service: Send + Sync {
     /// Sends a request and waits for the reply until `deadline`, on the caller's clock.
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered>;
 
+    /// As [`Service::call`], for a [`Request::Read`] whose caller verifies the checksums in the
+    /// reply. The server may send stored pages without verifying them. After a mismatch the caller
+    /// repeats the read with [`Service::call`], so that the server detects and repairs the damage.
+    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
+        self.call(read, deadline).await
+    }
+
     /// The members of version `chain` of a group's chain. Over TLS, only they may send this server
     /// replication requests. Handles of remote servers keep the default.
     ///

@@ -11,7 +11,7 @@ use crate::{
     disk::{CHUNK, SECTOR},
     ids::{BlockId, ChainVersion, Group, Volume, chunk_hash},
     protocol::message::{BlockContent, DedupRecord, Freshness, MAX_BODY, Refusal, Reply, Request},
-    store::{ReadResult, epochs::Piece},
+    store::{ReadResult, Verify, epochs::Piece},
 };
 
 /// The fields of a [`Request::Read`].
@@ -59,13 +59,14 @@ impl ServerCore {
     pub(super) async fn read(
         self: &Arc<Self>,
         read: Read,
+        verify: Verify,
         deadline: Time,
     ) -> Result<Reply, Refusal> {
         read.check()?;
         let replica = self.replica(read.group)?;
         replica.check(read.chain, chunk_hash(read.volume, read.offset / CHUNK))?;
         let piece = Piece { volume: read.volume, offset: read.offset, length: read.length };
-        let found = self.read_view((&replica, read.chain), piece).await?;
+        let found = self.read_view((&replica, read.chain), piece, verify).await?;
         self.world.fault_point("chain: read").await;
         // Checked after the read, so that the tail must have every mutation that the data may
         // include.

@@ -424,7 +424,9 @@ async fn weak_reads_outlast_the_lease() {
         // The lease ended ten seconds ago.
         let now = tail.core.world.clock.now();
         tail.core.lease.set_until(now - Duration::from_secs(10));
-        tail.core.handle(request, now + Duration::from_secs(5)).await
+        tail.core
+            .handle(request, crate::store::Verify::AllPages, now + Duration::from_secs(5))
+            .await
     };
     let bounded = |seconds| Freshness::Bounded(Duration::from_secs(seconds));
     for refused in [Freshness::Strong, bounded(5)] {

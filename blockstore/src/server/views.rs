@@ -13,7 +13,7 @@ use crate::{
     protocol::message::Refusal,
     snapshot::{Catalog, NoView},
     store::{
-        HashRange, ReadResult, Store, StoreError,
+        HashRange, ReadResult, Store, StoreError, Verify,
         epochs::{self, Piece},
     },
 };
@@ -50,6 +50,7 @@ impl ServerCore {
         self: &Arc<Self>,
         (replica, chain): (&Arc<ChainReplica>, ChainVersion),
         read: Piece,
+        verify: Verify,
     ) -> Result<ReadResult, Refusal> {
         for _ in 0..MAX_ATTEMPTS {
             let (catalog, purges) = {
@@ -58,12 +59,12 @@ impl ServerCore {
                 (machine.catalog(), machine.purges())
             };
             let found = match catalog.view(read.volume) {
-                Ok(None) => self.read_piece(replica, read).await?,
+                Ok(None) => self.read_piece(replica, read, verify).await?,
                 Ok(Some(view)) => {
                     let pieces = read.split(&*self.store, view).map_err(|it| self.refuse(&it))?;
                     let mut results = Vec::with_capacity(pieces.len());
                     for piece in &pieces {
-                        results.push(self.read_piece(replica, *piece).await?);
+                        results.push(self.read_piece(replica, *piece, verify).await?);
                     }
                     epochs::concatenate(&pieces, results)
                 }
@@ -81,12 +82,19 @@ impl ServerCore {
         self: &Arc<Self>,
         replica: &Arc<ChainReplica>,
         Piece { volume, offset, length }: Piece,
+        verify: Verify,
     ) -> Result<ReadResult, Refusal> {
-        if let Some(found) = self.store.try_read(volume, offset, length) {
+        let attempt = || self.store.try_read_with(volume, offset, length, verify);
+        if let Some(found) = attempt() {
+            return Ok(found);
+        }
+        let miss = self.polling.begin();
+        if let Some(found) = miss.poll(length, attempt).await {
             return Ok(found);
         }
         let store = Arc::clone(&self.store);
-        let read = self.world.blocking(move || store.read(volume, offset, length)).await;
+        let read =
+            self.world.blocking(move || store.read_with(volume, offset, length, verify)).await;
         read.map_err(|error| {
             if let StoreError::Damaged { offset } = error {
                 self.start_repair(replica, BlockId::containing(volume, offset));

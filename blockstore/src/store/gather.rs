@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use world::buffer::Buffer;
 
 use super::{
     ReadResult,
@@ -19,8 +20,9 @@ pub(crate) struct Gather {
     volume: Volume,
     offset: u64,
     length: usize,
-    /// Whole pages, up to the last one filled.
-    body: BytesMut,
+    /// Whole pages; empty until the first one is filled. A page without a checksum in `sums` holds
+    /// arbitrary bytes.
+    body: Buffer,
     /// The checksum of each filled page.
     sums: Vec<Option<u32>>,
 }
@@ -47,7 +49,7 @@ impl Gather {
         let length = usize::try_from(length).expect("a length fits");
         let within = usize::try_from(offset % PAGE).expect("less than a page");
         let count = (within + length).div_ceil(PAGE_BYTES);
-        Self { volume, offset, length, body: BytesMut::new(), sums: vec![None; count] }
+        Self { volume, offset, length, body: Buffer::default(), sums: vec![None; count] }
     }
 
     /// The addresses of all pages, in order.
@@ -68,12 +70,12 @@ impl Gather {
             .collect()
     }
 
-    /// The buffer for these pages. After filling it, pass each page to [`Self::verify`].
+    /// The buffer for these pages. After filling it, pass each page to [`Self::verify`] or
+    /// [`Self::accept`].
     pub(crate) fn buffer_mut(&mut self, pages: Range<usize>) -> &mut [u8] {
         let bytes = pages.start * PAGE_BYTES..pages.end * PAGE_BYTES;
-        if self.body.len() < bytes.end {
-            self.body.reserve(self.sums.len() * PAGE_BYTES - self.body.len());
-            self.body.resize(bytes.end, 0);
+        if self.body.is_empty() {
+            self.body = Buffer::new(self.sums.len() * PAGE_BYTES);
         }
         &mut self.body[bytes]
     }
@@ -85,6 +87,24 @@ impl Gather {
         good
     }
 
+    /// Counts a filled page as present with the checksum `sum`, without checking it.
+    pub(crate) fn accept(&mut self, index: usize, sum: u32) {
+        self.sums[index] = Some(sum);
+    }
+
+    /// Whether the read covers all of a page, so that the reply has the page's own checksum.
+    pub(crate) fn is_whole(&self, index: usize) -> bool {
+        let first = (self.offset % PAGE) as usize;
+        first <= index * PAGE_BYTES && (index + 1) * PAGE_BYTES <= first + self.length
+    }
+
+    /// Zeroes a page unless it is present.
+    fn zero_if_absent(&mut self, index: usize) {
+        if self.sums[index].is_none() {
+            self.buffer_mut(index..index + 1).fill(0);
+        }
+    }
+
     /// Stores a page from memory, whose checksum is known.
     pub(crate) fn put(&mut self, index: usize, bytes: &[u8], sum: u32) {
         self.buffer_mut(index..index + 1).copy_from_slice(bytes);
@@ -94,6 +114,7 @@ impl Gather {
     /// Applies partial writes, given newest first, to a page.
     pub(crate) fn apply_sectors(&mut self, index: usize, parts: &[(u8, Bytes)]) {
         if !parts.is_empty() {
+            self.zero_if_absent(index);
             let page = self.buffer_mut(index..index + 1);
             apply_sectors(page, parts);
             self.sums[index] = Some(checksum(page));
@@ -105,7 +126,7 @@ impl Gather {
         if self.sums.iter().all(Option::is_none) {
             return ReadResult::default();
         }
-        self.buffer_mut(0..self.sums.len());
+        (0..self.sums.len()).for_each(|index| self.zero_if_absent(index));
         let first = usize::try_from(self.offset % PAGE).expect("less than a page");
         let (body, end) = (self.body.freeze(), first + self.length);
         let sums = self.sums.iter().enumerate().map(|(index, sum)| {
@@ -158,6 +179,15 @@ mod tests {
         assert_eq!(found.body, [&[0; 3584][..], &[1; 4096], &[0; 4096], &[3; 512]].concat());
         assert_eq!(found.sums, page_sums(512, &found.body));
         assert_eq!(with(0, 3 * PAGE, &[1]).finish().body.len(), 3 * PAGE_BYTES);
+    }
+
+    #[test]
+    fn reused_buffer_does_not_show_through_holes() {
+        let mut gather = Gather::new(Volume(1), 0, 3 * PAGE as u32);
+        gather.buffer_mut(0..3).fill(9);
+        gather.put(0, &[1; PAGE_BYTES], checksum(&[1; PAGE_BYTES]));
+        gather.apply_sectors(1, &[(1, Bytes::from_static(&[2; PAGE_BYTES]))]);
+        assert_eq!(gather.finish().body, [&[1; 4096][..], &[2; 512], &[0; 7680]].concat());
     }
 
     #[test]

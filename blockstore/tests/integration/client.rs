@@ -304,6 +304,27 @@ async fn reads_prefer_the_local_replica() {
 }
 
 #[tokio::test]
+async fn hedging_is_limited_but_leaves_a_frozen_server() {
+    const READS: u32 = 50;
+    let fake = Fake::new().await;
+    let config = |deadline| ClientConfig {
+        near: Some("10.0.0.2".to_owned()),
+        deadline,
+        ..ClientConfig::new(Fence(1))
+    };
+    let read_all = async |disk: Arc<Client>| {
+        futures_util::future::join_all((0..READS).map(|_| disk.read(Offset(0), PAGE))).await
+    };
+    fake.fault(|faults| faults.frozen = (1..=3).map(ServerId).collect());
+    read_all(fake.open_with(config(3 * SHORT_TIMEOUT)).await).await;
+    let sent: u32 = fake.log().reads.values().sum();
+    assert!(sent <= READS + 8, "{sent} requests");
+    fake.fault(|faults| faults.frozen = [ServerId(2)].into());
+    let results = read_all(fake.open_with(config(LONG_TIMEOUT)).await).await;
+    assert!(results.iter().all(Result::is_ok));
+}
+
+#[tokio::test]
 async fn fenced_session_fails_every_mutation() {
     let fake = Fake::new().await;
     let (dead, live) = open_pair(&fake).await;

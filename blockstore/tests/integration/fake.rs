@@ -39,6 +39,8 @@ pub(crate) struct Faults {
     pub(crate) not_ready: u32,
     /// Servers that never answer.
     pub(crate) silent: BTreeSet<ServerId>,
+    /// Servers that accept reads and never complete them.
+    pub(crate) frozen: BTreeSet<ServerId>,
     /// Servers whose reads are damaged.
     pub(crate) damaged: BTreeSet<ServerId>,
     /// Mutations are refused for lack of space.
@@ -421,6 +423,9 @@ impl Service for FakeServer {
             Step::Reply(reply) => Ok(reply),
             Step::Silence => unanswered(),
             Step::Read { chain, offset, length } => {
+                if self.servers.lock().faults.frozen.contains(&self.me) {
+                    return std::future::pending().await;
+                }
                 let session = self.session(Group(0));
                 let body = session.read(Offset(offset), length).await.unwrap();
                 if body.iter().all(|byte| *byte == 0) {

@@ -169,3 +169,15 @@ async fn earlier_generations_are_ignored() {
     let none = tempfile::tempdir().unwrap();
     assert!(Journal::open(&World::real(), none.path(), third).is_err(), "the files are missing");
 }
+
+#[tokio::test]
+async fn file_grows_rarely() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path(), Generation::default());
+    let mut sizes = std::collections::BTreeSet::new();
+    for number in 0..130 {
+        fill(&mut journal, number..number + 1);
+        sizes.insert(journal.files[0].size / GROWTH_STEP);
+    }
+    assert_eq!(Vec::from_iter(sizes), [1, 8]);
+}

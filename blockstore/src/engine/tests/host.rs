@@ -25,6 +25,12 @@ pub(super) struct Host {
     pub(super) closed_unsynced: AtomicBool,
     /// Punches of extent files.
     pub(super) punches: AtomicU64,
+    /// Read calls on extent files.
+    pub(super) reads: AtomicU64,
+    /// Reads of extent files that include this offset fail.
+    pub(super) bad_sector: Mutex<Option<u64>>,
+    /// The bytes written to extent files past the page cache.
+    pub(super) direct_bytes: AtomicU64,
     pub(super) before_punch: Mutex<Option<Hook>>,
     /// The next sync of an extent file fails.
     pub(super) fail_sync: AtomicBool,
@@ -151,7 +157,20 @@ struct HostFile {
 
 impl File for HostFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if self.is_extent {
+            self.host.reads.fetch_add(1, SeqCst);
+            let range = offset..offset + buffer.len() as u64;
+            if self.host.bad_sector.lock().is_some_and(|at| range.contains(&at)) {
+                return Err(io::Error::other("a bad sector"));
+            }
+        }
         self.file.read_exact_at(buffer, offset)
+    }
+
+    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        self.unsynced.store(true, SeqCst);
+        self.host.direct_bytes.fetch_add(parts.iter().map(|part| part.len() as u64).sum(), SeqCst);
+        self.file.write_direct_at(parts, offset)
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -22,6 +22,9 @@ use crate::{
 #[error("malformed block message")]
 pub struct Malformed;
 
+/// The kind of [`Reply::Data`].
+pub(super) const DATA_REPLY: u16 = 101;
+
 type Result<T> = std::result::Result<T, Malformed>;
 
 /// Builds a header from little-endian values.
@@ -376,7 +379,7 @@ pub fn encode_reply(reply: &Reply) -> (u16, Bytes, Bytes) {
         Reply::Data { chain, sums, body } => {
             encoder.u64(chain.0).sums(sums);
             out = body.clone();
-            101
+            DATA_REPLY
         }
         Reply::Done { chain } => {
             encoder.u64(chain.0);
@@ -446,7 +449,7 @@ pub fn decode_reply(kind: u16, header: &[u8], body: Bytes) -> Result<Reply> {
     }
     let mut decoder = Decoder(header);
     let reply = match kind {
-        101 => Reply::Data { chain: decoder.chain()?, sums: decoder.sums()?, body },
+        DATA_REPLY => Reply::Data { chain: decoder.chain()?, sums: decoder.sums()?, body },
         102 => Reply::Done { chain: decoder.chain()? },
         103 => Reply::Applied { chain: decoder.chain()?, order: Order(decoder.u64()?) },
         104 => {

@@ -148,6 +148,10 @@ impl Service for Echo {
             _ => Reply::Refused(Refusal::Misplaced),
         })
     }
+
+    async fn read_unverified(&self, _: Request, _deadline: Time) -> Result<Reply, Unanswered> {
+        Ok(Reply::Refused(Refusal::Garbled))
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,6 +175,9 @@ async fn remote_and_local_calls_agree() {
     assert!(matches!(local, Reply::Data { .. }));
     let mount = ConnectionPool::new(&world, Identity { role: Role::Mount, ..me });
     let mount = mount.dial(ServerId(1), &address);
+    let read = requests().into_iter().find(|it| matches!(it, Request::Read { .. })).unwrap();
+    assert_eq!(mount.call(read.clone(), deadline).await, Ok(Reply::Refused(Refusal::Misplaced)));
+    assert_eq!(mount.read_unverified(read, deadline).await, Ok(Reply::Refused(Refusal::Garbled)));
     for request in requests() {
         let refused = mount.call(request.clone(), deadline).await.unwrap();
         let refused = matches!(refused, Reply::Refused(Refusal::Invalid(_)));

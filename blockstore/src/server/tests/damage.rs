@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path};
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
-    disk::{BLOCK, PAGE},
+    disk::{BLOCK, Offset, PAGE, VirtualDisk},
     protocol::message::{Freshness, Refusal, Reply, Request},
 };
 
@@ -112,4 +112,24 @@ async fn bit_flips_are_detected_and_repaired() {
     };
     assert!(total(&metrics::catalog::CHECKSUM_ERRORS, "") >= damaged as f64);
     assert!(total(&metrics::catalog::BLOCK_REPAIRS, "repaired") > 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_detects_damage_and_has_it_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
+    let bytes: Vec<u8> = (0..BLOCK / PAGE).flat_map(page).collect();
+    assert!(matches!(cluster.write(1, 0, &bytes, true).await, Reply::Done { .. }));
+    assert_eq!(flip(dir.path(), 1, &[(page(3), 3)].into(), 77), 1);
+    let is_damaged = || cluster.server(1).read_stored(VOLUME, 0, BLOCK as u32).is_err();
+    assert!(is_damaged());
+    // Each client picks its own member to read from.
+    for _ in 0..1000 {
+        assert!(cluster.client().await.read(Offset(0), BLOCK).await.unwrap() == bytes);
+        if !is_damaged() {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    panic!("the page is never repaired");
 }

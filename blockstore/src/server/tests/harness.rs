@@ -7,6 +7,7 @@ use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, World};
 
 use crate::{
+    client::{Client, ClientConfig},
     disk::Fence,
     ids::{ChainVersion, Group, GroupBits, Sequence, ServerId, Volume},
     map::{MAIN, MapClient, MapConfig, MapServer, MapView},
@@ -96,6 +97,11 @@ impl Cluster {
 
     pub(super) fn server(&self, server: u64) -> &Server {
         &self.servers[&server]
+    }
+
+    pub(super) async fn client(&self) -> Arc<Client> {
+        let (dial, config) = (Arc::new(self.pool.clone()), ClientConfig::new(Fence(SESSION)));
+        Client::open(&self.world, self.map.clone(), dial, config).await.unwrap()
     }
 
     pub(super) fn handle(&self, server: u64) -> Arc<Server> {

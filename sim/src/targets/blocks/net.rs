@@ -206,24 +206,37 @@ type Encoded = (u16, bytes::Bytes, bytes::Bytes);
 
 impl ServerConnection {
     /// Runs a request as a task on the server's machine, and sends the reply to `answer`.
-    fn deliver(&self, bytes: &Encoded, time_left: Duration, answer: oneshot::Sender<Encoded>) {
+    fn deliver(
+        &self,
+        (bytes, unverified): (&Encoded, bool),
+        time_left: Duration,
+        answer: oneshot::Sender<Encoded>,
+    ) {
         let Some((world, service)) = self.net.servers.lock().get(&self.to).cloned() else { return };
         let Ok(request) = decode_request(bytes.0, &bytes.1, bytes.2.clone()) else {
             unreachable!("an encoded request decodes")
         };
         let deadline = world.clock.now() + time_left;
         world.spawn("call", async move {
-            if let Ok(reply) = service.call(request, deadline).await {
+            let reply = if unverified {
+                service.read_unverified(request, deadline).await
+            } else {
+                service.call(request, deadline).await
+            };
+            if let Ok(reply) = reply {
                 // Nobody waits for the reply to a duplicate.
                 let _ = answer.send(encode_reply(&reply));
             }
         });
     }
-}
 
-#[async_trait]
-impl Service for ServerConnection {
-    async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
+    /// Sends a request, as [`Service::read_unverified`] if `unverified`.
+    async fn send(
+        &self,
+        request: Request,
+        unverified: bool,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
         let encoded = encode_request(&request);
         let time_left = deadline.since(self.world.clock.now());
         let call = async {
@@ -231,12 +244,12 @@ impl Service for ServerConnection {
                 return None;
             }
             let (sender, answer) = oneshot::channel();
-            self.deliver(&encoded, time_left, sender);
+            self.deliver((&encoded, unverified), time_left, sender);
             if let Some(duplicate_after) = self.net.duplicate_delay() {
                 let (connection, encoded) = (self.clone(), encoded.clone());
                 self.world.spawn("again", async move {
                     connection.world.clock.sleep(duplicate_after).await;
-                    connection.deliver(&encoded, time_left, oneshot::channel().0);
+                    connection.deliver((&encoded, unverified), time_left, oneshot::channel().0);
                 });
             }
             let (kind, head, body) = answer.await.ok()?;
@@ -247,6 +260,17 @@ impl Service for ServerConnection {
         };
         let reply = await_reply(&self.world, deadline, call.boxed()).await;
         reply.ok_or_else(|| Unanswered("lost".to_owned()))
+    }
+}
+
+#[async_trait]
+impl Service for ServerConnection {
+    async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
+        self.send(request, false, deadline).await
+    }
+
+    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
+        self.send(read, true, deadline).await
     }
 }
 
