@@ -106,10 +106,10 @@ impl Fs {
         }
     }
 
-    /// The files for the next background write-back job, oldest first.
+    /// The files for the next background write-back job: the oldest ones, or else the streams.
     fn files_due_for_write_back(&self) -> Vec<InodeNo> {
         let now = self.world.clock.now();
-        let state = self.state.lock();
+        let state = &mut *self.state.lock();
         let has_pressure = state.has_dirty_pressure(self.config.cache_bytes);
         let mut bytes = 0;
         let mut due = Vec::new();
@@ -123,7 +123,7 @@ impl Fs {
                 due.push(ino);
             }
         }
-        due
+        if due.is_empty() { state.writeback.take_streams(&state.cache) } else { due }
     }
 }
 
@@ -147,6 +147,7 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     }
     while fs.state.lock().cache.sweep_clock() {}
     fs.review_space_grant();
+    world::buffer::release_if_unused();
     fs.snapshots.close_idle(fs.world.clock.now());
     // A safety net: a missing wake-up delays a call until the next tick, not until its deadline.
     fs.signals.state_changed.notify_waiters();

@@ -313,7 +313,8 @@ impl Fs {
     ) -> Result<(), Error> {
         self.load_allocation_map(ino).await?;
         let first = pages.start;
-        let (ticket, disk_epoch, loads, at) = {
+        let started = self.world.clock.now();
+        let (ticket, disk_epoch, loads, at, was_idle) = {
             let mut state = self.state.lock();
             // Without the map, holes would be read from the disk. The caller retries.
             if state.cache.inode(ino).is_some_and(CachedInode::lacks_allocation_map) {
@@ -322,7 +323,10 @@ impl Fs {
             self.load_inline(&mut state, ino, pages.clone());
             if cache_as == CacheAs::Pages {
                 state.cache.copy_from_buffer(ino, first);
+            } else {
+                state.cache.read_ahead_limit.record_stream(ino, started);
             }
+            let was_idle = !state.cache.has_loads();
             let Some(cached) = state.cache.inode(ino) else { return Ok(()) };
             let missing = pages.filter(|page| cached.is_missing(*page));
             let planned = plan_reads(&cached.inode, missing, |at| state.cache.is_loading(at));
@@ -335,15 +339,19 @@ impl Fs {
             };
             let loads: Vec<(DataRead, Loading<'_>)> =
                 planned.into_iter().filter_map(begin).collect();
-            (Self::ticket(&state, Access::Io), disk_epoch, loads, at)
+            (Self::ticket(&state, Access::Io), disk_epoch, loads, at, was_idle)
         };
         if let Some(at) = at.filter(|_| loads.is_empty()) {
             return self.wait_for_load(at).await;
         }
-        let reads = loads.into_iter().map(|(read, loading)| {
+        let reads = loads.into_iter().enumerate().map(|(index, (read, loading))| {
             let ticket = &ticket;
             async move {
                 let bytes = self.disk.read(read.at, read.count * PAGE).await?;
+                if was_idle && index == 0 {
+                    let took = self.world.clock.now().since(started);
+                    self.state.lock().cache.read_ahead_limit.record_latency(took);
+                }
                 if cache_as == CacheAs::Pages
                     || !self.cache_buffer(ino, (ticket, disk_epoch), &read, &bytes)
                 {

@@ -32,7 +32,8 @@ pub(crate) fn coalesce_pages(
                 .range(..*at)
                 .next_back()
                 .is_some_and(|(extent, bytes)| extent.0 < end && extent.0 + bytes >= at.0);
-            at.0 + PAGE - start.0 <= MAX_WRITE_BYTES
+            // The disk's client splits a write at these boundaries.
+            at.0 / MAX_WRITE_BYTES == start.0 / MAX_WRITE_BYTES
                 && (gap == 0 || gap <= MAX_FILLED_GAP && is_in_new_extent)
         });
         if !joins {
@@ -92,6 +93,7 @@ mod tests {
     fn pages_of_many_files_share_writes() {
         let all: Vec<u64> = (0..1000).collect();
         assert_eq!(shape(&all, &[]), [(0, 256), (256, 256), (512, 256), (768, 232)]);
+        assert_eq!(shape(&all[200..600], &[]), [(200, 56), (256, 256), (512, 88)]);
         // Three files of three pages in new extents of four pages.
         assert_eq!(shape(&[0, 1, 2, 4, 5, 6, 8], &[(0, 4), (4, 4), (8, 4)]), [(0, 9)]);
         // The extent before the gap is not new.

@@ -19,6 +19,7 @@ use crate::{
         entry::CachedInode,
         file_pages::{ZEROS, patch, slice},
         stream::MIN_READ_AHEAD,
+        write_data::WriteData,
     },
     txn::{Need, Stop, Tx},
 };
@@ -47,13 +48,14 @@ impl Fs {
                 }
                 tx.regular(ino)?;
                 tx.update_atime(ino);
+                let limit = tx.state.cache.read_ahead_limit.pages(self.config.cache_bytes);
                 let cached = tx.state.cache.inode_mut(ino).ok_or(Need::Inode(ino))?;
                 let end = offset.saturating_add(length).min(cached.size);
                 if offset >= end {
                     return Ok(Vec::new());
                 }
                 let pieces = gather(cached, ino, offset, end)?;
-                prefetch = read_ahead(cached, offset..end, self.config.cache_bytes);
+                prefetch = read_ahead(cached, offset..end, limit, self.config.cache_bytes);
                 Ok(pieces)
             })
             .await?;
@@ -87,6 +89,7 @@ impl Fs {
     /// error of an earlier write-back of this file.
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
+        let data = WriteData::new(data, offset);
         self.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
     }
 
@@ -98,11 +101,16 @@ impl Fs {
     /// As [`Fs::write`].
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
+        let data = WriteData::new(data, offset);
         self.run_io(|tx| {
             tx.hold(ino.lock(), Mode::Exclusive)?;
             tx.regular(ino)?;
-            let within = tx.state.cache[ino].size.saturating_sub(offset).min(data.len() as u64);
-            tx.write(ino, Some(offset), &data.slice(..within as usize)).map(drop)
+            let within = tx.state.cache[ino].size.saturating_sub(offset);
+            if within >= data.bytes().len() as u64 {
+                return tx.write(ino, Some(offset), &data).map(drop);
+            }
+            let data = WriteData::new(data.bytes().slice(..within as usize), offset);
+            tx.write(ino, Some(offset), &data).map(drop)
         })
         .await
     }
@@ -114,6 +122,8 @@ impl Fs {
     /// As [`Fs::write`].
     pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
         self.take_writeback_error(ino)?;
+        let size = self.state.lock().cache.inode(ino).map_or(0, |cached| cached.size);
+        let data = WriteData::new(data, size);
         self.run_io(|tx| tx.write_through_gates(ino, None, &data)).await
     }
 }
@@ -156,9 +166,10 @@ fn gather(
 fn read_ahead(
     cached: &mut CachedInode,
     bytes: Range<u64>,
+    limit: u64,
     capacity: u64,
 ) -> Option<(Range<u64>, CacheAs)> {
-    let pages = cached.data.cursor.advance(bytes, capacity)?;
+    let pages = cached.data.cursor.advance(bytes, limit)?;
     let pages = pages.start..pages.end.min(cached.size.div_ceil(PAGE));
     let is_streaming = cached.data.cursor.is_streaming(pages.start * PAGE, capacity);
     let is_missing =
@@ -183,9 +194,9 @@ impl Tx<'_> {
         &mut self,
         ino: InodeNo,
         offset: Option<u64>,
-        data: &Bytes,
+        data: &WriteData,
     ) -> Result<u64, Stop> {
-        if data.len() as u64 >= PAGE {
+        if data.bytes().len() as u64 >= PAGE {
             self.register_io(ino)?;
         }
         let written = self.write(ino, offset, data);
@@ -196,14 +207,14 @@ impl Tx<'_> {
     }
 
     /// Writes at `offset`, or with `None` at the end of the file. Returns the offset.
-    fn write(&mut self, ino: InodeNo, offset: Option<u64>, data: &Bytes) -> Result<u64, Stop> {
+    fn write(&mut self, ino: InodeNo, offset: Option<u64>, data: &WriteData) -> Result<u64, Stop> {
         self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.regular(ino)?;
         self.check_write(ino, offset)?;
         let size = self.state.cache[ino].size;
         let offset = offset.unwrap_or(size);
-        let length = data.len() as u64;
+        let length = data.bytes().len() as u64;
         let end =
             offset.checked_add(length).filter(|end| *end <= MAX_SIZE).ok_or(Error::TooLarge)?;
         if length == 0 {
@@ -234,15 +245,13 @@ impl Tx<'_> {
         while at < end {
             let (page, from) = (at / PAGE, (at % PAGE) as usize);
             let take = (PAGE - at % PAGE).min(end - at);
-            let piece = &data[(at - offset) as usize..(at - offset + take) as usize];
+            let range = (at - offset) as usize..(at - offset + take) as usize;
+            let piece = &data.bytes()[range.clone()];
             let old = state.cache[ino].data.get(page).map(|page| page.bytes.clone());
             let bytes = match old {
                 Some(old) if from > 0 || piece.len() < old.len() => patch(&old, from, piece),
                 None if from > 0 => patch(&[], from, piece),
-                _ if take == length => data.clone(),
-                // A slice of a long write would keep its whole buffer alive, but be accounted as
-                // one page.
-                _ => Bytes::copy_from_slice(piece),
+                _ => data.page(range),
             };
             state.cache.put_dirty(ino, page, bytes, sequence);
             at += take;
@@ -254,6 +263,9 @@ impl Tx<'_> {
         }
         state.inode_changed(ino);
         state.update_writeback_queue(ino, time);
+        if state.writeback.note_write(&state.cache, ino) {
+            self.fs.signals.write_back.notify_one();
+        }
         Ok(offset)
     }
 

@@ -6,7 +6,9 @@ pub(crate) mod entry;
 pub(crate) mod evict;
 mod file_data;
 pub(crate) mod file_pages;
+pub(crate) mod read_ahead_limit;
 pub(crate) mod stream;
+pub(crate) mod write_data;
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +21,7 @@ use lockservice::{Name, Span};
 use self::{
     entry::{CachedInode, CachedPage, Content},
     evict::{Clock, Key},
+    read_ahead_limit::ReadAheadLimit,
 };
 use crate::layout::{geometry::InodeNo, inode::InodeBlock};
 
@@ -47,6 +50,7 @@ pub(crate) struct Cache {
     loads: BTreeMap<Offset, Offset>,
     /// The last result of [`Cache::next_sequence`].
     sequence: u64,
+    pub read_ahead_limit: ReadAheadLimit,
 }
 
 impl Default for Cache {
@@ -59,6 +63,7 @@ impl Default for Cache {
             clock: Clock::default(),
             loads: BTreeMap::new(),
             sequence: 1,
+            read_ahead_limit: ReadAheadLimit::default(),
         }
     }
 }
@@ -254,6 +259,11 @@ impl Cache {
     /// Whether a disk read in flight covers `at`.
     pub(crate) fn is_loading(&self, at: Offset) -> bool {
         self.loads.range(..=at).next_back().is_some_and(|(_, end)| at < *end)
+    }
+
+    /// Whether any disk read is in flight.
+    pub(crate) fn has_loads(&self) -> bool {
+        !self.loads.is_empty()
     }
 
     /// Registers a disk read. Returns `false` if another read already covers `at`.

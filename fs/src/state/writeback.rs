@@ -1,6 +1,6 @@
 //! The queue of files that need write-back, and the claims that make I/O on a file exclusive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockservice::Span;
 use world::Time;
@@ -11,6 +11,14 @@ use crate::{
     span::inodes_in,
     state::cache::{Cache, entry::CachedInode},
 };
+
+/// A file that has grown by this much dirty data is written back at once, so that the disk works
+/// while the writer continues.
+const STREAM_BYTES: u64 = 4 << 20;
+
+fn is_stream(cached: &CachedInode) -> bool {
+    cached.size.saturating_sub(cached.inode.size).min(cached.data.dirty_bytes()) >= STREAM_BYTES
+}
 
 /// The write-back queue and the count of busy inodes.
 ///
@@ -27,6 +35,8 @@ pub(crate) struct Writeback {
     /// Files that background write-back skips, each with the number of waiting operations.
     pauses: BTreeMap<InodeNo, u32>,
     busy_inodes: u32,
+    /// Files that were streams at a write since the last [`Writeback::take_streams`].
+    streams: BTreeSet<InodeNo>,
 }
 
 impl Writeback {
@@ -69,6 +79,17 @@ impl Writeback {
             cached.queue_key = Some(self.last_key);
             self.queue.insert(self.last_key, (ino, now));
         }
+    }
+
+    /// Called after a write to `ino`. Returns whether the file should be written back at once.
+    pub(crate) fn note_write(&mut self, cache: &Cache, ino: InodeNo) -> bool {
+        cache.inode(ino).is_some_and(is_stream) && self.streams.insert(ino)
+    }
+
+    /// Takes the streams for which a job can start. The next write reports any other one again.
+    pub(crate) fn take_streams(&mut self, cache: &Cache) -> Vec<InodeNo> {
+        let streams = std::mem::take(&mut self.streams).into_iter();
+        streams.filter(|ino| self.can_start(cache, *ino) && is_stream(&cache[*ino])).collect()
     }
 
     pub(super) fn dequeue(&mut self, cached: &mut CachedInode) {

@@ -184,8 +184,8 @@ async fn alternating_appends_need_few_requests() {
 async fn listing_does_not_flush_a_large_file() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "dir").await;
-    a.file(dir, "large", &vec![7; 4 << 20]).await;
+    a.file(dir, "large", &vec![7; 3 << 20]).await;
     assert_eq!(b.names(ROOT).await, ["dir"]);
-    assert!(a.fs.stats().dirty_bytes >= 4 << 20);
+    assert!(a.fs.stats().dirty_bytes >= 3 << 20);
     close(volume, a, b).await;
 }

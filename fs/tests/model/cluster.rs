@@ -19,7 +19,7 @@ pub(crate) struct Cluster {
     locks: LocalLocks,
     seed: u64,
     /// Limits the bandwidth of the disk.
-    device: Option<Arc<Device>>,
+    pub(crate) device: Option<Arc<Device>>,
 }
 
 /// A mounted file system.

@@ -20,11 +20,13 @@ pub(crate) struct Device {
     bytes_per_second: u64,
     /// When all buffered writes will be on stable storage.
     idle_at: Mutex<Time>,
+    /// Added to the latency of each read.
+    pub(crate) read_delay: Mutex<Duration>,
 }
 
 impl Device {
     pub(crate) fn new(world: World, bytes_per_second: u64) -> Self {
-        Self { world, bytes_per_second, idle_at: Mutex::default() }
+        Self { world, bytes_per_second, idle_at: Mutex::default(), read_delay: Mutex::default() }
     }
 
     fn transfer_time(&self, bytes: u64) -> Duration {
@@ -46,7 +48,8 @@ pub(crate) struct SlowDisk {
 #[async_trait]
 impl VirtualDisk for SlowDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
-        self.device.reply_at(Time::ZERO).await;
+        let delay = *self.device.read_delay.lock();
+        self.device.reply_at(self.device.world.clock.now() + delay).await;
         self.disk.read(at, length).await
     }
 

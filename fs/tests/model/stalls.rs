@@ -70,6 +70,42 @@ fn rewriting_a_large_file_does_not_stall() {
     });
 }
 
+#[test]
+fn growing_file_is_written_back_early() {
+    simulate(|world| async move {
+        let cluster = Cluster::slow(world.clone(), 1000 * MIB).await;
+        let fs = cluster.mount_configured("a", Config::default()).await.fs;
+        let watch = Stopwatch { world: world.clone(), limit: STALL_LIMIT };
+        let (small, large) = (watch.create(&fs, "small").await, watch.create(&fs, "large").await);
+        watch.fill(&fs, small, 1, 1).await;
+        watch.fill(&fs, large, 4, 1).await;
+        world.clock.sleep(STALL_LIMIT).await;
+        assert_eq!(fs.stats().dirty_bytes / MIB, 1);
+    });
+}
+
+#[test]
+fn read_ahead_covers_a_long_latency() {
+    const DELAY: Duration = Duration::from_millis(30);
+    simulate(|world| async move {
+        let cluster = Cluster::slow(world.clone(), 1000 * MIB).await;
+        let writer = cluster.mount_configured("a", Config::default()).await.fs;
+        let watch = Stopwatch { world: world.clone(), limit: STALL_LIMIT };
+        let ino = watch.create(&writer, "large").await;
+        watch.fill(&writer, ino, 128, 1).await;
+        writer.close().await.unwrap();
+        *cluster.device.as_ref().unwrap().read_delay.lock() = DELAY;
+        let reader = cluster.mount_configured("b", Config::default()).await.fs;
+        let began = world.clock.now();
+        for index in 0..128 {
+            watch.time("read", reader.read(ino, index * MIB, MIB)).await;
+        }
+        // A window of 8 MiB would need at least 15 round trips.
+        let took = world.clock.now().since(began);
+        assert!(took < 10 * DELAY, "{took:?}");
+    });
+}
+
 /// Writes `ino` from start to end again and again, until `stop` is set.
 async fn keep_writing(watch: &Stopwatch, fs: &Fs, ino: InodeNo, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
