@@ -5,7 +5,6 @@ mod dispatch;
 
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::SystemTime};
 
-use bytes::Bytes;
 use fuser::{
     FileHandle, INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, ReplyAttr, ReplyCreate,
     ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen,
@@ -263,7 +262,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         self.runner.readers().before_copy(data.len());
         // Copy the data, because the event loop reuses its buffer for the next request.
-        let (bytes, written) = (Bytes::copy_from_slice(data), Written(data.len() as u32));
+        let (bytes, written) = (world::buffer::concatenate(&[data]), Written(data.len() as u32));
         let (options, process) = (write_options_in(write_flags, flags.0), process(request));
         self.run(Op::Write, ino.0, request, reply, |fs| async move {
             fs.write_by(Ino(ino.0), handle.0, offset, bytes, options, process).await?;

@@ -2,6 +2,16 @@
 
 use std::time::Duration;
 
+/// With two threads, one reads requests while the other copies a large one.
+const MIN_THREADS: usize = 2;
+/// Each thread has its own request buffer, and all share the kernel's queue.
+const MAX_THREADS: usize = 16;
+
+/// The default number of event-loop threads on a machine with `cores` cores.
+fn threads_for(cores: usize) -> usize {
+    cores.clamp(MIN_THREADS, MAX_THREADS)
+}
+
 /// Mount options.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -17,7 +27,7 @@ pub struct Options {
     pub without: Vec<Restriction>,
     /// Allow a mount point that is not empty, or on which another file system is mounted.
     pub hide: bool,
-    /// The number of event-loop threads.
+    /// The number of event-loop threads. By default one for each core, from 2 to 16.
     pub threads: usize,
     /// The request timeout. A request that is still pending then fails with `EIO`.
     pub answer_within: Duration,
@@ -34,7 +44,7 @@ impl Default for Options {
             synchronous: false,
             without: Vec::new(),
             hide: false,
-            threads: 2,
+            threads: threads_for(std::thread::available_parallelism().map_or(1, usize::from)),
             answer_within: Duration::from_secs(120),
             read_ahead: 1 << 20,
         }
@@ -72,4 +82,14 @@ pub struct ExtraOptions {
     pub log_slower_than: Option<Duration>,
     /// The directory to mount instead of [`Ino::ROOT`](crate::Ino::ROOT).
     pub root: Option<crate::Ino>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threads_follow_the_cores() {
+        assert_eq!([1, 2, 8, 128].map(threads_for), [2, 2, 8, 16]);
+    }
 }

@@ -104,6 +104,22 @@ fn is_mounted(path: &Path) -> bool {
 }
 
 #[test]
+fn many_threads_serve_and_unmount() {
+    let Some(mount) = Mount::with(&Options { threads: 16, ..Options::default() }) else { return };
+    std::thread::scope(|scope| {
+        for byte in 0..8 {
+            let path = mount.path(&byte.to_string());
+            scope.spawn(move || {
+                let content = vec![byte; 1 << 20];
+                fs::write(&path, &content).unwrap();
+                assert!(fs::read(&path).unwrap() == content);
+            });
+        }
+    });
+    mount.unmount().unwrap();
+}
+
+#[test]
 fn basic_operations_and_clean_unmount() {
     let Some(mount) = Mount::new() else { return };
     let shown = fuse::mounted(mount.dir.path()).unwrap().unwrap();
