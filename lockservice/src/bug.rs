@@ -114,6 +114,11 @@ world::seeded_bugs! {
         ),
     }
     test_only {
+        RecoveredUnderLoan(
+            "recovered-under-loan",
+            "a replaced session's locks are released while its replies are still in use",
+            Test("replaced_lender_keeps_its_locks_for_a_term")
+        ),
         RecovererOfOtherVolume(
             "recoverer-of-other-volume",
             "a client of another volume recovers a session, and replays no journal",

@@ -17,6 +17,7 @@ pub mod machine;
 #[cfg(test)]
 mod machine_tests;
 mod recovery;
+mod relay;
 mod sessions;
 mod tasks;
 
@@ -33,6 +34,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -48,6 +50,7 @@ use crate::{
         message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
         namespace::Namespace,
+        relay::{Recipient, RelayError},
         service::Service,
     },
     registry::{Registry, Store},
@@ -123,6 +126,7 @@ struct Shared {
     renew: Notify,
     /// One link per shard, indexed by shard number.
     links: Mutex<Vec<Arc<ShardLink>>>,
+    relay: Mutex<relay::RelayLink>,
     tasks: Mutex<Vec<Task>>,
     /// Wakes callers that wait for the machine's state to change.
     changed: Notify,
@@ -248,6 +252,7 @@ impl Clerk {
             report: Mutex::default(),
             renew: Notify::new(),
             links: Mutex::default(),
+            relay: Mutex::default(),
             tasks: Mutex::default(),
             changed: Notify::new(),
             attached: watch::Sender::new(None),
@@ -270,7 +275,12 @@ impl Clerk {
     /// never to a [read-only](SessionId::is_read_only) session.
     pub fn attach(&self, holder: Arc<dyn Holder>, recoverer: Option<Arc<dyn Recoverer>>) {
         let able = recoverer.is_some() && !self.shared.session.is_read_only();
+        let uses_relay = holder.uses_relay();
         self.shared.attached.send_replace(Some(Attached { holder, recoverer }));
+        if uses_relay {
+            let task = self.shared.world.spawn("lock-relay", relay::run(Arc::clone(&self.shared)));
+            self.shared.tasks.lock().push(task);
+        }
         if able {
             let effects = self.shared.state.lock().machine.enable_recovery();
             self.shared.run(effects);
@@ -541,6 +551,15 @@ impl Locks for Clerk {
 
     async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error> {
         self.shared.sessions_without(self.shared.namespace.translate(name)).await
+    }
+
+    async fn call_peer(
+        &self,
+        to: Recipient,
+        request: Bytes,
+        deadline: Time,
+    ) -> Result<(SessionId, Bytes), RelayError> {
+        self.shared.call_peer(to, request, deadline).await
     }
 
     fn report(&self, stats: String) {

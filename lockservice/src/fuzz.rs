@@ -23,6 +23,11 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| converted(input, convert::decode_event),
         samples: || vec![proto::Event::from(&crate::message::Event::Ended).encode_to_vec()],
     },
+    Decoder {
+        name: "relayed message",
+        decode: |input| converted(input, convert::relay::decode_envelope),
+        samples: || vec![proto::Relayed { kind: 4, id: 1, peer: 2, body: vec![3] }.encode_to_vec()],
+    },
     Decoder { name: "reply", decode: reply, samples: || vec![Reply::Done.encode()] },
 ];
 

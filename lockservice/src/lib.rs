@@ -41,6 +41,7 @@ pub use protocol::{
     message,
     name::{Grant, Held, Mode, Name, SessionId, Span},
     namespace::Namespace,
+    relay,
     remote::{self, Remote, adapter, adapter_with_volumes},
     router::{Member, Router},
     service::{self, Service},

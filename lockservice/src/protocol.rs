@@ -3,7 +3,7 @@
 //! Each group depends only on those before it:
 //!
 //! 1. `name`, `group`, `path`, `advisory`: value types.
-//! 2. `message`, `error`: requests, events, log commands and errors.
+//! 2. `message`, `relay`, `error`: requests, events, log commands and errors.
 //! 3. `store`, `service`: the traits of the registry and of the lock service.
 //! 4. `proto`, `convert`: generated protobuf code and validating conversions.
 //! 5. `access`: what each grant of a secured cluster may request.
@@ -19,6 +19,7 @@ pub(crate) mod name;
 pub(crate) mod namespace;
 pub(crate) mod path;
 pub(crate) mod proto;
+pub mod relay;
 pub mod remote;
 pub(crate) mod router;
 pub mod service;

@@ -11,6 +11,7 @@ mod monitoring;
 mod nodes;
 mod read_only;
 mod registry;
+mod relay;
 #[cfg(test)]
 mod tests;
 mod watchers;
@@ -43,6 +44,8 @@ use crate::{
             LockOp, LockRows, LocksToRecover, Opened, Renewal, Reply, Seq, SessionRow,
         },
         name::{Grant, Name, SessionId},
+        namespace::Namespace,
+        relay::Relay,
         service::{Events, Service},
     },
     server::{engine::Engine, watchers::Watchers},
@@ -95,6 +98,7 @@ pub struct Server {
     request_counts: Vec<AtomicU64>,
     read_only_locks: OnceLock<ReadOnlyLocks>,
     revoked_nodes: Mutex<BTreeSet<u64>>,
+    relays: Arc<Mutex<relay::Relays>>,
     /// The time to commit each batch of lock requests.
     request_durations: Histogram,
     /// The sessions that this server has ended because their lease expired.
@@ -147,6 +151,7 @@ impl Server {
             request_counts: LockGroup::all().map(|_| AtomicU64::new(0)).collect(),
             read_only_locks: OnceLock::new(),
             revoked_nodes: Mutex::default(),
+            relays: Arc::default(),
             request_durations: Histogram::default(),
             expirations: Counter::default(),
         });
@@ -163,6 +168,7 @@ impl Server {
         self.peers.lock().end();
         let mut inner = self.inner.lock();
         inner.streams.clear();
+        *self.relays.lock() = relay::Relays::default();
         self.engine.look(&mut |table| inner.watchers.clear(table.tree_mut()));
     }
 
@@ -199,6 +205,7 @@ impl Server {
             self.request_counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
             // Even if this replica leads again, it produced no events for the terms in between.
             self.end_streams(&mut inner);
+            *self.relays.lock() = relay::Relays::default();
         }
         self.flush_events(&mut inner);
         if !is_tick || term.is_none() {
@@ -214,6 +221,7 @@ impl Server {
             // Only the home shard tracks leases.
             return;
         }
+        self.relays.lock().sweep(&live);
         for session in inner.leases.sweep(now, self.config.lease, &live) {
             self.world.spawn("lock-expire", Arc::clone(self).expire(session));
         }
@@ -227,6 +235,7 @@ impl Server {
         let deadline = self.world.clock.now() + self.config.lease;
         if self.propose(Command::Expire(session), deadline).await.is_ok() {
             self.expirations.add(1);
+            self.relays.lock().on_lease_expired(session);
         }
     }
 
@@ -318,6 +327,22 @@ impl Server {
         }
     }
 
+    /// Lets exclusive holders flush while a batch commits. A holder may give up a lock at any time,
+    /// and ignores the second revocation, which follows in log order.
+    fn revoke_early(&self, batch: (SessionId, Seq), ops: &[LockOp]) {
+        let mut inner = self.inner.lock();
+        let revocations = self.look(|table| table.expected_revocations(batch, ops));
+        if !revocations.is_empty() {
+            // A revocation must not overtake the grant.
+            self.flush_events(&mut inner);
+        }
+        for (holder, event) in revocations {
+            if let Some(stream) = inner.streams.get(&holder) {
+                let _ = stream.try_send(vec![event]);
+            }
+        }
+    }
+
     async fn propose(&self, command: Command, deadline: Time) -> Result<Reply, Error> {
         let reply = self.engine.propose(command, deadline).await?;
         self.flush_events(&mut self.inner.lock());
@@ -379,7 +404,9 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<(), Error> {
         self.count_requests(asks)?;
-        let command = Command::Batch { session, seq, asks: self.admit(session, asks)? };
+        let asks = self.admit(session, asks)?;
+        self.revoke_early((session, seq), &asks);
+        let command = Command::Batch { session, seq, asks };
         let started = self.world.clock.now();
         self.propose(command, deadline).await?;
         self.request_durations.record(self.world.clock.now().since(started));
@@ -458,9 +485,11 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<(), Error> {
         let client = self.client_of(dead);
+        self.wait_for_relayed_replies(dead).await?;
         if self.propose(Command::Recovered { dead, by, seen }, deadline).await? == Reply::Refused {
             return Err(Error::Protocol(format!("{by:?} is not the recoverer of {dead:?}")));
         }
+        self.relays.lock().on_recovered(dead);
         monitoring::log_session(dead, client, "dead client was recovered; its locks are free");
         Ok(())
     }
@@ -496,6 +525,15 @@ impl Service for Server {
         let waited = |place| inner.marks.waited(place, now);
         let held = |grant| inner.marks.held(grant, now);
         Ok(self.look(|table| table.list_locks(&waited, &held)))
+    }
+
+    async fn relay(
+        &self,
+        session: SessionId,
+        namespace: Namespace,
+        deadline: Time,
+    ) -> Result<Relay, Error> {
+        self.open_relay(session, namespace, deadline).await
     }
 
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {

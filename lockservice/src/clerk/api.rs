@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use world::Time;
 
@@ -12,6 +13,7 @@ use crate::protocol::{
     error::Error,
     message::SessionRow,
     name::{Grant, Held, Mode, Name, SessionId, Span},
+    relay::{Recipient, RelayError},
 };
 
 /// Delays revocation of an acquired range until dropped, so that the operation that waited for the
@@ -95,6 +97,17 @@ pub trait Locks: Send + Sync {
         Err(Error::Protocol("this client cannot list sessions".to_owned()))
     }
 
+    /// Sends `request` to the [`Holder::answer`] of another session, at most once. Returns that
+    /// session and its reply. Both holders must [use the relay](Holder::uses_relay).
+    async fn call_peer(
+        &self,
+        _to: Recipient,
+        _request: Bytes,
+        _deadline: Time,
+    ) -> Result<(SessionId, Bytes), RelayError> {
+        Err(RelayError::Unreachable)
+    }
+
     /// Sets the stats (a small JSON object) that the next renewal sends for `plumeria status`.
     fn report(&self, stats: String);
 
@@ -125,6 +138,16 @@ pub trait Holder: Send + Sync {
     /// Called when the lease expires or the service ends the session. Cached state is then invalid,
     /// and dirty state cannot be written.
     fn expired(&self);
+
+    /// Whether the holder exchanges requests with other sessions; see [`crate::relay`].
+    fn uses_relay(&self) -> bool {
+        false
+    }
+
+    /// Answers a request of the session `from`. With `None`, the request times out.
+    async fn answer(&self, _from: SessionId, _request: Bytes) -> Option<Bytes> {
+        None
+    }
 }
 
 /// Recovers dead sessions.

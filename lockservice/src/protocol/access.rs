@@ -41,7 +41,7 @@ pub fn rules() -> Rules {
     let session = ["OpenSession", "Listen", "Renew", "CloseSession"];
     Rules::new()
         .allow(LOCKS, &session, Rule::AnyOf(SESSION_HOLDERS))
-        .allow(LOCKS, &["Request"], Rule::AnyOf(READERS))
+        .allow(LOCKS, &["Request", "Relay"], Rule::AnyOf(READERS))
         .allow(LOCKS, &["TellRecovered", "TellEstate"], Rule::AnyOf(WRITERS))
         .allow(LOCKS, &["ListSessions", "ListLocks", "ListGroups", "ListLoad"], Rule::AnyNode)
         .allow(LOCKS, &["Direct"], Rule::AnyOf(OPERATORS))
@@ -122,6 +122,16 @@ pub(crate) fn session_owner(
 pub(crate) fn check_session<T>(request: &Request<T>, session: u64) -> Result<(), Denied> {
     let Some(principal) = wire::principal(request) else { return Ok(()) };
     rights::require_session(&principal, session).map(drop)
+}
+
+/// Checks that `principal` owns `session` and may read the volume, whose data a relay carries.
+pub(crate) fn check_relay(
+    principal: &Principal,
+    (session, namespace): (u64, Namespace),
+    names: &VolumeNames,
+) -> Result<(), Denied> {
+    rights::require_session(principal, session)?;
+    access_in(principal, namespace, names).map(drop)
 }
 
 /// An operator may request a move. Only coordinators execute its steps.

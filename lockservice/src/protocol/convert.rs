@@ -6,6 +6,7 @@
 mod advisory;
 pub(crate) mod groups;
 pub(crate) mod registry;
+pub(crate) mod relay;
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! The lock service over gRPC: the client stub ([`Remote`]) and the server side ([`adapter`]).
 
 pub(crate) mod registry;
+mod relay;
 
 use std::sync::Arc;
 
@@ -28,11 +29,13 @@ use crate::protocol::{
         LocksToRecover, Opened, Renewal, Seq, SessionRow,
     },
     name::{Grant, Name, SessionId},
+    namespace::Namespace,
     proto::{
         self,
         lock_service_client::LockServiceClient,
         lock_service_server::{LockService, LockServiceServer},
     },
+    relay::Relay,
     service::{Events, Service},
 };
 
@@ -278,6 +281,15 @@ impl Service for Remote {
         decode_lock_rows(rows).map_err(invalid_reply)
     }
 
+    async fn relay(
+        &self,
+        session: SessionId,
+        namespace: Namespace,
+        deadline: Time,
+    ) -> Result<Relay, Error> {
+        self.open_relay(session, namespace, deadline).await
+    }
+
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {
         Some(self.at(shard))
     }
@@ -473,6 +485,15 @@ impl LockService for Adapter {
         let rows = self.shard(request.into_inner().shard)?.locks(self.deadline()).await;
         let rows = rows.map_err(|error| to_status(&error))?;
         Ok(Response::new((&rows).into()))
+    }
+
+    type RelayStream = BoxStream<'static, Result<proto::Relayed, Status>>;
+
+    async fn relay(
+        &self,
+        request: Request<tonic::Streaming<proto::Relayed>>,
+    ) -> RpcResult<Self::RelayStream> {
+        self.serve_relay(request).await.map(Response::new)
     }
 
     async fn list_groups(&self, _: Request<proto::Question>) -> RpcResult<proto::Assignment> {

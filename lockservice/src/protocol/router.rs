@@ -19,6 +19,8 @@ use crate::protocol::{
         registry::{Op, OpResults, Query, QueryResults, Revision, WatchSpec},
     },
     name::{Grant, Name, SessionId},
+    namespace::Namespace,
+    relay::Relay,
     service::{Events, Service},
     store::{Store, WatchBatches},
 };
@@ -270,6 +272,21 @@ impl Service for Router {
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
         self.call_leader(deadline, |member, until| async move { member.locks(until).await }).await
+    }
+
+    async fn relay(
+        &self,
+        session: SessionId,
+        namespace: Namespace,
+        deadline: Time,
+    ) -> Result<Relay, Error> {
+        let (at, Relay { sender, incoming }) = self
+            .find_leader_and_call(deadline, |member, until| async move {
+                member.relay(session, namespace, until).await
+            })
+            .await?;
+        let incoming = incoming.take_until(Box::pin(self.leader_changed(at))).boxed();
+        Ok(Relay { sender, incoming })
     }
 
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {

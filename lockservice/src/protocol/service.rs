@@ -15,6 +15,8 @@ use crate::protocol::{
         LocksToRecover, Opened, Renewal, Seq, SessionRow,
     },
     name::{Grant, Name, SessionId},
+    namespace::Namespace,
+    relay::Relay,
     store::Store,
 };
 
@@ -80,6 +82,12 @@ pub trait Service: Store {
 
     /// Lists the holders and waiters.
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error>;
+
+    /// Opens the session's [relay](crate::relay) stream, replacing any previous one. Fails with
+    /// [`Error::Protocol`] if the service does not relay.
+    async fn relay(&self, _: SessionId, _: Namespace, _: Time) -> Result<Relay, Error> {
+        Err(Error::Protocol("this service relays no messages".to_owned()))
+    }
 
     // The remaining methods are for services with several shards. Shards other than home serve only
     // these, `request` and `listen`. A single-shard implementation can keep the defaults.

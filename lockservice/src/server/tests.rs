@@ -18,6 +18,7 @@ use crate::{
 
 mod announce;
 mod owners;
+mod relay;
 
 const LEASE: Duration = Duration::from_secs(30);
 

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     bug::{self, Bug},
     protocol::{
-        message::{Acquire, Event, LockOp, Owner, Ticket},
+        message::{Acquire, Event, LockOp, Owner, Seq, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
     },
 };
@@ -44,6 +44,36 @@ fn keep(mode: Mode) -> Option<Mode> {
 }
 
 impl Table {
+    /// The session that holds `name` exclusively, live or dead.
+    pub(crate) fn exclusive_holder(&self, name: Name) -> Option<SessionId> {
+        match self.pieces.overlaps(Span::one(name)).next()? {
+            (_, Hold::Exclusive(holder, _)) => Some(*holder),
+            (_, Hold::Shared(_)) => None,
+        }
+    }
+
+    /// The revocations of exclusive locks that a batch will cause once it is applied. A repeated
+    /// batch causes none.
+    pub(crate) fn expected_revocations(
+        &self,
+        (session, seq): (SessionId, Seq),
+        ops: &[LockOp],
+    ) -> Vec<(SessionId, Event)> {
+        let is_new = self.sessions.get(&session).is_some_and(|row| row.seq < seq);
+        let mut revocations = Vec::new();
+        for op in ops.iter().filter(|_| is_new && self.is_live(session)) {
+            let LockOp::Acquire(Acquire { need, mode, wait: true, .. }) = op else { continue };
+            for (span, hold) in self.pieces.overlaps(*need) {
+                if let Hold::Exclusive(holder, _) = hold
+                    && *holder != session
+                {
+                    revocations.push((*holder, Event::Revoke { span, keep: keep(*mode) }));
+                }
+            }
+        }
+        revocations
+    }
+
     /// Applies one operation. Appends released spans to `freed`, for a later
     /// [`Table::grant_waiters`].
     pub(super) fn apply_op(&mut self, session: SessionId, op: LockOp, freed: &mut Vec<Span>) {

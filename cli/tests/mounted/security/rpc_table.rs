@@ -32,6 +32,7 @@ fn empty() -> Message {
 
 fn lock_rows(own: u64, foreign: u64) -> Vec<Row> {
     let session = |id| Message::number(1, id);
+    let start_relay = |id| Message::number(1, 1).and(Message::number(3, id));
     let recovered_by = |id| session(5).and(Message::number(2, id));
     let group_command = |field| Message::nested(1, Message::nested(field, empty()));
     let (move_group, end_sessions) = (group_command(2), group_command(4));
@@ -44,6 +45,8 @@ fn lock_rows(own: u64, foreign: u64) -> Vec<Row> {
         (LOCKS, "OpenSession", empty(), SESSION_HOLDERS),
         (LOCKS, "Request", session(own), READERS),
         (LOCKS, "Request foreign", session(foreign), NOBODY),
+        (LOCKS, "Relay", start_relay(own), READERS),
+        (LOCKS, "Relay foreign", start_relay(foreign), NOBODY),
         (LOCKS, "Listen", session(own), SESSION_HOLDERS),
         (LOCKS, "Listen foreign", session(foreign), NOBODY),
         (LOCKS, "Renew", session(own), SESSION_HOLDERS),

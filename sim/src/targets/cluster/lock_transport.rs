@@ -6,18 +6,19 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream::BoxStream};
 use lockservice::{
-    Error, Grant, SessionId,
+    Error, Grant, Namespace, SessionId,
     message::{Assignment, Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
+    relay::Relay,
     service::{Events, Service},
 };
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use world::Time;
+use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use world::{Time, World};
 
-use crate::targets::blocks::net::ServiceConnection;
+use crate::targets::blocks::net::{NodeAddr, ServiceConnection};
 
 /// How long a stream can stall before its connection is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) type LockConnection = ServiceConnection<dyn Service>;
 
 impl LockConnection {
-    async fn relay<R: Send + 'static, F>(
+    async fn call<R: Send + 'static, F>(
         &self,
         deadline: Time,
         call: impl FnOnce(Arc<dyn Service>, Time) -> F + Send,
@@ -38,27 +39,34 @@ impl LockConnection {
     }
 
     /// Forwards a stream from the coordinator to the client.
-    fn forward<T: Send + 'static>(
-        &self,
-        mut events: futures_util::stream::BoxStream<'static, T>,
-    ) -> futures_util::stream::BoxStream<'static, T> {
-        let (sender, receiver) = mpsc::channel(64);
-        let (net, local, from) = (self.net.clone(), self.local, self.remote);
+    fn forward<T: Send + 'static>(&self, items: BoxStream<'static, T>) -> BoxStream<'static, T> {
         let Some((remote_world, _)) = self.service_slot.lock().clone() else {
             return futures_util::stream::empty().boxed();
         };
-        let world = remote_world.clone();
-        remote_world.spawn("stream", async move {
-            while let Some(event) = events.next().await {
-                let began = world.clock.now();
+        self.transmit(&remote_world, (self.remote, self.local), items)
+    }
+
+    /// Carries a stream over the network. `world` is the sender's machine.
+    fn transmit<T: Send + 'static>(
+        &self,
+        world: &World,
+        (from, to): (NodeAddr, NodeAddr),
+        mut items: BoxStream<'static, T>,
+    ) -> BoxStream<'static, T> {
+        let (sender, receiver) = mpsc::channel(64);
+        let (net, task_world) = (self.net.clone(), world.clone());
+        world.spawn("stream", async move {
+            let clock = &task_world.clock;
+            while let Some(item) = items.next().await {
+                let began = clock.now();
                 // Retransmit a lost item, as TCP would.
-                while !net.transmit(&world, from, local).await {
-                    if world.clock.now().since(began) > STALL_TIMEOUT || sender.is_closed() {
+                while !net.transmit(&task_world, from, to).await {
+                    if clock.now().since(began) > STALL_TIMEOUT || sender.is_closed() {
                         return;
                     }
-                    world.clock.sleep(Duration::from_millis(50)).await;
+                    clock.sleep(Duration::from_millis(50)).await;
                 }
-                if sender.send(event).await.is_err() {
+                if sender.send(item).await.is_err() {
                     return;
                 }
             }
@@ -77,7 +85,7 @@ impl Store for LockConnection {
         deadline: Time,
     ) -> Result<OpResults, Error> {
         let ops = ops.to_vec();
-        self.relay(deadline, move |service_slot, until| async move {
+        self.call(deadline, move |service_slot, until| async move {
             service_slot.change(session, seq, &ops, until).await
         })
         .await
@@ -90,14 +98,14 @@ impl Store for LockConnection {
         deadline: Time,
     ) -> Result<QueryResults, Error> {
         let questions = questions.to_vec();
-        self.relay(deadline, move |service_slot, until| async move {
+        self.call(deadline, move |service_slot, until| async move {
             service_slot.read(&questions, seen, until).await
         })
         .await
     }
 
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
-        self.relay(deadline, |service_slot, until| async move { service_slot.sync(until).await })
+        self.call(deadline, |service_slot, until| async move { service_slot.sync(until).await })
             .await
     }
 
@@ -108,7 +116,7 @@ impl Store for LockConnection {
         deadline: Time,
     ) -> Result<WatchBatches, Error> {
         let batches = self
-            .relay(deadline, move |service_slot, until| async move {
+            .call(deadline, move |service_slot, until| async move {
                 service_slot.watch(watching, seen, until).await
             })
             .await?;
@@ -119,7 +127,7 @@ impl Store for LockConnection {
 #[async_trait]
 impl Service for LockConnection {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        self.relay(deadline, move |service_slot, until| async move {
+        self.call(deadline, move |service_slot, until| async move {
             service_slot.open(client, replace, until).await
         })
         .await
@@ -133,19 +141,42 @@ impl Service for LockConnection {
         deadline: Time,
     ) -> Result<(), Error> {
         let ops = ops.to_vec();
-        self.relay(deadline, move |service_slot, until| async move {
+        self.call(deadline, move |service_slot, until| async move {
             service_slot.request(session, seq, &ops, until).await
         })
         .await
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
-        let events: futures_util::stream::BoxStream<'static, Vec<Event>> = self
-            .relay(deadline, move |service_slot, until| async move {
+        let events: BoxStream<'static, Vec<Event>> = self
+            .call(deadline, move |service_slot, until| async move {
                 service_slot.listen(session, until).await
             })
             .await?;
         Ok(self.forward(events))
+    }
+
+    async fn relay(
+        &self,
+        session: SessionId,
+        namespace: Namespace,
+        deadline: Time,
+    ) -> Result<Relay, Error> {
+        let Relay { sender, incoming } = self
+            .call(deadline, move |service_slot, until| async move {
+                service_slot.relay(session, namespace, until).await
+            })
+            .await?;
+        let (queue, queued) = mpsc::unbounded_channel();
+        let queued = UnboundedReceiverStream::new(queued).boxed();
+        let receive = self.transmit(&self.world, (self.local, self.remote), queued);
+        let receive = receive.for_each(move |envelope| {
+            sender(envelope);
+            std::future::ready(())
+        });
+        // As over gRPC, the coordinator receives for as long as it sends.
+        let incoming = self.forward(incoming.take_until(Box::pin(receive)).boxed());
+        Ok(Relay { sender: Arc::new(move |envelope| drop(queue.send(envelope))), incoming })
     }
 
     async fn renew(
@@ -154,14 +185,14 @@ impl Service for LockConnection {
         renewal: Renewal,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.relay(deadline, move |service_slot, until| async move {
+        self.call(deadline, move |service_slot, until| async move {
             service_slot.renew(session, renewal, until).await
         })
         .await
     }
 
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
-        self.relay(deadline, move |service_slot, until| async move {
+        self.call(deadline, move |service_slot, until| async move {
             service_slot.close(session, until).await
         })
         .await
@@ -174,27 +205,24 @@ impl Service for LockConnection {
         seen: Grant,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.relay(deadline, move |service_slot, until| async move {
+        self.call(deadline, move |service_slot, until| async move {
             service_slot.recovered(dead, by, seen, until).await
         })
         .await
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.relay(
-            deadline,
-            |service_slot, until| async move { service_slot.sessions(until).await },
-        )
-        .await
+        self.call(deadline, |service_slot, until| async move { service_slot.sessions(until).await })
+            .await
     }
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
-        self.relay(deadline, |service_slot, until| async move { service_slot.locks(until).await })
+        self.call(deadline, |service_slot, until| async move { service_slot.locks(until).await })
             .await
     }
 
     async fn groups(&self, deadline: Time) -> Result<Assignment, Error> {
-        self.relay(deadline, |service_slot, until| async move { service_slot.groups(until).await })
+        self.call(deadline, |service_slot, until| async move { service_slot.groups(until).await })
             .await
     }
 }

@@ -1,0 +1,197 @@
+//! Forwards requests between sessions, and keeps the locks of a dead session until no other session
+//! can still rely on its replies.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use futures_util::StreamExt;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use wire::Version;
+use world::{Time, World};
+
+use super::{Server, engine::Engine};
+use crate::{
+    bug::{self, Bug},
+    protocol::{
+        error::Error,
+        message::Client,
+        name::{Name, SessionId},
+        namespace::Namespace,
+        relay::{Envelope, MAX_REPLY_LIFETIME, Recipient, Relay, RelayError},
+    },
+};
+
+/// The version from which on every coordinator delays recoveries for relayed replies.
+const RELAY_VERSION: Version = Version(5);
+/// The most unsent messages for one session.
+const MAX_BACKLOG: usize = 256;
+/// The timeout for confirming that a session has ended.
+const CONFIRM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// The relay streams of one leader's term.
+#[derive(Default)]
+pub(super) struct Relays {
+    routes: BTreeMap<SessionId, Route>,
+    /// When the locks of each dead session may be released.
+    recovery_times: BTreeMap<SessionId, Time>,
+}
+
+struct Route {
+    namespace: Namespace,
+    queue: mpsc::Sender<Envelope>,
+}
+
+impl Relays {
+    /// Ends the streams whose client has gone or whose session is not among the sorted `live`.
+    pub(super) fn sweep(&mut self, live: &[SessionId]) {
+        let is_live = |session: &SessionId| live.binary_search(session).is_ok();
+        self.routes.retain(|session, route| is_live(session) && !route.queue.is_closed());
+    }
+
+    /// Records that the lease of `session` has run out. No reply outlives its sender's lease.
+    pub(super) fn on_lease_expired(&mut self, session: SessionId) {
+        self.recovery_times.insert(session, Time::ZERO);
+    }
+
+    /// When the locks of `dead` may be released. A session that was replaced, or that ended under
+    /// another leader, may have replied a moment ago.
+    fn recovery_time(&mut self, dead: SessionId, now: Time) -> Time {
+        if bug::is_enabled(Bug::RecoveredUnderLoan) {
+            return now;
+        }
+        // The tenth covers the drift between the clocks.
+        *self.recovery_times.entry(dead).or_insert(now + MAX_REPLY_LIFETIME * 11 / 10)
+    }
+
+    pub(super) fn on_recovered(&mut self, dead: SessionId) {
+        self.recovery_times.remove(&dead);
+    }
+}
+
+/// Forwards the messages of one session.
+struct Forwarder {
+    world: World,
+    engine: Arc<dyn Engine>,
+    /// The other shards. Their tables may lag, which only misdirects a request.
+    siblings: Vec<Weak<Server>>,
+    relays: Arc<Mutex<Relays>>,
+    session: SessionId,
+    namespace: Namespace,
+}
+
+impl Forwarder {
+    fn forward(self: &Arc<Self>, envelope: Envelope) {
+        if !self.relays.lock().routes.contains_key(&self.session) {
+            return;
+        }
+        match envelope {
+            Envelope::Request { id, peer, body } => {
+                let to = match peer {
+                    Recipient::Holder(name) => self.holder(name),
+                    Recipient::Session(session) => Some(session),
+                };
+                let request =
+                    Envelope::Request { id, peer: Recipient::Session(self.session), body };
+                if to.is_some_and(|to| to != self.session && self.send(to, request)) {
+                    return;
+                }
+                match peer {
+                    Recipient::Session(to) if !self.is_live(to) => self.report_end(id, to),
+                    _ => self.fail(id, RelayError::Unreachable),
+                }
+            }
+            Envelope::Reply { id, peer, body } => {
+                self.send(peer, Envelope::Reply { id, peer: self.session, body });
+            }
+            Envelope::Failed { .. } => {}
+        }
+    }
+
+    fn send(&self, to: SessionId, envelope: Envelope) -> bool {
+        let relays = self.relays.lock();
+        let route = relays.routes.get(&to).filter(|route| route.namespace == self.namespace);
+        route.is_some_and(|route| route.queue.try_send(envelope).is_ok())
+    }
+
+    fn fail(&self, id: u64, error: RelayError) {
+        self.send(self.session, Envelope::Failed { id, error });
+    }
+
+    /// Reports that `ended` is not live, after a barrier: a deposed leader misses new sessions.
+    fn report_end(self: &Arc<Self>, id: u64, ended: SessionId) {
+        let (this, deadline) = (Arc::clone(self), self.world.clock.now() + CONFIRM_TIMEOUT);
+        self.world.spawn("lock-relay-confirm", async move {
+            let has_ended = this.engine.barrier(deadline).await.is_ok() && !this.is_live(ended);
+            this.fail(id, if has_ended { RelayError::Ended } else { RelayError::Unreachable });
+        });
+    }
+
+    fn is_live(&self, session: SessionId) -> bool {
+        let mut is_live = false;
+        self.engine.look(&mut |table| is_live = table.is_live(session));
+        is_live
+    }
+
+    fn holder(&self, name: Name) -> Option<SessionId> {
+        let mut holder = None;
+        self.engine.look(&mut |table| holder = table.exclusive_holder(name));
+        let mut others = self.siblings.iter().filter_map(Weak::upgrade);
+        holder.or_else(|| others.find_map(|shard| shard.look(|it| it.exclusive_holder(name))))
+    }
+}
+
+impl Server {
+    /// Waits until no session can rely on a reply of `dead` any more.
+    pub(super) async fn wait_for_relayed_replies(&self, dead: SessionId) -> Result<(), Error> {
+        if self.engine.leading().is_none() {
+            return Err(Error::NotLeader { leader: None });
+        }
+        let now = self.world.clock.now();
+        let release_at = self.relays.lock().recovery_time(dead, now);
+        if release_at > now {
+            self.world.clock.sleep(release_at.since(now)).await;
+        }
+        Ok(())
+    }
+
+    /// See [`crate::Service::relay`].
+    pub(super) async fn open_relay(
+        &self,
+        session: SessionId,
+        namespace: Namespace,
+        deadline: Time,
+    ) -> Result<Relay, Error> {
+        self.engine.barrier(deadline).await?;
+        if self.engine.version() < RELAY_VERSION {
+            return Err(Error::Protocol("not all coordinators are upgraded".to_owned()));
+        }
+        // `poll_table` ends the streams under the same mutex when the term changes.
+        let inner = self.inner.lock();
+        if inner.term.is_none() || inner.term != self.engine.leading() {
+            return Err(Error::NotLeader { leader: None });
+        }
+        let actual = self.look(|table| {
+            table.client(session).filter(|_| table.is_live(session)).map(Client::namespace)
+        });
+        if actual.ok_or(Error::Expired)? != namespace {
+            return Err(Error::Denied("the session belongs to another volume".to_owned()));
+        }
+        let (queue, queued) = mpsc::channel(MAX_BACKLOG);
+        self.relays.lock().routes.insert(session, Route { namespace, queue });
+        let siblings = self.siblings.get().into_iter().flatten().skip(1).cloned().collect();
+        let forwarder = Arc::new(Forwarder {
+            world: self.world.clone(),
+            engine: Arc::clone(&self.engine),
+            siblings,
+            relays: Arc::clone(&self.relays),
+            session,
+            namespace,
+        });
+        let sender = Arc::new(move |envelope| forwarder.forward(envelope));
+        Ok(Relay { sender, incoming: ReceiverStream::new(queued).boxed() })
+    }
+}
