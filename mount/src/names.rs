@@ -27,6 +27,9 @@ pub(crate) const REPLY_DELAY: Duration = Duration::from_millis(100);
 const RETENTION: Duration = Duration::from_secs(2);
 /// How long a directory caches no names after another mount changed a cached one.
 const CONTENTION_PERIOD: Duration = Duration::from_secs(10);
+/// After two revocations within this time, a directory caches no further names of files for as long.
+/// Each revocation makes the mount verify all cached names.
+const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the memory of the records. Names of directories may use as many again.
 const MAX_RECORDS: usize = 100_000;
@@ -81,6 +84,7 @@ struct Directory {
     /// The latest change through this mount.
     modified: Option<Time>,
     contended_until: Time,
+    busy_until: Time,
     /// Serializes verifications, so that a blocked directory occupies one notifier thread.
     verification: Arc<tokio::sync::Mutex<()>>,
 }
@@ -120,7 +124,8 @@ impl Names {
         // Every path walk needs the names of directories, so a scan of files must not displace
         // them.
         let limit = if reply.target.is_directory() { 2 * MAX_RECORDS } else { MAX_RECORDS };
-        if lifetime.is_zero() || self.records >= limit {
+        let is_busy = now < directory.busy_until && !reply.target.is_directory();
+        if lifetime.is_zero() || is_busy || self.records >= limit {
             return Duration::ZERO;
         }
         directory.names.insert(reply.name.into(), record);
@@ -173,7 +178,9 @@ impl Names {
         self.sweep(now);
         self.revision += 1;
         let directory = self.directories.entry(directory.0).or_default();
-        directory.revoked = Some(now);
+        if directory.revoked.replace(now).is_some_and(|last| now.since(last) < BUSY_PERIOD) {
+            directory.busy_until = now + BUSY_PERIOD;
+        }
         directory.unverified = (!directory.names.is_empty()).then_some(self.revision);
         if now < directory.contended_until {
             directory.contended_until = now + CONTENTION_PERIOD;

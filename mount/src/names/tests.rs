@@ -45,6 +45,17 @@ fn reply_racing_revocation_is_not_cached() {
 }
 
 #[test]
+fn often_revoked_directory_caches_only_subdirectories() {
+    let mut names = Names::default();
+    names.revoked(DIR, at(10));
+    names.revoked(DIR, at(20));
+    assert_eq!(look_up(&mut names, b"file", 30), Duration::ZERO);
+    let target = Target::Inode(OTHER, Kind::Directory);
+    assert_eq!(names.record(Reply { target, ..reply(b"dir", 30) }, at(30)), MAX_LIFETIME);
+    assert_eq!(look_up(&mut names, b"file", 220), MAX_LIFETIME);
+}
+
+#[test]
 fn revocation_restarts_verification() {
     let mut names = Names::default();
     look_up(&mut names, b"a", 0);
@@ -58,7 +69,7 @@ fn revocation_restarts_verification() {
     let mut snapshot = names.snapshot(DIR).unwrap();
     snapshot.names.clear();
     names.verified(DIR, &snapshot, at(5));
-    assert_eq!(look_up(&mut names, b"b", 6), MAX_LIFETIME);
+    assert_eq!(look_up(&mut names, b"b", 300), MAX_LIFETIME);
 }
 
 #[test]
