@@ -89,6 +89,10 @@ pub(crate) struct Cache {
     /// The delay after which written file data is written back. Default: `"30s"`.
     #[serde(with = "duration")]
     pub(crate) data_after: Duration,
+    /// Whether mounts read each other's fresh changes from memory. Default: `true`. The default is
+    /// not written, because version 4 refuses unknown keys.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub(crate) loans: bool,
 }
 
 impl Default for Cache {
@@ -98,6 +102,7 @@ impl Default for Cache {
             mib: defaults.cache_bytes >> 20,
             log_after: defaults.log_push_after,
             data_after: defaults.data_push_after,
+            loans: true,
         }
     }
 }

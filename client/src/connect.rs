@@ -59,19 +59,27 @@ pub struct Connector {
     pub(crate) config: Config,
     pub(crate) hooks: Arc<dyn Hooks>,
     pub(crate) volume: VolumeRef,
+    uses_loans: bool,
 }
 
 impl Connector {
     /// A connector for the main volume, without hooks.
     #[must_use]
     pub fn new(world: World, cluster: Cluster, config: Config) -> Self {
-        Self { world, cluster, config, hooks: Arc::new(NoHooks), volume: VolumeRef::main() }
+        let (hooks, volume) = (Arc::new(NoHooks), VolumeRef::main());
+        Self { world, cluster, config, hooks, volume, uses_loans: true }
     }
 
     /// Calls `hooks` in every connection attempt, including reconnections.
     #[must_use]
     pub fn with_hooks(self, hooks: Arc<dyn Hooks>) -> Self {
         Self { hooks, ..self }
+    }
+
+    /// Sets whether the file system gives and takes loans; see [`Fs::disable_loans`].
+    #[must_use]
+    pub fn with_loans(self, uses_loans: bool) -> Self {
+        Self { uses_loans, ..self }
     }
 
     /// Works on `volume` instead.
@@ -138,6 +146,9 @@ impl Connector {
         let (clerk, disk, deadline) = abort_if_suspended(world, map, self.open_volume()).await?;
         let fs = Fs::new(world.clone(), disk.clone(), clerk.clone(), self.config.fs.clone());
         fs.show_snapshots(Arc::new(self.clone()));
+        if !self.uses_loans {
+            fs.disable_loans();
+        }
         let recovery = Recovery::new(world.clone(), disk.clone());
         let holder = self.hooks.wrap_holder(fs.clone());
         clerk.attach(holder, Some(self.hooks.wrap_recoverer(clerk.session(), recovery)));

@@ -82,6 +82,56 @@ world::seeded_bugs! {
             "an inline page is not cancelled when newer data is written to its extent",
             Test("overwritten_page_is_cancelled_once")
         ),
+        LoanOutlivesTerm(
+            "loan-outlives-term",
+            "a borrower uses a loan for longer than its term",
+            Simulation
+        ),
+        LoanAfterRecall(
+            "loan-after-recall",
+            "a loan is used although its recall arrived first",
+            Simulation
+        ),
+        ChangeWhileLent(
+            "change-while-lent",
+            "a lent inode is changed without a recall",
+            Simulation
+        ),
+        ReleaseWhileLent(
+            "release-while-lent",
+            "the lock of a lent inode is released without a recall",
+            Simulation
+        ),
+        RecallTimeoutEarly(
+            "recall-timeout-early",
+            "a lender gives up a recall before the term is over",
+            Simulation
+        ),
+        ChangeUnderLoan(
+            "change-under-loan",
+            "a change counts a loan as the exclusive lock",
+            Simulation
+        ),
+        SyncUnderLoan(
+            "sync-under-loan",
+            "fsync counts a loan as the lock",
+            Simulation
+        ),
+        LenderNotCommitted(
+            "lender-not-committed",
+            "fsync does not make the lenders of directories commit",
+            Simulation
+        ),
+        FreeWhileBorrowed(
+            "free-while-borrowed",
+            "a file is freed before its borrower has answered the recall",
+            Simulation
+        ),
+        LoanOfReusedInode(
+            "loan-of-reused-inode",
+            "a handle of a lost file reaches the next file with its number",
+            Simulation
+        ),
     }
     test_only {
         KeepWrittenExtent(

@@ -2,7 +2,10 @@
 //! it by role.
 
 use std::{
-    sync::{Arc, OnceLock, Weak, atomic::AtomicBool},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -58,6 +61,8 @@ pub struct Fs {
     pub(crate) may_upgrade: AtomicBool,
     /// Whether the disk is a snapshot, which no remount makes writable.
     pub(crate) is_snapshot: AtomicBool,
+    /// Whether this mount gives and takes loans.
+    uses_loans: AtomicBool,
     pub(crate) snapshots: Snapshots,
     pub(crate) latencies: Latencies,
 }
@@ -95,6 +100,7 @@ impl Fs {
             updates_atime: AtomicBool::new(true),
             may_upgrade: AtomicBool::new(false),
             is_snapshot: AtomicBool::new(false),
+            uses_loans: AtomicBool::new(true),
             snapshots: Snapshots::default(),
             latencies: Latencies::default(),
         })
@@ -150,6 +156,16 @@ impl Fs {
     /// Sets the kernel caches to invalidate when a lock is revoked.
     pub fn attach_kernel(&self, kernel: Arc<dyn KernelCache>) {
         *self.kernel.write() = Some(kernel);
+    }
+
+    /// Makes the mount neither give nor take loans, so that it sees only durable changes of other
+    /// mounts, and they of it. Call this before the file system is registered with the clerk.
+    pub fn disable_loans(&self) {
+        self.uses_loans.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn uses_loans(&self) -> bool {
+        self.uses_loans.load(Ordering::Relaxed)
     }
 
     /// Flushes everything, stops the background tasks, and closes the session with all its locks.

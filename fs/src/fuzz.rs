@@ -1,10 +1,12 @@
-//! The decoders of the on-disk format, for fuzzing.
+//! The decoders of the on-disk format and of the messages between mounts, for fuzzing.
 
 use crc_fast::crc32_iscsi;
 use lockservice::{Grant, SessionId};
+use prost::Message as _;
 use world::fuzz::{Decoder, resized};
 
 use crate::{
+    coherence::loans::message::{Body, Borrow, LentInode, LentPage, Request},
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,
@@ -19,7 +21,7 @@ use crate::{
         xattrs::{self, Xattrs, overflow::Index},
     },
     ops::acl::Acl,
-    state::cache::allocation_map::AllocationMap,
+    state::{cache::allocation_map::AllocationMap, loans::Want},
 };
 
 /// The decoders of this crate.
@@ -42,6 +44,8 @@ pub const DECODERS: &[Decoder] = &[
     },
     Decoder { name: "quota record", decode: quota_record, samples: quota_records },
     Decoder { name: "quota ledger", decode: quota_ledger, samples: quota_ledgers },
+    Decoder { name: "loan request", decode: loan_request, samples: loan_requests },
+    Decoder { name: "loan", decode: loan, samples: loans },
     Decoder { name: "ACL", decode: acl, samples: acls },
     Decoder {
         name: "allocation map",
@@ -183,4 +187,38 @@ fn acl(input: &[u8]) -> Option<()> {
 /// The version, then entries for the owner, the group and others.
 fn acls() -> Vec<Vec<u8>> {
     vec![[2, 0x7_0001, 0, 0x5_0004, 0, 0x4_0020, 0].map(u32::to_le_bytes).concat()]
+}
+
+fn loan_request(input: &[u8]) -> Option<()> {
+    if let Body::Borrow(borrow) = Request::decode(input).ok()?.body? {
+        let want = borrow.want();
+        assert_eq!(Borrow::new(InodeNo(borrow.ino), want).want(), want);
+    }
+    Some(())
+}
+
+fn loan_requests() -> Vec<Vec<u8>> {
+    let borrow = Borrow::new(InodeNo::ROOT, Want::Data { offset: 1, length: 2 });
+    vec![Request { body: Some(Body::Borrow(borrow)) }.encode_to_vec()]
+}
+
+fn loan(input: &[u8]) -> Option<()> {
+    let (_, loan) = LentInode::decode(input).ok()?.into_loan(SESSION, world::Time::ZERO)?;
+    for offset in [0, loan.data.0, u64::MAX] {
+        loan.read(offset, u64::MAX);
+    }
+    Some(())
+}
+
+fn loans() -> Vec<Vec<u8>> {
+    let bytes = TextPage::of(b"text").bytes()[..64].to_vec().into();
+    let lent = LentInode {
+        ino: InodeNo::ROOT.0,
+        block: sample_inode().to_vec().into(),
+        size: 4,
+        pages: vec![LentPage { address: 0, is_text: true, bytes }],
+        data: "data".into(),
+        ..LentInode::default()
+    };
+    vec![lent.encode_to_vec()]
 }

@@ -6,7 +6,7 @@ mod attr;
 mod create;
 pub(crate) mod dir;
 mod fallocate;
-mod file;
+pub(crate) mod file;
 mod flags;
 mod handle;
 mod lookup;
@@ -102,6 +102,8 @@ impl Tx<'_> {
         self.live(ino)?;
         let cached = self.state.cache.inode(ino).filter(|cached| cached.is_regular());
         let size = cached.map(|cached| (cached.size, cached.data.unallocated()));
+        let size = self.loan(ino).map_or(size, |loan| loan.file);
+        let valid_until = self.limit_to_loans(valid_until);
         let inode = self.inode(ino)?;
         Ok(Entry { attributes: attributes(ino, inode, size), valid_until })
     }

@@ -15,6 +15,7 @@ pub(crate) mod contention;
 pub(crate) mod credit;
 pub(crate) mod gates;
 pub(crate) mod journal;
+pub(crate) mod loans;
 mod memory;
 pub(crate) mod open_files;
 pub(crate) mod prefetch;
@@ -23,6 +24,7 @@ pub(crate) mod reclaim;
 pub(crate) mod revocation;
 pub(crate) mod status;
 pub(crate) mod throttle;
+pub(crate) mod turns;
 pub(crate) mod writeback;
 
 use world::Time;
@@ -36,17 +38,22 @@ use self::{
     credit::SpaceCredit,
     gates::Gates,
     journal::JournalState,
+    loans::{borrowed::Borrowed, lent::Lent},
     open_files::OpenFiles,
     prefetch::Prefetch,
     reclaim::Reclaim,
     revocation::ScanDetector,
     status::Status,
     throttle::Throttle,
+    turns::Turns,
     writeback::Writeback,
 };
 use crate::{
     error::Error,
-    layout::{geometry::InodeNo, hash::HashKey},
+    layout::{
+        geometry::InodeNo,
+        hash::{HashKey, NameHash},
+    },
 };
 
 /// Event counts for [`crate::Stats`].
@@ -75,6 +82,11 @@ pub(crate) struct State {
     pub reclaim: Reclaim,
     pub open_files: OpenFiles,
     pub gates: Gates,
+    pub lent: Lent,
+    pub borrowed: Borrowed,
+    /// The directory and the hash of the name that was added last. A hint for loans.
+    pub newest_entry: Option<(InodeNo, NameHash)>,
+    pub turns: Turns,
     pub scans: ScanDetector,
     pub contention: Contention,
     pub advisory: AdvisoryLocks,
@@ -97,6 +109,10 @@ impl State {
             reclaim: Reclaim::default(),
             open_files: OpenFiles::default(),
             gates: Gates::default(),
+            lent: Lent::default(),
+            borrowed: Borrowed::default(),
+            newest_entry: None,
+            turns: Turns::default(),
             scans: ScanDetector::default(),
             contention: Contention::default(),
             advisory: AdvisoryLocks::default(),
@@ -141,12 +157,21 @@ impl State {
         self.cache.update_pages(ino, FilePages::clear);
     }
 
+    /// Counts a handle of `ino` for a borrower that has not answered a recall.
+    pub(crate) fn open_for_borrower(&mut self, ino: InodeNo) {
+        self.lent.add_unanswered(ino);
+        self.open_files.add_handle(ino, self.cache.inode(ino).map(|it| it.inode.generation));
+    }
+
     /// Marks the mount as failed and drops all state, except the record of what the kernel holds.
     pub(crate) fn fail(&mut self, error: Error) {
         let can_reconnect = error == Error::Expired && self.has_nothing_to_lose();
         let old = std::mem::replace(self, Self::new());
         self.status = Status::failed(error, can_reconnect);
         self.open_files = old.open_files.without_errors();
+        for ino in old.lent.unanswered() {
+            self.open_files.close(ino);
+        }
     }
 
     /// Whether dropping the state loses no change, no advisory lock and no unreported error.

@@ -6,6 +6,7 @@
 
 mod cancel;
 mod driver;
+mod loans;
 pub(crate) mod wait;
 
 use blockstore::{Offset, PAGE, SECTOR};
@@ -31,6 +32,7 @@ use crate::{
         barrier::Barrier,
         cache::entry::{CachedPage, Content},
         gates::GateSnapshot,
+        loans::Want,
     },
 };
 
@@ -41,6 +43,13 @@ pub(crate) enum Need {
     Lock(Name, Mode),
     /// The lock of an inode that was found in a directory.
     Entry(Found, Mode),
+    /// A loan of this inode, or more of its contents. The entry is given if the inode was found in
+    /// a borrowed directory.
+    Loan(InodeNo, Want, Option<Found>),
+    /// The end of the loan that this mount has of the inode.
+    LoanEnded(InodeNo),
+    /// The end of the loans that this mount has given of the inode.
+    Recall(InodeNo),
     /// The end of an I/O pause at the gate of this lock.
     IoResumed(Name),
     /// A cached inode.
@@ -194,6 +203,8 @@ pub(crate) struct Tx<'a> {
     overwritten: u64,
     now: Option<Wall>,
     access: Access,
+    /// Set if the attempt changes nothing, and may use loans in place of shared locks.
+    borrowing: Option<loans::Borrowing>,
     /// The throttle has admitted this write, so the write does not wait again.
     pub admitted: bool,
     /// The usage of a quota that an earlier attempt asked for.
@@ -218,6 +229,7 @@ impl<'a> Tx<'a> {
             overwritten: 0,
             now: None,
             access,
+            borrowing: None,
             admitted: false,
             recalled: None,
             reservations: Vec::new(),
@@ -240,7 +252,9 @@ impl<'a> Tx<'a> {
             Access::Plan => name.kind() != LOCK_INODES && gates.blocks(name, mode),
             Access::Finish => false,
         };
-        !is_blocked && self.fs.locks.held(name, mode).is_some()
+        !is_blocked
+            && !self.is_blocked_by_loan(name, mode)
+            && self.fs.locks.held(name, mode).is_some()
     }
 
     /// Registers I/O that may give the kernel a page of `ino` with any revocation in progress.
@@ -253,7 +267,7 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Stops the attempt unless `name` is held in `mode`.
+    /// Stops the attempt unless `name` is held in `mode`, or a loan stands in for the lock.
     pub(crate) fn hold(&mut self, name: Name, mode: Mode) -> Result<(), Stop> {
         if self.used_locks.iter().any(|(used, held_mode)| *used == name && *held_mode >= mode) {
             return Ok(());
@@ -263,7 +277,13 @@ impl<'a> Tx<'a> {
         }
         self.used_locks.push((name, mode));
         if self.is_held(name, mode) {
+            self.state.turns.on_use(name);
             return Ok(());
+        }
+        if let Some(outcome) = self.hold_by_loan(name, mode) {
+            // A retry need not pin this lock, and a repeated use in this attempt must check again.
+            self.used_locks.pop();
+            return Ok(outcome?);
         }
         Err(match self.entry_of(name) {
             Some(found) => Need::Entry(found, mode).into(),
@@ -288,13 +308,21 @@ impl<'a> Tx<'a> {
         if let Some(i) = self.inodes.iter().position(|(staged, ..)| *staged == ino) {
             return Ok(&self.inodes[i].1);
         }
-        self.fetch_inode(ino)?;
-        Ok(&self.state.cache[ino].inode)
+        if self.loan(ino).is_none() {
+            self.fetch_inode(ino)?;
+        }
+        Ok(self.loan(ino).map_or_else(|| &self.state.cache[ino].inode, |loan| &loan.inode))
     }
 
     /// The inode, which must not be free.
     pub(crate) fn live(&mut self, ino: InodeNo) -> Result<&InodeBlock, Stop> {
         if !ino.is_valid() && !ino.is_in_snapshots() {
+            return Err(Error::Stale.into());
+        }
+        if let Some(opened) = self.state.borrowed.opened_generation(ino)
+            && self.inode(ino)?.generation != opened
+        {
+            // The lender died before it committed the creation, and the number was used again.
             return Err(Error::Stale.into());
         }
         let inode = self.inode(ino)?;
@@ -394,6 +422,9 @@ impl<'a> Tx<'a> {
         self.hold(lock, Mode::Shared)?;
         if let Some(i) = self.pages.iter().position(|(staged, ..)| *staged == at) {
             return Ok(&self.pages[i].2);
+        }
+        if let Some(ino) = InodeNo::of_lock(lock).filter(|ino| self.loan(*ino).is_some()) {
+            return self.borrowed_page(ino, at);
         }
         self.fetch_page(at, lock, kind)?;
         Ok(&self.cached_page(at).content)
@@ -527,8 +558,8 @@ impl Effect {
             Self::Renamed(ino) => state.journal.add_renamed(ino),
             Self::Referenced(ino) => state.open_files.add_lookup(ino),
             Self::Opened(ino) => {
-                let generation = state.cache.inode(ino).map_or(0, |cached| cached.inode.generation);
-                state.open_files.open(ino, generation);
+                let cached = state.cache.inode(ino).map(|cached| cached.inode.generation);
+                state.open_files.open(ino, state.borrowed.on_open(ino).or(cached).unwrap_or(0));
             }
             Self::DropPages(extent) => {
                 state

@@ -114,6 +114,7 @@ impl ClientIdentity {
         };
         let publisher = StatusPublisher { world: world.clone(), identity: self };
         let connector = Connector::new(world.clone(), access.services.clone(), config);
+        let connector = connector.with_loans(access.cache.loans);
         Ok(connector.with_hooks(Arc::new(publisher)).on_volume(&access.volume).await?)
     }
 }

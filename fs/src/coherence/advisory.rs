@@ -132,6 +132,7 @@ impl Fs {
 
     fn control_of(&self, state: &State, ino: InodeNo) -> Control {
         let is_exclusive = !state.gates.blocks(ino.lock(), Mode::Exclusive)
+            && !state.lent.may_be_open_elsewhere(ino)
             && self.locks.held(ino.lock(), Mode::Exclusive).is_some();
         match is_exclusive {
             false => Control::Shared,

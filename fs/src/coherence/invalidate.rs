@@ -84,10 +84,14 @@ impl Fs {
 
     /// Invalidates exactly `inos`. A page of another inode may be held by a read that waits for a
     /// lock, and waiting for it could deadlock two mounts.
-    async fn invalidate_inodes(&self, kernel: &dyn KernelCache, inos: Vec<InodeNo>) {
+    pub(super) async fn invalidate_inodes(&self, kernel: &dyn KernelCache, inos: Vec<InodeNo>) {
         let invalidate = |ino| async move {
-            let kind =
-                self.state.lock().cache.inode(ino).and_then(|cached| cached.inode.file_type());
+            let kind = {
+                let state = self.state.lock();
+                let borrowed = state.borrowed.get(ino).map(|loan| &loan.inode);
+                let inode = borrowed.or_else(|| state.cache.inode(ino).map(|it| &it.inode));
+                inode.and_then(|inode| inode.file_type())
+            };
             // If the inode is not cached, it may be a directory.
             if kind.is_none_or(|kind| kind == FileType::Directory) {
                 kernel.drop_names(ino).await;
@@ -100,10 +104,14 @@ impl Fs {
         stream::iter(inos).for_each_concurrent(MAX_CONCURRENT_INVALIDATIONS, invalidate).await;
     }
 
-    /// The size of a file, if its inode is cached and this mount still holds its lock.
+    /// The size of a file, if its inode is cached and this mount still holds its lock, or has
+    /// a loan of it.
     #[must_use]
     pub fn cached_size(&self, ino: InodeNo) -> Option<u64> {
         let state = self.state.lock();
+        if let Some(loan) = state.borrowed.get(ino) {
+            return loan.file.filter(|_| self.world.clock.now() < loan.until).map(|(size, _)| size);
+        }
         let cached = state.cache.inode(ino).filter(|cached| cached.is_regular())?;
         let is_held = !state.gates.blocks_io(ino.lock(), Mode::Shared)
             && self.locks.held(ino.lock(), Mode::Shared).is_some();

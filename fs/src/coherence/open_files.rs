@@ -85,6 +85,7 @@ impl Fs {
             if !state.open_files.close(ino) {
                 return;
             }
+            state.borrowed.on_last_close(ino);
             if state.reclaim.on_last_close(ino) {
                 if self.is_sole_user(ino) {
                     state.drop_data(ino);
@@ -94,8 +95,14 @@ impl Fs {
             }
             state.advisory.on_last_close(ino) && !state.reclaim.is_orphan(ino)
         };
+        self.give_up_open_lock(ino, has_probed);
+    }
+
+    /// Releases the open lock of `ino` unless the file is open. An exclusive one is released only
+    /// with `even_exclusive`.
+    pub(super) fn give_up_open_lock(&self, ino: InodeNo, even_exclusive: bool) {
         let open_lock = self.locks.held(ino.open_lock(), Mode::Shared);
-        if open_lock.is_some_and(|held| held.mode == Mode::Shared || has_probed)
+        if open_lock.is_some_and(|held| held.mode == Mode::Shared || even_exclusive)
             && let Some(fs) = self.weak_self.upgrade()
         {
             self.world.spawn("last close", async move {

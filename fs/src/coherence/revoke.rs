@@ -4,11 +4,12 @@
 //! the request that holds it, so reads and writes are still served during the invalidation. All
 //! other operations wait at the gate, and the state mutex is not held.
 
-use async_trait::async_trait;
-use std::pin::pin;
+use std::{pin::pin, time::Duration};
 
-use futures_util::future::select;
-use lockservice::{Holder, Mode, Span};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::{join, select};
+use lockservice::{Holder, Mode, SessionId, Span};
 
 use crate::{
     bug::{self, Bug},
@@ -21,7 +22,7 @@ use crate::{
         geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, journal_lock},
         quota::has_quota_locks,
     },
-    span::has_only_open_locks,
+    span::{has_only_open_locks, inodes_in},
     state::{State, cache::entry::CachedInode, gates::Stage},
 };
 
@@ -34,6 +35,8 @@ const MAX_COMPANION_BYTES: u64 = 64 << 10;
 const MAX_EARLY_BYTES: u64 = 1 << 20;
 /// The most files in one write-back job for a scan.
 const MAX_SCAN_BATCH_FILES: usize = 1024;
+/// A turn ends when the lock goes unused for this long.
+const TURN_IDLE_TIMEOUT: Duration = Duration::from_millis(1);
 
 #[async_trait]
 impl Holder for Fs {
@@ -58,6 +61,10 @@ impl Holder for Fs {
         if span == Span::one(LOCK_BARRIER) {
             return;
         }
+        let file = InodeNo::of_lock(span.start()).filter(|ino| span == Span::one(ino.lock()));
+        if let Some(ino) = file {
+            self.finish_turn(ino).await;
+        }
         let started = self.world.clock.now();
         let Some(revocation) = self.state.lock().begin_revocation(span, keep, started) else {
             return;
@@ -66,7 +73,7 @@ impl Holder for Fs {
         if revocation.scan_detected && !revocation.is_closing {
             self.start_flush_for_scan();
         }
-        self.flush_early(span).await;
+        join(self.flush_early(span), self.recall_span(span)).await;
         if !is_downgrade {
             self.acquire_open_locks(span).await;
         }
@@ -92,6 +99,10 @@ impl Holder for Fs {
                 state.drop_span(span);
             }
             state.gates.advance(revocation.gate, Stage::Finished);
+            if let Some(ino) = file {
+                let (now, is_awaited) = (self.world.clock.now(), state.contention.is_awaited(ino));
+                state.turns.on_revoked(ino.lock(), is_awaited, now.since(started), now);
+            }
         }
         let took = self.world.clock.now().since(started);
         self.latencies.revocations.record(took);
@@ -102,9 +113,34 @@ impl Holder for Fs {
     fn expired(&self) {
         self.fail(Error::Expired);
     }
+
+    fn uses_relay(&self) -> bool {
+        self.uses_loans()
+    }
+
+    async fn answer(&self, from: SessionId, request: Bytes) -> Option<Bytes> {
+        self.answer_peer(from, request).await
+    }
 }
 
 impl Fs {
+    /// Delays the revocation of an exclusive lock while this mount has a turn and keeps using it.
+    async fn finish_turn(&self, ino: InodeNo) {
+        let (name, clock) = (ino.lock(), &self.world.clock);
+        let turn = self.state.lock().turns.length(name, self.config.lock_turn, clock.now());
+        let Some(turn) = turn.filter(|_| self.locks.held(name, Mode::Exclusive).is_some()) else {
+            return;
+        };
+        let (end, mut seen) = (clock.now() + turn, self.state.lock().turns.uses(name));
+        while clock.now() < end {
+            clock.sleep(TURN_IDLE_TIMEOUT).await;
+            let uses = self.state.lock().turns.uses(name);
+            if uses == std::mem::replace(&mut seen, uses) {
+                return;
+            }
+        }
+    }
+
     /// Flushes all small files in the background, because another mount is scanning them. Flushing
     /// one file per revocation would cost several writes each.
     fn start_flush_for_scan(&self) {
@@ -214,14 +250,15 @@ impl Fs {
         }
     }
 
-    /// Whether nothing under `span` awaits write-back or a checkpoint, as is required once its
-    /// locks are released. Always `true` for a mount that has stopped, since that writes nothing
+    /// Whether nothing under `span` is lent or awaits write-back or a checkpoint, as is required
+    /// once its locks are released. Always `true` for a mount that has stopped, since that writes nothing
     /// more.
     #[must_use]
     pub fn is_clean(&self, span: Span) -> bool {
         let state = self.state.lock();
+        let is_lent = inodes_in(span).is_some_and(|range| !state.lent.inodes_in(range).is_empty());
         state.status.is_stopped()
-            || (state.dirty_in(span).is_empty() && !state.needs_checkpoint(span))
+            || (!is_lent && state.dirty_in(span).is_empty() && !state.needs_checkpoint(span))
     }
 }
 

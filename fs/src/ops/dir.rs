@@ -1,6 +1,8 @@
 //! Directory entries: lookup, insertion, removal and listing within a transaction. The pages form a
 //! binary tree in sparse space; see `layout::dirpage`. The callers update times and link counts.
 
+use std::collections::BTreeSet;
+
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 
@@ -13,7 +15,10 @@ use crate::{
         inode::{Body, FileType},
         version::Version,
     },
-    state::cache::entry::Content,
+    state::{
+        cache::entry::Content,
+        loans::{Want, borrowed::MAX_BATCH},
+    },
     txn::{Found, Need, PageKind, Stop, Tx},
 };
 
@@ -70,10 +75,11 @@ impl Tx<'_> {
         dir: InodeNo,
         name: &[u8],
     ) -> Result<Option<(InodeNo, FileType)>, Stop> {
+        let hash = self.hash(name);
+        self.will_read(dir, Want::Entries { from: hash, count: 1, inodes: 1 });
         if self.live(dir)?.file_type() != Some(FileType::Directory) {
             return Err(Error::NotDirectory.into());
         }
-        let hash = self.hash(name);
         let Some((_, at)) = self.leaf(dir, hash)? else { return Ok(None) };
         let found = self.directory(at, dir.lock())?.find(hash, name);
         let found = found.map(|entry| (entry.inode, entry.kind));
@@ -116,6 +122,7 @@ impl Tx<'_> {
             at = page_at(extent, prefix);
         }
         self.inode_mut(dir)?.size += 1;
+        self.state.newest_entry = Some((dir, hash));
         Ok(())
     }
 
@@ -160,6 +167,7 @@ impl Tx<'_> {
         let hash = self.hash(name);
         let (_, at) = self.leaf(dir, hash)?.ok_or(Error::NotFound)?;
         if self.directory_mut(at, dir.lock())?.replace(hash, name, ino, kind) {
+            self.state.newest_entry = Some((dir, hash));
             Ok(())
         } else {
             Err(Error::NotFound.into())
@@ -177,6 +185,7 @@ impl Tx<'_> {
         let mut entries = Vec::new();
         let mut from = *first;
         while entries.len() < max {
+            self.will_read(dir, Want::Entries { from, count: MAX_BATCH, inodes: 0 });
             let Some((depth, at)) = self.leaf(dir, from).map_err(as_listing)? else { break };
             let page = self.directory(at, dir.lock())?;
             entries.extend(page.entries_from(from).take(max - entries.len()).map(|entry| Listed {
@@ -195,6 +204,38 @@ impl Tx<'_> {
             }
         }
         Ok(entries)
+    }
+
+    /// The addresses of the pages that lead to `count` entries of `dir` from the hash `from` on, and
+    /// the inodes of those entries. Stops at a page that is not in memory, and after about
+    /// `max_pages`. A single entry must have exactly that hash.
+    pub(crate) fn pages_of_entries(
+        &mut self,
+        dir: InodeNo,
+        mut from: NameHash,
+        count: usize,
+        max_pages: usize,
+    ) -> (BTreeSet<Offset>, Vec<InodeNo>) {
+        let (mut pages, mut inodes) = (BTreeSet::new(), Vec::new());
+        while let Ok(Some((depth, at))) = self.leaf(dir, from) {
+            let Ok(inode) = self.inode(dir) else { break };
+            let on_path =
+                |level| Some(page_at(inode.extent(usize::from(level))?, from.prefix(level)));
+            pages.extend((0..=depth).filter_map(on_path));
+            let Ok(page) = self.directory(at, dir.lock()) else { break };
+            let entries = page.entries_from(from).take(count - inodes.len());
+            inodes.extend(entries.filter(|it| count > 1 || it.hash == from).map(|it| it.inode));
+            let last = NameHash::last_of(depth, from.prefix(depth));
+            if count == 1
+                || inodes.len() == count
+                || pages.len() >= max_pages
+                || last == NameHash::LAST
+            {
+                break;
+            }
+            from = NameHash(last.0 + 1);
+        }
+        (pages, inodes)
     }
 }
 

@@ -21,7 +21,8 @@ use crate::{
         stream::MIN_READ_AHEAD,
         write_data::WriteData,
     },
-    txn::{Need, Stop, Tx},
+    state::loans::Want,
+    txn::{Access, Need, Stop, Tx},
 };
 
 /// A day in seconds.
@@ -40,13 +41,18 @@ impl Fs {
         }
         let mut prefetch = None;
         let pieces = self
-            .run_io(|tx| {
+            .run_reading(Access::Io, |tx| {
                 tx.register_io(ino)?;
+                tx.will_read(ino, Want::Data { offset, length });
                 if tx.state.open_files.is_mapped(ino) {
                     // The kernel may later modify these pages through a mapping, without notice.
                     tx.hold(ino.lock(), Mode::Exclusive)?;
                 }
                 tx.regular(ino)?;
+                if tx.loan(ino).is_some() {
+                    let bytes = tx.borrowed_data(ino, offset, length)?;
+                    return Ok(Vec::from_iter((!bytes.is_empty()).then_some(bytes)));
+                }
                 tx.update_atime(ino);
                 let limit = tx.state.cache.read_ahead_limit.pages(self.config.cache_bytes);
                 let cached = tx.state.cache.inode_mut(ino).ok_or(Need::Inode(ino))?;
@@ -129,7 +135,7 @@ impl Fs {
 }
 
 /// Collects the bytes `offset..end` of a file from the cache.
-fn gather(
+pub(crate) fn gather(
     cached: &mut CachedInode,
     ino: InodeNo,
     offset: u64,

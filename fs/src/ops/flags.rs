@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{features::Features, geometry::InodeNo, inode::InodeFlags},
-    txn::{Stop, Tx},
+    txn::{Access, Stop, Tx},
     types::{Allocate, Entry, SetAttributes, SetTime, Statx},
 };
 
@@ -23,7 +23,7 @@ impl Fs {
         if ino.is_in_snapshots() {
             return self.statx_in_snapshots(ino).await;
         }
-        self.run(|tx| {
+        self.run_reading(Access::Operation, |tx| {
             let entry = tx.entry(ino, self.valid_until())?;
             let inode = tx.inode(ino)?;
             Ok(Statx { entry, btime: wall(inode.btime), flags: inode.flags() })
@@ -66,7 +66,14 @@ impl Fs {
     /// # Errors
     /// [`Error::NotPermitted`], [`Error::Stale`].
     pub async fn check_open_for_write(&self, ino: InodeNo, append: bool) -> Result<(), Error> {
-        self.run(|tx| tx.check_change(ino, append)).await
+        self.run(|tx| {
+            // The write follows. A shared lock first would make the last writer hand over twice.
+            if !tx.is_held(ino.lock(), Mode::Shared) && self.journal.get().is_some() {
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+            }
+            tx.check_change(ino, append)
+        })
+        .await
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
         text::TEXT_CAPACITY,
     },
     ops::{create::MAX_TARGET, dir::check_name, kind_of},
-    txn::Effect,
+    txn::{Access, Effect},
     types::{Entry, Kind, Lookup, SetAttributes},
 };
 
@@ -50,14 +50,16 @@ impl Fs {
         if parent.is_in_snapshots() {
             return self.lookup_in_snapshots(parent, name).await;
         }
-        let lookup = self.run(|tx| {
+        let lookup = self.run_reading(Access::Operation, |tx| {
             let valid_until = self.valid_until();
             let found = match name {
                 b"." => Some(parent),
                 b".." => Some(tx.live(parent)?.parent),
                 _ => tx.find(parent, name)?.map(|(ino, _)| ino),
             };
-            let Some(ino) = found else { return Ok(Lookup::Absent { valid_until }) };
+            let Some(ino) = found else {
+                return Ok(Lookup::Absent { valid_until: tx.limit_to_loans(valid_until) });
+            };
             let entry = tx.entry(ino, valid_until)?;
             tx.effects.push(Effect::Referenced(ino));
             tx.effects.extend(open.then_some(Effect::Opened(ino)));
@@ -89,7 +91,10 @@ impl Fs {
             self.forget(attributes.ino, 1);
             return Ok(Some((attributes.ino, attributes.kind)));
         }
-        self.run(|tx| Ok(tx.find(directory, name)?.map(|(ino, kind)| (ino, kind_of(kind))))).await
+        self.run_reading(Access::Operation, |tx| {
+            Ok(tx.find(directory, name)?.map(|(ino, kind)| (ino, kind_of(kind))))
+        })
+        .await
     }
 
     /// Drops `count` kernel references (`FUSE_FORGET`). The kernel gets references from lookup,
@@ -106,7 +111,7 @@ impl Fs {
         if ino.is_in_snapshots() {
             return Ok(self.statx_in_snapshots(ino).await?.entry);
         }
-        self.run(|tx| tx.entry(ino, self.valid_until())).await
+        self.run_reading(Access::Operation, |tx| tx.entry(ino, self.valid_until())).await
     }
 
     /// As [`Fs::getattr`], for a caller that reads the file next. A missing lock is requested in
@@ -118,7 +123,7 @@ impl Fs {
         if ino.is_in_snapshots() {
             return self.getattr(ino).await;
         }
-        self.run(|tx| {
+        self.run_reading(Access::Operation, |tx| {
             if tx.state.open_files.is_mapped(ino) && !tx.is_held(ino.lock(), Mode::Shared) {
                 tx.hold(ino.lock(), Mode::Exclusive)?;
             }
@@ -135,7 +140,7 @@ impl Fs {
         if ino.is_in_snapshots() {
             return self.readlink_in_snapshot(ino).await;
         }
-        self.run(|tx| {
+        self.run_reading(Access::Operation, |tx| {
             let inode = tx.live(ino)?;
             if inode.file_type() != Some(FileType::Symlink) {
                 return Err(Error::Invalid.into());
@@ -170,7 +175,7 @@ impl Fs {
         if truncate {
             self.setattr(ino, SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
         }
-        self.run(|tx| {
+        self.run_reading(Access::Operation, |tx| {
             tx.hold(ino.lock(), Mode::Shared)?;
             tx.live(ino)?;
             tx.effects.push(Effect::Opened(ino));

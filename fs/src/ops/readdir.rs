@@ -10,7 +10,8 @@ use crate::{
     fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash, inode::FileType},
     ops::kind_of,
-    txn::Stop,
+    state::loans::{Want, borrowed::MAX_BATCH},
+    txn::{Access, Stop},
     types::{DirEntry, Entry, Kind},
 };
 
@@ -56,7 +57,7 @@ impl Fs {
         max: usize,
     ) -> Result<Vec<DirEntry>, Error> {
         let mut from = NameHash(cookie.max(DOT_DOT).saturating_add(1));
-        self.run(|tx| {
+        self.run_reading(Access::Operation, |tx| {
             let inode = tx.live(ino)?;
             if inode.file_type() != Some(FileType::Directory) {
                 return Err(Error::NotDirectory.into());
@@ -91,11 +92,25 @@ impl Fs {
         };
         let inos = inodes_of(entries);
         let mut found = self.cached_attributes(&inos).await?;
+        let first_missing =
+            entries.iter().find(|it| it.cookie > DOT_DOT && !found.contains_key(&it.ino));
+        if let Some(first) = first_missing.filter(|_| self.state.lock().borrowed.get(dir).is_some())
+        {
+            let want =
+                Want::Entries { from: NameHash(first.cookie), count: MAX_BATCH, inodes: MAX_BATCH };
+            self.borrow((dir, want)).await;
+            found = self.cached_attributes(&inos).await?;
+        }
         if found.len() < inos.len() {
             let last = entries.last().map_or(0, |entry| entry.cookie);
             let next =
                 self.list_entries(dir, last, PREFETCH_ENTRIES.saturating_sub(inos.len())).await?;
-            self.fetch_inodes(&[&inos[..], &inodes_of(&next)].concat(), Mode::Shared).await?;
+            let mut wanted = [&inos[..], &inodes_of(&next)].concat();
+            {
+                let state = self.state.lock();
+                wanted.retain(|ino| state.borrowed.get(*ino).is_none());
+            }
+            self.fetch_inodes(&wanted, Mode::Shared).await?;
             self.prefetch_after_listing(dir).await;
             found = self.cached_attributes(&inos).await?;
         }
@@ -117,7 +132,7 @@ impl Fs {
         // Batches limit how long the mutex is held.
         for group in inos.chunks(128) {
             let batch = self
-                .run(|tx| {
+                .run_reading(Access::Operation, |tx| {
                     let valid_until = self.valid_until();
                     let mut batch = Vec::new();
                     for ino in group {

@@ -20,7 +20,9 @@ impl Fs {
         if ino.is_in_snapshots() {
             return Ok(());
         }
-        self.acquire_shared(ino).await?;
+        if !(bug::is_enabled(Bug::SyncUnderLoan) && self.is_borrowed(ino)) {
+            self.acquire_shared(ino).await?;
+        }
         let mut deadline = self.new_deadline();
         let write_back = async {
             if self.try_inline(ino).await? { Ok(()) } else { self.write_back(vec![ino]).await }
@@ -45,7 +47,8 @@ impl Fs {
         self.sync_metadata().await
     }
 
-    /// Makes all changes of names and attributes on this mount durable. Involves no other mount.
+    /// Makes all changes of names and attributes on this mount durable, and the names that this
+    /// mount has seen through loans.
     ///
     /// # Errors
     /// If the disk fails.
@@ -101,6 +104,7 @@ impl Fs {
 
     async fn wait_for_commit(&self, deadline: &mut Time) -> Result<(), Error> {
         let _timer = self.time_wait(Cause::Journal, None);
-        self.while_progressing(deadline, "the journal", self.commit_journal()).await
+        self.while_progressing(deadline, "the journal", self.commit_journal()).await?;
+        self.while_progressing(deadline, "another mount", self.commit_lenders()).await
     }
 }

@@ -37,9 +37,9 @@ impl Fs {
         }
         let mut prefetched = false;
         loop {
-            let attempt = self.run(|tx| {
+            let attempt = self.run_reading(Access::Operation, |tx| {
                 let missing = tx.uncached_pages(ino, name)?;
-                if missing.len() > 1 && !prefetched {
+                if missing.len() > 1 && !prefetched && tx.loan(ino).is_none() {
                     return Ok(Err(missing));
                 }
                 Ok(Ok(tx.xattr(ino, name)?.ok_or(Error::NoAttribute)?))
@@ -64,7 +64,7 @@ impl Fs {
         if ino.is_in_snapshots() {
             return self.listxattr_in_snapshot(ino).await;
         }
-        self.run(|tx| tx.xattr_names(ino)).await
+        self.run_reading(Access::Operation, |tx| tx.xattr_names(ino)).await
     }
 
     /// As [`Fs::setxattr_as`], for a caller without supplementary groups: an access ACL clears the

@@ -35,6 +35,11 @@ impl Tx<'_> {
             let found = self.bitmap(at, lock)?.find_free(1, BITMAP_BITS, hint);
             let Some(bit) = found else { break };
             let Some(ino) = InodeNo::new(segment, bit) else { break };
+            if self.state.borrowed.opened_generation(ino).is_some() {
+                // A handle of a lost file still refers to this number.
+                hint = bit + 1;
+                continue;
+            }
             first.get_or_insert(ino);
             if self.is_held(ino.lock(), Mode::Exclusive) {
                 self.bitmap_mut(at, lock)?.put(bit, true);

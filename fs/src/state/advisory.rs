@@ -95,6 +95,10 @@ impl AdvisoryLocks {
         self.files.keys().copied()
     }
 
+    pub(crate) fn has_file(&self, ino: InodeNo) -> bool {
+        self.files.contains_key(&ino)
+    }
+
     /// Decides a request locally, or says what the caller must do first.
     pub(crate) fn request(
         &mut self,

@@ -12,7 +12,7 @@ const PERIOD: Duration = Duration::from_secs(300);
 /// The most files that are counted in one period.
 const MAX_FILES: usize = 1024;
 
-/// Statistics for operators. Nothing else depends on them.
+/// Statistics for operators. The waits also decide which locks get a turn.
 #[derive(Default)]
 pub(crate) struct Contention {
     /// The number of the current period.
@@ -57,6 +57,10 @@ impl Contention {
         if let Some(count) = self.waiting.remove(&ino).filter(|count| *count > 1) {
             self.waiting.insert(ino, count - 1);
         }
+    }
+
+    pub(crate) fn is_awaited(&self, ino: InodeNo) -> bool {
+        self.waiting.contains_key(&ino)
     }
 
     pub(crate) fn awaited(&self) -> impl Iterator<Item = InodeNo> {

@@ -91,6 +91,15 @@ impl Gates {
         }
     }
 
+    /// Removes the gate of a loan that has ended.
+    pub(crate) fn remove(&mut self, id: GateId) {
+        self.gates.retain(|gate| gate.id != id);
+    }
+
+    pub(crate) fn is_open(&self, id: GateId) -> bool {
+        self.gates.iter().any(|gate| gate.id == id && gate.stage == Stage::Open)
+    }
+
     fn gate(&mut self, id: GateId) -> Option<&mut Gate> {
         self.gates.iter_mut().find(|gate| gate.id == id)
     }

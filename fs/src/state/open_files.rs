@@ -51,9 +51,19 @@ impl OpenFiles {
         looked_up.map(|(ino, _)| *ino).chain(root)
     }
 
+    pub(crate) fn is_referenced(&self, ino: InodeNo) -> bool {
+        ino == InodeNo::ROOT || self.lookups.contains_key(&ino)
+    }
+
     pub(crate) fn open(&mut self, ino: InodeNo, generation: u32) {
         let file = self.open.entry(ino).or_default();
         *file = OpenFile { handles: file.handles + 1, generation };
+    }
+
+    /// As [`Self::open`]. Without `generation`, the file's other handles determine it.
+    pub(super) fn add_handle(&mut self, ino: InodeNo, generation: Option<u32>) {
+        let current = self.open.get(&ino).map(|file| file.generation);
+        self.open(ino, current.or(generation).unwrap_or(0));
     }
 
     /// Closes one handle. Returns whether it was the last.

@@ -70,6 +70,7 @@ impl State {
             self.contention.record_revocation(ino, now);
         }
         self.prefetch.entry_locks.reset();
+        self.borrowed.end_streak();
         if self.open_files.any_open_in(span) {
             self.prefetch.open_file_locks.reset();
         }

@@ -4,6 +4,7 @@
 //! locked therefore completes at its first poll, and a miss runs the same code with waits in
 //! between. Every wait has a deadline.
 
+mod loans;
 mod quota;
 
 use std::{collections::BTreeMap, future::Future};
@@ -18,7 +19,8 @@ use crate::{
     fs::Fs,
     layout::geometry::InodeNo,
     txn::{
-        Access, Found, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause,
+        Access, Found, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, loans::Borrowing,
+        wait::WriteBackPause,
     },
 };
 
@@ -51,6 +53,7 @@ struct RetryState<'a> {
     /// Set at the first [`Need::QuotaReclaim`].
     reclaim_deadline: Option<Time>,
     pause: Option<WriteBackPause<'a>>,
+    loans: loans::LoanRetry<'a>,
 }
 
 impl Fs {
@@ -60,7 +63,7 @@ impl Fs {
         &self,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        self.drive(Access::Operation, &mut op).await
+        self.drive(Access::Operation, false, &mut op).await
     }
 
     /// As [`Fs::run`], for reads and writes of files, which pass gates that are still open.
@@ -68,7 +71,7 @@ impl Fs {
         &self,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        self.drive(Access::Io, &mut op).await
+        self.drive(Access::Io, false, &mut op).await
     }
 
     /// As [`Fs::run`], for a transaction of any kind.
@@ -77,36 +80,49 @@ impl Fs {
         access: Access,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        self.drive(access, &mut op).await
+        self.drive(access, false, &mut op).await
+    }
+
+    /// As [`Fs::run_as`], for an operation that changes nothing and may therefore use loans. The
+    /// operation must not assume that an inode which it has read is in the cache.
+    pub(crate) async fn run_reading<T: Send>(
+        &self,
+        access: Access,
+        mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
+    ) -> Result<T, Error> {
+        self.drive(access, self.uses_loans(), &mut op).await
     }
 
     async fn drive<T: Send>(
         &self,
         access: Access,
+        may_borrow: bool,
         op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
     ) -> Result<T, Error> {
-        match self.attempt(access, op, None)? {
+        match self.attempt(access, may_borrow.then(Borrowing::default), op, None)? {
             Ok(result) => Ok(result),
             // Boxed, so that the future of a cache hit does not carry the state that a miss needs.
-            Err(need) => Box::pin(self.retry_until_done(access, op, need)).await,
+            Err(need) => Box::pin(self.retry_until_done(access, may_borrow, op, need)).await,
         }
     }
 
     async fn retry_until_done<T: Send>(
         &self,
         access: Access,
+        may_borrow: bool,
         op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
         mut need: Need,
     ) -> Result<T, Error> {
-        let mut retry = RetryState::default();
+        let mut retry =
+            RetryState { loans: loans::LoanRetry::new(may_borrow), ..Default::default() };
         loop {
-            retry.attempts += 1;
+            retry.attempts += u32::from(!matches!(need, Need::Loan(..) | Need::LoanEnded(_)));
             let (cause, file) = cause_of(&need);
             retry.is_cache_miss |= cause == Cause::Read;
             let timer = self.time_wait(cause, file);
             self.provide(need, access, &mut retry).await?;
             drop(timer);
-            match self.attempt(access, op, Some(&mut retry))? {
+            match self.attempt(access, retry.loans.borrowing.clone(), op, Some(&mut retry))? {
                 Ok(result) => return Ok(result),
                 Err(missing) => need = missing,
             }
@@ -116,6 +132,7 @@ impl Fs {
     fn attempt<T>(
         &self,
         access: Access,
+        borrowing: Option<Borrowing>,
         op: &mut impl FnMut(&mut Tx<'_>) -> Result<T, Stop>,
         retry: Option<&mut RetryState<'_>>,
     ) -> Result<Result<T, Need>, Error> {
@@ -131,6 +148,7 @@ impl Fs {
         // Waiting writers go first when there is room again.
         self.admit_writers(state);
         let mut tx = Tx::new(self, state, access);
+        tx.borrowing = borrowing;
         tx.admitted = retry.as_ref().is_some_and(|retry| retry.admitted);
         tx.recalled = retry.as_ref().and_then(|retry| retry.recalled.clone());
         match op(&mut tx).and_then(|result| tx.charge_space().map(|()| result)) {
@@ -171,6 +189,9 @@ impl Fs {
                 let lock = self.lock(retry, found.ino.lock(), mode);
                 self.with_deadline(deadline, LOCK_HOLDER, lock).await
             }
+            Need::Loan(ino, want, entry) => self.provide_loan((ino, want, entry), retry).await,
+            Need::LoanEnded(ino) => self.provide_loan_end(ino, retry, deadline).await,
+            Need::Recall(ino) => self.provide_recall(ino, retry, deadline).await,
             Need::IoResumed(name) => {
                 let resumed = self.wait_until(move |state| !state.gates.is_io_paused(name));
                 self.with_deadline(deadline, "the kernel", resumed).await
@@ -351,6 +372,7 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
     match need {
         Need::Lock(name, _) => (Cause::Lock, InodeNo::of_lock(*name)),
         Need::Entry(found, _) => (Cause::Lock, Some(found.ino)),
+        Need::Loan(ino, ..) | Need::LoanEnded(ino) | Need::Recall(ino) => (Cause::Lock, Some(*ino)),
         Need::Barrier => (Cause::Lock, None),
         Need::IoResumed(_) => (Cause::Kernel, None),
         Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),

@@ -207,7 +207,7 @@ async fn scanned_tree_is_written_in_batches() {
 #[tokio::test]
 async fn inode_read_before_its_lock_is_reloaded() {
     let volume = Volume::new().await;
-    let a = volume.mount().await;
+    let a = volume.mount_without_loans().await;
     let (b, disk) = volume.mount_faulty_with(Config::default()).await;
     let left = a.file(ROOT, "left", b"").await;
     let between = a.file(ROOT, "between", b"").await;

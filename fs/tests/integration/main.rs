@@ -8,6 +8,8 @@
 
 mod advisory;
 mod cache_limit;
+#[path = "../model/clock.rs"]
+mod clock;
 mod coherence;
 mod common;
 mod disk_full;
@@ -17,6 +19,7 @@ mod format;
 mod fsck;
 mod handover;
 mod holes;
+mod loans;
 mod operations;
 mod posix;
 mod prefetch;

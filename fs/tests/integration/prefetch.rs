@@ -205,7 +205,7 @@ async fn huge_directory_prefetches_only_listings() {
 #[tokio::test]
 async fn scan_triggers_small_file_write_back() {
     const MIB: u64 = 1 << 20;
-    let (volume, creator, reader) = two().await;
+    let (volume, creator, reader) = crate::common::two_without_loans().await;
     for number in 0..2000 {
         creator.file(ROOT, &number.to_string(), &[7; 4096]).await;
     }

@@ -152,7 +152,7 @@ async fn failed_mount_keeps_its_locks() {
     disk.broken.store(true, Ordering::SeqCst);
 
     // The revocation's checkpoint fails, which stops the mount while its lease is valid.
-    let next = volume.mount().await;
+    let next = volume.mount_without_loans().await;
     let early = timeout(TIMEOUT, next.names(ROOT)).await;
     assert!(early.is_err(), "locks were released before recovery: {early:?}");
     assert!(mount.fs.getattr(kept).await.is_err());

@@ -108,6 +108,14 @@ impl CachedInode {
         disk_ranges(&self.inode, old_end, u64::MAX)
     }
 
+    /// The address ranges of the extended attributes and of a long symlink target.
+    pub(crate) fn text_ranges(&self) -> impl Iterator<Item = Range<Offset>> + use<> {
+        let is_symlink = self.inode.file_type() == Some(FileType::Symlink);
+        let extents = self.inode.extent(0).filter(|_| is_symlink).into_iter();
+        let extents = extents.chain(self.inode.xattr_extents());
+        extents.map(|extent| extent.address()..Offset(extent.address().0 + extent.bytes()))
+    }
+
     /// The address ranges of the inode's metadata pages.
     pub(super) fn metadata_ranges(&self) -> Vec<Range<Offset>> {
         self.inode

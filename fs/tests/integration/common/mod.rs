@@ -41,6 +41,13 @@ pub(crate) async fn two() -> (Volume, Mount, Mount) {
     (volume, a, b)
 }
 
+/// As [`two`], for tests of locks: reading the first mount's changes moves their locks.
+pub(crate) async fn two_without_loans() -> (Volume, Mount, Mount) {
+    let volume = Volume::new().await;
+    let (a, b) = (volume.mount_without_loans().await, volume.mount().await);
+    (volume, a, b)
+}
+
 /// Closes both mounts and runs fsck.
 pub(crate) async fn close(volume: Volume, a: Mount, b: Mount) {
     a.fs.close().await.unwrap();
@@ -62,7 +69,10 @@ impl Volume {
 
     /// Uses `disk`, which may be formatted already, with a new lock service.
     pub(crate) async fn on(disk: MemoryDisk) -> Self {
-        let world = World::real();
+        Self::in_world(World::real(), disk).await
+    }
+
+    pub(crate) async fn in_world(world: World, disk: MemoryDisk) -> Self {
         let root = mkfs::Root { uid: 0, gid: 0, mode: 0o755 };
         let format: Arc<dyn VirtualDisk> = disk.open(Fence(u64::MAX));
         mkfs::format(&world, &format, root).await.unwrap();
@@ -78,6 +88,15 @@ impl Volume {
         let clerk = self.locks.open("test").await.unwrap();
         let disk = self.disk.open(Fence(clerk.session().0));
         self.start(clerk, disk, config).await
+    }
+
+    /// A mount that takes a lock for everything that it reads, and lends nothing.
+    pub(crate) async fn mount_without_loans(&self) -> Mount {
+        let clerk = self.locks.open("test").await.unwrap();
+        let disk = self.disk.open(Fence(clerk.session().0));
+        let mount = self.unattached(clerk, disk, default_config());
+        mount.fs.disable_loans();
+        self.attach(mount).await
     }
 
     /// Mounts on a [`FaultyDisk`] disk that hides `reserve` bytes of free space and lets `discards`
@@ -142,7 +161,10 @@ impl Volume {
     }
 
     async fn start(&self, clerk: Arc<Clerk>, disk: Arc<dyn VirtualDisk>, config: Config) -> Mount {
-        let mount = self.unattached(clerk, disk, config);
+        self.attach(self.unattached(clerk, disk, config)).await
+    }
+
+    async fn attach(&self, mount: Mount) -> Mount {
         let recovery = Recovery::new(self.world.clone(), Arc::clone(&mount.disk));
         mount.clerk.attach(Arc::clone(&mount.fs) as _, Some(recovery));
         mount.fs.start().await.unwrap();

@@ -68,7 +68,7 @@ async fn large_values_match_a_model() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overflow_extent_fills_and_is_freed() {
-    let (volume, a, b) = two().await;
+    let (volume, a, b) = crate::common::two_without_loans().await;
     let ino = a.file(ROOT, "f", b"").await;
     for i in 0..28 {
         set(&a, ino, &format!("user.{i}"), &value(i, MAX)).await.unwrap();

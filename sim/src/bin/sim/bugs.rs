@@ -46,8 +46,48 @@ seeded!(
 );
 seeded!(sim::targets::shell::Shell, lockservice::bug::Bug::ALL, lockservice::bug::Bug::choose);
 seeded!(sim::targets::blocks::Blockstore, blockstore::bug::Bug::ALL, blockstore::bug::Bug::choose);
-seeded!(sim::targets::cluster::Cluster, fs::bug::Bug::ALL, fs::bug::Bug::choose);
-seeded!(sim::targets::cluster::Files, fs::bug::Bug::ALL, fs::bug::Bug::choose);
+seeded!(sim::targets::cluster::Cluster, FileBug::all(), FileBug::choose);
+seeded!(sim::targets::cluster::Files, FileBug::all(), FileBug::choose);
+
+/// A bug that the simulations of file system clients can catch.
+#[cfg(feature = "seeded-bugs")]
+#[derive(Clone, Copy)]
+enum FileBug {
+    Fs(fs::bug::Bug),
+    Locks(lockservice::bug::Bug),
+}
+
+#[cfg(feature = "seeded-bugs")]
+impl FileBug {
+    fn all() -> Vec<Self> {
+        let locks = Self::Locks(lockservice::bug::Bug::RecoveredUnderLoan);
+        fs::bug::Bug::ALL.into_iter().map(Self::Fs).chain([locks]).collect()
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Fs(bug) => bug.name(),
+            Self::Locks(bug) => bug.name(),
+        }
+    }
+
+    const fn description(self) -> &'static str {
+        match self {
+            Self::Fs(bug) => bug.description(),
+            Self::Locks(bug) => bug.description(),
+        }
+    }
+
+    fn choose(bug: Option<Self>) {
+        let (fs, locks) = match bug {
+            Some(Self::Fs(bug)) => (Some(bug), None),
+            Some(Self::Locks(bug)) => (None, Some(bug)),
+            None => (None, None),
+        };
+        fs::bug::Bug::choose(fs);
+        lockservice::bug::Bug::choose(locks);
+    }
+}
 
 /// Enables the named bug on the calling thread, or none.
 ///

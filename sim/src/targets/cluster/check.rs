@@ -14,6 +14,7 @@ pub(super) mod foreign;
 pub(super) mod fsck;
 pub(super) mod latest;
 pub(super) mod lock_held;
+pub(super) mod open_file;
 mod sector_read;
 pub(super) mod synced;
 pub(super) mod write_once;
@@ -23,6 +24,8 @@ pub(super) mod write_once;
 pub(super) struct CheckResults {
     pub(super) check_counts: BTreeMap<&'static str, u64>,
     pub(super) violation: Option<(&'static str, String)>,
+    /// When a replay last began or ended.
+    pub(super) last_replay: Option<std::time::Duration>,
 }
 
 impl CheckResults {

@@ -6,8 +6,9 @@
 //!
 //! A client that dies loses what it has not made durable. So a register also tracks the values to
 //! which the death of its last writer can revert it: those since that writer's last sync (F1). The
-//! set is empty once another client has accessed the register, because a lock moves only after
-//! write-back. [`super::check`] maps failures to invariants.
+//! set is empty once another client has changed the register, because a lock moves only after
+//! write-back. A read may use a loan, and makes nothing durable before the reader syncs.
+//! [`super::check`] maps failures to invariants.
 
 use std::collections::BTreeSet;
 
@@ -61,6 +62,10 @@ pub(super) enum Access {
     ReadAnyFile,
     /// Makes the client's earlier changes durable.
     Sync,
+    /// Makes the changes of all clients durable.
+    SyncFile,
+    /// Makes the client's earlier changes durable, and the last change if the client has seen it.
+    SyncName,
     /// The client dies and may lose any suffix of its changes that are not durable.
     Die,
 }
@@ -122,7 +127,7 @@ impl Candidates {
             Access::Extend(from) => self
                 .matching(|other| *other == Value::Number(from))
                 .map(|_| Self::one(Value::Number(from + 1))),
-            Access::Sync | Access::Die => Some(self.clone()),
+            Access::Sync | Access::SyncFile | Access::SyncName | Access::Die => Some(self.clone()),
         }
     }
 
@@ -141,6 +146,8 @@ pub(super) struct State {
     writer: Option<u64>,
     /// The earlier values to which the writer's death can revert, back to the durable one.
     before: Option<Candidates>,
+    /// The other clients that have seen the last change, while it may not be durable.
+    readers: BTreeSet<u64>,
     /// Clients that have died. They cannot make further accesses or syncs.
     dead: BTreeSet<u64>,
 }
@@ -178,7 +185,8 @@ impl Model for TreeModel {
             Register::Name(..) => Value::Absent,
             Register::Sector(..) | Register::Size(_) => Value::Number(0),
         };
-        State { now: Candidates::one(value), writer: None, before: None, dead: BTreeSet::new() }
+        let (readers, dead) = (BTreeSet::new(), BTreeSet::new());
+        State { now: Candidates::one(value), writer: None, before: None, readers, dead }
     }
 
     fn step(&self, state: &State, op: &RegisterOp, _: Option<&()>) -> Option<State> {
@@ -190,31 +198,39 @@ impl Model for TreeModel {
         if op.access == Access::Die {
             next.dead.insert(op.client);
         }
+        let is_synced = match op.access {
+            Access::Sync => is_writer,
+            Access::SyncName => is_writer || state.readers.contains(&op.client),
+            access => access == Access::SyncFile,
+        };
         match op.access {
-            Access::Sync if is_writer && self.syncs => next.before = None,
+            _ if is_synced && self.syncs => next.before = None,
             Access::Die if is_writer => {
                 if let Some(older) = next.before.take() {
                     next.now = next.now.or(&older);
                 }
                 next.writer = None;
             }
-            Access::Sync | Access::Die => {}
+            Access::Sync | Access::SyncFile | Access::SyncName | Access::Die => {}
             Access::Read(_) | Access::ReadAnyFile => {
                 next.now = state.now.after(op.access)?;
-                if !is_writer {
-                    next.before = None;
-                    next.writer = None;
+                if !is_writer && self.syncs {
+                    next.readers.insert(op.client);
                 }
             }
             access => {
                 next.now = state.now.after(access)?;
                 let older = next.before.take().filter(|_| is_writer);
                 next.writer = Some(op.client);
+                next.readers.clear();
                 next.before = Some(match older {
                     Some(older) => older.or(&state.now),
                     None => state.now.clone(),
                 });
             }
+        }
+        if next.before.is_none() {
+            next.readers.clear();
         }
         Some(next)
     }

@@ -28,6 +28,8 @@ use crate::{
 
 /// The time limit of one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// One client in this many behaves like those of version 4, which know no loans.
+const CLIENTS_PER_ONE_WITHOUT_LOANS: u64 = 6;
 /// The pause between two attempts to mount.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -59,6 +61,8 @@ pub(super) struct MountParams<'a> {
     pub(super) coordinators: &'a Coordinators,
     /// The client's number in the history.
     pub(super) client: u64,
+    /// The dead client whose session this one replaces without waiting for its lease.
+    pub(super) replaces: Option<u64>,
     pub(super) config: fs::Config,
     /// Whether a caching kernel sits above the file system.
     pub(super) kernel_caches: bool,
@@ -133,10 +137,10 @@ fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connect
     );
     let config = client::Config {
         session: clerk::Config {
-            owner: "mount".to_owned(),
+            owner: format!("mount {}", params.replaces.unwrap_or(params.client)),
             host: "simulated".to_owned(),
             kind: Kind::Mount,
-            replace: false,
+            replace: params.replaces.is_some(),
             patience: None,
         },
         local_host: None,
@@ -150,7 +154,8 @@ fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connect
         observers: params.observers.clone(),
         is_clone: false,
     };
-    Connector::new(world.clone(), cluster, config).with_hooks(Arc::new(hooks))
+    let connector = Connector::new(world.clone(), cluster, config).with_hooks(Arc::new(hooks));
+    connector.with_loans(params.client % CLIENTS_PER_ONE_WITHOUT_LOANS != 3)
 }
 
 /// Makes the first connection, retrying until it succeeds.

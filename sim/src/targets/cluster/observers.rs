@@ -177,6 +177,14 @@ impl Holder for ObservedHolder {
     fn expired(&self) {
         self.fs.expired();
     }
+
+    fn uses_relay(&self) -> bool {
+        self.fs.uses_relay()
+    }
+
+    async fn answer(&self, from: SessionId, request: Bytes) -> Option<Bytes> {
+        self.fs.answer(from, request).await
+    }
 }
 
 /// A session's recoverer, with each replay recorded for L4 and L5.
@@ -192,7 +200,12 @@ struct ObservedRecoverer {
 impl Recoverer for ObservedRecoverer {
     async fn recover(&self, dead: SessionId, held: Vec<Held>) -> Result<(), RecoverError> {
         self.observers.checker.lock().begin_replay(dead, self.by);
+        let note_replay = || {
+            self.observers.blocks.lock().results.last_replay = Some(self.observers.now());
+        };
+        note_replay();
         let done = self.recovery.recover(dead, held).await;
+        note_replay();
         let mut checker = self.observers.checker.lock();
         if done.is_ok() {
             if self.is_clone {

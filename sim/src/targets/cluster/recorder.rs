@@ -20,14 +20,26 @@ pub(super) enum SyncScope {
     Names,
     File(File),
     All,
+    /// No sync, but proof that the client had nothing unsaved.
+    Reconnection,
 }
 
 impl SyncScope {
     fn covers(self, register: Register) -> bool {
         match (self, register) {
-            (Self::All, _) | (_, Register::Name(..)) => true,
+            (Self::All | Self::Reconnection, _) | (_, Register::Name(..)) => true,
             (Self::Names, _) => false,
             (Self::File(file), Register::Sector(of, _) | Register::Size(of)) => file == of,
+        }
+    }
+
+    /// The effect on a register that the scope covers.
+    const fn access(self, register: Register) -> Access {
+        match (self, register) {
+            (Self::Reconnection, _) => Access::Sync,
+            (_, Register::Name(..)) => Access::SyncName,
+            (Self::File(_), _) => Access::SyncFile,
+            (Self::Names | Self::All, _) => Access::Sync,
         }
     }
 }
@@ -191,7 +203,7 @@ impl Recorder {
     /// and not as a death: the checks fail if any earlier change of the client is missing.
     pub(super) fn reconnected(&mut self, client: u64, now: u64) {
         self.reconnections += 1;
-        self.synced(client, SyncScope::All, (now, now));
+        self.synced(client, SyncScope::Reconnection, (now, now));
         self.log(Duration::from_nanos(now), || format!("client {client} reconnected"));
     }
 
@@ -244,8 +256,8 @@ impl Recorder {
         for Synced { client, scope, when: (called, at) } in &self.syncs {
             let own = touched.get(client).unwrap_or(&none).iter();
             for register in own.filter(|register| scope.covers(**register)) {
-                let input =
-                    RegisterOp { client: *client, register: *register, access: Access::Sync };
+                let access = scope.access(*register);
+                let input = RegisterOp { client: *client, register: *register, access };
                 let outcome = Outcome::Returned { at: *at, output: () };
                 history.push(Operation { client: *client, called: *called, input, outcome });
             }

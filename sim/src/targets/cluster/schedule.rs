@@ -52,6 +52,16 @@ const MIN_FAULT_KINDS: usize = 3;
 const MAX_ROUNDS: u64 = 100;
 /// The maximum number of task polls in a schedule.
 const MAX_POLLS: u64 = 20_000_000;
+/// The faults of a schedule with one writer.
+const LOAN_FAULTS: [Fault; 5] = [
+    Fault::ClientCrash,
+    Fault::ClientPause,
+    Fault::ClientFromCoordinators,
+    Fault::CoordinatorCrash,
+    Fault::Delay,
+];
+/// How often a killed client restarts at once and replaces its old session.
+const RESTART_PERCENT: u64 = 30;
 /// Task polls between two checks of locks and chain authority. A check costs as much as many polls.
 const CHECK_INTERVAL: u64 = 32;
 
@@ -63,8 +73,8 @@ enum Deferred {
     ThawServer(NodeAddr),
     /// Restores the capacity of a server's disk.
     RestoreCapacity(NodeAddr),
-    /// Starts a new client.
-    AddClient,
+    /// Starts a new client, which may replace the session of a dead one.
+    AddClient(Option<u64>),
 }
 
 /// A client's number and its mount.
@@ -83,6 +93,10 @@ pub(super) struct Schedule {
     config: Config,
     /// Whether each mount has a caching kernel above it.
     kernel_caches: bool,
+    /// Whether one client writes while the others mostly read, which keeps loans in use.
+    has_one_writer: bool,
+    /// The client that writes in such a schedule.
+    writer: u64,
     /// The distance in bytes between the file sectors that the workload writes.
     stride: u64,
     /// The clients that have not been killed.
@@ -116,6 +130,7 @@ impl Schedule {
             Scope::Files => (1, 1),
         };
         let mut servers = Servers::new(rng.fork(), servers, copies, drift);
+        let has_one_writer = scope == Scope::Files && seed.is_multiple_of(2);
         let config = Config {
             // The smallest cache forces evictions and early write-back.
             cache_bytes: [1 << 20, 8 << 20, 64 << 20][rng.pick(3)],
@@ -133,6 +148,9 @@ impl Schedule {
         let kernel_caches = rng.chance(50);
         let stride = [512, 4608, 20_480][rng.pick(3)];
         let mut faults = choose(&mut rng, scope);
+        if has_one_writer {
+            faults = LOAN_FAULTS.into();
+        }
         faults.retain(|fault| !options.without.contains(fault));
         let total_power_loss = [Fault::AllServersPower, Fault::AllPower];
         let blocks = DiskHistory::new(total_power_loss.iter().any(|fault| faults.contains(fault)));
@@ -151,6 +169,8 @@ impl Schedule {
             recorder: Arc::new(Mutex::new(Recorder::new(options.lines))),
             config,
             kernel_caches,
+            has_one_writer,
+            writer: 0,
             stride,
             mounts: Vec::new(),
             started: 0,
@@ -208,14 +228,14 @@ impl Schedule {
         }
         self.set_up()?;
         for _ in 0..self.rng.between(2, 5) {
-            self.add_client();
+            self.add_client(None);
         }
         let min_rounds = self.rng.between(8, 24);
         let mut rounds = 0;
         // Add rounds while too few faults have had an effect.
         while rounds < min_rounds || (rounds < MAX_ROUNDS && self.is_too_quiet()) {
             rounds += 1;
-            let gap = self.rng.millis(50, 5000);
+            let gap = self.rng.millis(50, if self.has_one_writer { 2000 } else { 5000 });
             self.run_for(gap)?;
             self.inject_next_fault();
         }
@@ -264,7 +284,7 @@ impl Schedule {
             Deferred::RestoreCapacity(id) => {
                 self.servers.disk(id).into_iter().for_each(|disk| disk.resize(CAPACITY));
             }
-            Deferred::AddClient => self.add_client(),
+            Deferred::AddClient(replaces) => self.add_client(replaces),
         }
     }
 
@@ -383,12 +403,13 @@ impl Schedule {
         exclusion::conflict(held).map_or(Ok(()), |what| Err(self.violated(exclusion::NAME, what)))
     }
 
-    fn start_mount(&mut self, client: u64) -> Mount {
+    fn start_mount(&mut self, client: u64, replaces: Option<u64>) -> Mount {
         let skew = skew(&mut self.rng, self.drift);
         let params = MountParams {
             servers: &mut self.servers,
             coordinators: &self.coordinators,
             client,
+            replaces,
             config: self.config.clone(),
             kernel_caches: self.kernel_caches,
             takes_snapshots: self.seed % 4 == 1,
@@ -399,8 +420,11 @@ impl Schedule {
     }
 
     /// Starts a new client and its workers.
-    fn add_client(&mut self) {
-        let (client, mount) = self.start_client();
+    fn add_client(&mut self, replaces: Option<u64>) {
+        let (client, mount) = self.start_client(replaces);
+        if self.mounts.iter().all(|(live, _)| *live != self.writer) {
+            self.writer = client;
+        }
         for _ in 0..self.rng.between(1, 3) {
             let worker = self.worker(client, &mount);
             mount.world.spawn("worker", worker.work());
@@ -408,16 +432,18 @@ impl Schedule {
         self.mounts.push((client, mount));
     }
 
-    fn start_client(&mut self) -> NumberedMount {
+    fn start_client(&mut self, replaces: Option<u64>) -> NumberedMount {
         self.started += 1;
         let client = self.started;
-        let mount = self.start_mount(client);
+        let mount = self.start_mount(client, replaces);
         let machine = mount.machine;
         self.log(|| format!("client {client} starts on machine {machine}"));
         (client, mount)
     }
 
     fn worker(&mut self, client: u64, mount: &Mount) -> Worker {
+        let is_reader = self.has_one_writer && client != self.writer;
+        let pauses = if self.has_one_writer { [30, 60, 300] } else { [30, 300, 1500] };
         Worker {
             client,
             world: mount.world.clone(),
@@ -428,7 +454,8 @@ impl Schedule {
             rng: self.rng.fork(),
             dirs: self.dirs.clone(),
             stride: self.stride,
-            max_pause_millis: [30, 300, 1500][self.rng.pick(3)],
+            max_pause_millis: pauses[self.rng.pick(3)],
+            change_percent: if is_reader { 3 } else { 100 },
             operation: 0,
             open_file: None,
         }
@@ -442,7 +469,11 @@ impl Schedule {
         let running = mount.running.lock().take();
         drop(running);
         self.servers.executor.kill(mount.machine);
-        self.defer(downtime, Deferred::AddClient);
+        if self.rng.chance(RESTART_PERCENT) {
+            self.defer(Duration::ZERO, Deferred::AddClient(Some(client)));
+        } else {
+            self.defer(downtime, Deferred::AddClient(None));
+        }
     }
 
     /// Kills a server and schedules its restart. With `power`, its disk also loses power and keeps

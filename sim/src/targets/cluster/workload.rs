@@ -9,7 +9,7 @@ use futures_util::future::poll_fn;
 use parking_lot::Mutex;
 
 use super::{
-    check::lock_held,
+    check::{lock_held, open_file},
     model::{Access, Accesses, File, Register, Value},
     mount::{Running, SessionSlot},
     observers::Observers,
@@ -25,6 +25,9 @@ pub(super) const NAMES: u64 = 3;
 pub(super) const SECTORS: u64 = 6;
 /// How often a worker checks whether its mount has connected.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often, and at most how long, a file stays open before it is used.
+const KEEP_OPEN_PERCENT: u64 = 4;
+const MAX_OPEN_MILLIS: u64 = 4000;
 const SECTOR: usize = 512;
 const CALLER: Caller = Caller { uid: 1000, gid: 1000, umask: 0o022 };
 
@@ -44,6 +47,8 @@ pub(super) struct Worker {
     pub(super) stride: u64,
     /// The maximum pause between two operations, in milliseconds.
     pub(super) max_pause_millis: u64,
+    /// The percentage of operations that may change something. The others read or sync.
+    pub(super) change_percent: u64,
     /// The recorder's id of the current operation.
     pub(super) operation: u64,
     /// A file that was open when the lease was lost. It stays open through the reconnection.
@@ -156,7 +161,8 @@ impl Worker {
         let mut operation = pin!(self.random_operation(&running.view));
         match poll_fn(|context| Poll::Ready(operation.as_mut().poll(context))).await {
             Poll::Ready(Ok(accesses)) => {
-                lock_held::check(&mut observers.blocks.lock().results, &running.clerk, &accesses);
+                let mount = (&*running.view.fs, &*running.clerk);
+                lock_held::check(&mut observers.blocks.lock().results, mount, &accesses);
                 Ok(accesses)
             }
             Poll::Ready(failed) => failed,
@@ -222,18 +228,24 @@ impl Worker {
         Dirent { dir, number: self.rng.between(0, NAMES) }
     }
 
+    /// Returns a number below 100. Those below `changes` stand for operations that change something.
+    fn choose(&mut self, changes: u64) -> u64 {
+        let first = if self.rng.chance(self.change_percent) { 0 } else { changes };
+        self.rng.between(first, 100)
+    }
+
     /// Runs a random operation.
     async fn random_operation(&mut self, view: &View) -> OpResult {
         let dirent = self.dirent();
-        match self.rng.between(0, 100) {
+        match self.choose(26) {
             0..12 => self.create(view, dirent).await,
-            12..24 => lookup(view, dirent).await.map(|(accesses, _)| accesses),
-            24..30 => self.remove(view, dirent).await,
-            30..38 => {
+            12..18 => self.remove(view, dirent).await,
+            18..26 => {
                 let to = self.dirent();
                 let mode = [RenameMode::Replace, RenameMode::NoReplace][self.rng.pick(2)];
                 self.rename(view, dirent, to, mode).await
             }
+            26..38 => lookup(view, dirent).await.map(|(accesses, _)| accesses),
             38..94 => self.use_file(view, dirent).await,
             94..97 => self.sync_dir(view, dirent).await,
             _ => self.sync(view).await,
@@ -298,13 +310,14 @@ impl Worker {
             self.now(),
             std::mem::take(&mut accesses),
         );
-        let ino = InodeNo(file_id.ino);
+        let (ino, opened) = (InodeNo(file_id.ino), self.clock.now().as_duration());
         match view.fs.open(ino, false).await {
             Ok(()) => {}
             Err(Error::Stale | Error::NotFound) => return Ok(accesses),
             Err(error) => return Err(error),
         }
         let done = self.use_open_file(view, file_id).await;
+        open_file::check(&mut self.observers.blocks.lock().results, done.as_ref().err(), opened);
         if done.as_ref().is_err_and(is_lease_loss) {
             self.open_file = Some(ino);
         } else {
@@ -321,13 +334,18 @@ impl Worker {
             Ok(_) | Err(Error::Stale | Error::NotFound) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         }
+        if self.rng.chance(KEEP_OPEN_PERCENT) {
+            let time = self.rng.millis(0, MAX_OPEN_MILLIS);
+            self.world.clock.sleep(time).await;
+            self.recorder.lock().record_partial(self.operation, self.now(), Vec::new());
+        }
         let sector = self.rng.between(0, SECTORS);
-        match self.rng.between(0, 100) {
+        match self.choose(52) {
             0..35 => self.write(view, file_id, sector).await,
-            35..67 => self.read(view, file_id, sector).await,
-            67..75 => self.append(view, file_id).await,
-            75..81 => self.truncate(view, file_id, sector).await,
-            81..84 => self.punch(view, file_id, sector).await,
+            35..43 => self.append(view, file_id).await,
+            43..49 => self.truncate(view, file_id, sector).await,
+            49..52 => self.punch(view, file_id, sector).await,
+            52..84 => self.read(view, file_id, sector).await,
             84..90 => self.size(view, file_id).await,
             _ => self.sync_file(view, file_id).await,
         }

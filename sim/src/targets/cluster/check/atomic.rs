@@ -58,7 +58,7 @@ impl Model for Names {
     }
 
     fn observes(&self, _: &Step, (): &()) -> bool {
-        // Even a lookup changes the state: it proves that the name's last change is durable.
+        // Even a lookup changes the state: it narrows the values that the name may have.
         false
     }
 }

@@ -1,7 +1,7 @@
 //! F4: every read on every mount returns the latest completed write of any mount with a live
 //! session.
 //!
-//! Syncs are ignored here: a dead session may lose any change that no other mount has seen.
+//! Syncs are ignored here: a dead session may lose any change that no other mount has replaced.
 
 use crate::{
     linearizability::{self, Operation, Verdict},

@@ -1,6 +1,7 @@
-//! L2: a mount serves an operation from its cache only while it holds the lock under a valid lease.
+//! L2: a mount serves an operation from its cache only while it holds the lock under a valid lease,
+//! or has a loan.
 
-use fs::InodeNo;
+use fs::{Fs, InodeNo};
 use lockservice::{Clerk, Locks, Mode};
 
 use super::CheckResults;
@@ -12,7 +13,7 @@ pub(in crate::targets::cluster) const NAME: &str = "L2 nothing is used but under
 /// Checks an operation that completed without waiting, and therefore used only cached state.
 pub(in crate::targets::cluster) fn check(
     results: &mut CheckResults,
-    clerk: &Clerk,
+    (fs, clerk): (&Fs, &Clerk),
     accesses: &Accesses,
 ) {
     for (register, _) in accesses {
@@ -20,8 +21,8 @@ pub(in crate::targets::cluster) fn check(
             Register::Name(directory, _) => *directory,
             Register::Sector(file, _) | Register::Size(file) => file.ino,
         };
-        let held = clerk.held(InodeNo(ino).lock(), Mode::Shared);
+        let is_held = clerk.held(InodeNo(ino).lock(), Mode::Shared).is_some();
         let violation = || format!("{register:?} was served without its lock");
-        results.record(NAME, held.is_none().then(violation));
+        results.record(NAME, (!is_held && !fs.is_borrowed(InodeNo(ino))).then(violation));
     }
 }

@@ -75,9 +75,13 @@ fn completed_sync_precedes_death() {
 }
 
 #[test]
-fn death_keeps_writes_seen_by_others() {
-    let accesses = [(1, put(5)), (2, see(5)), (1, Access::Die), (2, see(0))];
-    assert!(!is_linearizable(SECTOR, &accesses));
+fn death_keeps_writes_that_others_synced() {
+    let may_be_lost = |reader: u64, sync: Access| {
+        let (seen, dies) = ([(1, put(5)), (reader, see(5))], [(1, see(5)), (1, Access::Die)]);
+        is_linearizable(SECTOR, &[&seen[..], &[(2, sync)], &dies, &[(2, see(0))]].concat())
+    };
+    assert!(may_be_lost(2, Access::Sync) && may_be_lost(3, Access::SyncName));
+    assert!(!may_be_lost(2, Access::SyncName) && !may_be_lost(3, Access::SyncFile));
 }
 
 #[test]

@@ -35,7 +35,7 @@ const NO_SESSION: Fence = Fence(u64::MAX - 1);
 impl Schedule {
     /// Reads everything from a new client, unmounts, and runs the final checks.
     pub(super) fn finish(&mut self) -> Result<(), Error> {
-        let (client, mount) = self.start_client();
+        let (client, mount) = self.start_client(None);
         let ended = Arc::new(Mutex::new(None));
         let last = self.worker(client, &mount).read_everything(Arc::clone(&ended));
         mount.world.spawn("last", last);

@@ -25,7 +25,7 @@ impl Schedule {
         let results = Arc::new(Mutex::new(Vec::new()));
         let names = [("large-a", "large-b"), ("large-b", "large-a")];
         for (own, other) in names {
-            let (client, mount) = self.start_client();
+            let (client, mount) = self.start_client(None);
             let (world, running) = (mount.world.clone(), Arc::clone(&mount.running));
             let results = Arc::clone(&results);
             mount.world.spawn("cache pressure", async move {

@@ -18,7 +18,7 @@ impl Schedule {
 
     /// Starts client 0, which formats the new volume as it connects, and creates the directories.
     fn make_directories(&mut self) -> Result<(), Error> {
-        let mount = self.start_mount(0);
+        let mount = self.start_mount(0, None);
         let made = Arc::new(Mutex::new(None));
         let (slot, running) = (Arc::clone(&made), Arc::clone(&mount.running));
         let world = mount.world.clone();

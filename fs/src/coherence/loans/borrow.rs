@@ -1,0 +1,190 @@
+//! The borrower's side: requests loans, and ends them at a recall or before their term is over.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::{join, join_all, try_join_all};
+use lockservice::{Mode, SessionId, Span, relay::Recipient};
+use prost::Message as _;
+
+use super::message::{Body, Borrow, Loans};
+use crate::{
+    bug::{self, Bug},
+    error::Error,
+    fs::Fs,
+    layout::geometry::InodeNo,
+    state::{
+        gates::{GateId, Stage},
+        loans::{
+            GRACE, TERM, Want,
+            borrowed::{Phase, RequestId},
+        },
+    },
+};
+
+/// How long to wait for a loan before the lock is requested instead.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Keeps a request registered until it is dropped.
+struct InFlight<'a>(&'a Fs, RequestId);
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().borrowed.end_request(self.1);
+    }
+}
+
+impl Fs {
+    /// Asks the holder of an inode for a loan. Returns whether it gave one, or `None` if this mount
+    /// has asked too often.
+    pub(crate) async fn borrow(&self, (ino, want): (InodeNo, Want)) -> Option<bool> {
+        let asked = self.world.clock.now();
+        let (request, batch) = self.state.lock().borrowed.begin_request(asked)?;
+        let _in_flight = InFlight(self, request);
+        let want = match want {
+            Want::Entries { from, count, inodes: inodes @ 1.. } => {
+                Want::Entries { from, count: count.max(batch), inodes: inodes.max(batch) }
+            }
+            _ => want,
+        };
+        let body = Body::Borrow(Borrow::new(ino, want)).encode_request();
+        let reply =
+            self.locks.call_peer(Recipient::Holder(ino.lock()), body, asked + REQUEST_TIMEOUT);
+        let reply = reply.await.ok().and_then(|(from, it)| Some((from, Loans::decode(it).ok()?)));
+        let Some((lender, Loans { term_micros, inodes })) = reply else { return Some(false) };
+        let term = Duration::from_micros(term_micros).min(TERM);
+        let until = asked + if bug::is_enabled(Bug::LoanOutlivesTerm) { TERM * 8 } else { term };
+        let loans = Vec::from_iter(inodes.into_iter().filter_map(|it| it.into_loan(lender, until)));
+        let is_lent = loans.first().is_some_and(|(first, _)| *first == ino);
+        let mut begun = Vec::new();
+        {
+            let mut state = self.state.lock();
+            for (ino, loan) in loans {
+                let is_locked = self.locks.held(ino.lock(), Mode::Shared).is_some();
+                if !is_locked && state.borrowed.insert(request, ino, loan) {
+                    begun.push(ino);
+                }
+            }
+        }
+        if !begun.is_empty() {
+            let weak = self.weak_self.clone();
+            let expiry = self.world.clock.sleep(until.since(self.world.clock.now() + GRACE));
+            self.world.spawn("loan term", async move {
+                expiry.await;
+                let Some(fs) = weak.upgrade() else { return };
+                {
+                    let state = fs.state.lock();
+                    begun
+                        .retain(|ino| state.borrowed.get(*ino).is_some_and(|it| it.until == until));
+                }
+                fs.start_ending_loans(&begun);
+            });
+        }
+        Some(is_lent)
+    }
+
+    /// Whether this mount has a loan of `ino` whose term is not over.
+    #[must_use]
+    pub fn is_borrowed(&self, ino: InodeNo) -> bool {
+        self.state.lock().borrowed.get(ino).is_some_and(|it| self.world.clock.now() < it.until)
+    }
+
+    /// Waits until the current loans of `inodes` have ended.
+    pub(crate) async fn end_loans(&self, inodes: &[InodeNo]) -> Result<(), Error> {
+        self.start_ending_loans(inodes);
+        self.wait_until(|state| {
+            let is_ending =
+                |ino| state.borrowed.get(ino).is_some_and(|it| it.phase != Phase::Active);
+            // After a failure, the kernel may still have the contents.
+            state.status.check().is_ok() && !inodes.iter().copied().any(is_ending)
+        })
+        .await
+    }
+
+    fn start_ending_loans(&self, inodes: &[InodeNo]) {
+        let (mut open, mut closed) = (Vec::new(), Vec::new());
+        {
+            let mut state = self.state.lock();
+            for &ino in inodes {
+                if state.borrowed.get(ino).is_none_or(|loan| loan.phase != Phase::Active) {
+                    continue;
+                }
+                let is_open = state.open_files.is_open(ino);
+                let gate = is_open.then(|| state.gates.open(Span::one(ino.lock()), None));
+                state.borrowed.begin_end(ino, gate);
+                match gate {
+                    Some(gate) => open.push((ino, gate)),
+                    None => closed.push(ino),
+                }
+            }
+        }
+        if let Some(fs) = self.weak_self.upgrade().filter(|_| open.len() + closed.len() > 0) {
+            self.world.spawn("end loans", async move {
+                let mut ending = Vec::new();
+                for (ino, gate) in open {
+                    ending.push(fs.end_loan_of_open_file(ino, gate));
+                }
+                join(join_all(ending), fs.end_loans_of_closed_files(closed)).await;
+            });
+        }
+    }
+
+    async fn end_loans_of_closed_files(&self, inodes: Vec<InodeNo>) {
+        let kernel = self.kernel.read().clone().filter(|_| !self.state.lock().status.is_closing());
+        if let Some(kernel) = kernel {
+            let referenced = {
+                let state = self.state.lock();
+                let is_referenced = |ino: &InodeNo| state.open_files.is_referenced(*ino);
+                inodes.iter().copied().filter(is_referenced).collect()
+            };
+            self.invalidate_inodes(&*kernel, referenced).await;
+        }
+        let mut state = self.state.lock();
+        inodes.into_iter().for_each(|ino| state.borrowed.remove(ino));
+        self.signals.state_changed.notify_waiters();
+    }
+
+    /// Follows the steps of a revocation: the lender may free the file once the loan has ended.
+    async fn end_loan_of_open_file(&self, ino: InodeNo, gate: GateId) {
+        let span = Span::one(ino.lock());
+        let invalidate = async {
+            if !self.state.lock().status.is_closing() {
+                self.invalidate_and_close_gate(span, gate, false).await;
+            }
+            self.state.lock().gates.advance(gate, Stage::Closed);
+        };
+        join(invalidate, self.acquire_open_locks(span)).await;
+        {
+            let mut state = self.state.lock();
+            state.gates.remove(gate);
+            state.borrowed.remove(ino);
+        }
+        self.signals.state_changed.notify_waiters();
+        // The last close may have come before the lock.
+        self.give_up_open_lock(ino, false);
+    }
+
+    /// Makes the names durable that this mount has seen through loans. The path of a synced file
+    /// may depend on another mount's rename.
+    pub(crate) async fn commit_lenders(&self) -> Result<(), Error> {
+        let lenders = self.state.lock().borrowed.uncommitted_lenders();
+        try_join_all(lenders.into_iter().map(|lender| self.commit_lender(lender))).await.map(drop)
+    }
+
+    /// Makes former lenders commit in the background. A later sync then does not depend on them.
+    pub(crate) fn commit_former_lenders(self: &Arc<Self>) {
+        let due = self.state.lock().borrowed.tick();
+        for lender in due {
+            let fs = Arc::clone(self);
+            // This fails only if the mount has stopped.
+            self.world.spawn("commit lender", async move { drop(fs.commit_lender(lender).await) });
+        }
+    }
+
+    async fn commit_lender(&self, lender: (SessionId, u64)) -> Result<(), Error> {
+        if !bug::is_enabled(Bug::LenderNotCommitted) {
+            self.deliver(lender.0, Body::Commit(())).await?;
+        }
+        self.state.lock().borrowed.on_committed(lender);
+        Ok(())
+    }
+}

@@ -1,0 +1,232 @@
+//! The lender's side: copies fresh inodes from the cache, and recalls them before a change.
+
+use std::pin::pin;
+
+use blockstore::{Offset, PAGE};
+use bytes::Bytes;
+use lockservice::{Mode, SessionId, Span};
+
+use super::message::{self, Body, Borrow, LentInode, LentPage, Loans};
+use crate::{
+    bug::{self, Bug},
+    error::Error,
+    fs::Fs,
+    layout::{geometry::InodeNo, hash::NameHash},
+    ops::file::gather,
+    span::inodes_in,
+    state::{
+        State,
+        cache::entry::{CachedInode, Content},
+        loans::{GRACE, TERM, Want, borrowed::MAX_BATCH, lent::Recall},
+    },
+    txn::{Access, Tx},
+};
+
+/// The most file data in a reply to a read. A longer read takes the lock.
+const MAX_DATA_BYTES: u64 = 128 << 10;
+/// The data that is sent unasked: all of a small file, and the end of a larger one.
+const TAIL_BYTES: u64 = 16 << 10;
+/// The most directory pages in a reply.
+const MAX_DIRECTORY_PAGES: usize = 128;
+/// The most pages of extended attributes and symlink targets for one inode.
+const MAX_TEXT_PAGES: usize = 4;
+/// With more loans than this, a recall also starts the recall of all others. A program that changes
+/// all files of a listing would otherwise wait for each.
+const RECALL_ALL_THRESHOLD: usize = 64;
+/// The most inodes in one recall.
+const MAX_RECALL_INODES: usize = 16_384;
+
+impl Fs {
+    /// Answers a request for a loan from memory.
+    pub(super) fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
+        let mut state = self.state.lock();
+        let term = self.locks.valid_until().since(self.world.clock.now()).min(TERM);
+        let may_lend = state.status.check().is_ok() && !state.status.is_closing() && term > GRACE;
+        let inodes = may_lend.then(|| self.lend_with_entries(&mut state, to, request)).flatten();
+        Loans { term_micros: term.as_micros() as u64, inodes: inodes.unwrap_or_default() }
+    }
+
+    fn lend_with_entries(
+        &self,
+        state: &mut State,
+        to: SessionId,
+        request: &Borrow,
+    ) -> Option<Vec<LentInode>> {
+        let ino = InodeNo(request.ino);
+        let (from, count, inodes) = match request.want() {
+            Want::Entries { from, count, inodes } => (Some(from), count, inodes),
+            // A program that looks at a directory that has just changed wants the new name next.
+            Want::Inode => (state.newest_entry.filter(|it| it.0 == ino).map(|it| it.1), 1, 1),
+            Want::Data { .. } => (None, 0, 0),
+        };
+        let mut first = self.copy_inode(state, ino, Some(request.want()))?;
+        let mut entries = Vec::new();
+        if let Some(from) = from {
+            let pages;
+            (pages, entries) = self.directory_pages(state, ino, from, count.min(MAX_BATCH));
+            if pages.is_empty()
+                && request.want() != Want::Inode
+                && state.cache[ino].inode.extent(0).is_some()
+            {
+                return None;
+            }
+            first.pages.extend(pages);
+        }
+        let mut lent = vec![self.record_loan(state, first, to)?];
+        entries.truncate(inodes as usize);
+        for (index, entry) in entries.into_iter().enumerate() {
+            let copy = self.copy_inode(state, entry, (index == 0).then_some(Want::Inode));
+            lent.extend(copy.and_then(|copy| self.record_loan(state, copy, to)));
+        }
+        Some(lent)
+    }
+
+    fn record_loan(&self, state: &mut State, copy: LentInode, to: SessionId) -> Option<LentInode> {
+        let ino = InodeNo(copy.ino);
+        let loan =
+            state.lent.lend((ino, state.cache[ino].inode.ctime), to, self.world.clock.now())?;
+        Some(LentInode { loan, ..copy })
+    }
+
+    /// Whether a loan of `ino` is safe, and saves a write to the disk.
+    fn may_lend(&self, state: &State, ino: InodeNo, cached: &CachedInode) -> bool {
+        let is_fresh = cached.changed
+            || cached.needs_write_back()
+            || state.journal.image(ino.address()).is_some()
+            || state.lent.contains(ino);
+        // A mapping changes the data without notice, and local advisory locks assume that no other
+        // mount has the file open.
+        let is_in_use = state.open_files.is_mapped(ino) || state.advisory.has_file(ino);
+        is_fresh
+            && !is_in_use
+            && cached.inode.links > 0
+            && cached.error.is_none()
+            && !cached.hit_enospc
+            && !state.gates.blocks(ino.lock(), Mode::Exclusive)
+            && self.locks.held(ino.lock(), Mode::Exclusive).is_some()
+    }
+
+    /// Copies an inode if it may be lent. With `want`, the copy includes data and text pages.
+    fn copy_inode(&self, state: &mut State, ino: InodeNo, want: Option<Want>) -> Option<LentInode> {
+        let cached = state.cache.inode(ino).filter(|cached| self.may_lend(state, ino, cached))?;
+        let mut copy = LentInode {
+            ino: ino.0,
+            block: Bytes::copy_from_slice(&cached.inode.encode()),
+            size: cached.size,
+            unallocated_pages: cached.data.unallocated(),
+            ..LentInode::default()
+        };
+        let Some(want) = want else { return Some(copy) };
+        let pages = cached.text_ranges().flat_map(|range| state.cache.pages_in(range));
+        copy.pages.extend(pages.take(MAX_TEXT_PAGES).map(|(at, page)| encode(at, &page.content)));
+        let cached = state.cache.inode_mut(ino)?;
+        let (offset, end) = match want {
+            _ if !cached.is_regular() => return Some(copy),
+            Want::Data { offset, length } => (offset, offset.saturating_add(length).min(copy.size)),
+            _ => (copy.size.saturating_sub(TAIL_BYTES) / PAGE * PAGE, copy.size),
+        };
+        if offset < end {
+            let pieces = (end - offset <= MAX_DATA_BYTES).then(|| gather(cached, ino, offset, end));
+            match pieces {
+                Some(Ok(pieces)) => {
+                    (copy.data_offset, copy.data) = (offset, pieces.concat().into())
+                }
+                _ if matches!(want, Want::Data { .. }) => return None,
+                _ => {}
+            }
+        }
+        Some(copy)
+    }
+
+    /// The cached pages that a search for `count` entries from `from` on reads, and those entries.
+    fn directory_pages(
+        &self,
+        state: &mut State,
+        dir: InodeNo,
+        from: NameHash,
+        count: u32,
+    ) -> (Vec<LentPage>, Vec<InodeNo>) {
+        let mut tx = Tx::new(self, state, Access::Operation);
+        let (addresses, entries) =
+            tx.pages_of_entries(dir, from, count as usize, MAX_DIRECTORY_PAGES);
+        let page = |at| Some(encode(at, &state.cache.page(at)?.content));
+        (addresses.into_iter().filter_map(page).collect(), entries)
+    }
+
+    /// Waits until none of `inodes` is lent. That takes at most `RECALL_TIMEOUT`.
+    pub(crate) async fn recall(&self, inodes: &[InodeNo]) -> Result<(), Error> {
+        if inodes.is_empty() {
+            return Ok(());
+        }
+        self.start_recall(inodes);
+        if self.state.lock().lent.len() > RECALL_ALL_THRESHOLD {
+            let all = self.state.lock().lent.inodes_in(..);
+            self.start_recall(&all);
+        }
+        self.wait_until(|state| !inodes.iter().any(|ino| state.lent.contains(*ino))).await
+    }
+
+    /// Recalls the loans under `span`, on which a gate prevents new ones.
+    pub(crate) async fn recall_span(&self, span: Span) {
+        let Some(range) = inodes_in(span).filter(|_| !bug::is_enabled(Bug::ReleaseWhileLent))
+        else {
+            return;
+        };
+        let lent = self.state.lock().lent.inodes_in(range);
+        // A mount that has failed releases no lock.
+        let _ = self.recall(&lent).await;
+    }
+
+    /// Recalls the loans that have run out, to learn which of the files their borrowers have open.
+    pub(crate) fn recall_expired_loans(&self) {
+        let expired = self.state.lock().lent.tick(self.world.clock.now());
+        self.start_recall(&expired);
+    }
+
+    fn start_recall(&self, inodes: &[InodeNo]) {
+        for inodes in inodes.chunks(MAX_RECALL_INODES) {
+            let recalls = self.state.lock().lent.begin_recall(inodes);
+            for (borrower, recall) in recalls {
+                let Some(fs) = self.weak_self.upgrade() else { return };
+                self.world.spawn("recall", async move { fs.recall_from(borrower, recall).await });
+            }
+        }
+    }
+
+    /// Ends the loans at the answer or at the deadline. After the deadline, the files count as open
+    /// here until the borrower has answered or its session has ended.
+    async fn recall_from(&self, borrower: SessionId, Recall { inodes, deadline }: Recall) {
+        let recall = message::Recall { inodes: inodes.iter().map(|ino| ino.0).collect() };
+        let mut answer = pin!(self.deliver(borrower, Body::Recall(recall)));
+        let now = self.world.clock.now();
+        let deadline =
+            if bug::is_enabled(Bug::RecallTimeoutEarly) { now + GRACE } else { deadline };
+        let is_late = self.world.until(deadline, &mut answer).await.is_err();
+        let keeps_open = is_late && !bug::is_enabled(Bug::FreeWhileBorrowed);
+        {
+            let mut state = self.state.lock();
+            if state.status.is_stopped() {
+                return;
+            }
+            for ino in inodes.iter().filter(|_| keeps_open) {
+                state.open_for_borrower(*ino);
+            }
+            state.lent.finish_recall(&inodes, borrower);
+        }
+        self.signals.state_changed.notify_waiters();
+        if keeps_open && answer.await.is_ok() {
+            for ino in inodes {
+                if self.state.lock().lent.remove_unanswered(ino) {
+                    self.release(ino);
+                }
+            }
+        }
+    }
+}
+
+fn encode(at: Offset, content: &Content) -> LentPage {
+    let bytes = content.bytes();
+    let length = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let is_text = matches!(content, Content::Text(_));
+    LentPage { address: at.0, is_text, bytes: Bytes::copy_from_slice(&bytes[..length]) }
+}

@@ -1,0 +1,244 @@
+//! The loans that this mount has received. Their contents never enter the cache, so no change and
+//! no write to the disk can be based on them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use blockstore::Offset;
+use bytes::Bytes;
+use lockservice::SessionId;
+use world::Time;
+
+use crate::{
+    bug::{self, Bug},
+    layout::{
+        geometry::InodeNo,
+        inode::{FileType, InodeBlock},
+    },
+    state::{cache::entry::Content, gates::GateId},
+};
+
+/// The most requests in a row without a recall or a revocation. A program that needs more is
+/// scanning files that have stopped changing, and prefetched locks serve that better.
+const MAX_REQUESTS: u32 = 16;
+/// A pause of this length ends a row of requests.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The ticks after its last loan at which a lender is asked to commit.
+const COMMIT_DELAY_TICKS: u32 = 3;
+/// No request is sent while this many inodes are borrowed.
+const MAX_INODES: usize = 16_384;
+/// The most inodes that one request asks for.
+pub(crate) const MAX_BATCH: u32 = 2048;
+
+/// How far the end of a loan has progressed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Phase {
+    Active,
+    /// The kernel's caches are being invalidated. An open file has a gate, which reads pass while
+    /// it is open.
+    Ending(Option<GateId>),
+}
+
+/// A copy of an inode in the lender's memory.
+pub(crate) struct Loan {
+    /// The lender, and its ID of the loan.
+    pub id: (SessionId, u64),
+    pub until: Time,
+    pub phase: Phase,
+    pub inode: InodeBlock,
+    /// The size and the number of unallocated pages of a regular file.
+    pub file: Option<(u64, u64)>,
+    pub pages: BTreeMap<Offset, Content>,
+    /// A part of the file, with its offset.
+    pub data: (u64, Bytes),
+}
+
+impl Loan {
+    /// Up to `length` bytes from `offset`, if the loan has all of them that exist.
+    pub(crate) fn read(&self, offset: u64, length: u64) -> Option<Bytes> {
+        let end = offset.saturating_add(length).min(self.file?.0);
+        if offset >= end {
+            return Some(Bytes::new());
+        }
+        let (start, bytes) = &self.data;
+        let (from, to) = (offset.checked_sub(*start)?, end - start);
+        (to <= bytes.len() as u64).then(|| bytes.slice(from as usize..to as usize))
+    }
+}
+
+/// Identifies a request in flight.
+pub(crate) type RequestId = u64;
+
+#[derive(Default)]
+pub(crate) struct Borrowed {
+    loans: BTreeMap<InodeNo, Loan>,
+    /// For each request in flight, the inodes that were recalled since it began.
+    requests: BTreeMap<RequestId, BTreeSet<InodeNo>>,
+    /// Numbers the requests and the loans of directories.
+    sequence: u64,
+    /// The number of requests in a row, and when the last one was wanted.
+    streak: (u32, Time),
+    /// The mounts whose uncommitted names this mount may have used, each with the number of its
+    /// latest loan and the ticks since then.
+    uncommitted: BTreeMap<SessionId, (u64, u32)>,
+    /// The generations of the files that were opened under a loan.
+    opened: BTreeMap<InodeNo, u32>,
+}
+
+impl Borrowed {
+    pub(crate) fn get(&self, ino: InodeNo) -> Option<&Loan> {
+        self.loans.get(&ino)
+    }
+
+    /// Registers a request, unless there were too many. Also returns the number of inodes to ask
+    /// for, which grows while requests follow each other without a recall.
+    pub(crate) fn begin_request(&mut self, now: Time) -> Option<(RequestId, u32)> {
+        let was_idle = now.since(self.streak.1) >= IDLE_TIMEOUT;
+        self.streak = (if was_idle { 0 } else { self.streak.0 }, now);
+        if self.streak.0 >= MAX_REQUESTS || self.loans.len() >= MAX_INODES {
+            return None;
+        }
+        let batch = 8_u32.saturating_pow(self.streak.0.saturating_sub(3)).min(MAX_BATCH);
+        self.streak.0 += 1;
+        self.sequence += 1;
+        self.requests.insert(self.sequence, BTreeSet::new());
+        Some((self.sequence, batch))
+    }
+
+    pub(crate) fn end_request(&mut self, request: RequestId) {
+        self.requests.remove(&request);
+    }
+
+    /// Stores a loan from the reply to `request`, unless a recall has overtaken the reply. Returns
+    /// whether a new loan began; otherwise the contents may have been added to the current one.
+    pub(crate) fn insert(&mut self, request: RequestId, ino: InodeNo, loan: Loan) -> bool {
+        let is_recalled = self.requests.get(&request).is_none_or(|since| since.contains(&ino));
+        if is_recalled && !bug::is_enabled(Bug::LoanAfterRecall) {
+            return false;
+        }
+        if let Some(current) = self.loans.get_mut(&ino) {
+            if current.id == loan.id && current.phase == Phase::Active {
+                current.pages.extend(loan.pages);
+                if !loan.data.1.is_empty() {
+                    current.data = loan.data;
+                }
+            }
+            return false;
+        }
+        if loan.inode.file_type() == Some(FileType::Directory) {
+            self.sequence += 1;
+            self.uncommitted.insert(loan.id.0, (self.sequence, 0));
+        }
+        self.loans.insert(ino, loan);
+        true
+    }
+
+    pub(crate) fn on_recall(&mut self, inodes: &[InodeNo]) {
+        self.requests.values_mut().for_each(|since| since.extend(inodes));
+        if inodes.iter().any(|ino| self.loans.contains_key(ino)) {
+            self.end_streak();
+        }
+    }
+
+    /// Allows requests again, because another mount is still changing what this one uses.
+    pub(crate) const fn end_streak(&mut self) {
+        self.streak.0 = 0;
+    }
+
+    pub(crate) fn begin_end(&mut self, ino: InodeNo, gate: Option<GateId>) {
+        if let Some(loan) = self.loans.get_mut(&ino) {
+            loan.phase = Phase::Ending(gate);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, ino: InodeNo) {
+        self.loans.remove(&ino);
+    }
+
+    /// The lenders that must commit before a sync returns, each with a number for
+    /// [`Self::on_committed`].
+    pub(crate) fn uncommitted_lenders(&self) -> Vec<(SessionId, u64)> {
+        self.uncommitted.iter().map(|(lender, (sequence, _))| (*lender, *sequence)).collect()
+    }
+
+    /// Returns, once each, those of [`Self::uncommitted_lenders`] that have stopped lending.
+    pub(crate) fn tick(&mut self) -> Vec<(SessionId, u64)> {
+        let due = self.uncommitted.iter_mut().filter_map(|(lender, (sequence, ticks))| {
+            *ticks = ticks.saturating_add(1);
+            (*ticks == COMMIT_DELAY_TICKS).then_some((*lender, *sequence))
+        });
+        due.collect()
+    }
+
+    pub(crate) fn on_committed(&mut self, (lender, sequence): (SessionId, u64)) {
+        if self.uncommitted.get(&lender).is_some_and(|(latest, _)| *latest == sequence) {
+            self.uncommitted.remove(&lender);
+        }
+    }
+
+    /// Records an open of `ino`. Returns its generation if it is borrowed.
+    pub(crate) fn on_open(&mut self, ino: InodeNo) -> Option<u32> {
+        let generation = self.loans.get(&ino)?.inode.generation;
+        self.opened.insert(ino, generation);
+        Some(generation)
+    }
+
+    pub(crate) fn on_last_close(&mut self, ino: InodeNo) {
+        self.opened.remove(&ino);
+    }
+
+    /// The generation of an open file, if it was opened under a loan.
+    pub(crate) fn opened_generation(&self, ino: InodeNo) -> Option<u32> {
+        self.opened.get(&ino).copied().filter(|_| !bug::is_enabled(Bug::LoanOfReusedInode))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::{inode::Inode, version::Version};
+
+    const FILE: InodeNo = InodeNo(7);
+
+    fn loan() -> Loan {
+        Loan {
+            id: (SessionId(1), 1),
+            until: Time::ZERO,
+            phase: Phase::Active,
+            inode: Inode::freed(Version::ZERO, 0).into(),
+            file: Some((10, 0)),
+            pages: BTreeMap::new(),
+            data: (4, Bytes::from_static(b"456789")),
+        }
+    }
+
+    #[test]
+    fn recall_overtakes_the_reply() {
+        let mut borrowed = Borrowed::default();
+        let (early, _) = borrowed.begin_request(Time::ZERO).unwrap();
+        borrowed.on_recall(&[FILE]);
+        let (late, _) = borrowed.begin_request(Time::ZERO).unwrap();
+        assert!(!borrowed.insert(early, FILE, loan()));
+        assert!(borrowed.insert(late, FILE, loan()));
+    }
+
+    #[test]
+    fn requests_are_limited_until_a_recall() {
+        let mut borrowed = Borrowed::default();
+        let batches = Vec::from_iter(std::iter::from_fn(|| borrowed.begin_request(Time::ZERO)));
+        assert_eq!(batches.len(), MAX_REQUESTS as usize);
+        assert_eq!((batches[3].1, batches[4].1, batches[15].1), (1, 8, MAX_BATCH));
+        borrowed.insert(batches[0].0, FILE, loan());
+        borrowed.on_recall(&[FILE]);
+        assert_eq!(borrowed.begin_request(Time::ZERO).map(|(_, batch)| batch), Some(1));
+    }
+
+    #[test]
+    fn read_needs_every_existing_byte() {
+        assert_eq!(loan().read(6, 100).unwrap(), "6789");
+        assert_eq!(loan().read(10, u64::MAX).unwrap(), "");
+        assert_eq!(loan().read(3, 2), None);
+    }
+}

@@ -1,0 +1,196 @@
+//! The loans that this mount has given.
+
+use std::{collections::BTreeMap, ops::RangeBounds, time::Duration};
+
+use lockservice::SessionId;
+use world::Time;
+
+use super::{GRACE, RECALL_TIMEOUT, TERM};
+use crate::layout::{geometry::InodeNo, inode::Timestamp};
+
+/// How long the first loan of an unchanged inode is remembered.
+const HISTORY_LIFETIME: Duration = Duration::from_secs(10);
+
+struct Loan {
+    /// The same for all replies until the loan is recalled, so their contents belong together.
+    id: u64,
+    /// Each borrower, with the time at which its loan counts as ended.
+    borrowers: BTreeMap<SessionId, Time>,
+    is_recalled: bool,
+}
+
+/// The inodes to recall from one borrower.
+#[derive(Default)]
+pub(crate) struct Recall {
+    pub inodes: Vec<InodeNo>,
+    /// When the last of the loans ends without an answer.
+    pub deadline: Time,
+}
+
+/// Invariant: an inode in `loans` is held exclusively, and does not change.
+#[derive(Default)]
+pub(crate) struct Lent {
+    loans: BTreeMap<InodeNo, Loan>,
+    last_id: u64,
+    /// The number of operations that wait to change each inode. No loan of it begins meanwhile.
+    writers: BTreeMap<InodeNo, u32>,
+    /// The number of borrowers of each inode that have not answered a recall in time. Each may have
+    /// the file open, and counts as one handle on this mount.
+    unanswered: BTreeMap<InodeNo, u32>,
+    /// For each inode: its change time, and when it was first lent with that time.
+    history: BTreeMap<InodeNo, (Timestamp, Time)>,
+}
+
+impl Lent {
+    pub(crate) fn contains(&self, ino: InodeNo) -> bool {
+        self.loans.contains_key(&ino)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.loans.len()
+    }
+
+    pub(crate) fn inodes_in(&self, range: impl RangeBounds<InodeNo>) -> Vec<InodeNo> {
+        self.loans.range(range).map(|(ino, _)| *ino).collect()
+    }
+
+    /// Whether another mount may have `ino` open without holding its open lock.
+    pub(crate) fn may_be_open_elsewhere(&self, ino: InodeNo) -> bool {
+        self.contains(ino) || self.unanswered.contains_key(&ino)
+    }
+
+    /// Records a loan and returns its ID. Refuses an inode that is about to change, and one that
+    /// has not changed for a term, which a shared lock serves better.
+    pub(crate) fn lend(
+        &mut self,
+        (ino, changed): (InodeNo, Timestamp),
+        to: SessionId,
+        now: Time,
+    ) -> Option<u64> {
+        if self.writers.contains_key(&ino) || self.loans.get(&ino).is_some_and(|it| it.is_recalled)
+        {
+            return None;
+        }
+        let first = self.history.entry(ino).or_insert((changed, now));
+        if first.0 != changed {
+            *first = (changed, now);
+        }
+        if now.since(first.1) >= TERM - GRACE {
+            return None;
+        }
+        self.last_id += 1;
+        let id = self.last_id;
+        let new = || Loan { id, borrowers: BTreeMap::new(), is_recalled: false };
+        let loan = self.loans.entry(ino).or_insert_with(new);
+        loan.borrowers.insert(to, now + RECALL_TIMEOUT);
+        Some(loan.id)
+    }
+
+    /// Marks the loans of `inodes` as recalled, and returns those that were not, by borrower.
+    pub(crate) fn begin_recall(&mut self, inodes: &[InodeNo]) -> BTreeMap<SessionId, Recall> {
+        let mut recalls: BTreeMap<SessionId, Recall> = BTreeMap::new();
+        for ino in inodes {
+            let Some(loan) = self.loans.get_mut(ino).filter(|it| !it.is_recalled) else { continue };
+            loan.is_recalled = true;
+            for (borrower, deadline) in &loan.borrowers {
+                let recall = recalls.entry(*borrower).or_default();
+                recall.inodes.push(*ino);
+                recall.deadline = recall.deadline.max(*deadline);
+            }
+        }
+        recalls
+    }
+
+    /// Ends the recalled loans of `borrower`.
+    pub(crate) fn finish_recall(&mut self, inodes: &[InodeNo], borrower: SessionId) {
+        for ino in inodes {
+            let Some(loan) = self.loans.get_mut(ino) else { continue };
+            loan.borrowers.remove(&borrower);
+            if loan.borrowers.is_empty() {
+                self.loans.remove(ino);
+            }
+        }
+    }
+
+    /// Returns the inodes whose loans have all run out, and prunes the history.
+    pub(crate) fn tick(&mut self, now: Time) -> Vec<InodeNo> {
+        self.history.retain(|_, (_, since)| now.since(*since) < HISTORY_LIFETIME);
+        let has_run_out = |loan: &Loan| loan.borrowers.values().all(|deadline| *deadline <= now);
+        self.loans.iter().filter(|(_, loan)| has_run_out(loan)).map(|(ino, _)| *ino).collect()
+    }
+
+    pub(crate) fn add_writer(&mut self, ino: InodeNo) {
+        *self.writers.entry(ino).or_default() += 1;
+    }
+
+    pub(crate) fn remove_writer(&mut self, ino: InodeNo) {
+        decrement(&mut self.writers, ino);
+    }
+
+    pub(crate) fn add_unanswered(&mut self, ino: InodeNo) {
+        *self.unanswered.entry(ino).or_default() += 1;
+    }
+
+    /// Returns `false` if a failure has reset the count.
+    pub(crate) fn remove_unanswered(&mut self, ino: InodeNo) -> bool {
+        decrement(&mut self.unanswered, ino)
+    }
+
+    /// One item for each handle that stands for a borrower.
+    pub(in crate::state) fn unanswered(&self) -> impl Iterator<Item = InodeNo> {
+        self.unanswered.iter().flat_map(|(ino, count)| (0..*count).map(|_| *ino))
+    }
+}
+
+/// Returns whether `ino` had a count.
+fn decrement(counts: &mut BTreeMap<InodeNo, u32>, ino: InodeNo) -> bool {
+    let Some(count) = counts.remove(&ino) else { return false };
+    if count > 1 {
+        counts.insert(ino, count - 1);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: InodeNo = InodeNo(7);
+    const READER: SessionId = SessionId(2);
+
+    fn version(seconds: i64) -> (InodeNo, Timestamp) {
+        (FILE, Timestamp { seconds, nanos: 0 })
+    }
+
+    #[test]
+    fn loan_ends_with_its_last_borrower() {
+        let mut lent = Lent::default();
+        let id = lent.lend(version(1), READER, Time::ZERO);
+        assert_eq!(lent.lend(version(1), SessionId(3), Time::ZERO + GRACE), id);
+        let recalls = lent.begin_recall(&[FILE]);
+        assert_eq!(recalls[&SessionId(3)].deadline, Time::ZERO + GRACE + RECALL_TIMEOUT);
+        assert!(lent.begin_recall(&[FILE]).is_empty());
+        lent.finish_recall(&[FILE], READER);
+        assert!(lent.contains(FILE) && lent.lend(version(1), READER, Time::ZERO).is_none());
+        lent.finish_recall(&[FILE], SessionId(3));
+        assert!(!lent.contains(FILE));
+        assert!(lent.lend(version(2), READER, Time::ZERO) > id);
+    }
+
+    #[test]
+    fn unchanged_inode_is_lent_for_one_term() {
+        let mut lent = Lent::default();
+        assert!(lent.lend(version(1), READER, Time::ZERO).is_some());
+        assert!(lent.lend(version(1), READER, Time::ZERO + TERM).is_none());
+        assert!(lent.lend(version(2), READER, Time::ZERO + TERM).is_some());
+    }
+
+    #[test]
+    fn waiting_writer_goes_first() {
+        let mut lent = Lent::default();
+        lent.add_writer(FILE);
+        assert!(lent.lend(version(1), READER, Time::ZERO).is_none());
+        lent.remove_writer(FILE);
+        assert!(lent.lend(version(1), READER, Time::ZERO).is_some());
+    }
+}

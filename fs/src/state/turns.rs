@@ -1,0 +1,68 @@
+//! Decides when a busy mount keeps a contended lock for a turn. Otherwise two mounts that change
+//! one directory would complete only a few operations for each handover.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use lockservice::Name;
+use world::Time;
+
+/// The longest turn.
+const MAX_TURN: Duration = Duration::from_millis(50);
+/// How long an interruption is remembered.
+const LIFETIME: Duration = Duration::from_secs(1);
+
+struct Interruption {
+    at: Time,
+    /// The time that the revocation took.
+    cost: Duration,
+    uses: u64,
+}
+
+/// The locks whose last revocation made an operation on this mount wait.
+#[derive(Default)]
+pub(crate) struct Turns(BTreeMap<Name, Interruption>);
+
+impl Turns {
+    /// Records the end of a revocation that took `cost`.
+    pub(crate) fn on_revoked(&mut self, name: Name, is_awaited: bool, cost: Duration, now: Time) {
+        self.0.retain(|other, it| *other != name && now.since(it.at) < LIFETIME);
+        if is_awaited {
+            self.0.insert(name, Interruption { at: now, cost, uses: 0 });
+        }
+    }
+
+    pub(crate) fn on_use(&mut self, name: Name) {
+        if let Some(interruption) = self.0.get_mut(&name) {
+            interruption.uses += 1;
+        }
+    }
+
+    /// The turn for a lock that is being revoked: about the time that it takes to move the lock
+    /// away and back. Mounts that use a lock one after the other get none.
+    pub(crate) fn length(&self, name: Name, at_least: Duration, now: Time) -> Option<Duration> {
+        let last = self.0.get(&name).filter(|it| now.since(it.at) < LIFETIME)?;
+        Some((last.cost * 4).max(at_least).min(MAX_TURN))
+    }
+
+    /// A number that changes with each use of the lock.
+    pub(crate) fn uses(&self, name: Name) -> u64 {
+        self.0.get(&name).map_or(0, |it| it.uses)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_interruption_earns_a_turn() {
+        let (mut turns, name, ms) = (Turns::default(), Name(1), Duration::from_millis);
+        turns.on_revoked(name, true, ms(3), Time::ZERO);
+        assert_eq!(turns.length(name, ms(8), Time::ZERO), Some(ms(12)));
+        assert_eq!(turns.length(name, ms(8), Time::ZERO + LIFETIME), None);
+        turns.on_revoked(name, true, ms(900), Time::ZERO);
+        assert_eq!(turns.length(name, ms(8), Time::ZERO), Some(MAX_TURN));
+        turns.on_revoked(name, false, ms(3), Time::ZERO);
+        assert_eq!(turns.length(name, ms(8), Time::ZERO), None);
+    }
+}

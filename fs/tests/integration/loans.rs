@@ -1,0 +1,257 @@
+//! Reads of another mount's fresh changes through loans, in simulated time.
+
+use std::{sync::Arc, time::Duration};
+
+use blockstore::testing::MemoryDisk;
+use bytes::Bytes;
+use fs::{Config, Error, InodeNo, RenameMode, XattrMode};
+use lockservice::{
+    Locks, Mode,
+    advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
+    relay::MAX_REPLY_LIFETIME,
+};
+use world::World;
+
+use crate::{
+    clock::simulate,
+    common::{ME, Mount, ROOT, RecordingKernel, Volume, close},
+};
+
+/// Two mounts whose relay streams are open, and which write nothing in the background.
+async fn lender_and_borrower(world: &World) -> (Volume, Mount, Mount) {
+    let hour = Duration::from_secs(3600);
+    let config = Config { log_push_after: hour, data_push_after: hour, ..Config::default() };
+    let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+    let (a, b) = (volume.mount_with(config.clone()).await, volume.mount_with(config).await);
+    world.clock.sleep(Duration::from_millis(50)).await;
+    (volume, a, b)
+}
+
+/// A kernel cache that makes the handover of a directory take time.
+struct SlowKernel(World);
+
+#[async_trait::async_trait]
+impl fs::KernelCache for SlowKernel {
+    async fn drop_pages(&self, _: InodeNo, _: fs::CurrentSize<'_>) {}
+    async fn drop_names(&self, _: InodeNo) {
+        self.0.clock.sleep(Duration::from_millis(2)).await;
+    }
+    async fn drop_all(&self) {}
+}
+
+fn holds(mount: &Mount, ino: InodeNo) -> bool {
+    mount.clerk.held(ino.lock(), Mode::Shared).is_some()
+}
+
+#[test]
+fn fresh_changes_are_read_without_a_disk_write() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let dir = a.dir(ROOT, "dir").await;
+        a.file(dir, "first", b"takes the segments").await;
+        let writes = a.disk.traffic().writes;
+        for number in 0..300 {
+            let (name, content) = (format!("file-{number}"), format!("content {number}"));
+            assert!(b.find(dir, &name).await.is_none());
+            let ino = a.file(dir, &name, content.as_bytes()).await;
+            a.fs.setxattr(ino, b"user.a", b"b", XattrMode::Create, ME).await.unwrap();
+            assert_eq!(b.find(dir, &name).await.unwrap().attributes.size, content.len() as u64);
+            assert_eq!(b.content(ino).await, content.as_bytes());
+            assert_eq!(b.fs.getxattr(ino, b"user.a").await.unwrap(), "b");
+            a.fs.append(ino, Bytes::from_static(b"!")).await.unwrap();
+            assert_eq!(b.content(ino).await, format!("{content}!").as_bytes());
+        }
+        assert_eq!(b.names(dir).await.len(), 301);
+        assert_eq!(a.disk.traffic().writes, writes);
+        assert!(!holds(&b, dir));
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn listing_borrows_many_inodes_at_once() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let dir = a.dir(ROOT, "dir").await;
+        for number in 0..500 {
+            a.file(dir, &format!("file-{number}"), b"x").await;
+        }
+        let (messages, revocations) = (b.clerk.messages(), a.fs.stats().revocations);
+        let entries = b.fs.readdir(dir, 2, 1000, true).await.unwrap();
+        assert_eq!(
+            entries.iter().filter_map(|it| it.entry).map(|it| it.attributes.size).sum::<u64>(),
+            500
+        );
+        assert!(b.clerk.messages() - messages <= 3);
+        assert_eq!(a.fs.stats().revocations, revocations);
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn change_waits_for_the_borrowers_kernel() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let kernel = Arc::new(RecordingKernel::default());
+        b.fs.attach_kernel(Arc::clone(&kernel) as _);
+        let ino = a.file(ROOT, "file", b"old").await;
+        let entry = b.find(ROOT, "file").await.unwrap();
+        assert!(entry.valid_until <= volume.world.clock.now() + MAX_REPLY_LIFETIME);
+        a.fs.write(ino, 0, Bytes::from_static(b"new")).await.unwrap();
+        assert_eq!(*kernel.0.lock(), [(ino, "pages")]);
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn unchanged_file_moves_to_a_shared_lock() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "file", b"content").await;
+        b.content(ino).await;
+        world.clock.sleep(MAX_REPLY_LIFETIME).await;
+        assert_eq!(b.content(ino).await, b"content");
+        assert!(holds(&b, ino));
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn file_opened_under_a_loan_outlives_its_name() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "file", b"content").await;
+        b.fs.open(ino, false).await.unwrap();
+        assert!(!holds(&b, ino));
+        a.fs.unlink(ROOT, b"file").await.unwrap();
+        world.clock.sleep(Duration::from_secs(5)).await;
+        assert_eq!(b.content(ino).await, b"content");
+        b.fs.release(ino);
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn advisory_lock_excludes_a_borrower() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "file", b"").await;
+        a.fs.open(ino, false).await.unwrap();
+        b.fs.open(ino, false).await.unwrap();
+        let (by, stretch, mode) = (LockOwner(1), ByteRange::WHOLE, Some(Mode::Exclusive));
+        let request = LockRequest { file: ino.0, by, process: 1, stretch, mode };
+        for (mount, is_granted) in [(&a, true), (&b, false)] {
+            let outcome =
+                mount.fs.advisory_lock(request, WaitMode::Try, std::future::pending()).await;
+            assert_eq!(outcome.unwrap() == LockOutcome::Done, is_granted);
+        }
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn fsync_keeps_a_path_that_the_lender_renamed() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let dir = a.dir(ROOT, "old").await;
+        let inner = a.dir(dir, "inner").await;
+        let file = b.file(inner, "file", b"content").await;
+        a.fs.rename(ROOT, b"old", ROOT, b"new", RenameMode::Replace).await.unwrap();
+        assert!(b.find(ROOT, "new").await.is_some() && !holds(&b, ROOT));
+        b.fs.fsync(file).await.unwrap();
+        volume.locks.kill(a.clerk.session()).await.unwrap();
+        assert_eq!(volume.mount().await.names(ROOT).await, ["new"]);
+    });
+}
+
+#[test]
+fn handle_of_a_lost_file_stays_stale() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let lost = a.file(ROOT, "lost", b"lost").await;
+        b.fs.open(lost, false).await.unwrap();
+        volume.locks.kill(a.clerk.session()).await.unwrap();
+        world.clock.sleep(Duration::from_secs(2)).await;
+        let c = volume.mount().await;
+        assert_eq!(c.file(ROOT, "other", b"secret").await, lost);
+        assert_eq!(b.fs.read(lost, 0, 100).await, Err(Error::Stale));
+        b.fs.release(lost);
+        assert_eq!(b.content(lost).await, b"secret");
+        close(volume, b, c).await;
+    });
+}
+
+#[test]
+fn replaced_lender_keeps_its_locks_for_a_term() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        a.file(ROOT, "file", b"").await;
+        let died = world.clock.now();
+        volume.locks.kill(a.clerk.session()).await.unwrap();
+        b.file(ROOT, "other", b"").await;
+        assert!(world.clock.now().since(died) >= MAX_REPLY_LIFETIME);
+    });
+}
+
+#[test]
+fn mount_without_loans_makes_what_it_reads_durable() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let (a, b) = (volume.mount().await, volume.mount_without_loans().await);
+        let ino = a.file(ROOT, "file", b"content").await;
+        assert_eq!(b.content(ino).await, b"content");
+        volume.locks.kill(a.clerk.session()).await.unwrap();
+        assert_eq!(volume.mount().await.content(ino).await, b"content");
+    });
+}
+
+#[test]
+fn open_for_writing_moves_the_lock_once() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "file", b"content").await;
+        let revocations = a.fs.stats().revocations;
+        b.fs.getattr(ino).await.unwrap();
+        b.fs.check_open_for_write(ino, false).await.unwrap();
+        b.fs.write(ino, 0, Bytes::from_static(b"new")).await.unwrap();
+        assert_eq!(a.fs.stats().revocations - revocations, 1);
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn busy_writers_take_turns() {
+    simulate(|world| async move {
+        const FILES: u64 = 400;
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let dir = a.dir(ROOT, "shared").await;
+        b.find(ROOT, "shared").await.unwrap();
+        for mount in [&a, &b] {
+            mount.fs.attach_kernel(Arc::new(SlowKernel(world.clone())));
+        }
+        let create = async |mount: &Mount, prefix: &str| {
+            for number in 0..FILES {
+                mount.file(dir, &format!("{prefix}{number}"), b"").await;
+                world.clock.sleep(Duration::from_micros(100)).await;
+            }
+        };
+        tokio::join!(create(&a, "a"), create(&b, "b"));
+        let revocations = a.fs.stats().revocations + b.fs.stats().revocations;
+        assert!(revocations < FILES / 5, "{revocations} revocations");
+        assert_eq!(a.names(dir).await.len() as u64, 2 * FILES);
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn fsync_does_not_wait_for_a_former_lender() {
+    simulate(|world| async move {
+        let (_volume, a, b) = lender_and_borrower(&world).await;
+        let own = b.file(ROOT, "own", b"content").await;
+        a.file(ROOT, "other", b"").await;
+        assert!(b.find(ROOT, "other").await.is_some() && !holds(&b, ROOT));
+        world.clock.sleep(Duration::from_secs(5)).await;
+        a.clerk.abandon();
+        b.fs.fsync(own).await.unwrap();
+    });
+}
