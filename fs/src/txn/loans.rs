@@ -73,7 +73,7 @@ impl Tx<'_> {
             let is_missing = may_borrow && self.fs.locks.held(name, mode).is_none();
             return is_missing.then(|| Err(self.need_loan(ino)));
         };
-        if mode == Mode::Exclusive && bug::is_enabled(Bug::ChangeUnderLoan) {
+        if self.borrowing.is_none() && bug::is_enabled(Bug::ChangeUnderLoan) {
             return Some(Ok(()));
         }
         let is_open = match loan.phase {

@@ -60,8 +60,6 @@ const LOAN_FAULTS: [Fault; 5] = [
     Fault::CoordinatorCrash,
     Fault::Delay,
 ];
-/// How often a killed client restarts at once and replaces its old session.
-const RESTART_PERCENT: u64 = 30;
 /// Task polls between two checks of locks and chain authority. A check costs as much as many polls.
 const CHECK_INTERVAL: u64 = 32;
 
@@ -230,12 +228,13 @@ impl Schedule {
         for _ in 0..self.rng.between(2, 5) {
             self.add_client(None);
         }
-        let min_rounds = self.rng.between(8, 24);
+        let (rounds_factor, max_gap) = if self.has_one_writer { (3, 1200) } else { (1, 5000) };
+        let min_rounds = self.rng.between(8, 24) * rounds_factor;
         let mut rounds = 0;
         // Add rounds while too few faults have had an effect.
         while rounds < min_rounds || (rounds < MAX_ROUNDS && self.is_too_quiet()) {
             rounds += 1;
-            let gap = self.rng.millis(50, if self.has_one_writer { 2000 } else { 5000 });
+            let gap = self.rng.millis(50, max_gap);
             self.run_for(gap)?;
             self.inject_next_fault();
         }
@@ -426,7 +425,10 @@ impl Schedule {
             self.writer = client;
         }
         for _ in 0..self.rng.between(1, 3) {
-            let worker = self.worker(client, &mount);
+            let mut worker = self.worker(client, &mount);
+            if self.has_one_writer {
+                worker.dirs.truncate(1);
+            }
             mount.world.spawn("worker", worker.work());
         }
         self.mounts.push((client, mount));
@@ -454,6 +456,7 @@ impl Schedule {
             rng: self.rng.fork(),
             dirs: self.dirs.clone(),
             stride: self.stride,
+            follow_percent: if is_reader { 40 } else { 2 },
             max_pause_millis: pauses[self.rng.pick(3)],
             change_percent: if is_reader { 3 } else { 100 },
             operation: 0,
@@ -461,7 +464,7 @@ impl Schedule {
         }
     }
 
-    /// Kills a client and schedules a replacement.
+    /// Kills a client and schedules another. Some restart at once, and replace the old session.
     fn kill_client(&mut self, client: u64, downtime: Duration) {
         let Some(at) = self.mounts.iter().position(|(number, _)| *number == client) else { return };
         let (_, mount) = self.mounts.remove(at);
@@ -469,7 +472,7 @@ impl Schedule {
         let running = mount.running.lock().take();
         drop(running);
         self.servers.executor.kill(mount.machine);
-        if self.rng.chance(RESTART_PERCENT) {
+        if self.rng.chance(if self.has_one_writer { 80 } else { 30 }) {
             self.defer(Duration::ZERO, Deferred::AddClient(Some(client)));
         } else {
             self.defer(downtime, Deferred::AddClient(None));

@@ -25,9 +25,9 @@ pub(super) const NAMES: u64 = 3;
 pub(super) const SECTORS: u64 = 6;
 /// How often a worker checks whether its mount has connected.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How often, and at most how long, a file stays open before it is used.
-const KEEP_OPEN_PERCENT: u64 = 4;
-const MAX_OPEN_MILLIS: u64 = 4000;
+/// The most times that a worker reads a file that it follows, and the longest pause in between.
+const MAX_FOLLOW_READS: u64 = 12;
+const MAX_FOLLOW_PAUSE_MILLIS: u64 = 150;
 const SECTOR: usize = 512;
 const CALLER: Caller = Caller { uid: 1000, gid: 1000, umask: 0o022 };
 
@@ -49,6 +49,8 @@ pub(super) struct Worker {
     pub(super) max_pause_millis: u64,
     /// The percentage of operations that may change something. The others read or sync.
     pub(super) change_percent: u64,
+    /// The percentage of opens after which the worker reads the file again and again.
+    pub(super) follow_percent: u64,
     /// The recorder's id of the current operation.
     pub(super) operation: u64,
     /// A file that was open when the lease was lost. It stays open through the reconnection.
@@ -334,10 +336,8 @@ impl Worker {
             Ok(_) | Err(Error::Stale | Error::NotFound) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         }
-        if self.rng.chance(KEEP_OPEN_PERCENT) {
-            let time = self.rng.millis(0, MAX_OPEN_MILLIS);
-            self.world.clock.sleep(time).await;
-            self.recorder.lock().record_partial(self.operation, self.now(), Vec::new());
+        if self.rng.chance(self.follow_percent) {
+            self.follow(view, file_id).await?;
         }
         let sector = self.rng.between(0, SECTORS);
         match self.choose(52) {
@@ -349,6 +349,20 @@ impl Worker {
             84..90 => self.size(view, file_id).await,
             _ => self.sync_file(view, file_id).await,
         }
+    }
+
+    /// Keeps reading an open file, as `tail -f` does.
+    async fn follow(&mut self, view: &View, file_id: File) -> Result<(), Error> {
+        for _ in 0..self.rng.between(1, MAX_FOLLOW_READS) {
+            let mut accesses = self.size(view, file_id).await?;
+            for sector in 0..SECTORS {
+                accesses.extend(self.read(view, file_id, sector).await?);
+            }
+            self.recorder.lock().record_partial(self.operation, self.now(), accesses);
+            self.world.clock.sleep(self.rng.millis(0, MAX_FOLLOW_PAUSE_MILLIS)).await;
+            self.recorder.lock().record_partial(self.operation, self.now(), Vec::new());
+        }
+        Ok(())
     }
 
     async fn write(&self, view: &View, file_id: File, sector: u64) -> OpResult {

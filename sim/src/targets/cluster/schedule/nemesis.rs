@@ -23,7 +23,7 @@ impl Schedule {
             return;
         }
         self.faults_left -= 1;
-        if self.rng.chance(20) {
+        if self.rng.chance(if self.has_one_writer { 35 } else { 20 }) {
             self.servers.net.heal();
             self.log(|| "network healed".to_owned());
             return;
@@ -61,7 +61,11 @@ impl Schedule {
         let server = servers[self.rng.pick(servers.len())];
         match fault {
             Fault::ClientCrash | Fault::AllClientsCrash => {
-                let victims = self.clients(fault == Fault::AllClientsCrash);
+                let victims = if self.has_one_writer && self.rng.chance(70) {
+                    vec![self.writer]
+                } else {
+                    self.clients(fault == Fault::AllClientsCrash)
+                };
                 self.kill_clients(&victims)
             }
             Fault::ClientPause => self.pause_client(),
