@@ -20,7 +20,7 @@ impl Fs {
         if ino.is_in_snapshots() {
             return Ok(());
         }
-        if !(bug::is_enabled(Bug::SyncUnderLoan) && self.is_borrowed(ino)) {
+        if !(bug::is_enabled(Bug::SyncUnderLoan) && self.state.lock().borrowed.get(ino).is_some()) {
             self.acquire_shared(ino).await?;
         }
         let mut deadline = self.new_deadline();

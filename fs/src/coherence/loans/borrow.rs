@@ -82,10 +82,10 @@ impl Fs {
         Some(is_lent)
     }
 
-    /// Whether this mount has a loan of `ino` whose term is not over.
+    /// The loans whose term is not over, each with its lender. For checks of invariants.
     #[must_use]
-    pub fn is_borrowed(&self, ino: InodeNo) -> bool {
-        self.state.lock().borrowed.get(ino).is_some_and(|it| self.world.clock.now() < it.until)
+    pub fn borrowed_inodes(&self) -> Vec<(InodeNo, SessionId)> {
+        self.state.lock().borrowed.valid_at(self.world.clock.now()).collect()
     }
 
     /// Waits until the current loans of `inodes` have ended.

@@ -153,6 +153,12 @@ impl Fs {
         (addresses.into_iter().filter_map(page).collect(), entries)
     }
 
+    /// Whether a change of `ino` needs a recall. For checks of invariants.
+    #[must_use]
+    pub fn is_lent(&self, ino: InodeNo) -> bool {
+        self.state.lock().lent.contains(ino)
+    }
+
     /// Waits until none of `inodes` is lent. That takes at most `RECALL_TIMEOUT`.
     pub(crate) async fn recall(&self, inodes: &[InodeNo]) -> Result<(), Error> {
         if inodes.is_empty() {

@@ -92,6 +92,11 @@ impl Borrowed {
         self.loans.get(&ino)
     }
 
+    /// The inodes and lenders of the loans whose term is not over.
+    pub(crate) fn valid_at(&self, now: Time) -> impl Iterator<Item = (InodeNo, SessionId)> {
+        self.loans.iter().filter(move |(_, it)| now < it.until).map(|(ino, it)| (*ino, it.id.0))
+    }
+
     /// Registers a request, unless there were too many. Also returns the number of inodes to ask
     /// for, which grows while requests follow each other without a recall.
     pub(crate) fn begin_request(&mut self, now: Time) -> Option<(RequestId, u32)> {

@@ -13,6 +13,7 @@ pub(super) mod fenced;
 pub(super) mod foreign;
 pub(super) mod fsck;
 pub(super) mod latest;
+pub(super) mod loans;
 pub(super) mod lock_held;
 pub(super) mod open_file;
 mod sector_read;

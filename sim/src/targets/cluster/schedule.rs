@@ -14,7 +14,7 @@ use world::Clock;
 
 use super::{
     Options, Scope,
-    check::{disk_history::DiskHistory, foreign},
+    check::{disk_history::DiskHistory, foreign, loans},
     coordinators::Coordinators,
     faults::{Fault, choose},
     log_capture::LogCapture,
@@ -382,19 +382,24 @@ impl Schedule {
         self.report.count_check(invariant);
     }
 
-    /// Checks B3 and B5, and L1 for the clients whose leases are valid by their own clocks.
+    /// Checks B3 and B5, and L1 and L6 for the clients whose leases are valid by their own clocks.
     fn check_authority(&mut self) -> Result<(), Error> {
         match authority::check(&self.servers) {
             Ok(checked) => checked.into_iter().flatten().for_each(|name| self.count_check(name)),
             Err((invariant, what)) => return Err(self.violated(invariant, what)),
         }
         let mut held: Vec<(Span, Mode, u64)> = Vec::new();
+        let mut leased = Vec::new();
         for (client, mount) in &self.mounts {
             let running = mount.running.lock();
             let Some(running) = &*running else { continue };
             if mount.world.clock.now() < running.clerk.valid_until() {
                 held.extend(running.clerk.all_held().iter().map(|h| (h.span, h.mode, *client)));
+                leased.push(running.clone());
             }
+        }
+        if loans::check(&leased).map_err(|what| self.violated(loans::NAME, what))? > 0 {
+            self.count_check(loans::NAME);
         }
         if held.len() > 1 {
             self.count_check(exclusion::NAME);

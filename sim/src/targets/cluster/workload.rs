@@ -248,8 +248,8 @@ impl Worker {
                 self.rename(view, dirent, to, mode).await
             }
             26..38 => lookup(view, dirent).await.map(|(accesses, _)| accesses),
-            38..94 => self.use_file(view, dirent).await,
-            94..97 => self.sync_dir(view, dirent).await,
+            38..90 => self.use_file(view, dirent).await,
+            90..93 => self.sync_dir(view, dirent).await,
             _ => self.sync(view).await,
         }
     }

@@ -23,6 +23,10 @@ pub(in crate::targets::cluster) fn check(
         };
         let is_held = clerk.held(InodeNo(ino).lock(), Mode::Shared).is_some();
         let violation = || format!("{register:?} was served without its lock");
-        results.record(NAME, (!is_held && !fs.is_borrowed(InodeNo(ino))).then(violation));
+        results.record(
+            NAME,
+            (!is_held && fs.borrowed_inodes().iter().all(|(lent, _)| lent.0 != ino))
+                .then(violation),
+        );
     }
 }
