@@ -130,7 +130,7 @@ world::seeded_bugs! {
         LoanOfReusedInode(
             "loan-of-reused-inode",
             "a handle of a lost file reaches the next file with its number",
-            Simulation
+            Test("handle_of_a_lost_file_stays_stale")
         ),
     }
     test_only {

@@ -184,11 +184,7 @@ impl Fs {
                 self.prefetch_open_file_locks((name, mode), access, retry, deadline).await;
                 self.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, name, mode)).await
             }
-            Need::Entry(found, mode) => {
-                self.prefetch_entries_once((found, mode), retry, deadline).await;
-                let lock = self.lock(retry, found.ino.lock(), mode);
-                self.with_deadline(deadline, LOCK_HOLDER, lock).await
-            }
+            Need::Entry(found, mode) => self.lock_entry((found, mode), retry, deadline).await,
             Need::Loan(ino, want, entry) => self.provide_loan((ino, want, entry), retry).await,
             Need::LoanEnded(ino) => self.provide_loan_end(ino, retry, deadline).await,
             Need::Recall(ino) => self.provide_recall(ino, retry, deadline).await,
@@ -255,18 +251,20 @@ impl Fs {
         }
     }
 
-    /// Once per operation, takes the locks of the entries that the program will use next.
-    async fn prefetch_entries_once(
+    /// Locks an entry. Once per operation, also takes the locks of the entries that the program will
+    /// use next.
+    async fn lock_entry(
         &self,
         (found, mode): (Found, Mode),
         retry: &mut RetryState<'_>,
         deadline: Time,
-    ) {
+    ) -> Result<(), Error> {
         if !std::mem::replace(&mut retry.has_prefetched, true) {
             // Waiting for many locks while holding some could deadlock.
             retry.pins.clear();
             let _ = self.world.until(deadline, self.prefetch_entry_locks(found, mode)).await;
         }
+        self.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, found.ino.lock(), mode)).await
     }
 
     /// Once per operation, takes the locks of the open files that the program will use next.

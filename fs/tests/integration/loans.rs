@@ -182,18 +182,6 @@ fn handle_of_a_lost_file_stays_stale() {
 }
 
 #[test]
-fn replaced_lender_keeps_its_locks_for_a_term() {
-    simulate(|world| async move {
-        let (volume, a, b) = lender_and_borrower(&world).await;
-        a.file(ROOT, "file", b"").await;
-        let died = world.clock.now();
-        volume.locks.kill(a.clerk.session()).await.unwrap();
-        b.file(ROOT, "other", b"").await;
-        assert!(world.clock.now().since(died) >= MAX_REPLY_LIFETIME);
-    });
-}
-
-#[test]
 fn mount_without_loans_makes_what_it_reads_durable() {
     simulate(|world| async move {
         let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;

@@ -51,6 +51,7 @@ impl Fs {
             self.locks.call_peer(Recipient::Holder(ino.lock()), body, asked + REQUEST_TIMEOUT);
         let reply = reply.await.ok().and_then(|(from, it)| Some((from, Loans::decode(it).ok()?)));
         let Some((lender, Loans { term_micros, inodes })) = reply else { return Some(false) };
+        self.world.fault_point("loan: reply received").await;
         let term = Duration::from_micros(term_micros).min(TERM);
         let until = asked + if bug::is_enabled(Bug::LoanOutlivesTerm) { TERM * 8 } else { term };
         let loans = Vec::from_iter(inodes.into_iter().filter_map(|it| it.into_loan(lender, until)));

@@ -129,7 +129,7 @@ impl Fs {
             let pieces = (end - offset <= MAX_DATA_BYTES).then(|| gather(cached, ino, offset, end));
             match pieces {
                 Some(Ok(pieces)) => {
-                    (copy.data_offset, copy.data) = (offset, pieces.concat().into())
+                    (copy.data_offset, copy.data) = (offset, pieces.concat().into());
                 }
                 _ if matches!(want, Want::Data { .. }) => return None,
                 _ => {}

@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use super::*;
 use crate::{
     Namespace,
-    relay::{Envelope, Recipient, Relay, RelayError},
+    relay::{Envelope, MAX_REPLY_LIFETIME, Recipient, Relay, RelayError},
 };
 
 const BODY: Bytes = Bytes::from_static(b"body");
@@ -74,4 +74,18 @@ async fn new_batch_revokes_before_it_commits() {
         let revoke = Event::Revoke { span: need, keep: Some(Mode::Shared) };
         assert_eq!(fixture.take_events().await, vec![revoke; expected]);
     }
+}
+
+#[tokio::test]
+async fn replaced_lender_keeps_its_locks_for_a_term() {
+    let Fixture { clock, server, holder, waiter, .. } = fixture().await;
+    let (owner, host) = ("holder".to_owned(), "h".to_owned());
+    let client = Client { owner, host, kind: Kind::Mount, able: false, nonce: 1 };
+    server.open(client, true, later(&clock)).await.unwrap();
+    let mut recovered = server.recovered(holder, waiter, crate::Grant(0), later(&clock));
+    assert_eq!((&mut recovered).now_or_never(), None);
+    clock.advance(MAX_REPLY_LIFETIME);
+    assert_eq!((&mut recovered).now_or_never(), None);
+    clock.advance(MAX_REPLY_LIFETIME);
+    recovered.await.unwrap();
 }

@@ -15,7 +15,7 @@ use lockservice::{
     service::{Events, Service},
 };
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tokio_stream::wrappers::ReceiverStream;
 use world::{Time, World};
 
 use crate::targets::blocks::net::{NodeAddr, ServiceConnection};
@@ -167,8 +167,8 @@ impl Service for LockConnection {
                 service_slot.relay(session, namespace, until).await
             })
             .await?;
-        let (queue, queued) = mpsc::unbounded_channel();
-        let queued = UnboundedReceiverStream::new(queued).boxed();
+        let (queue, queued) = mpsc::channel(1024);
+        let queued = ReceiverStream::new(queued).boxed();
         let receive = self.transmit(&self.world, (self.local, self.remote), queued);
         let receive = receive.for_each(move |envelope| {
             sender(envelope);
@@ -176,7 +176,7 @@ impl Service for LockConnection {
         });
         // As over gRPC, the coordinator receives for as long as it sends.
         let incoming = self.forward(incoming.take_until(Box::pin(receive)).boxed());
-        Ok(Relay { sender: Arc::new(move |envelope| drop(queue.send(envelope))), incoming })
+        Ok(Relay { sender: Arc::new(move |envelope| drop(queue.try_send(envelope))), incoming })
     }
 
     async fn renew(

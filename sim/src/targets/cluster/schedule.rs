@@ -147,7 +147,8 @@ impl Schedule {
         let stride = [512, 4608, 20_480][rng.pick(3)];
         let mut faults = choose(&mut rng, scope);
         if has_one_writer {
-            faults = LOAN_FAULTS.into();
+            // Without crashes, fewer recoveries excuse the loss of an open file.
+            faults = LOAN_FAULTS[usize::from(seed % 6 == 2)..].into();
         }
         faults.retain(|fault| !options.without.contains(fault));
         let total_power_loss = [Fault::AllServersPower, Fault::AllPower];
@@ -395,7 +396,7 @@ impl Schedule {
             let Some(running) = &*running else { continue };
             if mount.world.clock.now() < running.clerk.valid_until() {
                 held.extend(running.clerk.all_held().iter().map(|h| (h.span, h.mode, *client)));
-                leased.push(running.clone());
+                leased.push((Arc::clone(&running.view.fs), Arc::clone(&running.clerk)));
             }
         }
         if loans::check(&leased).map_err(|what| self.violated(loans::NAME, what))? > 0 {
