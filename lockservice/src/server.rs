@@ -364,6 +364,7 @@ impl Server {
             Reply::Opened(session) => {
                 let until = self.world.clock.now() + self.config.lease;
                 self.inner.lock().leases.begin(session, until);
+                self.relays.lock().on_opened(session);
                 monitoring::log_session(session, self.client_of(session), "client joined");
                 Ok(Opened { session, lease: self.config.lease })
             }
@@ -473,6 +474,7 @@ impl Service for Server {
         if self.propose(Command::Close(session), deadline).await? == Reply::Refused {
             return Err(Error::Recovering);
         }
+        self.relays.lock().remove(session);
         monitoring::log_session(session, client, "client left");
         Ok(())
     }
@@ -489,7 +491,7 @@ impl Service for Server {
         if self.propose(Command::Recovered { dead, by, seen }, deadline).await? == Reply::Refused {
             return Err(Error::Protocol(format!("{by:?} is not the recoverer of {dead:?}")));
         }
-        self.relays.lock().on_recovered(dead);
+        self.relays.lock().remove(dead);
         monitoring::log_session(dead, client, "dead client was recovered; its locks are free");
         Ok(())
     }

@@ -20,6 +20,8 @@ pub(crate) struct Cluster {
     seed: u64,
     /// Limits the bandwidth of the disk.
     pub(crate) device: Option<Arc<Device>>,
+    /// Without loans, whatever another mount has seen survives a crash.
+    pub(crate) uses_loans: bool,
 }
 
 /// A mounted file system.
@@ -45,7 +47,7 @@ impl Cluster {
         let root = Root { uid: 0, gid: 0, mode: 0o755 };
         format(&world, &handle, root).await.unwrap();
         let locks = LocalLocks::new(world.clone());
-        Self { world, disk, locks, seed, device: None }
+        Self { world, disk, locks, seed, device: None, uses_loans: true }
     }
 
     pub(crate) async fn mount(&self, owner: &str) -> Mount {
@@ -71,6 +73,9 @@ impl Cluster {
             disk = Arc::new(SlowDisk { device, disk });
         }
         let fs = Fs::new(self.world.clone(), Arc::clone(&disk), Arc::clone(&clerk) as _, config);
+        if !self.uses_loans {
+            fs.disable_loans();
+        }
         let recovery = Recovery::new(self.world.clone(), disk);
         clerk.attach(Arc::clone(&fs) as _, Some(recovery as _));
         fs.start().await.unwrap();

@@ -1,8 +1,8 @@
 //! Checks that the state after a recovery is one that the model passed through, no earlier than the
 //! last sync.
 //!
-//! The changes of other mounts always survive, because the crashed mount wrote back everything that
-//! they observed.
+//! The changes of other mounts always survive, because without loans the crashed mount wrote back
+//! everything that they observed. The simulator checks crashes with loans.
 //!
 //! Names, types, links, modes and owners are journaled in operation order, so the tree must match
 //! one model state exactly. Data is written back independently: each byte of a file must have a

@@ -126,7 +126,8 @@ fn synced_state_survives_crashes() {
 fn crash_loses_only_own_recent_changes() {
     for seed in seeds(50) {
         run_seed("one of two crashes", seed, async {
-            let cluster = Cluster::new(seed).await;
+            let mut cluster = Cluster::new(seed).await;
+            cluster.uses_loans = false;
             let mut rng = Rng::new(seed ^ 0x4321);
             let (a, b) = (cluster.mount("a").await, cluster.mount("b").await);
             let mut driver = Driver::new(vec![a, b]);

@@ -36,8 +36,9 @@ const CONFIRM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Relays {
     routes: BTreeMap<SessionId, Route>,
-    /// When the locks of each dead session may be released.
-    recovery_times: BTreeMap<SessionId, Time>,
+    /// The latest time at which each session may have replied. A session without an entry may be
+    /// replying through an earlier leader.
+    last_replies: BTreeMap<SessionId, Option<Time>>,
 }
 
 struct Route {
@@ -52,23 +53,29 @@ impl Relays {
         self.routes.retain(|session, route| is_live(session) && !route.queue.is_closed());
     }
 
+    /// Records that this leader has opened `session`. A repeated request changes nothing.
+    pub(super) fn on_opened(&mut self, session: SessionId) {
+        self.last_replies.entry(session).or_insert(None);
+    }
+
     /// Records that the lease of `session` has run out. No reply outlives its sender's lease.
     pub(super) fn on_lease_expired(&mut self, session: SessionId) {
-        self.recovery_times.insert(session, Time::ZERO);
+        self.last_replies.insert(session, None);
     }
 
-    /// When the locks of `dead` may be released. A session that was replaced, or that ended under
-    /// another leader, may have replied a moment ago.
+    /// Stops forwarding for `dead`, and returns when its locks may be released.
     fn recovery_time(&mut self, dead: SessionId, now: Time) -> Time {
-        if bug::is_enabled(Bug::RecoveredUnderLoan) {
-            return now;
-        }
+        self.routes.remove(&dead);
+        let last = *self.last_replies.entry(dead).or_insert(Some(now));
+        let last = last.filter(|_| !bug::is_enabled(Bug::RecoveredUnderLoan));
         // The tenth covers the drift between the clocks.
-        *self.recovery_times.entry(dead).or_insert(now + MAX_REPLY_LIFETIME * 11 / 10)
+        last.map_or(now, |last| last + MAX_REPLY_LIFETIME * 11 / 10)
     }
 
-    pub(super) fn on_recovered(&mut self, dead: SessionId) {
-        self.recovery_times.remove(&dead);
+    /// Forgets a session that was closed or recovered.
+    pub(super) fn remove(&mut self, session: SessionId) {
+        self.routes.remove(&session);
+        self.last_replies.remove(&session);
     }
 }
 
@@ -85,8 +92,14 @@ struct Forwarder {
 
 impl Forwarder {
     fn forward(self: &Arc<Self>, envelope: Envelope) {
-        if !self.relays.lock().routes.contains_key(&self.session) {
-            return;
+        {
+            let mut relays = self.relays.lock();
+            if !relays.routes.contains_key(&self.session) {
+                return;
+            }
+            if matches!(envelope, Envelope::Reply { .. }) {
+                relays.last_replies.insert(self.session, Some(self.world.clock.now()));
+            }
         }
         match envelope {
             Envelope::Request { id, peer, body } => {
@@ -181,7 +194,12 @@ impl Server {
             return Err(Error::Denied("the session belongs to another volume".to_owned()));
         }
         let (queue, queued) = mpsc::channel(MAX_BACKLOG);
-        self.relays.lock().routes.insert(session, Route { namespace, queue });
+        {
+            let mut relays = self.relays.lock();
+            relays.routes.insert(session, Route { namespace, queue });
+            // A clerk has one stream at a time, so it has left any earlier leader.
+            relays.last_replies.entry(session).or_insert(Some(self.world.clock.now()));
+        }
         let siblings = self.siblings.get().into_iter().flatten().skip(1).cloned().collect();
         let forwarder = Arc::new(Forwarder {
             world: self.world.clone(),

@@ -78,7 +78,10 @@ async fn new_batch_revokes_before_it_commits() {
 
 #[tokio::test]
 async fn replaced_lender_keeps_its_locks_for_a_term() {
-    let Fixture { clock, server, holder, waiter, .. } = fixture().await;
+    let fixture = fixture().await;
+    let relay = fixture.relay(fixture.holder, 0).await.unwrap();
+    (relay.sender)(Envelope::Reply { id: 9, peer: fixture.waiter, body: BODY });
+    let Fixture { clock, server, holder, waiter, .. } = fixture;
     let (owner, host) = ("holder".to_owned(), "h".to_owned());
     let client = Client { owner, host, kind: Kind::Mount, able: false, nonce: 1 };
     server.open(client, true, later(&clock)).await.unwrap();
