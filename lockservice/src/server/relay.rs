@@ -104,7 +104,7 @@ impl Forwarder {
         match envelope {
             Envelope::Request { id, peer, body } => {
                 let to = match peer {
-                    Recipient::Holder(name) => self.holder(name),
+                    Recipient::Holder(name) => self.holder(name).filter(|it| self.is_live(*it)),
                     Recipient::Session(session) => Some(session),
                 };
                 let request =
