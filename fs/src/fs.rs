@@ -182,7 +182,7 @@ impl Fs {
                 let nothing_is_lost = error == Error::Closed || state.status.can_reconnect();
                 return if nothing_is_lost { Ok(()) } else { Err(error) };
             }
-            state.open_files.close_all();
+            state.close_own_files();
             state.reclaim.on_close_all();
         }
         let (started, timeout) = (self.world.clock.now(), self.config.patience);
@@ -198,6 +198,7 @@ impl Fs {
             // The locks stay, so that recovery replays the journal.
             return flushed;
         }
+        self.end_lending().await;
         self.state.lock().status.check()?;
         if flushed.is_ok() && self.state.lock().credit.has_grant() {
             // If this times out, the volume map expires the grant because it is not renewed.

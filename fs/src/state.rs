@@ -163,6 +163,15 @@ impl State {
         self.open_files.add_handle(ino, self.cache.inode(ino).map(|it| it.inode.generation));
     }
 
+    /// Closes all handles at unmount, except those that stand for borrowers.
+    pub(crate) fn close_own_files(&mut self) {
+        self.open_files.close_all();
+        for ino in self.lent.unanswered() {
+            let generation = self.cache.inode(ino).map(|it| it.inode.generation);
+            self.open_files.add_handle(ino, generation);
+        }
+    }
+
     /// Marks the mount as failed and drops all state, except the record of what the kernel holds.
     pub(crate) fn fail(&mut self, error: Error) {
         let can_reconnect = error == Error::Expired && self.has_nothing_to_lose();

@@ -28,13 +28,13 @@ async fn lender_and_borrower(world: &World) -> (Volume, Mount, Mount) {
 }
 
 /// A kernel cache that makes the handover of a directory take time.
-struct SlowKernel(World);
+struct SlowKernel(World, Duration);
 
 #[async_trait::async_trait]
 impl fs::KernelCache for SlowKernel {
     async fn drop_pages(&self, _: InodeNo, _: fs::CurrentSize<'_>) {}
     async fn drop_names(&self, _: InodeNo) {
-        self.0.clock.sleep(Duration::from_millis(2)).await;
+        self.0.clock.sleep(self.1).await;
     }
     async fn drop_all(&self) {}
 }
@@ -215,7 +215,7 @@ fn busy_writers_take_turns() {
         let dir = a.dir(ROOT, "shared").await;
         b.find(ROOT, "shared").await.unwrap();
         for mount in [&a, &b] {
-            mount.fs.attach_kernel(Arc::new(SlowKernel(world.clone())));
+            mount.fs.attach_kernel(Arc::new(SlowKernel(world.clone(), Duration::from_millis(2))));
         }
         let create = async |mount: &Mount, prefix: &str| {
             for number in 0..FILES {
@@ -242,4 +242,37 @@ fn fsync_does_not_wait_for_a_former_lender() {
         a.clerk.abandon();
         b.fs.fsync(own).await.unwrap();
     });
+}
+
+#[test]
+fn lender_unmounts_while_a_borrower_has_the_file_open() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "file", b"content").await;
+        b.fs.open(ino, false).await.unwrap();
+        a.fs.close().await.unwrap();
+        let c = volume.mount().await;
+        c.fs.unlink(ROOT, b"file").await.unwrap();
+        world.clock.sleep(Duration::from_secs(5)).await;
+        assert_eq!(b.content(ino).await, b"content");
+        b.fs.release(ino);
+        close(volume, b, c).await;
+    });
+}
+
+#[test]
+fn lender_unmounts_at_any_time_after_a_loan() {
+    for millis in (0..2200).step_by(50) {
+        simulate(|world| async move {
+            let (volume, a, b) = lender_and_borrower(&world).await;
+            // The borrower owns the root's segment, so the lender has no open lock for the root.
+            b.file(ROOT, "file", b"").await;
+            b.fs.attach_kernel(Arc::new(SlowKernel(world.clone(), Duration::from_secs(2))));
+            a.dir(ROOT, "dir").await;
+            b.find(ROOT, "dir").await.unwrap();
+            assert!(a.fs.is_lent(ROOT));
+            world.clock.sleep(Duration::from_millis(millis)).await;
+            close(volume, a, b).await;
+        });
+    }
 }

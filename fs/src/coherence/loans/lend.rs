@@ -183,6 +183,21 @@ impl Fs {
         let _ = self.recall(&lent).await;
     }
 
+    /// Recalls all loans of a closing mount, and waits for the answers. Afterwards no file counts as
+    /// open. The final release covers all locks at once, so during it neither this mount nor a
+    /// borrower could get an open lock.
+    pub(crate) async fn end_lending(&self) {
+        let lent = self.state.lock().lent.inodes_in(..);
+        // A mount that has failed releases no lock.
+        let _ = self.recall(&lent).await;
+        let deadline = self.world.clock.now() + self.config.patience / 4;
+        let answered = self.wait_until(|state| !state.lent.has_unanswered());
+        if self.world.until(deadline, answered).await.is_err() {
+            tracing::warn!("another mount does not answer a recall; its open files may be freed");
+        }
+        self.state.lock().open_files.close_all();
+    }
+
     /// Recalls the loans that have run out, to learn which of the files their borrowers have open.
     pub(crate) fn recall_expired_loans(&self) {
         let expired = self.state.lock().lent.tick(self.world.clock.now());
@@ -226,6 +241,7 @@ impl Fs {
                     self.release(ino);
                 }
             }
+            self.signals.state_changed.notify_waiters();
         }
     }
 }

@@ -131,6 +131,10 @@ impl Lent {
         *self.unanswered.entry(ino).or_default() += 1;
     }
 
+    pub(crate) fn has_unanswered(&self) -> bool {
+        !self.unanswered.is_empty()
+    }
+
     /// Returns `false` if a failure has reset the count.
     pub(crate) fn remove_unanswered(&mut self, ino: InodeNo) -> bool {
         decrement(&mut self.unanswered, ino)
