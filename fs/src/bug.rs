@@ -132,6 +132,26 @@ world::seeded_bugs! {
             "a handle of a lost file reaches the next file with its number",
             Test("handle_of_a_lost_file_stays_stale")
         ),
+        AppendUncommitted(
+            "append-uncommitted",
+            "a forwarded append is answered before it is committed",
+            Test("holder_dies_at_any_time")
+        ),
+        AppendNoReceipt(
+            "append-no-receipt",
+            "a forwarded append is committed without its receipt",
+            Test("holder_dies_at_any_time")
+        ),
+        AppendDuplicate(
+            "append-duplicate",
+            "a repeated request for an append is performed again",
+            Test("repeated_request_appends_once")
+        ),
+        AppendUnseen(
+            "append-unseen",
+            "the holder's kernel keeps the size from before a forwarded append",
+            Test("holders_kernel_sees_the_record")
+        ),
     }
     test_only {
         KeepWrittenExtent(

@@ -6,15 +6,19 @@ use prost::Message as _;
 use world::fuzz::{Decoder, resized};
 
 use crate::{
-    coherence::loans::message::{Body, Borrow, LentInode, LentPage, Request},
+    coherence::{
+        appends::message::Reply,
+        loans::message::{Body, Borrow, LentInode, LentPage, Request},
+    },
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,
-        geometry::InodeNo,
+        geometry::{InodeNo, journal_start},
         hash::{HashKey, NameHash},
         inode::{FileType, Inode, InodeBlock, Timestamp},
         journal_header::JournalHeader,
         quota::{LedgerEntry, LedgerPage, Limits, QuotaId, QuotaRecord, Usage},
+        receipt::Receipt,
         record::{Change, Lsn, Record},
         superblock::{self, Superblock},
         text::TextPage,
@@ -46,6 +50,7 @@ pub const DECODERS: &[Decoder] = &[
     Decoder { name: "quota ledger", decode: quota_ledger, samples: quota_ledgers },
     Decoder { name: "loan request", decode: loan_request, samples: loan_requests },
     Decoder { name: "loan", decode: loan, samples: loans },
+    Decoder { name: "append reply", decode: append_reply, samples: append_replies },
     Decoder { name: "ACL", decode: acl, samples: acls },
     Decoder {
         name: "allocation map",
@@ -200,6 +205,17 @@ fn loan_request(input: &[u8]) -> Option<()> {
 fn loan_requests() -> Vec<Vec<u8>> {
     let borrow = Borrow::new(InodeNo::ROOT, Want::Data { offset: 1, length: 2 });
     vec![Request { body: Some(Body::Borrow(borrow)) }.encode_to_vec()]
+}
+
+fn append_reply(input: &[u8]) -> Option<()> {
+    let reply = Reply::decode(input).ok()?;
+    reply.slot().map(journal_start);
+    assert_eq!(Reply::from(reply.outcome()).outcome(), reply.outcome());
+    Receipt::decode(input).map_or(Some(()), |it| input.starts_with(&it.encode()).then_some(()))
+}
+
+fn append_replies() -> Vec<Vec<u8>> {
+    vec![Reply::with_slot(3).encode_to_vec()]
 }
 
 fn loan(input: &[u8]) -> Option<()> {

@@ -22,6 +22,7 @@ pub mod inline;
 pub mod inode;
 pub mod journal_header;
 pub mod quota;
+pub(crate) mod receipt;
 pub mod record;
 mod snapshot_inodes;
 pub mod superblock;

@@ -9,6 +9,7 @@
 
 pub(crate) mod advisory;
 pub(crate) mod allocator;
+pub(crate) mod appends;
 pub(crate) mod barrier;
 pub(crate) mod cache;
 pub(crate) mod contention;
@@ -32,6 +33,7 @@ use world::Time;
 use self::{
     advisory::AdvisoryLocks,
     allocator::Allocator,
+    appends::{forwarded::ForwardedAppends, served::ServedAppends},
     barrier::Barrier,
     cache::{Cache, file_pages::FilePages},
     contention::Contention,
@@ -84,6 +86,8 @@ pub(crate) struct State {
     pub gates: Gates,
     pub lent: Lent,
     pub borrowed: Borrowed,
+    pub served_appends: ServedAppends,
+    pub forwarded_appends: ForwardedAppends,
     /// The directory and the hash of the name that was added last. A hint for loans.
     pub newest_entry: Option<(InodeNo, NameHash)>,
     pub turns: Turns,
@@ -111,6 +115,8 @@ impl State {
             gates: Gates::default(),
             lent: Lent::default(),
             borrowed: Borrowed::default(),
+            served_appends: ServedAppends::default(),
+            forwarded_appends: ForwardedAppends::default(),
             newest_entry: None,
             turns: Turns::default(),
             scans: ScanDetector::default(),
@@ -136,6 +142,7 @@ impl State {
     pub(crate) fn drop_inode(&mut self, ino: InodeNo) {
         let Some(mut cached) = self.cache.remove_inode(ino) else { return };
         self.writeback.dequeue(&mut cached);
+        self.served_appends.on_dropped(ino);
         // A closing mount may have released its journal slot already.
         if !self.status.is_closing() {
             self.journal.drop_unwritten_charge(&mut cached);

@@ -4,7 +4,7 @@
 //! either succeeds and applies all changes together, or stops with a [`Need`]. The driver then
 //! provides what was missing and starts a new attempt.
 
-mod cancel;
+pub(crate) mod cancel;
 mod driver;
 mod loans;
 pub(crate) mod wait;

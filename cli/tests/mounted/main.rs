@@ -7,6 +7,7 @@
 )]
 
 mod advisory;
+mod appends;
 mod bad_input;
 mod cluster;
 mod configuration;

@@ -31,20 +31,34 @@ impl Fs {
                 self.end_loans(&inodes).await.ok()?;
             }
             Body::Commit(()) => self.commit_journal().await.ok()?,
+            Body::Append(append) => {
+                return Some(self.serve_append(from, &append).await?.encode_to_vec().into());
+            }
         }
         Some(Bytes::new())
     }
 
-    /// Repeats a request until `peer` has answered it or its session has ended. The lock service
-    /// ends the session of a mount that stays unreachable.
     async fn deliver(&self, peer: SessionId, body: Body) -> Result<(), Error> {
+        self.call_until_answered(peer, body, || Ok(())).await.map(drop)
+    }
+
+    /// Repeats a request until `peer` has answered it or `check` fails. Returns `None` if the peer's
+    /// session has ended. The lock service ends the session of a mount that stays unreachable.
+    pub(super) async fn call_until_answered(
+        &self,
+        peer: SessionId,
+        body: Body,
+        check: fn() -> Result<(), Error>,
+    ) -> Result<Option<Bytes>, Error> {
         let (request, clock) = (body.encode_request(), &self.world.clock);
         let (mut timeout, mut pause) = (ATTEMPT_TIMEOUT, RETRY_INTERVAL);
         loop {
             self.state.lock().status.check()?;
+            check()?;
             let deadline = clock.now() + timeout;
             match self.locks.call_peer(Recipient::Session(peer), request.clone(), deadline).await {
-                Ok(_) | Err(RelayError::Ended) => return Ok(()),
+                Ok((_, reply)) => return Ok(Some(reply)),
+                Err(RelayError::Ended) => return Ok(None),
                 // The peer may need longer than one attempt, for instance to commit.
                 Err(RelayError::Unreachable) if clock.now() >= deadline => {
                     timeout = (timeout * 2).min(self.config.patience / 4);

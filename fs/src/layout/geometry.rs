@@ -9,6 +9,7 @@
 //! 2^48       inodes: 512 bytes each, 16 MiB a segment
 //! (32+c)<<57 data extents of class c: 2 TiB a segment, slots of 4 KiB << c
 //!            (class 0, from 1 TiB into segment s: the allocation maps of inode segment s)
+//!            (class 1, likewise: the append receipts of the holder in journal slot s)
 //! (64+c)<<57 metadata extents of class c, likewise
 //! ```
 //!
@@ -57,6 +58,8 @@ const EXTENT_SEGMENT_BITS: u32 = 41;
 /// Past the last extent of class 0, but inside a data region, so that version 4 also replays these
 /// pages.
 const ALLOCATION_MAPS: u64 = 32 << REGION_BITS | 1 << 40;
+/// In a data region for the same reason.
+const RECEIPTS: u64 = 33 << REGION_BITS | 1 << 40;
 
 /// Lock kind for volume-wide locks. Index 0 is held while the volume is formatted.
 pub const LOCK_VOLUME: u8 = 0;
@@ -280,6 +283,11 @@ pub const fn journal_lock(slot: u32) -> Name {
 pub const fn journal_start(slot: u32) -> Offset {
     assert!(slot < JOURNAL_SLOTS, "journal slot out of range");
     Offset(JOURNALS + slot as u64 * JOURNAL_SLOT_BYTES)
+}
+
+/// The address of the page with the [receipt](super::receipt) between two journal slots.
+pub(crate) const fn receipt_address(holder: u32, appender: u32) -> Offset {
+    Offset(RECEIPTS + ((holder as u64) << EXTENT_SEGMENT_BITS) + appender as u64 * PAGE)
 }
 
 /// What an extent stores.

@@ -130,6 +130,11 @@ impl Tx<'_> {
         Ok((kept != mode, (kept & SETGID != 0).then_some(gid)))
     }
 
+    /// Whether a write may have to remove a set-id bit or file capabilities.
+    pub(crate) fn has_privileges(&mut self, ino: InodeNo) -> Result<bool, Stop> {
+        Ok(self.live(ino)?.mode & (SETUID | SETGID) != 0 || self.has_capabilities(ino)?)
+    }
+
     /// Applies the mode in `set`, or else removes privileges if `set` requires that.
     fn set_mode(&mut self, ino: InodeNo, set: &SetAttributes) -> Result<(), Stop> {
         if let Some(mode) = set.mode {
@@ -189,6 +194,7 @@ impl Tx<'_> {
             state.cache.dirty_last_page(ino);
         }
         state.cache.update_pages(ino, |pages| pages.truncate(size));
+        state.journal_receipts(ino, |offset| offset >= size);
         let Some(cached) = state.cache.inode_mut(ino) else { return Ok(()) };
         cached.stale_past_eof |= shrinks && cached.inode.extents().next().is_some();
         cached.size = size;

@@ -122,13 +122,17 @@ impl Fs {
     }
 
     /// Writes all of `data` at the current end of the file, atomically across mounts. Returns the
-    /// offset.
+    /// offset. This takes the file's lock, which [`Fs::forward_append`] avoids.
     ///
     /// # Errors
     /// As [`Fs::write`].
     pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
         self.take_writeback_error(ino)?;
-        let size = self.state.lock().cache.inode(ino).map_or(0, |cached| cached.size);
+        let size = {
+            let mut state = self.state.lock();
+            state.served_appends.own_appends += 1;
+            state.cache.inode(ino).map_or(0, |cached| cached.size)
+        };
         let data = WriteData::new(data, size);
         self.run_io(|tx| tx.write_through_gates(ino, None, &data)).await
     }
@@ -213,7 +217,12 @@ impl Tx<'_> {
     }
 
     /// Writes at `offset`, or with `None` at the end of the file. Returns the offset.
-    fn write(&mut self, ino: InodeNo, offset: Option<u64>, data: &WriteData) -> Result<u64, Stop> {
+    pub(crate) fn write(
+        &mut self,
+        ino: InodeNo,
+        offset: Option<u64>,
+        data: &WriteData,
+    ) -> Result<u64, Stop> {
         self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.regular(ino)?;

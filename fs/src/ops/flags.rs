@@ -66,14 +66,21 @@ impl Fs {
     /// # Errors
     /// [`Error::NotPermitted`], [`Error::Stale`].
     pub async fn check_open_for_write(&self, ino: InodeNo, append: bool) -> Result<(), Error> {
-        self.run(|tx| {
+        // An append can be forwarded, so the lock may stay where it is.
+        let may_forward = append && self.uses_loans();
+        let is_writer = !may_forward && self.journal.get().is_some();
+        let check = |tx: &mut Tx<'_>| {
             // The write follows. A shared lock first would make the last writer hand over twice.
-            if !tx.is_held(ino.lock(), Mode::Shared) && self.journal.get().is_some() {
+            if is_writer && !tx.is_held(ino.lock(), Mode::Shared) {
                 tx.hold(ino.lock(), Mode::Exclusive)?;
             }
             tx.check_change(ino, append)
-        })
-        .await
+        };
+        if may_forward {
+            self.run_reading(Access::Operation, check).await
+        } else {
+            self.run(check).await
+        }
     }
 }
 

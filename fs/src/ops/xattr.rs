@@ -212,10 +212,10 @@ impl Tx<'_> {
 
     /// Removes the file capabilities of `ino`, if it has any.
     pub(super) fn drop_capabilities(&mut self, ino: InodeNo) -> Result<(), Stop> {
-        if self.has_xattr(ino, CAPABILITY)? {
-            self.put_xattr(ino, CAPABILITY, None)
-        } else {
-            Ok(())
-        }
+        if self.has_capabilities(ino)? { self.put_xattr(ino, CAPABILITY, None) } else { Ok(()) }
+    }
+
+    pub(super) fn has_capabilities(&mut self, ino: InodeNo) -> Result<bool, Stop> {
+        self.has_xattr(ino, CAPABILITY)
     }
 }

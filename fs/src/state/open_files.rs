@@ -87,6 +87,11 @@ impl OpenFiles {
         self.open.contains_key(&ino)
     }
 
+    /// The generation of `ino`, if it is open.
+    pub(crate) fn generation(&self, ino: InodeNo) -> Option<u32> {
+        self.open.get(&ino).map(|file| file.generation)
+    }
+
     pub(crate) fn open_in(
         &self,
         range: impl RangeBounds<InodeNo>,

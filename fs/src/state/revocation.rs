@@ -97,13 +97,14 @@ impl State {
         self.dirty_in(span).into_iter().any(hit_enospc)
     }
 
-    /// Whether `span` has no busy inode, no reserved extent, and no bitmap that reclaim will
-    /// change.
+    /// Whether `span` has no busy inode, no reserved extent, no bitmap that reclaim will change,
+    /// and no forwarded record that the kernel may lack.
     pub(crate) fn is_idle(&self, span: Span) -> bool {
         let has_busy_inode = || {
             inodes_in(span).is_some_and(|range| self.cache.inodes_in(range).any(|(_, it)| it.busy))
         };
         !self.reclaim.is_freeing(span)
+            && !self.served_appends.is_invalidating(span)
             && (self.writeback.is_idle() || !has_busy_inode())
             && !self.allocator.has_reservations_in(span)
     }

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use crate::fs::Fs;
+use crate::{error::Error, fs::Fs};
 
 thread_local! {
     static CANCELLED: Cell<bool> = const { Cell::new(false) };
@@ -18,9 +18,9 @@ impl Drop for Restore {
     }
 }
 
-/// Whether the operation that this thread is polling has been cancelled.
-pub(super) fn is_cancelled() -> bool {
-    CANCELLED.get()
+/// Fails if the operation that this thread is polling has been cancelled.
+pub(crate) fn check_cancelled() -> Result<(), Error> {
+    if CANCELLED.get() { Err(Error::Late("a cancelled call")) } else { Ok(()) }
 }
 
 impl Fs {

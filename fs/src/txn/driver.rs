@@ -19,7 +19,7 @@ use crate::{
     fs::Fs,
     layout::geometry::InodeNo,
     txn::{
-        Access, Found, Need, RecalledUsage, Stop, Tx, cancel::is_cancelled, loans::Borrowing,
+        Access, Found, Need, RecalledUsage, Stop, Tx, cancel::check_cancelled, loans::Borrowing,
         wait::WriteBackPause,
     },
 };
@@ -136,8 +136,8 @@ impl Fs {
         op: &mut impl FnMut(&mut Tx<'_>) -> Result<T, Stop>,
         retry: Option<&mut RetryState<'_>>,
     ) -> Result<Result<T, Need>, Error> {
-        if matches!(access, Access::Operation | Access::Io) && is_cancelled() {
-            return Err(Error::Late("a cancelled call"));
+        if matches!(access, Access::Operation | Access::Io) {
+            check_cancelled()?;
         }
         let mut guard = self.state.lock();
         let state = &mut *guard;

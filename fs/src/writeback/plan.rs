@@ -168,8 +168,10 @@ impl Tx<'_> {
         self.edit_allocation(plan.ino, &plan.edit(), plan.size)
     }
 
-    /// Marks the written pages as clean, and counts their space as spent. Takes effect at once.
+    /// Marks the written pages as clean, counts their space as spent, and journals the receipts of
+    /// forwarded records among them. Takes effect at once.
     pub(crate) fn mark_clean(&mut self, plan: &Plan) {
+        self.state.journal_receipts(plan.ino, |offset| offset < plan.size);
         let credit = &mut self.state.credit;
         let pages = if credit.has_snapshots() { plan.pages.len() as u64 } else { plan.new_pages };
         credit.record_spent(pages * PAGE);

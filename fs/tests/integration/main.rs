@@ -7,6 +7,7 @@
 )]
 
 mod advisory;
+mod appends;
 mod cache_limit;
 #[path = "../model/clock.rs"]
 mod clock;

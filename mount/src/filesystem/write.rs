@@ -59,6 +59,11 @@ impl MountedFs {
         process: Process,
     ) -> Result<u64> {
         let length = bytes.len() as u64;
+        if options.append
+            && let Some(at) = self.forward_append(ino, &bytes, options).await?
+        {
+            return Ok(at);
+        }
         let mode_changed = if options.strip {
             self.clear_set_id(ino, process).await?
         } else {
@@ -73,6 +78,23 @@ impl MountedFs {
         // them again.
         if self.lookups.take_read(ino) || at != offset || !self.drops_before_writing() {
             self.invalidate_pages(ino, (at, at + length)).await;
+        }
+        Ok(at)
+    }
+
+    /// Has the mount with the file's lock append. This kernel has no pages to invalidate then, since
+    /// that mount recalls any loan first.
+    async fn forward_append(
+        &self,
+        ino: Ino,
+        bytes: &Bytes,
+        options: WriteOptions,
+    ) -> Result<Option<u64>> {
+        let fs = self.fs();
+        let at = fs.forward_append(ino_in(ino), bytes).await.map_err(error_out)?;
+        if at.is_some() && (options.sync || self.synchronous) {
+            // The record is durable, but the file's path may not be.
+            fs.sync_metadata().await.map_err(error_out)?;
         }
         Ok(at)
     }

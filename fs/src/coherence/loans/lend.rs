@@ -99,6 +99,7 @@ impl Fs {
         let is_in_use = state.open_files.is_mapped(ino) || state.advisory.has_file(ino);
         is_fresh
             && !is_in_use
+            && !state.served_appends.is_invalidating(Span::one(ino.lock()))
             && cached.inode.links > 0
             && cached.error.is_none()
             && !cached.hit_enospc

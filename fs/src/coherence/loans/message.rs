@@ -9,6 +9,7 @@ use prost::Message;
 use world::Time;
 
 use crate::{
+    coherence::appends::message::Append,
     layout::{
         geometry::{INODE_BYTES, InodeNo, MAX_SIZE},
         hash::NameHash,
@@ -23,7 +24,7 @@ use crate::{
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Request {
-    #[prost(oneof = "Body", tags = "1, 2, 3")]
+    #[prost(oneof = "Body", tags = "1, 2, 3, 4")]
     pub body: Option<Body>,
 }
 
@@ -39,10 +40,13 @@ pub(crate) enum Body {
     /// Asks a lender to commit its journal before the empty reply.
     #[prost(message, tag = "3")]
     Commit(()),
+    /// Asks the holder of a file's lock to append a record.
+    #[prost(message, tag = "4")]
+    Append(Append),
 }
 
 impl Body {
-    pub(super) fn encode_request(self) -> Bytes {
+    pub(in crate::coherence) fn encode_request(self) -> Bytes {
         Request { body: Some(self) }.encode_to_vec().into()
     }
 }

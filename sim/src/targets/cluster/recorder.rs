@@ -61,6 +61,14 @@ struct Synced {
     when: (u64, u64),
 }
 
+/// A forwarded append that its holder may have shown to readers, and then lost in a crash.
+struct LostAppend {
+    appender: u64,
+    accesses: Accesses,
+    /// The call, and the time after which the holder cannot have performed it.
+    when: (u64, Option<u64>),
+}
+
 /// An operation in flight.
 struct InFlight {
     client: u64,
@@ -84,10 +92,13 @@ pub(super) struct Recorder {
     steps: Vec<Operation<Step, ()>>,
     pub(super) foreign: ForeignData,
     syncs: Vec<Synced>,
+    lost_appends: Vec<LostAppend>,
     /// By client: the earliest time at which it may have died.
     deaths: BTreeMap<u64, u64>,
     /// How often a mount reconnected after losing its lease.
     pub(super) reconnections: u64,
+    /// The number of appends that the holder of the file's lock performed for another mount.
+    pub(super) forwarded_appends: u64,
     /// Clients that have failed for good and have not been replaced yet.
     pub(super) lost: BTreeSet<u64>,
     /// By client: the start of its latest operation that completed under its lease.
@@ -163,7 +174,23 @@ impl Recorder {
         InFlight { client, called, intended }: InFlight,
         until: Option<u64>,
     ) {
+        let is_append = intended.iter().any(|(_, access)| matches!(access, Access::Extend(_)));
+        if is_append {
+            self.record_lost_append(client, intended.clone(), (called, None));
+        }
+        // The holder may still perform an append whose mount has stopped.
+        let until = until.filter(|_| !is_append);
         self.record(client, intended, called, Outcome::Unknown { until });
+    }
+
+    /// Allows an append of `appender` to appear as an unsynced change of any client that dies.
+    pub(super) fn record_lost_append(
+        &mut self,
+        appender: u64,
+        accesses: Accesses,
+        when: (u64, Option<u64>),
+    ) {
+        self.lost_appends.push(LostAppend { appender, accesses, when });
     }
 
     fn record(&mut self, client: u64, accesses: Accesses, called: u64, outcome: Outcome<()>) {
@@ -248,6 +275,16 @@ impl Recorder {
     /// Returns the history of register accesses, including syncs and deaths.
     pub(super) fn history(&self) -> Vec<Operation<RegisterOp, ()>> {
         let mut history = self.operations.clone();
+        for LostAppend { appender, accesses, when: (called, until) } in &self.lost_appends {
+            for &client in self.deaths.keys().filter(|client| *client != appender) {
+                history.extend(accesses.iter().map(|&(register, access)| Operation {
+                    client,
+                    called: *called,
+                    input: RegisterOp { client, register, access },
+                    outcome: Outcome::Unknown { until: *until },
+                }));
+            }
+        }
         let mut touched: BTreeMap<u64, BTreeSet<Register>> = BTreeMap::new();
         for operation in &history {
             touched.entry(operation.client).or_default().insert(operation.input.register);

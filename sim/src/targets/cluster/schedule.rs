@@ -208,6 +208,7 @@ impl Schedule {
             ("simulated milliseconds", u64::try_from(self.now().as_millis()).unwrap_or(u64::MAX)),
             ("operations judged", recorder.count()),
             ("reconnections", recorder.reconnections),
+            ("forwarded appends", recorder.forwarded_appends),
             ("file-system clients", self.started),
         ] {
             report.count(what, n);
@@ -465,6 +466,7 @@ impl Schedule {
             follow_percent: if is_reader { 40 } else { 2 },
             max_pause_millis: pauses[self.rng.pick(3)],
             change_percent: if is_reader { 3 } else { 100 },
+            prefers_appends: self.seed % 4 == 1,
             operation: 0,
             open_file: None,
         }

@@ -51,6 +51,8 @@ pub(super) struct Worker {
     pub(super) change_percent: u64,
     /// The percentage of opens after which the worker reads the file again and again.
     pub(super) follow_percent: u64,
+    /// Most operations on a file are appends.
+    pub(super) prefers_appends: bool,
     /// The recorder's id of the current operation.
     pub(super) operation: u64,
     /// A file that was open when the lease was lost. It stays open through the reconnection.
@@ -331,15 +333,23 @@ impl Worker {
     async fn use_open_file(&mut self, view: &View, file_id: File) -> OpResult {
         let ino = InodeNo(file_id.ino);
         // The inode number may have been reused between the lookup and the open.
-        match view.attributes(ino).await {
-            Ok(attributes) if file(&attributes) == file_id => {}
+        let size = match view.attributes(ino).await {
+            Ok(attributes) if file(&attributes) == file_id => attributes.size,
             Ok(_) | Err(Error::Stale | Error::NotFound) => return Ok(Vec::new()),
             Err(error) => return Err(error),
-        }
+        };
         if self.rng.chance(self.follow_percent) {
             self.follow(view, file_id).await?;
         }
         let sector = self.rng.between(0, SECTORS);
+        if self.prefers_appends && self.rng.chance(70) {
+            // The checks cover a limited number of sectors.
+            return if size < SECTORS * self.stride {
+                self.append(view, file_id).await
+            } else {
+                self.truncate(view, file_id, sector / 2).await
+            };
+        }
         match self.choose(52) {
             0..35 => self.write(view, file_id, sector).await,
             35..43 => self.append(view, file_id).await,
@@ -387,7 +397,21 @@ impl Worker {
         let anywhere: Accesses = (0..2 * SECTORS).flat_map(at).collect();
         self.set_intent(&anywhere);
         let ino = InodeNo(file_id.ino);
-        let offset = view.fs.append(ino, self.bytes_of(value)).await?;
+        let (record, called) = (self.bytes_of(value), self.now());
+        let (_, repeated) = view.fs.forwarded_appends();
+        let forwarded = view.fs.forward_append(ino, &record).await?;
+        self.recorder.lock().forwarded_appends += u64::from(forwarded.is_some());
+        let offset = match forwarded {
+            Some(offset) => offset,
+            None => view.fs.append(ino, record).await?,
+        };
+        if view.fs.forwarded_appends().1 != repeated {
+            self.recorder.lock().record_lost_append(
+                self.client,
+                anywhere,
+                (called, Some(self.now())),
+            );
+        }
         view.changed(ino);
         Ok(at(offset / self.stride).to_vec())
     }

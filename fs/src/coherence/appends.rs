@@ -1,0 +1,8 @@
+//! Record append, as `docs/internals/record-append.md` describes it.
+
+mod forward;
+pub(crate) mod message;
+mod serve;
+
+/// The longest record that is forwarded.
+const MAX_RECORD_BYTES: usize = 64 << 10;

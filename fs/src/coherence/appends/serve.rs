@@ -1,0 +1,159 @@
+//! The holder's side: appends a record for another mount, and commits it before the reply.
+
+use futures_util::future::join;
+use lockservice::{Mode, SessionId};
+
+use super::{
+    MAX_RECORD_BYTES,
+    message::{Append, Reply},
+};
+use crate::{
+    bug::{self, Bug},
+    error::Error,
+    fs::Fs,
+    layout::{
+        geometry::{InodeNo, JOURNAL_SLOTS, receipt_address},
+        receipt::{AppendId, Receipt},
+    },
+    state::{
+        State,
+        appends::served::{Arrival, Outcome, ReceiptStage},
+        cache::write_data::WriteData,
+    },
+    txn::{Stop, Tx},
+};
+
+/// The holder counts as busy if its own programs append this often during one request.
+const BUSY_APPENDS: u64 = 4;
+
+impl Fs {
+    /// Answers a request of another mount. A mount that has stopped gives no reply, because it no
+    /// longer knows which requests it has performed.
+    pub(in crate::coherence) async fn serve_append(
+        &self,
+        from: SessionId,
+        request: &Append,
+    ) -> Option<Reply> {
+        let (ino, slot) = (InodeNo(request.ino), request.slot);
+        let is_valid =
+            ino.is_valid() && slot < JOURNAL_SLOTS && request.record.len() <= MAX_RECORD_BYTES;
+        let journal = self.journal.get().filter(|_| is_valid && !from.is_read_only());
+        let Some(journal) = journal else { return Some(Outcome::Refused.into()) };
+        if request.record.is_empty() {
+            let keeps_lock = self.keeps_lock(&self.state.lock(), ino);
+            return Some(if keeps_lock {
+                Reply::with_slot(journal.slot())
+            } else {
+                Outcome::Moving.into()
+            });
+        }
+        let id = AppendId { grant: request.grant, sequence: request.sequence };
+        let mut arrival = None;
+        let begun = self.wait_until(|state| {
+            arrival = state.served_appends.begin(slot, id).filter(|_| state.status.check().is_ok());
+            arrival.is_some()
+        });
+        begun.await.ok()?;
+        match arrival? {
+            Arrival::New => {}
+            Arrival::Repeated(outcome) => return Some(outcome.into()),
+            Arrival::Outdated => return None,
+        }
+        let outcome = self.append_for_peer(request, id, journal.slot()).await;
+        let mut state = self.state.lock();
+        state.status.check().ok()?;
+        state.served_appends.finish(slot, outcome);
+        self.signals.state_changed.notify_waiters();
+        Some(outcome.into())
+    }
+
+    /// Whether `ino` is held exclusively, and is not being revoked.
+    fn keeps_lock(&self, state: &State, ino: InodeNo) -> bool {
+        self.locks.held(ino.lock(), Mode::Exclusive).is_some()
+            && !state.gates.blocks(ino.lock(), Mode::Exclusive)
+    }
+
+    async fn append_for_peer(&self, request: &Append, id: AppendId, own_slot: u32) -> Outcome {
+        let (ino, slot) = (InodeNo(request.ino), request.slot);
+        let own_appends = self.state.lock().served_appends.own_appends;
+        let applied = self.run(|tx| {
+            if !self.keeps_lock(tx.state, ino) {
+                return Ok(Err(Outcome::Moving));
+            }
+            if !tx.may_append_for_peer(ino, request.generation)? {
+                return Ok(Err(Outcome::Refused));
+            }
+            let data = WriteData::new(request.record.clone(), tx.state.cache[ino].size);
+            let offset = tx.write(ino, None, &data)?;
+            let receipt = (receipt_address(own_slot, slot), Receipt { id, offset });
+            tx.state.served_appends.on_applied(slot, ino, receipt);
+            Ok(Ok(offset))
+        });
+        // After a refusal, the appender gets any error from its own attempt.
+        let offset = match applied.await.unwrap_or(Err(Outcome::Refused)) {
+            Ok(offset) => offset,
+            Err(outcome) => return outcome,
+        };
+        self.world.fault_point("append: applied").await;
+        match join(self.commit_append(ino, slot), self.invalidate_append(ino, slot)).await.0 {
+            Ok(true) => {
+                self.world.fault_point("append: committed").await;
+                let meanwhile =
+                    self.state.lock().served_appends.own_appends.saturating_sub(own_appends);
+                Outcome::Appended { offset, is_busy: meanwhile >= BUSY_APPENDS }
+            }
+            Ok(false) => Outcome::Refused,
+            Err(error) => Outcome::Failed { is_disk_full: error.is_no_space() },
+        }
+    }
+
+    /// Makes the record from `slot` durable. Returns `false` if a revocation has dropped it instead.
+    async fn commit_append(&self, ino: InodeNo, slot: u32) -> Result<bool, Error> {
+        if bug::is_enabled(Bug::AppendUncommitted) {
+            return Ok(true);
+        }
+        if !self.try_inline(ino).await? {
+            self.write_back(vec![ino]).await?;
+        }
+        let (stage, error) = {
+            let state = self.state.lock();
+            let error = state.cache.inode(ino).and_then(|cached| cached.error.clone());
+            (state.served_appends.stage(slot), error)
+        };
+        match stage {
+            Some(ReceiptStage::Journaled) => self.commit_journal().await.map(|()| true),
+            Some(ReceiptStage::Dropped) => Ok(false),
+            Some(ReceiptStage::Waiting) | None => Err(error.unwrap_or(Error::Late("a write-back"))),
+        }
+    }
+
+    /// Makes this mount's kernel see the record from `slot`.
+    async fn invalidate_append(&self, ino: InodeNo, slot: u32) {
+        let kernel = self.kernel.read().clone();
+        let is_cached = {
+            let state = self.state.lock();
+            state.open_files.is_referenced(ino) && !state.status.is_closing()
+        };
+        if let Some(kernel) = kernel.filter(|_| is_cached && !bug::is_enabled(Bug::AppendUnseen)) {
+            kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
+        }
+        self.state.lock().served_appends.on_invalidated(slot);
+        self.signals.state_changed.notify_waiters();
+    }
+}
+
+impl Tx<'_> {
+    /// Whether an append needs nothing that only the appender's mount can do, such as removing
+    /// privileges according to the caller's.
+    fn may_append_for_peer(&mut self, ino: InodeNo, generation: u32) -> Result<bool, Stop> {
+        if self.live(ino)?.generation != generation || self.has_privileges(ino)? {
+            return Ok(false);
+        }
+        let cached = self.state.cache.inode(ino);
+        let is_writable = cached.is_some_and(|it| it.error.is_none() && !it.hit_enospc);
+        // As for loans, local advisory locks assume that no other mount uses the file.
+        Ok(is_writable
+            && !self.state.open_files.is_mapped(ino)
+            && !self.state.advisory.has_file(ino))
+    }
+}
