@@ -21,6 +21,9 @@ use std::{
     fmt,
 };
 
+/// A report shows this many operations before a violation, and about as many after it.
+const REPORTED_OPERATIONS: usize = 40;
+
 /// The sequential specification of an object.
 pub trait Model {
     /// Operations on different keys are independent.
@@ -328,13 +331,16 @@ impl<'a, M: Model> Search<'a, M> {
             }
             lines.push(format!("    {operation:?} -> {state:?}"));
         }
+        if lines.len() > REPORTED_OPERATIONS + 3 {
+            lines.splice(2..lines.len() - REPORTED_OPERATIONS, ["    ...".to_owned()]);
+        }
         lines.push("  operations that could not follow:".to_owned());
         for (number, operation) in self.operations.iter().enumerate() {
             if !longest.contains(&number) {
                 lines.push(format!("    {operation:?}"));
             }
         }
-        lines.truncate(80);
+        lines.truncate(2 * REPORTED_OPERATIONS);
         lines.join("\n")
     }
 }
