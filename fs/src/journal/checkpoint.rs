@@ -148,7 +148,12 @@ impl Fs {
 
     /// Drops the records whose changes are all checkpointed.
     async fn trim(&self, journal: &Journal) -> Result<(), Error> {
-        let tail = self.state.lock().journal.trim_point(journal.committed());
+        let tail = {
+            let state = self.state.lock();
+            // A failure drops the record of what is not checkpointed, which recovery must replay.
+            state.status.check()?;
+            state.journal.trim_point(journal.committed())
+        };
         match journal.trim(tail).await {
             Ok(()) => {
                 self.state.lock().journal.trimmed(tail);

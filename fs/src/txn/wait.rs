@@ -73,10 +73,11 @@ impl Fs {
             notified.as_mut().enable();
             {
                 let mut state = self.state.lock();
+                // First, because a failure empties the state, which satisfies most conditions.
+                state.status.check()?;
                 if condition(&mut state) {
                     return Ok(());
                 }
-                state.status.check()?;
             }
             notified.await;
         }

@@ -206,3 +206,27 @@ async fn segment_owner_frees_dead_mounts_orphan() {
     a.fs.close().await.unwrap();
     volume.check().await;
 }
+
+/// A failure drops the list of blocks that await a checkpoint, so the journal looks unneeded.
+#[test]
+fn lost_lease_during_a_checkpoint_trims_nothing() {
+    crate::clock::simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), blockstore::testing::MemoryDisk::new()).await;
+        let config = no_periodic_commit(Duration::from_secs(1));
+        let (mount, disk) = volume.mount_faulty_with(config).await;
+        let ino = mount.file(ROOT, "first", b"first").await;
+        mount.fs.fsync(ino).await.unwrap();
+        // The checkpoint of the first file blocks in its flush, and a second file is synced.
+        let flushes = disk.flush_replies.lock().await;
+        world.clock.sleep(Duration::from_secs(3)).await;
+        let ino = mount.file(ROOT, "second", b"second").await;
+        mount.fs.fsync(ino).await.unwrap();
+        lockservice::Holder::expired(&*mount.fs);
+        drop(flushes);
+        world.clock.sleep(Duration::from_secs(1)).await;
+        volume.locks.kill(mount.clerk.session()).await.unwrap();
+        let next = volume.mount().await;
+        assert_eq!(next.names(ROOT).await, ["first", "second"]);
+        assert_eq!(next.content(ino).await, b"second");
+    });
+}

@@ -50,7 +50,7 @@ impl Fs {
         let id = AppendId { grant: request.grant, sequence: request.sequence };
         let mut arrival = None;
         let begun = self.wait_until(|state| {
-            arrival = state.served_appends.begin(slot, id).filter(|_| state.status.check().is_ok());
+            arrival = state.served_appends.begin(slot, id);
             arrival.is_some()
         });
         begun.await.ok()?;

@@ -95,8 +95,7 @@ impl Fs {
         self.wait_until(|state| {
             let is_ending =
                 |ino| state.borrowed.get(ino).is_some_and(|it| it.phase != Phase::Active);
-            // After a failure, the kernel may still have the contents.
-            state.status.check().is_ok() && !inodes.iter().copied().any(is_ending)
+            !inodes.iter().copied().any(is_ending)
         })
         .await
     }

@@ -132,6 +132,7 @@ impl Volume {
             discard_permits: Semaphore::new(discards),
             reads: Semaphore::new(Semaphore::MAX_PERMITS),
             read_replies: tokio::sync::Mutex::default(),
+            flush_replies: tokio::sync::Mutex::default(),
             writes: Semaphore::new(Semaphore::MAX_PERMITS),
             reserve,
             rejects_data: false.into(),
@@ -252,6 +253,8 @@ pub(crate) struct FaultyDisk {
     pub reads: Semaphore,
     /// While this is locked, completed reads do not return.
     pub read_replies: tokio::sync::Mutex<()>,
+    /// While this is locked, completed flushes do not return.
+    pub flush_replies: tokio::sync::Mutex<()>,
     /// Each permit lets one write proceed.
     pub writes: Semaphore,
     /// Free space that the disk hides, like the servers' reserve for journals and metadata.
@@ -292,7 +295,9 @@ impl VirtualDisk for FaultyDisk {
         self.disk.discard(at, length).await
     }
     async fn flush(&self) -> Result<(), DiskError> {
-        self.disk.flush().await
+        let flushed = self.disk.flush().await;
+        drop(self.flush_replies.lock().await);
+        flushed
     }
     async fn fence(&self, dead: Fence) -> Result<(), DiskError> {
         self.disk.fence(dead).await
