@@ -3,11 +3,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use world::{Address, Time};
 
 use super::{
@@ -203,10 +204,19 @@ impl ClientCore {
             let limit = deadline.min(self.world.clock.now() + ATTEMPT_TIMEOUT);
             let call =
                 DetachOnDrop::new(&self.world, async move { service.call(request, limit).await });
-            let blocked_by = match self.world.until(limit, call).await {
-                Ok(Ok(Reply::Done { .. })) => return Vec::new(),
-                Ok(Ok(Reply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other)))) => other,
-                Ok(Ok(Reply::Refused(Refusal::Stale(newer)))) => {
+            // A machine that has died never replies, and the new chain may not include it.
+            let outdated = pin!(self.map_cache.until(|view| {
+                let mut groups = batch.groups.iter();
+                groups.any(|(group, version)| Self::is_outdated(view, table.of(*group), *version))
+            }));
+            let reply = match self.world.until(limit, select(call, outdated)).await {
+                Ok(Either::Left((reply, _))) => reply.ok(),
+                Ok(Either::Right(_)) | Err(_) => None,
+            };
+            let blocked_by = match reply {
+                Some(Reply::Done { .. }) => return Vec::new(),
+                Some(Reply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other))) => other,
+                Some(Reply::Refused(Refusal::Stale(newer))) => {
                     // The reply does not name the stale group. A needless map query is harmless.
                     batch
                         .groups
@@ -219,7 +229,7 @@ impl ClientCore {
             for (group, _) in &batch.groups {
                 table.of(*group).tracker.lock().blocked_by = Some(blocked_by);
             }
-            batch.groups
+            batch.groups.clone()
         });
         let failed: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         let done = chains.iter().filter(|chain| !failed.contains(&(chain.group, chain.version)));

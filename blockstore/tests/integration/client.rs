@@ -387,3 +387,19 @@ async fn restarts_during_writes_lose_nothing() {
         assert_eq!(first_byte(&disk, page_number * 37 * BLOCK).await, page_number as u8 | 1);
     }
 }
+
+#[tokio::test]
+async fn flush_leaves_a_frozen_server_when_its_chain_changes() {
+    let fake = Fake::new().await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
+    disk.write(Offset(0), page(1), Durability::Later).await.unwrap();
+    fake.fault(|faults| faults.frozen = [ServerId(2)].into());
+    let restart = async {
+        while fake.log().flushes.len() < 3 {
+            fake.world.clock.sleep(Duration::from_millis(5)).await;
+        }
+        fake.fault(|faults| faults.frozen.clear());
+        fake.restart(&[2]).await;
+    };
+    assert_eq!(tokio::join!(disk.flush(), restart).0, Ok(()));
+}

@@ -39,7 +39,7 @@ pub(crate) struct Faults {
     pub(crate) not_ready: u32,
     /// Servers that never answer.
     pub(crate) silent: BTreeSet<ServerId>,
-    /// Servers that accept reads and never complete them.
+    /// Servers that accept reads and flushes and never complete them.
     pub(crate) frozen: BTreeSet<ServerId>,
     /// Servers whose reads are damaged.
     pub(crate) damaged: BTreeSet<ServerId>,
@@ -422,10 +422,12 @@ impl Service for FakeServer {
         match step.unwrap_or_else(|step| step) {
             Step::Reply(reply) => Ok(reply),
             Step::Silence => unanswered(),
+            Step::Read { .. } | Step::Flush { .. }
+                if self.servers.lock().faults.frozen.contains(&self.me) =>
+            {
+                std::future::pending().await
+            }
             Step::Read { chain, offset, length } => {
-                if self.servers.lock().faults.frozen.contains(&self.me) {
-                    return std::future::pending().await;
-                }
                 let session = self.session(Group(0));
                 let body = session.read(Offset(offset), length).await.unwrap();
                 if body.iter().all(|byte| *byte == 0) {
