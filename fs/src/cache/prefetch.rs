@@ -5,6 +5,8 @@
 //! flushes once instead of once per file. Prefetching is best effort: an operation fetches whatever
 //! is still missing.
 
+mod region;
+
 use std::time::Duration;
 
 use blockstore::{Offset, PAGE};
@@ -60,6 +62,12 @@ impl Fs {
         if window == 1 {
             return;
         }
+        if mode == Mode::Shared {
+            self.prefetch_region(ino).await;
+            if self.missing_inodes(&[ino], mode).is_empty() {
+                return;
+            }
+        }
         let mut nearby = self.neighbouring_entries(found).await;
         nearby = self.missing_inodes(&nearby, mode);
         nearby.sort_unstable_by_key(|other| (other.0.abs_diff(ino.0), *other));
@@ -103,13 +111,27 @@ impl Fs {
         let _ = self.fetch_spans(files, mode, 1).await;
     }
 
-    /// A listing of `dir` had missing inodes. Prefetches the surrounding tree, with a window that
-    /// grows with each such directory.
-    pub(crate) async fn prefetch_after_listing(&self, dir: InodeNo) {
+    /// Fetches the `entries` of a listing of `dir`. Also prefetches the surrounding tree, with a
+    /// window that grows with each such directory.
+    pub(crate) async fn fetch_listing(
+        &self,
+        dir: InodeNo,
+        entries: &[InodeNo],
+    ) -> Result<(), Error> {
         let window = self.state.lock().prefetch.entry_locks.record(dir, self.world.clock.now());
+        if let Some(first) =
+            self.missing_inodes(entries, Mode::Shared).first().filter(|_| window > 1)
+        {
+            self.prefetch_region(*first).await;
+            if self.missing_inodes(entries, Mode::Shared).is_empty() {
+                return Ok(());
+            }
+        }
+        self.fetch_inodes(entries, Mode::Shared).await?;
         if window > 1 {
             self.prefetch_tree(dir, Mode::Shared, window).await;
         }
+        Ok(())
     }
 
     /// Fetches up to `limit` inodes with their locks: those below `dir`, level by level, then those
@@ -203,9 +225,14 @@ impl Fs {
         mode: Mode,
         min_span: u64,
     ) -> Result<(), Error> {
-        let mut inos = self.with_gaps_filled(wanted, mode);
+        let inos = self.with_gaps_filled(wanted, mode);
         self.request_free_locks(&inos, mode).await?;
         self.request_contended_locks(wanted, mode, min_span).await;
+        self.load_locked(inos).await
+    }
+
+    /// Loads those of `inos` whose locks are held, and the first pages of the directories.
+    async fn load_locked(&self, mut inos: Vec<InodeNo>) -> Result<(), Error> {
         {
             let state = self.state.lock();
             let is_held = |ino: &InodeNo| self.locks.held(ino.lock(), Mode::Shared).is_some();

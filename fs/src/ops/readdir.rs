@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use lockservice::Mode;
 
 use crate::{
     error::Error,
@@ -110,8 +109,7 @@ impl Fs {
                 let state = self.state.lock();
                 wanted.retain(|ino| state.borrowed.get(*ino).is_none());
             }
-            self.fetch_inodes(&wanted, Mode::Shared).await?;
-            self.prefetch_after_listing(dir).await;
+            self.fetch_listing(dir, &wanted).await?;
             found = self.cached_attributes(&inos).await?;
         }
         for entry in entries.iter_mut().filter(|entry| entry.cookie > DOT_DOT) {

@@ -4,10 +4,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use world::Time;
 
-use crate::layout::geometry::InodeNo;
+use crate::layout::geometry::{InodeNo, SegmentNo};
 
 /// The most inodes that are prefetched after one miss.
 pub(crate) const MAX_PREFETCH_INODES: usize = 1024;
+/// The inodes in a region, which take 1 MiB on the disk.
+pub(crate) const REGION_INODES: u32 = 2048;
+/// This many misses in a row indicate a tree walk. Resolving one path causes fewer.
+const WALK_MISSES: usize = 6;
 /// A pause of this length between misses resets the window.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -28,6 +32,8 @@ pub(crate) struct Prefetch {
 #[derive(Default)]
 pub(crate) struct MissTracker {
     missed: BTreeSet<InodeNo>,
+    /// The regions that were prefetched for these misses, by segment and number.
+    regions: BTreeSet<(SegmentNo, u32)>,
     last_miss: Option<Time>,
 }
 
@@ -36,6 +42,13 @@ impl MissTracker {
     /// locks that the others need.
     pub(crate) fn reset(&mut self) {
         self.missed.clear();
+        self.regions.clear();
+    }
+
+    /// Whether the misses amount to a tree walk for which the region of `ino` is new.
+    pub(crate) fn enter_region(&mut self, ino: InodeNo) -> bool {
+        self.missed.len() >= WALK_MISSES
+            && self.regions.insert((ino.segment(), ino.index() / REGION_INODES))
     }
 
     /// Records a miss and returns the number of inodes to fetch, which doubles with each new inode.
@@ -57,7 +70,7 @@ impl MissTracker {
     fn expire(&mut self, now: Time) {
         let was_idle = self.last_miss.is_none_or(|last| now.since(last) >= IDLE_TIMEOUT);
         if was_idle || self.missed.len() == MAX_PREFETCH_INODES {
-            self.missed.clear();
+            self.reset();
         }
         self.last_miss = Some(now);
     }

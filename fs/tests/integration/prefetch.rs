@@ -4,6 +4,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use fs::{Config, InodeNo, Kind};
+use lockservice::Locks as _;
 
 use crate::common::{Mount, ROOT, Volume, close, two};
 
@@ -221,4 +222,15 @@ async fn scan_triggers_small_file_write_back() {
     tokio::time::timeout(Config::default().data_push_after / 2, written).await.unwrap();
     assert_eq!(creator.fs.stats().dirty_bytes / MIB, 2);
     close(volume, creator, reader).await;
+}
+
+#[tokio::test]
+async fn cold_walk_locks_and_reads_by_region() {
+    let volume = unmounted_tree().await;
+    let other = volume.mount().await;
+    let (messages, reads) = (other.clerk.messages(), other.disk.traffic().reads);
+    walk(&other).await;
+    let (messages, reads) = (other.clerk.messages() - messages, other.disk.traffic().reads - reads);
+    assert!(messages <= 9 && reads <= 50, "{messages} lock messages, {reads} reads");
+    other.fs.close().await.unwrap();
 }
