@@ -85,6 +85,22 @@ pub trait File: Send + Sync {
     fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
         write_cached(self, parts, offset)
     }
+
+    /// Whether none of this range is in the page cache. `false` if that is unknown.
+    fn is_uncached(&self, offset: u64, length: u64) -> bool {
+        let _ = (offset, length);
+        false
+    }
+
+    /// As [`File::read_exact_at`]. If the address, the length and the offset are multiples of
+    /// [`crate::buffer::ALIGNMENT`], the read may bypass the page cache.
+    ///
+    /// # Errors
+    /// As [`File::read_exact_at`].
+    fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
+    }
+
     /// Hints that this synced range may be dropped from the page cache.
     fn uncache(&self, offset: u64, length: u64) {
         let _ = (offset, length);

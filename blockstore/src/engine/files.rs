@@ -5,6 +5,7 @@ use std::{
     io,
     ops::Range,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use bytes::Bytes;
@@ -27,6 +28,11 @@ const EARLY_WRITEBACK_BYTES: u64 = 4 * BLOCK;
 /// rest of the write path. Smaller ones would leave the device idle between calls.
 const DIRECT_WRITE_BYTES: u64 = 16 * BLOCK;
 
+/// The first read of this size from the disk bypasses the page cache, for the same reason.
+const DIRECT_READ_BYTES: usize = 4 * BLOCK as usize;
+/// The most such reads that are remembered. A prime spreads slots that are a power of two apart.
+const REMEMBERED_READS: u64 = 65_521;
+
 /// Whether a read may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReadMode {
@@ -41,6 +47,9 @@ pub(crate) struct Files {
     world: World,
     dir: PathBuf,
     handles: HandleCache,
+    /// A hash table of the first slots of direct reads, each plus one. Data that is read again goes
+    /// through the page cache.
+    direct_reads: Box<[AtomicU64]>,
 }
 
 impl Files {
@@ -51,7 +60,8 @@ impl Files {
             world.disk.sync_dir(dir)?;
         }
         let handles = HandleCache::new((world.disk.descriptor_limit() / 16).clamp(8, 1024));
-        Ok(Self { world: world.clone(), dir: dir.to_owned(), handles })
+        let direct_reads = (0..REMEMBERED_READS).map(|_| AtomicU64::new(0)).collect();
+        Ok(Self { world: world.clone(), dir: dir.to_owned(), handles, direct_reads })
     }
 
     fn file(&self, number: u64) -> io::Result<Handle<'_>> {
@@ -83,12 +93,23 @@ impl Files {
         mode: ReadMode,
     ) -> io::Result<()> {
         let (number, offset) = (Self::number(slot), offset_of(slot) + within);
+        let file = match mode {
+            ReadMode::Disk => self.file(number)?,
+            ReadMode::Memory => self.handles.get(number).ok_or(io::ErrorKind::WouldBlock)?,
+        };
+        let remembered = &self.direct_reads[(slot.0 % REMEMBERED_READS) as usize];
+        let is_direct = buffer.len() >= DIRECT_READ_BYTES
+            && remembered.load(Relaxed) != slot.0 + 1
+            && file.is_uncached(offset, buffer.len() as u64);
         match mode {
-            ReadMode::Disk => self.file(number)?.read_exact_at(buffer, offset),
-            ReadMode::Memory => {
-                let file = self.handles.get(number).ok_or(io::ErrorKind::WouldBlock)?;
-                file.read_cached_at(buffer, offset)
+            ReadMode::Disk if is_direct => {
+                remembered.store(slot.0 + 1, Relaxed);
+                file.read_direct_at(buffer, offset)
             }
+            ReadMode::Disk => file.read_exact_at(buffer, offset),
+            // Even a failed attempt would make the kernel fill its cache.
+            ReadMode::Memory if is_direct => Err(io::ErrorKind::WouldBlock.into()),
+            ReadMode::Memory => file.read_cached_at(buffer, offset),
         }
     }
 

@@ -1,9 +1,12 @@
-//! Writes that bypass the page cache (`O_DIRECT`).
+//! Reads and writes that bypass the page cache (`O_DIRECT`).
 
 use std::{
     fs::{File, OpenOptions},
     io::{self, IoSlice},
-    os::{fd::AsRawFd as _, unix::fs::OpenOptionsExt as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{FileExt as _, OpenOptionsExt as _},
+    },
 };
 
 use rustix::io::{Errno, pwritev, retry_on_intr};
@@ -13,18 +16,47 @@ use crate::buffer::ALIGNMENT;
 /// The kernel's limit on the buffers of one call.
 const MAX_BUFFERS: usize = 1024;
 
+/// The number of `cachestat(2)` on all architectures that Rust supports, except MIPS.
+const SYS_CACHESTAT: libc::c_long = 451;
+
+fn is_aligned(buffer: &[u8]) -> bool {
+    (buffer.as_ptr().addr() | buffer.len()).is_multiple_of(ALIGNMENT)
+}
+
+/// The flag belongs to the open file, which cached reads share, so the file is opened again.
+fn reopen(file: &File, options: &mut OpenOptions) -> Option<File> {
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    options.custom_flags(libc::O_DIRECT).open(path).ok()
+}
+
+/// The number of pages of a range that are in the page cache; `None` before Linux 6.5.
+#[expect(unsafe_code, reason = "rustix does not have this call")]
+pub(super) fn cached_pages(file: &File, offset: u64, length: u64) -> Option<u64> {
+    let (range, mut counts) = ([offset, length], [0_u64; 5]);
+    // SAFETY: the arrays have the layouts of `struct cachestat_range` and `struct cachestat`, and
+    // outlive the call.
+    let result = unsafe {
+        libc::syscall(SYS_CACHESTAT, file.as_raw_fd(), range.as_ptr(), counts.as_mut_ptr(), 0)
+    };
+    (result == 0).then_some(counts[0])
+}
+
+/// Fills `buffer` from `offset`. Returns `false` if direct I/O is not possible or has failed; a
+/// cached read then reports any error.
+pub(super) fn read(file: &File, buffer: &mut [u8], offset: u64) -> bool {
+    offset.is_multiple_of(ALIGNMENT as u64)
+        && is_aligned(buffer)
+        && reopen(file, OpenOptions::new().read(true))
+            .is_some_and(|direct| direct.read_exact_at(buffer, offset).is_ok())
+}
+
 /// Writes `parts` at `offset`. Returns `false` if the buffers or the file system do not allow direct
 /// I/O; the caller must then write all parts in another way.
 pub(super) fn write(file: &File, parts: &[&[u8]], mut offset: u64) -> io::Result<bool> {
-    let is_aligned = |part: &&[u8]| (part.as_ptr().addr() | part.len()).is_multiple_of(ALIGNMENT);
-    if !offset.is_multiple_of(ALIGNMENT as u64) || !parts.iter().all(is_aligned) {
+    if !offset.is_multiple_of(ALIGNMENT as u64) || !parts.iter().copied().all(is_aligned) {
         return Ok(false);
     }
-    // The flag belongs to the open file, which readers share, so the file is opened again.
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let Ok(direct) = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path) else {
-        return Ok(false);
-    };
+    let Some(direct) = reopen(file, OpenOptions::new().write(true)) else { return Ok(false) };
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let mut rest = &mut slices[..];
     while !rest.is_empty() {
@@ -46,6 +78,21 @@ mod tests {
     use crate::{OpenMode, World, buffer::Buffer};
 
     use super::*;
+
+    #[tokio::test]
+    async fn direct_read_sees_unsynced_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = World::real().disk.open(&dir.path().join("f"), OpenMode::Create).unwrap();
+        let content: Vec<u8> = (0..2 << 20).map(|at| (at % 251) as u8).collect();
+        file.write_all_at(&content, 0).unwrap();
+        assert!(!file.is_uncached(0, 1 << 20));
+        let mut buffer = Buffer::new(1 << 20);
+        for offset in [4096, 5] {
+            file.read_direct_at(&mut buffer, offset as u64).unwrap();
+            assert!(content[offset..].starts_with(&buffer), "offset {offset}");
+        }
+        assert!(file.read_direct_at(&mut buffer, 3 << 19).is_err());
+    }
 
     #[tokio::test]
     async fn direct_write_replaces_cached_pages() {

@@ -168,6 +168,17 @@ impl File for RealFile {
         }
     }
 
+    fn is_uncached(&self, offset: u64, length: u64) -> bool {
+        direct::cached_pages(&self.0, offset, length) == Some(0)
+    }
+
+    fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if direct::read(&self.0, buffer, offset) {
+            return Ok(());
+        }
+        self.read_exact_at(buffer, offset)
+    }
+
     fn uncache(&self, offset: u64, length: u64) {
         // The call is only a hint, so errors are ignored.
         let _ = fadvise(&self.0, offset, NonZeroU64::new(length), Advice::DontNeed);
