@@ -35,8 +35,10 @@ const MAX_COMPANION_BYTES: u64 = 64 << 10;
 const MAX_EARLY_BYTES: u64 = 1 << 20;
 /// The most files in one write-back job for a scan.
 const MAX_SCAN_BATCH_FILES: usize = 1024;
-/// A turn ends when the lock goes unused for this long.
-const TURN_IDLE_TIMEOUT: Duration = Duration::from_millis(1);
+/// A turn ends after an interval of this length with fewer than [`MIN_TURN_USES`] of the lock. A
+/// program that pauses between its writes gains nothing from a turn, and its readers would wait.
+const TURN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+const MIN_TURN_USES: u64 = 6;
 
 #[async_trait]
 impl Holder for Fs {
@@ -133,9 +135,9 @@ impl Fs {
         };
         let (end, mut seen) = (clock.now() + turn, self.state.lock().turns.uses(name));
         while clock.now() < end {
-            clock.sleep(TURN_IDLE_TIMEOUT).await;
+            clock.sleep(TURN_CHECK_INTERVAL).await;
             let uses = self.state.lock().turns.uses(name);
-            if uses == std::mem::replace(&mut seen, uses) {
+            if uses < std::mem::replace(&mut seen, uses) + MIN_TURN_USES {
                 return;
             }
         }

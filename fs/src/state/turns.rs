@@ -44,7 +44,7 @@ impl Turns {
         Some((last.cost * 4).max(at_least).min(MAX_TURN))
     }
 
-    /// A number that changes with each use of the lock.
+    /// A number that grows with each use of the lock.
     pub(crate) fn uses(&self, name: Name) -> u64 {
         self.0.get(&name).map_or(0, |it| it.uses)
     }
