@@ -89,6 +89,24 @@ fn listing_borrows_many_inodes_at_once() {
 }
 
 #[test]
+fn scan_by_name_borrows_a_whole_directory() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let dir = a.dir(ROOT, "dir").await;
+        let names = Vec::from_iter((0..4500).map(|number| format!("file-{number}")));
+        for name in &names {
+            a.file(dir, name, b"x").await;
+        }
+        let revocations = a.fs.stats().revocations;
+        for name in &names {
+            assert!(b.find(dir, name).await.is_some());
+        }
+        assert_eq!(a.fs.stats().revocations, revocations);
+        close(volume, a, b).await;
+    });
+}
+
+#[test]
 fn change_waits_for_the_borrowers_kernel() {
     simulate(|world| async move {
         let (volume, a, b) = lender_and_borrower(&world).await;

@@ -1,6 +1,6 @@
 //! The lender's side: copies fresh inodes from the cache, and recalls them before a change.
 
-use std::pin::pin;
+use std::{collections::BTreeSet, pin::pin};
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -63,7 +63,7 @@ impl Fs {
         let mut entries = Vec::new();
         if let Some(from) = from {
             let pages;
-            (pages, entries) = self.directory_pages(state, ino, from, count.min(MAX_BATCH));
+            (pages, entries) = self.directory_pages(state, ino, from, count);
             if pages.is_empty()
                 && request.want() != Want::Inode
                 && state.cache[ino].inode.extent(0).is_some()
@@ -73,8 +73,11 @@ impl Fs {
             first.pages.extend(pages);
         }
         let mut lent = vec![self.record_loan(state, first, to)?];
-        entries.truncate(inodes as usize);
-        for (index, entry) in entries.into_iter().enumerate() {
+        let is_new = |(index, entry): &(usize, InodeNo)| {
+            *index == 0 || inodes < MAX_BATCH || !state.lent.is_lent_to(*entry, to)
+        };
+        let entries = entries.into_iter().enumerate().filter(is_new);
+        for (index, entry) in Vec::from_iter(entries.take(inodes.min(MAX_BATCH) as usize)) {
             let copy = self.copy_inode(state, entry, (index == 0).then_some(Want::Inode));
             lent.extend(copy.and_then(|copy| self.record_loan(state, copy, to)));
         }
@@ -140,6 +143,7 @@ impl Fs {
     }
 
     /// The cached pages that a search for `count` entries from `from` on reads, and those entries.
+    /// The largest batch covers all pages that fit, because a scan by name jumps between them.
     fn directory_pages(
         &self,
         state: &mut State,
@@ -148,8 +152,16 @@ impl Fs {
         count: u32,
     ) -> (Vec<LentPage>, Vec<InodeNo>) {
         let mut tx = Tx::new(self, state, Access::Operation);
-        let (addresses, entries) =
-            tx.pages_of_entries(dir, from, count as usize, MAX_DIRECTORY_PAGES);
+        let count = if count < MAX_BATCH { count as usize } else { usize::MAX };
+        let (mut addresses, mut entries) =
+            tx.pages_of_entries(dir, from, count, MAX_DIRECTORY_PAGES);
+        if count == usize::MAX && from != NameHash(0) && addresses.len() < MAX_DIRECTORY_PAGES / 2 {
+            let (more, earlier) =
+                tx.pages_of_entries(dir, NameHash(0), count, MAX_DIRECTORY_PAGES / 2);
+            let later = BTreeSet::from_iter(entries.iter().copied());
+            addresses.extend(more);
+            entries.extend(earlier.into_iter().filter(|entry| !later.contains(entry)));
+        }
         let page = |at| Some(encode(at, &state.cache.page(at)?.content));
         (addresses.into_iter().filter_map(page).collect(), entries)
     }

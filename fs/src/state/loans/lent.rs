@@ -46,6 +46,10 @@ impl Lent {
         self.loans.contains_key(&ino)
     }
 
+    pub(crate) fn is_lent_to(&self, ino: InodeNo, borrower: SessionId) -> bool {
+        self.loans.get(&ino).is_some_and(|loan| loan.borrowers.contains_key(&borrower))
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.loans.len()
     }
