@@ -127,15 +127,22 @@ world::seeded_bugs! {
             "a file is freed before its borrower has answered the recall",
             Simulation
         ),
-        LoanOfReusedInode(
-            "loan-of-reused-inode",
-            "a handle of a lost file reaches the next file with its number",
-            Test("handle_of_a_lost_file_stays_stale")
-        ),
         AppendUncommitted(
             "append-uncommitted",
             "a forwarded append is answered before it is committed",
             Test("holder_dies_at_any_time")
+        ),
+        AppendUnseen(
+            "append-unseen",
+            "the holder's kernel keeps the size from before a forwarded append",
+            Test("holders_kernel_sees_the_record")
+        ),
+    }
+    test_only {
+        LoanOfReusedInode(
+            "loan-of-reused-inode",
+            "a handle of a lost file reaches the next file with its number",
+            Test("handle_of_a_lost_file_stays_stale")
         ),
         AppendNoReceipt(
             "append-no-receipt",
@@ -147,13 +154,6 @@ world::seeded_bugs! {
             "a repeated request for an append is performed again",
             Test("repeated_request_appends_once")
         ),
-        AppendUnseen(
-            "append-unseen",
-            "the holder's kernel keeps the size from before a forwarded append",
-            Test("holders_kernel_sees_the_record")
-        ),
-    }
-    test_only {
         KeepWrittenExtent(
             "keep-written-extent",
             "a stream buffer is kept although one of its pages is written",
