@@ -38,10 +38,6 @@ impl Fs {
         Some(Bytes::new())
     }
 
-    async fn deliver(&self, peer: SessionId, body: Body) -> Result<(), Error> {
-        self.call_until_answered(peer, body, || Ok(())).await.map(drop)
-    }
-
     /// Repeats a request until `peer` has answered it or `check` fails. Returns `None` if the peer's
     /// session has ended. The lock service ends the session of a mount that stays unreachable.
     pub(super) async fn call_until_answered(

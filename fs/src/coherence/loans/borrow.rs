@@ -181,8 +181,12 @@ impl Fs {
     }
 
     async fn commit_lender(&self, lender: (SessionId, u64)) -> Result<(), Error> {
-        if !bug::is_enabled(Bug::LenderNotCommitted) {
-            self.deliver(lender.0, Body::Commit(())).await?;
+        if !bug::is_enabled(Bug::LenderNotCommitted)
+            && self.call_until_answered(lender.0, Body::Commit(()), || Ok(())).await?.is_none()
+        {
+            // The lender is dead, and what it lost must not be visible after the sync.
+            let lost = self.state.lock().borrowed.on_lender_ended(lender.0);
+            self.end_loans(&lost).await?;
         }
         self.state.lock().borrowed.on_committed(lender);
         Ok(())

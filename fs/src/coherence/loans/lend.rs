@@ -231,7 +231,7 @@ impl Fs {
     /// here until the borrower has answered or its session has ended.
     async fn recall_from(&self, borrower: SessionId, Recall { inodes, deadline }: Recall) {
         let recall = message::Recall { inodes: inodes.iter().map(|ino| ino.0).collect() };
-        let mut answer = pin!(self.deliver(borrower, Body::Recall(recall)));
+        let mut answer = pin!(self.call_until_answered(borrower, Body::Recall(recall), || Ok(())));
         let now = self.world.clock.now();
         let deadline =
             if bug::is_enabled(Bug::RecallTimeoutEarly) { now + GRACE } else { deadline };

@@ -147,6 +147,12 @@ impl Borrowed {
         }
     }
 
+    /// Cancels the replies in flight, and returns the inodes that `lender` has lent.
+    pub(crate) fn on_lender_ended(&mut self, lender: SessionId) -> Vec<InodeNo> {
+        self.requests.clear();
+        self.loans.iter().filter(|(_, loan)| loan.id.0 == lender).map(|(ino, _)| *ino).collect()
+    }
+
     /// Allows requests again, because another mount is still changing what this one uses.
     pub(crate) const fn end_streak(&mut self) {
         self.streak.0 = 0;
