@@ -138,6 +138,7 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     {
         let mut state = fs.state.lock();
         state.scans.tick();
+        state.loan_hints.tick(fs.world.clock.now());
         state.forwarded_appends.tick(fs.world.clock.now());
         if !state.gates.is_empty() {
             let held = fs.locks.all_held();

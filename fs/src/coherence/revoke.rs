@@ -23,7 +23,7 @@ use crate::{
         quota::has_quota_locks,
     },
     span::{has_only_open_locks, inodes_in},
-    state::{State, cache::entry::CachedInode, gates::Stage},
+    state::{State, cache::entry::CachedInode, gates::Stage, loans::hints::Hint},
 };
 
 /// Up to this many dirty files are written inline, or together with a revoked file.
@@ -66,6 +66,9 @@ impl Holder for Fs {
         let file = InodeNo::of_lock(span.start()).filter(|ino| span == Span::one(ino.lock()));
         if let Some(ino) = file {
             self.finish_turn(ino).await;
+            if keep.is_none() && self.locks.held(ino.lock(), Mode::Exclusive).is_none() {
+                self.state.lock().loan_hints.set(ino, Hint::WriterComing, self.world.clock.now());
+            }
         }
         let started = self.world.clock.now();
         let Some(revocation) = self.state.lock().begin_revocation(span, keep, started) else {

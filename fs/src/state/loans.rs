@@ -2,6 +2,7 @@
 //! `docs/internals/loans.md` has the protocol, and `coherence::loans` performs its I/O.
 
 pub(crate) mod borrowed;
+pub(crate) mod hints;
 pub(crate) mod lent;
 
 use std::time::Duration;

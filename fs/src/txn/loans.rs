@@ -13,6 +13,7 @@ use crate::{
         loans::{
             Want,
             borrowed::{Loan, Phase},
+            hints::Hint,
         },
     },
     txn::{Access, Need, Stop, Tx},
@@ -70,8 +71,12 @@ impl Tx<'_> {
             if mode == Mode::Exclusive && self.state.lent.contains(ino) {
                 return Some(Err(Need::Recall(ino)));
             }
-            let is_missing = may_borrow && self.fs.locks.held(name, mode).is_none();
-            return is_missing.then(|| Err(self.need_loan(ino)));
+            // Asking for a lock that is being revoked would take it from the writer again.
+            let is_likely = || match self.state.loan_hints.get(ino, self.fs.world.clock.now()) {
+                Some(hint) => hint == Hint::WriterComing,
+                None => self.fs.locks.held(name, mode).is_none(),
+            };
+            return (may_borrow && is_likely()).then(|| Err(self.need_loan(ino)));
         };
         if self.borrowing.is_none() && bug::is_enabled(Bug::ChangeUnderLoan) {
             return Some(Ok(()));

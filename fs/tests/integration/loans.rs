@@ -39,6 +39,18 @@ impl fs::KernelCache for SlowKernel {
     async fn drop_all(&self) {}
 }
 
+/// A kernel cache that makes the end of a file's lock or loan take time.
+struct SlowPages(World);
+
+#[async_trait::async_trait]
+impl fs::KernelCache for SlowPages {
+    async fn drop_pages(&self, _: InodeNo, _: fs::CurrentSize<'_>) {
+        self.0.clock.sleep(Duration::from_micros(300)).await;
+    }
+    async fn drop_names(&self, _: InodeNo) {}
+    async fn drop_all(&self) {}
+}
+
 fn holds(mount: &Mount, ino: InodeNo) -> bool {
     mount.clerk.held(ino.lock(), Mode::Shared).is_some()
 }
@@ -127,7 +139,7 @@ fn unchanged_file_moves_to_a_shared_lock() {
         let (volume, a, b) = lender_and_borrower(&world).await;
         let ino = a.file(ROOT, "file", b"content").await;
         b.content(ino).await;
-        world.clock.sleep(MAX_REPLY_LIFETIME).await;
+        world.clock.sleep(2 * MAX_REPLY_LIFETIME).await;
         assert_eq!(b.content(ino).await, b"content");
         assert!(holds(&b, ino));
         close(volume, a, b).await;
@@ -293,4 +305,44 @@ fn lender_unmounts_at_any_time_after_a_loan() {
             close(volume, a, b).await;
         });
     }
+}
+
+#[test]
+fn sync_hides_the_names_that_a_dead_lender_lost() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        a.file(ROOT, "lost", b"").await;
+        assert!(b.find(ROOT, "lost").await.is_some());
+        volume.locks.kill(a.clerk.session()).await.unwrap();
+        b.fs.sync_metadata().await.unwrap();
+        assert!(b.find(ROOT, "lost").await.is_none());
+    });
+}
+
+#[test]
+fn polling_reader_changes_from_the_lock_to_loans() {
+    simulate(|world| async move {
+        const RECORDS: u64 = 100;
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "log", b"").await;
+        b.fs.attach_kernel(Arc::new(SlowPages(world.clone())));
+        b.find(ROOT, "log").await.unwrap();
+        b.fs.fsync(ino).await.unwrap();
+        let revocations = a.fs.stats().revocations;
+        let write = async {
+            for _ in 0..RECORDS {
+                a.fs.append(ino, Bytes::from_static(b"x")).await.unwrap();
+                world.clock.sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let poll = async {
+            while b.fs.getattr(ino).await.unwrap().attributes.size < RECORDS {
+                world.clock.sleep(Duration::from_micros(100)).await;
+            }
+        };
+        tokio::join!(write, poll);
+        let revocations = a.fs.stats().revocations - revocations;
+        assert!(revocations < 3, "{revocations} revocations");
+        close(volume, a, b).await;
+    });
 }

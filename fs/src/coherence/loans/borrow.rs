@@ -17,12 +17,26 @@ use crate::{
         loans::{
             GRACE, TERM, Want,
             borrowed::{Phase, RequestId},
+            hints::Hint,
         },
     },
 };
 
 /// How long to wait for a loan before the lock is requested instead.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A reader asks this often, with this pause, for an inode that a writer is about to change. Taking
+/// the lock instead would make it move back and forth with every write.
+const MAX_ATTEMPTS: u32 = 6;
+const RETRY_PAUSE: Duration = Duration::from_micros(500);
+
+/// The result of one request for a loan.
+enum Answer {
+    Lent,
+    /// A writer is about to get the lock, or to change the inode.
+    NotYet,
+    Refused,
+}
 
 /// Keeps a request registered until it is dropped.
 struct InFlight<'a>(&'a Fs, RequestId);
@@ -36,7 +50,18 @@ impl Drop for InFlight<'_> {
 impl Fs {
     /// Asks the holder of an inode for a loan. Returns whether it gave one, or `None` if this mount
     /// has asked too often.
-    pub(crate) async fn borrow(&self, (ino, want): (InodeNo, Want)) -> Option<bool> {
+    pub(crate) async fn borrow(&self, request: (InodeNo, Want)) -> Option<bool> {
+        for _ in 0..MAX_ATTEMPTS {
+            match self.request_loan(request).await? {
+                Answer::Lent => return Some(true),
+                Answer::Refused => break,
+                Answer::NotYet => self.world.clock.sleep(RETRY_PAUSE).await,
+            }
+        }
+        Some(false)
+    }
+
+    async fn request_loan(&self, (ino, want): (InodeNo, Want)) -> Option<Answer> {
         let asked = self.world.clock.now();
         let (request, batch) = self.state.lock().borrowed.begin_request(asked)?;
         let _in_flight = InFlight(self, request);
@@ -50,7 +75,21 @@ impl Fs {
         let reply =
             self.locks.call_peer(Recipient::Holder(ino.lock()), body, asked + REQUEST_TIMEOUT);
         let reply = reply.await.ok().and_then(|(from, it)| Some((from, Loans::decode(it).ok()?)));
-        let Some((lender, Loans { term_micros, inodes })) = reply else { return Some(false) };
+        let Some((lender, Loans { term_micros, inodes, is_changing, is_in_use })) = reply else {
+            let hint = self.state.lock().loan_hints.get(ino, self.world.clock.now());
+            return Some(if hint == Some(Hint::WriterComing) {
+                Answer::NotYet
+            } else {
+                Answer::Refused
+            });
+        };
+        if is_in_use {
+            self.state.lock().loan_hints.set(ino, Hint::InUse, self.world.clock.now());
+            return Some(Answer::Refused);
+        }
+        if is_changing {
+            return Some(Answer::NotYet);
+        }
         self.world.fault_point("loan: reply received").await;
         let term = Duration::from_micros(term_micros).min(TERM);
         let until = asked + if bug::is_enabled(Bug::LoanOutlivesTerm) { TERM * 8 } else { term };
@@ -80,7 +119,7 @@ impl Fs {
                 fs.start_ending_loans(&begun);
             });
         }
-        Some(is_lent)
+        Some(if is_lent { Answer::Lent } else { Answer::Refused })
     }
 
     /// The loans whose term is not over, each with its lender. For checks of invariants.

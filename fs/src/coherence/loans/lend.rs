@@ -43,7 +43,14 @@ impl Fs {
         let term = self.locks.valid_until().since(self.world.clock.now()).min(TERM);
         let may_lend = state.status.check().is_ok() && !state.status.is_closing() && term > GRACE;
         let inodes = may_lend.then(|| self.lend_with_entries(&mut state, to, request)).flatten();
-        Loans { term_micros: term.as_micros() as u64, inodes: inodes.unwrap_or_default() }
+        let (ino, is_refused) = (InodeNo(request.ino), may_lend && inodes.is_none());
+        Loans {
+            term_micros: term.as_micros() as u64,
+            inodes: inodes.unwrap_or_default(),
+            is_changing: is_refused
+                && (state.contention.is_awaited(ino) || state.lent.is_being_recalled(ino)),
+            is_in_use: is_refused && is_in_use(&state, ino),
+        }
     }
 
     fn lend_with_entries(
@@ -73,8 +80,9 @@ impl Fs {
             first.pages.extend(pages);
         }
         let mut lent = vec![self.record_loan(state, first, to)?];
+        let now = self.world.clock.now();
         let is_new = |(index, entry): &(usize, InodeNo)| {
-            *index == 0 || inodes < MAX_BATCH || !state.lent.is_lent_to(*entry, to)
+            *index == 0 || inodes < MAX_BATCH || !state.lent.is_lent_to(*entry, to, now)
         };
         let entries = entries.into_iter().enumerate().filter(is_new);
         for (index, entry) in Vec::from_iter(entries.take(inodes.min(MAX_BATCH) as usize)) {
@@ -97,11 +105,8 @@ impl Fs {
             || cached.needs_write_back()
             || state.journal.image(ino.address()).is_some()
             || state.lent.contains(ino);
-        // A mapping changes the data without notice, and local advisory locks assume that no other
-        // mount has the file open.
-        let is_in_use = state.open_files.is_mapped(ino) || state.advisory.has_file(ino);
         is_fresh
-            && !is_in_use
+            && !is_in_use(state, ino)
             && !state.served_appends.is_invalidating(Span::one(ino.lock()))
             && cached.inode.links > 0
             && cached.error.is_none()
@@ -257,6 +262,12 @@ impl Fs {
             self.signals.state_changed.notify_waiters();
         }
     }
+}
+
+/// A mapping changes the data without notice, and local advisory locks assume that no other mount
+/// has the file open.
+fn is_in_use(state: &State, ino: InodeNo) -> bool {
+    state.open_files.is_mapped(ino) || state.advisory.has_file(ino)
 }
 
 fn encode(at: Offset, content: &Content) -> LentPage {

@@ -101,6 +101,12 @@ pub(crate) struct Loans {
     pub term_micros: u64,
     #[prost(message, repeated, tag = "2")]
     pub inodes: Vec<LentInode>,
+    /// A refusal that ends with a change that is in progress.
+    #[prost(bool, tag = "3")]
+    pub is_changing: bool,
+    /// A refusal that lasts while a program uses the file.
+    #[prost(bool, tag = "4")]
+    pub is_in_use: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

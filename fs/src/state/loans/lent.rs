@@ -11,6 +11,9 @@ use crate::layout::{geometry::InodeNo, inode::Timestamp};
 /// How long the first loan of an unchanged inode is remembered.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(10);
 
+/// An unchanged inode is lent for this long, so that a scan of a large directory can finish.
+const MAX_UNCHANGED_TIME: Duration = TERM.saturating_mul(2);
+
 struct Loan {
     /// The same for all replies until the loan is recalled, so their contents belong together.
     id: u64,
@@ -46,8 +49,14 @@ impl Lent {
         self.loans.contains_key(&ino)
     }
 
-    pub(crate) fn is_lent_to(&self, ino: InodeNo, borrower: SessionId) -> bool {
-        self.loans.get(&ino).is_some_and(|loan| loan.borrowers.contains_key(&borrower))
+    /// Whether `borrower` has a loan of `ino` that it has not begun to end.
+    pub(crate) fn is_lent_to(&self, ino: InodeNo, borrower: SessionId, now: Time) -> bool {
+        let deadline = self.loans.get(&ino).and_then(|loan| loan.borrowers.get(&borrower));
+        deadline.is_some_and(|deadline| deadline.since(now) > RECALL_TIMEOUT - TERM + 2 * GRACE)
+    }
+
+    pub(crate) fn is_being_recalled(&self, ino: InodeNo) -> bool {
+        self.writers.contains_key(&ino) || self.loans.get(&ino).is_some_and(|it| it.is_recalled)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -64,22 +73,21 @@ impl Lent {
     }
 
     /// Records a loan and returns its ID. Refuses an inode that is about to change, and one that
-    /// has not changed for a term, which a shared lock serves better.
+    /// has not changed for long, which a shared lock serves better.
     pub(crate) fn lend(
         &mut self,
         (ino, changed): (InodeNo, Timestamp),
         to: SessionId,
         now: Time,
     ) -> Option<u64> {
-        if self.writers.contains_key(&ino) || self.loans.get(&ino).is_some_and(|it| it.is_recalled)
-        {
+        if self.is_being_recalled(ino) {
             return None;
         }
         let first = self.history.entry(ino).or_insert((changed, now));
         if first.0 != changed {
             *first = (changed, now);
         }
-        if now.since(first.1) >= TERM - GRACE {
+        if now.since(first.1) >= MAX_UNCHANGED_TIME {
             return None;
         }
         self.last_id += 1;
@@ -186,11 +194,11 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_inode_is_lent_for_one_term() {
+    fn unchanged_inode_is_lent_for_a_limited_time() {
         let mut lent = Lent::default();
         assert!(lent.lend(version(1), READER, Time::ZERO).is_some());
-        assert!(lent.lend(version(1), READER, Time::ZERO + TERM).is_none());
-        assert!(lent.lend(version(2), READER, Time::ZERO + TERM).is_some());
+        assert!(lent.lend(version(1), READER, Time::ZERO + MAX_UNCHANGED_TIME).is_none());
+        assert!(lent.lend(version(2), READER, Time::ZERO + MAX_UNCHANGED_TIME).is_some());
     }
 
     #[test]
