@@ -3,10 +3,12 @@
 //! a new session after a lost lease.
 
 mod advisory;
-pub(crate) mod appends;
+mod appends;
 mod barrier;
 mod invalidate;
-pub(crate) mod loans;
+mod loans;
+pub(crate) mod message;
 mod open_files;
+mod peer;
 mod reconnect;
 mod revoke;

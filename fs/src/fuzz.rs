@@ -6,9 +6,10 @@ use prost::Message as _;
 use world::fuzz::{Decoder, resized};
 
 use crate::{
-    coherence::{
-        appends::message::Reply,
-        loans::message::{Body, Borrow, LentInode, LentPage, Request},
+    coherence::message::{
+        Body, Request,
+        append::Reply,
+        loan::{Borrow, LentInode, LentPage},
     },
     layout::{
         bitmap::Bitmap,

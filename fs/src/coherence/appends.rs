@@ -1,7 +1,6 @@
 //! Record append, as `docs/internals/record-append.md` describes it.
 
 mod forward;
-pub(crate) mod message;
 mod serve;
 
 /// The longest record that is forwarded.

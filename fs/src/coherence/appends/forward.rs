@@ -9,12 +9,12 @@ use lockservice::{Mode, relay::Recipient};
 use metrics::waits::Cause;
 use prost::Message as _;
 
-use super::{
-    MAX_RECORD_BYTES,
-    message::{Append, Reply},
-};
+use super::MAX_RECORD_BYTES;
 use crate::{
-    coherence::loans::message::Body,
+    coherence::message::{
+        Body,
+        append::{Append, Reply},
+    },
     error::Error,
     fs::Fs,
     layout::{

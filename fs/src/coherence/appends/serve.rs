@@ -3,12 +3,10 @@
 use futures_util::future::join;
 use lockservice::{Mode, SessionId};
 
-use super::{
-    MAX_RECORD_BYTES,
-    message::{Append, Reply},
-};
+use super::MAX_RECORD_BYTES;
 use crate::{
     bug::{self, Bug},
+    coherence::message::append::{Append, Reply},
     error::Error,
     fs::Fs,
     layout::{

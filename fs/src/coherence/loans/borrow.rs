@@ -6,9 +6,12 @@ use futures_util::future::{join, join_all, try_join_all};
 use lockservice::{Mode, SessionId, Span, relay::Recipient};
 use prost::Message as _;
 
-use super::message::{Body, Borrow, Loans};
 use crate::{
     bug::{self, Bug},
+    coherence::message::{
+        Body,
+        loan::{Borrow, Loans},
+    },
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,

@@ -6,9 +6,12 @@ use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 use lockservice::{Mode, SessionId, Span};
 
-use super::message::{self, Body, Borrow, LentInode, LentPage, Loans};
 use crate::{
     bug::{self, Bug},
+    coherence::message::{
+        Body,
+        loan::{self, Borrow, LentInode, LentPage, Loans},
+    },
     error::Error,
     fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash},
@@ -38,7 +41,7 @@ const MAX_RECALL_INODES: usize = 16_384;
 
 impl Fs {
     /// Answers a request for a loan from memory.
-    pub(super) fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
+    pub(in crate::coherence) fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
         let mut state = self.state.lock();
         let term = self.locks.valid_until().since(self.world.clock.now()).min(TERM);
         let may_lend = state.status.check().is_ok() && !state.status.is_closing() && term > GRACE;
@@ -235,7 +238,7 @@ impl Fs {
     /// Ends the loans at the answer or at the deadline. After the deadline, the files count as open
     /// here until the borrower has answered or its session has ended.
     async fn recall_from(&self, borrower: SessionId, Recall { inodes, deadline }: Recall) {
-        let recall = message::Recall { inodes: inodes.iter().map(|ino| ino.0).collect() };
+        let recall = loan::Recall { inodes: inodes.iter().map(|ino| ino.0).collect() };
         let mut answer = pin!(self.call_until_answered(borrower, Body::Recall(recall), || Ok(())));
         let now = self.world.clock.now();
         let deadline =

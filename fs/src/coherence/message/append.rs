@@ -1,4 +1,4 @@
-//! The messages of record append, in protobuf encoding.
+//! The messages of record append.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,4 +1,4 @@
-//! The messages between mounts, in protobuf encoding.
+//! The messages of loans.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use prost::Message;
 use world::Time;
 
 use crate::{
-    coherence::appends::message::Append,
     layout::{
         geometry::{INODE_BYTES, InodeNo, MAX_SIZE},
         hash::NameHash,
@@ -21,35 +20,6 @@ use crate::{
     },
     txn::{PageKind, decode_page},
 };
-
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Request {
-    #[prost(oneof = "Body", tags = "1, 2, 3, 4")]
-    pub body: Option<Body>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub(crate) enum Body {
-    /// Asks the holder of an inode's lock for a loan. The reply is a [`Loans`].
-    #[prost(message, tag = "1")]
-    Borrow(Borrow),
-    /// Ends loans. The empty reply confirms that the borrower's kernel has dropped their contents,
-    /// and that the borrower holds the open locks that it needs.
-    #[prost(message, tag = "2")]
-    Recall(Recall),
-    /// Asks a lender to commit its journal before the empty reply.
-    #[prost(message, tag = "3")]
-    Commit(()),
-    /// Asks the holder of a file's lock to append a record.
-    #[prost(message, tag = "4")]
-    Append(Append),
-}
-
-impl Body {
-    pub(in crate::coherence) fn encode_request(self) -> Bytes {
-        Request { body: Some(self) }.encode_to_vec().into()
-    }
-}
 
 /// An inode and a [`Want`]. `entries` and `length` are zero unless they apply.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

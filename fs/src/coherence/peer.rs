@@ -1,0 +1,64 @@
+//! Requests between mounts, which the lock service relays.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockservice::{
+    SessionId,
+    relay::{Recipient, RelayError},
+};
+use prost::Message as _;
+
+use super::message::{Body, Request};
+use crate::{disk::RETRY_INTERVAL, error::Error, fs::Fs, layout::geometry::InodeNo};
+
+/// The timeout of one attempt of a request that is repeated until it is answered.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl Fs {
+    /// Answers a request of another mount. A request that this release does not know gets no reply.
+    pub(crate) async fn answer_peer(&self, from: SessionId, request: Bytes) -> Option<Bytes> {
+        match Request::decode(request).ok()?.body? {
+            Body::Borrow(borrow) => return Some(self.lend(from, &borrow).encode_to_vec().into()),
+            Body::Recall(recall) => {
+                let inodes: Vec<InodeNo> = recall.inodes.into_iter().map(InodeNo).collect();
+                self.state.lock().borrowed.on_recall(&inodes);
+                self.end_loans(&inodes).await.ok()?;
+            }
+            Body::Commit(()) => self.commit_journal().await.ok()?,
+            Body::Append(append) => {
+                return Some(self.serve_append(from, &append).await?.encode_to_vec().into());
+            }
+        }
+        Some(Bytes::new())
+    }
+
+    /// Repeats a request until `peer` has answered it or `check` fails. Returns `None` if the peer's
+    /// session has ended. The lock service ends the session of a mount that stays unreachable.
+    pub(super) async fn call_until_answered(
+        &self,
+        peer: SessionId,
+        body: Body,
+        check: fn() -> Result<(), Error>,
+    ) -> Result<Option<Bytes>, Error> {
+        let (request, clock) = (body.encode_request(), &self.world.clock);
+        let (mut timeout, mut pause) = (ATTEMPT_TIMEOUT, RETRY_INTERVAL);
+        loop {
+            self.state.lock().status.check()?;
+            check()?;
+            let deadline = clock.now() + timeout;
+            match self.locks.call_peer(Recipient::Session(peer), request.clone(), deadline).await {
+                Ok((_, reply)) => return Ok(Some(reply)),
+                Err(RelayError::Ended) => return Ok(None),
+                // The peer may need longer than one attempt, for instance to commit.
+                Err(RelayError::Unreachable) if clock.now() >= deadline => {
+                    timeout = (timeout * 2).min(self.config.patience / 4);
+                }
+                Err(RelayError::Unreachable) => {
+                    clock.sleep(pause).await;
+                    pause = (pause * 2).min(ATTEMPT_TIMEOUT);
+                }
+            }
+        }
+    }
+}
