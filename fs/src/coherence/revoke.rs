@@ -136,10 +136,15 @@ impl Fs {
         let Some(turn) = turn.filter(|_| self.locks.held(name, Mode::Exclusive).is_some()) else {
             return;
         };
-        let (end, mut seen) = (clock.now() + turn, self.state.lock().turns.uses(name));
+        let (end, first) = (clock.now() + turn, self.state.lock().turns.uses(name));
+        let mut seen = first;
         while clock.now() < end {
             clock.sleep(TURN_CHECK_INTERVAL).await;
-            let uses = self.state.lock().turns.uses(name);
+            let turns = &mut self.state.lock().turns;
+            let uses = turns.uses(name);
+            if uses < first + MIN_TURN_USES {
+                turns.on_unused_turn(name);
+            }
             if uses < std::mem::replace(&mut seen, uses) + MIN_TURN_USES {
                 return;
             }

@@ -11,11 +11,16 @@ const MAX_TURN: Duration = Duration::from_millis(50);
 /// How long an interruption is remembered.
 const LIFETIME: Duration = Duration::from_secs(1);
 
+/// The revocations without a turn after one that the mount did not use.
+const SKIPPED_TURNS: u32 = 4;
+
 struct Interruption {
     at: Time,
     /// The time that the revocation took.
     cost: Duration,
     uses: u64,
+    /// The revocations, including the next one, that get no turn.
+    skips: u32,
 }
 
 /// The locks whose last revocation made an operation on this mount wait.
@@ -25,9 +30,10 @@ pub(crate) struct Turns(BTreeMap<Name, Interruption>);
 impl Turns {
     /// Records the end of a revocation that took `cost`.
     pub(crate) fn on_revoked(&mut self, name: Name, is_awaited: bool, cost: Duration, now: Time) {
+        let skips = self.0.get(&name).map_or(0, |last| last.skips.saturating_sub(1));
         self.0.retain(|other, it| *other != name && now.since(it.at) < LIFETIME);
         if is_awaited {
-            self.0.insert(name, Interruption { at: now, cost, uses: 0 });
+            self.0.insert(name, Interruption { at: now, cost, uses: 0, skips });
         }
     }
 
@@ -37,10 +43,17 @@ impl Turns {
         }
     }
 
+    /// Records that a turn has only delayed the revocation in progress.
+    pub(crate) fn on_unused_turn(&mut self, name: Name) {
+        if let Some(interruption) = self.0.get_mut(&name) {
+            interruption.skips = SKIPPED_TURNS + 1;
+        }
+    }
+
     /// The turn for a lock that is being revoked: about the time that it takes to move the lock
     /// away and back. Mounts that use a lock one after the other get none.
     pub(crate) fn length(&self, name: Name, at_least: Duration, now: Time) -> Option<Duration> {
-        let last = self.0.get(&name).filter(|it| now.since(it.at) < LIFETIME)?;
+        let last = self.0.get(&name).filter(|it| it.skips == 0 && now.since(it.at) < LIFETIME)?;
         Some((last.cost * 4).max(at_least).min(MAX_TURN))
     }
 
@@ -53,6 +66,17 @@ impl Turns {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unused_turn_suspends_the_next_ones() {
+        let (mut turns, name, cost) = (Turns::default(), Name(1), Duration::from_millis(3));
+        turns.on_revoked(name, true, cost, Time::ZERO);
+        turns.on_unused_turn(name);
+        for revocation in 0..=SKIPPED_TURNS {
+            turns.on_revoked(name, true, cost, Time::ZERO);
+            assert_eq!(turns.length(name, cost, Time::ZERO).is_some(), revocation == SKIPPED_TURNS);
+        }
+    }
 
     #[test]
     fn only_a_recent_interruption_earns_a_turn() {
