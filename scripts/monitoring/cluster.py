@@ -95,9 +95,9 @@ class Cluster:
         self.processes[name].wait()
 
     def share(self, name: str, rounds: int) -> None:
-        """Appends to one file on both mounts in turn."""
+        """Rewrites one file on both mounts in turn, which moves its lock."""
         for mount in self.mounts * rounds:
-            with open(mount / name, "a") as file:
+            with open(mount / name, "w") as file:
                 file.write("a line of text\n")
 
     @contextlib.contextmanager

@@ -33,8 +33,10 @@ fn await_text(parts: &[&str], read: impl Fn() -> String) -> String {
     })
 }
 
-fn append(cluster: &Cluster, name: &str) {
-    let file = fs::File::options().create(true).append(true).open(cluster.path(name));
+/// Takes the file's lock, which an append would leave on the other mount.
+fn overwrite(cluster: &Cluster, name: &str) {
+    let file =
+        fs::File::options().create(true).truncate(false).write(true).open(cluster.path(name));
     file.unwrap().write_all(b"line\n").unwrap();
 }
 
@@ -111,11 +113,11 @@ fn locks_and_top_name_the_contended_file() {
     cluster.mount_second();
     let (data, hot) = (cluster.text("data"), "new/\x1b[2Jhot");
     fs::create_dir(cluster.path("mnt/old")).unwrap();
-    append(&cluster, "mnt/old/\x1b[2Jhot");
+    overwrite(&cluster, "mnt/old/\x1b[2Jhot");
     fs::rename(cluster.path("mnt/old"), cluster.path("mnt/new")).unwrap();
     for (name, rounds) in [("warm", 3), (hot, 30)] {
         for mount in ["mnt", "mnt2"].repeat(rounds) {
-            append(&cluster, &format!("{mount}/{name}"));
+            overwrite(&cluster, &format!("{mount}/{name}"));
         }
     }
     eventually(TIMEOUT, || {
@@ -135,8 +137,8 @@ fn locks_and_top_name_the_contended_file() {
         scope.spawn(|| {
             let deadline = std::time::Instant::now() + TIMEOUT;
             while !stop.load(Relaxed) && std::time::Instant::now() < deadline {
-                append(&cluster, &format!("mnt/{hot}"));
-                append(&cluster, &format!("mnt2/{hot}"));
+                overwrite(&cluster, &format!("mnt/{hot}"));
+                overwrite(&cluster, &format!("mnt2/{hot}"));
             }
         });
         let samples = cluster.json(&["top", &data, "--count", "3", "--interval", "1s"]);
@@ -194,8 +196,8 @@ fn slow_operation_is_logged_with_its_wait() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let holder = cluster.mount_second();
-    append(&cluster, "mnt/shared");
-    append(&cluster, "mnt2/shared");
+    overwrite(&cluster, "mnt/shared");
+    overwrite(&cluster, "mnt2/shared");
     let frozen = Frozen::new(holder);
     let path = cluster.path("mnt/shared");
     let reader = std::thread::spawn(move || fs::read(path));
@@ -206,7 +208,7 @@ fn slow_operation_is_logged_with_its_wait() {
         if has_waited { Ok(()) } else { Err(locks.to_string()) }
     });
     drop(frozen);
-    assert_eq!(reader.join().unwrap().unwrap(), b"line\nline\n");
+    assert_eq!(reader.join().unwrap().unwrap(), b"line\n");
     let log = || fs::read_to_string(cluster.path("data/run/dev.log")).unwrap();
     await_text(&["slow operation", "waited_for=\"the lock of /shared ("], log);
 }
