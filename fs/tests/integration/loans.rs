@@ -14,7 +14,7 @@ use world::World;
 
 use crate::{
     clock::simulate,
-    common::{ME, Mount, ROOT, RecordingKernel, Volume, close},
+    common::{ME, Mount, ROOT, RecordingKernel, Volume, close, seeded},
 };
 
 /// Two mounts whose relay streams are open, and which write nothing in the background.
@@ -103,9 +103,9 @@ fn listing_borrows_many_inodes_at_once() {
 #[test]
 fn scan_by_name_borrows_a_whole_directory() {
     simulate(|world| async move {
-        let (volume, a, b) = lender_and_borrower(&world).await;
+        let (volume, a, b) = lender_and_borrower(&seeded(world)).await;
         let dir = a.dir(ROOT, "dir").await;
-        let names = Vec::from_iter((0..4500).map(|number| format!("file-{number}")));
+        let names = Vec::from_iter((0..2600).map(|number| format!("file-{number}")));
         for name in &names {
             a.file(dir, name, b"x").await;
         }

@@ -3,10 +3,12 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use blockstore::testing::MemoryDisk;
 use fs::{Config, InodeNo, Kind};
 use lockservice::Locks as _;
+use world::World;
 
-use crate::common::{Mount, ROOT, Volume, close, two};
+use crate::common::{Mount, ROOT, Volume, close, seeded, two};
 
 const DIRECTORIES: u64 = 12;
 const FILES: u64 = 10;
@@ -26,7 +28,7 @@ async fn create_tree(creator: &Mount) {
 
 /// A volume with a tree whose creator has unmounted.
 async fn unmounted_tree() -> Volume {
-    let volume = Volume::new().await;
+    let volume = Volume::in_world(seeded(World::real()), MemoryDisk::new()).await;
     let creator = volume.mount().await;
     create_tree(&creator).await;
     creator.fs.close().await.unwrap();

@@ -349,6 +349,19 @@ impl Rng {
     }
 }
 
+struct SharedRng(Mutex<Rng>);
+
+impl world::Rng for SharedRng {
+    fn fill(&self, bytes: &mut [u8]) {
+        self.0.lock().0.fill_bytes(bytes);
+    }
+}
+
+/// Fixes the random numbers, for a test whose counts depend on the volume's hash key.
+pub(crate) fn seeded(world: World) -> World {
+    World { dice: Arc::new(SharedRng(Mutex::new(Rng::new(1)))), ..world }
+}
+
 fn default_config() -> Config {
     Config { patience: Duration::from_secs(10), ..Config::default() }
 }
