@@ -102,8 +102,12 @@ fn listing_borrows_many_inodes_at_once() {
 
 #[test]
 fn scan_by_name_borrows_a_whole_directory() {
+    (1..=4).for_each(scan_by_name);
+}
+
+fn scan_by_name(seed: u64) {
     simulate(|world| async move {
-        let (volume, a, b) = lender_and_borrower(&seeded(world)).await;
+        let (volume, a, b) = lender_and_borrower(&seeded(world, seed)).await;
         let dir = a.dir(ROOT, "dir").await;
         let names = Vec::from_iter((0..2600).map(|number| format!("file-{number}")));
         for name in &names {

@@ -28,7 +28,7 @@ async fn create_tree(creator: &Mount) {
 
 /// A volume with a tree whose creator has unmounted.
 async fn unmounted_tree() -> Volume {
-    let volume = Volume::in_world(seeded(World::real()), MemoryDisk::new()).await;
+    let volume = Volume::in_world(seeded(World::real(), 1), MemoryDisk::new()).await;
     let creator = volume.mount().await;
     create_tree(&creator).await;
     creator.fs.close().await.unwrap();

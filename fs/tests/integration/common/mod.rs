@@ -358,8 +358,8 @@ impl world::Rng for SharedRng {
 }
 
 /// Fixes the random numbers, for a test whose counts depend on the volume's hash key.
-pub(crate) fn seeded(world: World) -> World {
-    World { dice: Arc::new(SharedRng(Mutex::new(Rng::new(1)))), ..world }
+pub(crate) fn seeded(world: World, seed: u64) -> World {
+    World { dice: Arc::new(SharedRng(Mutex::new(Rng::new(seed)))), ..world }
 }
 
 fn default_config() -> Config {
