@@ -166,6 +166,12 @@ impl State {
         self.cache.update_pages(ino, FilePages::clear);
     }
 
+    /// Whether this mount's use of `ino` rules out loans and forwarded appends. A mapping changes the
+    /// data without notice, and local advisory locks assume that no other mount has the file open.
+    pub(crate) fn needs_own_lock(&self, ino: InodeNo) -> bool {
+        self.open_files.is_mapped(ino) || self.advisory.has_file(ino)
+    }
+
     /// Counts a handle of `ino` for a borrower that has not answered a recall.
     pub(crate) fn open_for_borrower(&mut self, ino: InodeNo) {
         self.lent.add_unanswered(ino);

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lockservice::{
-    SessionId,
+    Mode, SessionId,
     relay::{Recipient, RelayError},
 };
 use prost::Message as _;
 
 use super::message::{Body, Request};
-use crate::{disk::RETRY_INTERVAL, error::Error, fs::Fs, layout::geometry::InodeNo};
+use crate::{disk::RETRY_INTERVAL, error::Error, fs::Fs, layout::geometry::InodeNo, state::State};
 
 /// The timeout of one attempt of a request that is repeated until it is answered.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -31,6 +31,12 @@ impl Fs {
             }
         }
         Some(Bytes::new())
+    }
+
+    /// Whether `ino` is held exclusively, and is not being revoked.
+    pub(super) fn keeps_lock(&self, state: &State, ino: InodeNo) -> bool {
+        self.locks.held(ino.lock(), Mode::Exclusive).is_some()
+            && !state.gates.blocks(ino.lock(), Mode::Exclusive)
     }
 
     /// Repeats a request until `peer` has answered it or `check` fails. Returns `None` if the peer's

@@ -11,7 +11,7 @@ use world::World;
 
 use crate::{
     clock::simulate,
-    common::{Mount, ROOT, RecordingKernel, Volume, close},
+    common::{Mount, ROOT, RecordingKernel, SlowPages, Volume, close},
 };
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -48,18 +48,6 @@ async fn two_mounts(world: &World) -> (Volume, Mount, Mount, InodeNo) {
 
 fn holds(mount: &Mount, ino: InodeNo) -> bool {
     mount.clerk.held(ino.lock(), Mode::Exclusive).is_some()
-}
-
-/// A kernel cache whose invalidations take this long, which delays the reply to an append.
-struct SlowKernel(World, Duration);
-
-#[async_trait::async_trait]
-impl fs::KernelCache for SlowKernel {
-    async fn drop_pages(&self, _: InodeNo, _: fs::CurrentSize<'_>) {
-        self.0.clock.sleep(self.1).await;
-    }
-    async fn drop_names(&self, _: InodeNo) {}
-    async fn drop_all(&self) {}
 }
 
 #[test]
@@ -121,7 +109,7 @@ fn holders_kernel_sees_the_record() {
 fn repeated_request_appends_once() {
     simulate(|world| async move {
         let (volume, a, b, ino) = two_mounts(&world).await;
-        a.fs.attach_kernel(Arc::new(SlowKernel(world.clone(), 1500 * MILLISECOND)));
+        a.fs.attach_kernel(Arc::new(SlowPages(world.clone(), 1500 * MILLISECOND)));
         assert_eq!(append(&b, ino, "b\n").await, Ok(6));
         world.clock.sleep(Duration::from_secs(10)).await;
         assert_eq!(b.content(ino).await, b"start\nb\n");
@@ -142,7 +130,7 @@ fn holder_dies_at_any_time() {
                 let ((a, disk), b) =
                     (volume.mount_faulty_with(Config::default()).await, volume.mount().await);
                 let ino = shared_log(&world, &a, &[&b]).await;
-                a.fs.attach_kernel(Arc::new(SlowKernel(world.clone(), delay * MILLISECOND)));
+                a.fs.attach_kernel(Arc::new(SlowPages(world.clone(), delay * MILLISECOND)));
                 disk.writes.forget_permits(usize::MAX);
                 disk.writes.add_permits(writes);
                 let kill = async {

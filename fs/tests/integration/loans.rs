@@ -14,7 +14,7 @@ use world::World;
 
 use crate::{
     clock::simulate,
-    common::{ME, Mount, ROOT, RecordingKernel, Volume, close, seeded},
+    common::{ME, Mount, ROOT, RecordingKernel, SlowPages, Volume, close, seeded},
 };
 
 /// Two mounts whose relay streams are open, and which write nothing in the background.
@@ -36,18 +36,6 @@ impl fs::KernelCache for SlowKernel {
     async fn drop_names(&self, _: InodeNo) {
         self.0.clock.sleep(self.1).await;
     }
-    async fn drop_all(&self) {}
-}
-
-/// A kernel cache that makes the end of a file's lock or loan take time.
-struct SlowPages(World);
-
-#[async_trait::async_trait]
-impl fs::KernelCache for SlowPages {
-    async fn drop_pages(&self, _: InodeNo, _: fs::CurrentSize<'_>) {
-        self.0.clock.sleep(Duration::from_micros(300)).await;
-    }
-    async fn drop_names(&self, _: InodeNo) {}
     async fn drop_all(&self) {}
 }
 
@@ -329,7 +317,7 @@ fn polling_reader_changes_from_the_lock_to_loans() {
         const RECORDS: u64 = 100;
         let (volume, a, b) = lender_and_borrower(&world).await;
         let ino = a.file(ROOT, "log", b"").await;
-        b.fs.attach_kernel(Arc::new(SlowPages(world.clone())));
+        b.fs.attach_kernel(Arc::new(SlowPages(world.clone(), Duration::from_micros(300))));
         b.find(ROOT, "log").await.unwrap();
         b.fs.fsync(ino).await.unwrap();
         let revocations = a.fs.stats().revocations;

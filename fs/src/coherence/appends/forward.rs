@@ -76,9 +76,7 @@ impl Fs {
         let mut state = self.state.lock();
         let generation = state.open_files.generation(ino)?;
         // A record in flight can outlive this mount, and so its advisory locks.
-        let needs_lock = state.advisory.has_file(ino)
-            || state.open_files.is_mapped(ino)
-            || state.forwarded_appends.take_streak(ino);
+        let needs_lock = state.needs_own_lock(ino) || state.forwarded_appends.take_streak(ino);
         let record = record.clone();
         (!needs_lock).then_some(Append { ino: ino.0, generation, slot, grant, sequence: 0, record })
     }

@@ -1,7 +1,7 @@
 //! The holder's side: appends a record for another mount, and commits it before the reply.
 
 use futures_util::future::join;
-use lockservice::{Mode, SessionId};
+use lockservice::SessionId;
 
 use super::MAX_RECORD_BYTES;
 use crate::{
@@ -14,7 +14,6 @@ use crate::{
         receipt::{AppendId, Receipt},
     },
     state::{
-        State,
         appends::served::{Arrival, Outcome, ReceiptStage},
         cache::write_data::WriteData,
     },
@@ -63,12 +62,6 @@ impl Fs {
         state.served_appends.finish(slot, outcome);
         self.signals.state_changed.notify_waiters();
         Some(outcome.into())
-    }
-
-    /// Whether `ino` is held exclusively, and is not being revoked.
-    fn keeps_lock(&self, state: &State, ino: InodeNo) -> bool {
-        self.locks.held(ino.lock(), Mode::Exclusive).is_some()
-            && !state.gates.blocks(ino.lock(), Mode::Exclusive)
     }
 
     async fn append_for_peer(&self, request: &Append, id: AppendId, own_slot: u32) -> Outcome {
@@ -149,9 +142,6 @@ impl Tx<'_> {
         }
         let cached = self.state.cache.inode(ino);
         let is_writable = cached.is_some_and(|it| it.error.is_none() && !it.hit_enospc);
-        // As for loans, local advisory locks assume that no other mount uses the file.
-        Ok(is_writable
-            && !self.state.open_files.is_mapped(ino)
-            && !self.state.advisory.has_file(ino))
+        Ok(is_writable && !self.state.needs_own_lock(ino))
     }
 }

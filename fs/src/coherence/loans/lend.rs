@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, pin::pin};
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
-use lockservice::{Mode, SessionId, Span};
+use lockservice::{SessionId, Span};
 
 use crate::{
     bug::{self, Bug},
@@ -52,7 +52,7 @@ impl Fs {
             inodes: inodes.unwrap_or_default(),
             is_changing: is_refused
                 && (state.contention.is_awaited(ino) || state.lent.is_being_recalled(ino)),
-            is_in_use: is_refused && is_in_use(&state, ino),
+            is_in_use: is_refused && state.needs_own_lock(ino),
         }
     }
 
@@ -109,13 +109,12 @@ impl Fs {
             || state.journal.image(ino.address()).is_some()
             || state.lent.contains(ino);
         is_fresh
-            && !is_in_use(state, ino)
+            && !state.needs_own_lock(ino)
             && !state.served_appends.is_invalidating(Span::one(ino.lock()))
             && cached.inode.links > 0
             && cached.error.is_none()
             && !cached.hit_enospc
-            && !state.gates.blocks(ino.lock(), Mode::Exclusive)
-            && self.locks.held(ino.lock(), Mode::Exclusive).is_some()
+            && self.keeps_lock(state, ino)
     }
 
     /// Copies an inode if it may be lent. With `want`, the copy includes data and text pages.
@@ -265,12 +264,6 @@ impl Fs {
             self.signals.state_changed.notify_waiters();
         }
     }
-}
-
-/// A mapping changes the data without notice, and local advisory locks assume that no other mount
-/// has the file open.
-fn is_in_use(state: &State, ino: InodeNo) -> bool {
-    state.open_files.is_mapped(ino) || state.advisory.has_file(ino)
 }
 
 fn encode(at: Offset, content: &Content) -> LentPage {

@@ -335,6 +335,18 @@ impl KernelCache for RecordingKernel {
     async fn drop_all(&self) {}
 }
 
+/// A kernel cache that takes this long to drop the pages of a file.
+pub(crate) struct SlowPages(pub World, pub Duration);
+
+#[async_trait]
+impl KernelCache for SlowPages {
+    async fn drop_pages(&self, _: InodeNo, _: fs::CurrentSize<'_>) {
+        self.0.clock.sleep(self.1).await;
+    }
+    async fn drop_names(&self, _: InodeNo) {}
+    async fn drop_all(&self) {}
+}
+
 /// A seeded random number generator.
 pub(crate) struct Rng(SplitMix64);
 
