@@ -63,7 +63,10 @@ impl Output {
 
 impl Drop for Output {
     fn drop(&mut self) {
-        if let Err(error) = self.world.disk.remove(&self.path) {
+        // A command that exits removes the whole scratch directory first.
+        if let Err(error) = self.world.disk.remove(&self.path)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove a map output file");
         }
     }
