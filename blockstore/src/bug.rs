@@ -89,6 +89,26 @@ world::seeded_bugs! {
         ),
     }
     test_only {
+        AppendAfterSeal(
+            "append-after-seal",
+            "a journal replica accepts a batch of a session that is being recovered",
+            Test("sealed_journal_accepts_no_batch")
+        ),
+        CommitOnOneReplica(
+            "commit-on-one-replica",
+            "a journal batch counts as committed once one replica has it",
+            Test("commit_needs_a_majority")
+        ),
+        RecoverFromOneReplica(
+            "recover-from-one-replica",
+            "recovery reads a journal from one replica instead of a read quorum",
+            Test("seal_needs_a_read_quorum")
+        ),
+        ConfirmUnflushed(
+            "confirm-unflushed",
+            "a fence is confirmed while writes of its session are only in memory",
+            Test("fence_flushes_the_writes_of_its_session")
+        ),
         PurgeBeforeSync(
             "purge-before-sync",
             "a version is purged before all members know that its snapshot was deleted",

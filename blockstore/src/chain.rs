@@ -482,6 +482,13 @@ impl Machine {
         Ok(())
     }
 
+    /// Whether this is a serving head whose members may have unflushed mutations of `session`. A
+    /// resync commits the mutations of earlier chain versions.
+    pub(crate) fn may_have_unflushed(&self, session: Fence) -> bool {
+        let has_ordered = self.phase == Phase::Serving && self.is_head() && self.applied.0 > 0;
+        has_ordered && self.dedup.may_know(session)
+    }
+
     /// Whether this member can confirm the fence of `session`: it has no mutation of the session in
     /// flight as a serving head. The caller must already refuse new ones.
     pub(crate) fn can_confirm_fence(&mut self, session: Fence) -> bool {

@@ -9,7 +9,9 @@ mod detach;
 mod flush;
 mod group_state;
 mod hedge;
+mod journal_store;
 mod map_cache;
+mod quorum_journal;
 mod read;
 mod routing;
 mod send;
@@ -44,16 +46,19 @@ use crate::{
         check_range,
     },
     error::Error,
-    ids::{BlockVersion, ChainVersion, ServerId, Volume},
-    map::{MAIN, MapClient, MapError, ServerState},
+    ids::{BlockVersion, ChainVersion, Group, GroupBits, ServerId, Volume},
+    map::{MAIN, MapClient, MapError, ServerState, ViewUpdate},
     protocol::{
         link::Chain,
         message::{Dial, Freshness, Service, Writer},
     },
+    quorum::JournalStore,
 };
 
 /// Duration of one long poll for changes of the volume map.
 const MAP_POLL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The shortest time between two polls. A failure changes the map many times in a row.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The initial delay before a retry.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// The longest delay before a retry.
@@ -117,6 +122,9 @@ struct ClientCore {
     outdated: Arc<Notify>,
     /// The state of each group; replaced when the groups are split.
     table: RwLock<Arc<GroupTable>>,
+    /// The groups that may have unflushed mutations, each with the size of its table. A group is added
+    /// and removed while its tracker is locked.
+    unflushed: Mutex<BTreeSet<(GroupBits, Group)>>,
     services: Mutex<BTreeMap<ServerId, DialledServer>>,
     /// Slow or unresponsive servers. Reads try each of them last until the given time.
     slow_servers: Mutex<BTreeMap<ServerId, Time>>,
@@ -175,6 +183,7 @@ impl Client {
             config,
             map_cache: MapCache::new(view),
             outdated: Arc::default(),
+            unflushed: Mutex::default(),
             services: Mutex::default(),
             slow_servers: Mutex::default(),
             hedging: Mutex::default(),
@@ -250,18 +259,21 @@ async fn watch_map(client: Weak<ClientCore>) {
             // Rate-limits map queries, however many servers report a newer version.
             world.clock.sleep_until(started + MAX_BACKOFF).await;
         };
-        let request = map.view(known, started + MAP_POLL_TIMEOUT);
+        let request = map.poll_view(known, started + MAP_POLL_TIMEOUT);
         futures_util::pin_mut!(notified, request);
         let result = match select(request, notified).await {
             Either::Left((result, _)) => result,
-            // The polled coordinator may be frozen, whereas a request for any version is answered
-            // immediately.
-            Either::Right(_) => map.view(0, world.clock.now() + MAP_FETCH_TIMEOUT).await,
+            // The polled coordinator may be frozen.
+            Either::Right(_) => {
+                fetch_update(&map, known, world.clock.now() + MAP_FETCH_TIMEOUT).await
+            }
         };
         match result {
-            Ok(Some(view)) => {
+            Ok(Some(update)) => {
                 let Some(core) = client.upgrade() else { return };
-                core.install_view(view).await;
+                core.install_view(update).await;
+                drop(core);
+                world.clock.sleep_until(started + MIN_POLL_INTERVAL).await;
             }
             Ok(None) => {}
             Err(error) => {
@@ -269,6 +281,19 @@ async fn watch_map(client: Weak<ClientCore>) {
                 world.clock.sleep(MAX_BACKOFF).await;
             }
         }
+    }
+}
+
+/// Fetches the changes after version `known`. If there are none, the cached view may stem from a map
+/// that a disaster recovery replaced, so the whole view is fetched.
+async fn fetch_update(
+    map: &MapClient,
+    known: u64,
+    deadline: Time,
+) -> Result<Option<ViewUpdate>, MapError> {
+    match map.fetch_view(known, deadline).await? {
+        None => Ok(map.view(0, deadline).await?.map(ViewUpdate::Whole)),
+        update => Ok(update),
     }
 }
 
@@ -310,6 +335,11 @@ impl ClientCore {
         if self.chain(state).is_some_and(|chain| chain.version < version) {
             self.outdated.notify_one();
         }
+    }
+
+    /// Makes flushes examine the group. The caller holds the lock of its tracker.
+    fn mark_unflushed(&self, state: &GroupState) {
+        self.unflushed.lock().insert((state.bits, state.group));
     }
 
     fn deadline(&self) -> Time {
@@ -466,10 +496,11 @@ impl VirtualDisk for Client {
 
     async fn fence(&self, dead: Fence) -> Result<(), Error> {
         let core = &self.core;
-        match core.map.fence(dead, core.deadline()).await {
+        match core.map.fence_and_flush(dead, core.deadline()).await {
+            Ok(true) => Ok(()),
             // Other sessions will now see the dead session's unflushed writes, and no client can
             // replay them.
-            Ok(()) => core.flush_all().await,
+            Ok(false) => core.flush_all().await,
             Err(error) => {
                 tracing::warn!(session = dead.0, %error, "cannot fence the session yet");
                 Err(Error::Unreachable)
@@ -496,6 +527,10 @@ impl VirtualDisk for Client {
         let core = &self.core;
         let catalog = core.map.catalog(core.deadline()).await.map_err(map_error)?;
         Ok(catalog.shares_blocks(core.config.volume))
+    }
+
+    fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
+        Some(Arc::new(journal_store::ClusterJournals::new(Arc::clone(&self.core))))
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {

@@ -1,11 +1,11 @@
 //! The interface of the virtual disk: 2^64 bytes, sparse, replicated and checksummed.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::{error::Error, version::BlockVersion};
+use crate::{error::Error, quorum::JournalStore, version::BlockVersion};
 
 /// Bytes per sector. Reads and writes cover whole sectors.
 pub const SECTOR: u64 = 512;
@@ -184,6 +184,11 @@ pub trait VirtualDisk: Send + Sync {
     /// Whether the volume has a snapshot. An overwrite may then need new space.
     async fn has_snapshots(&self) -> Result<bool, Error> {
         Ok(false)
+    }
+
+    /// The store for quorum journals, if the disk has one.
+    fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
+        None
     }
 
     /// Returns the hosts known to store the chunk that contains `at`, as a locality hint.

@@ -1,8 +1,8 @@
 //! The storage engine of a block server.
 //!
 //! - Extent files store blocks in 64 KiB *slots*.
-//! - The index (RocksDB) has one row per block, with its slot and sixteen page checksums, and the
-//!   allocation bitmaps.
+//! - The index (RocksDB) has one row per block, with its slot and sixteen page checksums, one digest
+//!   per chunk, and the allocation bitmaps.
 //! - The journal holds small changes until a *checkpoint* writes them to their slots.
 //!
 //! Changes stay in memory until a commit. A *light* commit appends to the journal; a *heavy* commit
@@ -34,6 +34,7 @@ use crate::{
 
 mod checkpoint;
 mod commit;
+mod digests;
 mod dir;
 mod files;
 mod handles;
@@ -236,6 +237,7 @@ impl Engine {
             StoreError::Unusable(format!("cannot use {}: {error}", config.dir.display()))
         };
         let files = Files::open(world, &config.dir.join("extents")).map_err(unusable)?;
+        digests::upgrade(&*index)?;
         let mut slots = index::slots(&*index)?;
         if dir.can_punch {
             slots.restore_spare(&files);
@@ -462,6 +464,14 @@ impl Store for Engine {
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError> {
         self.core.list(group, after, limit)
+    }
+
+    fn chunk_digests(&self, group: HashRange) -> Result<Vec<(u64, u64)>, StoreError> {
+        self.core.chunk_digests(group)
+    }
+
+    fn journal_directory(&self) -> Option<PathBuf> {
+        Some(self.core.config.dir.join("journals"))
     }
 
     fn version(&self, block: BlockId) -> Result<BlockVersion, StoreError> {

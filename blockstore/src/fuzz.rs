@@ -1,5 +1,7 @@
 //! The decoders of block requests, the volume map and a block server's files, for fuzzing.
 
+mod extended;
+
 use bytes::Bytes;
 use prost::Message;
 use replica::fuzz::with_extremes;
@@ -8,6 +10,10 @@ use world::{
     fuzz::{Decoder, join, split},
 };
 
+use self::extended::{
+    extended_replies, extended_reply, extended_request, extended_requests, journal_segment,
+    journal_segments,
+};
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     engine::{
@@ -34,6 +40,9 @@ use crate::{
 pub const DECODERS: &[Decoder] = &[
     Decoder { name: "block request", decode: request, samples: requests },
     Decoder { name: "block reply", decode: reply, samples: replies },
+    Decoder { name: "extended request", decode: extended_request, samples: extended_requests },
+    Decoder { name: "extended reply", decode: extended_reply, samples: extended_replies },
+    Decoder { name: "journal segment", decode: journal_segment, samples: journal_segments },
     Decoder { name: "map commands", decode: commands, samples: command_lists },
     Decoder {
         name: "map checkpoint",

@@ -8,6 +8,7 @@
 //! - [`server`] is the block server. The private module `chain` holds its replication rules.
 //! - [`store`] is the block server's storage interface, and [`engine`] implements it on disk.
 //! - [`protocol`] defines the messages between these parts, and [`ids`] their identifiers.
+//! - [`quorum`] commits the newest part of a client's journal on a quorum of servers.
 //! - [`rebuild`] makes a new volume map from the block servers after the coordinators are lost.
 //! - [`scrub`] verifies and repairs a server's data in the background.
 //! - [`snapshot`] is the catalog of snapshots, and [`usage`] measures their space.
@@ -39,6 +40,7 @@ pub(crate) mod pb {
     tonic::include_proto!("plumeria.blockstore");
 }
 pub mod protocol;
+pub mod quorum;
 pub mod rebuild;
 pub mod scrub;
 pub mod server;

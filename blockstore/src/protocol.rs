@@ -1,6 +1,7 @@
 //! The messages of the block store, and the traits that carry them.
 //!
 //! - [`message`]: requests from clients to block servers, and between the members of a chain.
+//! - [`extended`]: the requests to block servers that version 5 added.
 //! - [`bulk`]: the transport for those requests, over `wire::bulk` or within one process.
 //! - [`link`]: requests from block servers to the volume map.
 //! - [`identity`]: the evidence that ties a block server's data to one volume map.
@@ -13,3 +14,5 @@ pub mod identity;
 pub mod inventory;
 pub mod link;
 pub mod message;
+
+pub use message::extended;

@@ -20,8 +20,10 @@ use world::{Address, Task, Time, World};
 use crate::{
     bug::{self, Bug},
     chain::Phase,
+    disk::Fence,
     ids::{BlockId, ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
     protocol::{
+        extended::{ExtendedReply, ExtendedRequest},
         link::{KnownVersions, LinkError, MapLink, Member, RestartState},
         message::{Dial, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
     },
@@ -31,7 +33,9 @@ use crate::{
 use backfill::Backfill;
 use collect::Collector;
 use fences::FenceState;
+pub use handover::report_exit;
 use heartbeat::Reports;
+use journals::Journals;
 use lease::{Lease, UNREGISTERED};
 use monitoring::ServerMetrics;
 use replica::ChainReplica;
@@ -42,8 +46,11 @@ pub(crate) use verify::{Batch, Defect};
 mod admit;
 mod backfill;
 mod collect;
+mod compare;
 mod fences;
+mod handover;
 mod heartbeat;
+pub(crate) mod journals;
 mod lease;
 mod monitoring;
 mod mutate;
@@ -55,6 +62,7 @@ mod replica;
 mod requests;
 mod resync;
 mod scan;
+mod slow_peers;
 mod space;
 mod split;
 mod stamps;
@@ -128,6 +136,9 @@ struct ServerCore {
     /// Damaged blocks that are being repaired.
     repairing: Mutex<BTreeSet<BlockId>>,
     polling: polling::Polling,
+    /// `None` if the store has no directory for journal replicas.
+    journals: Option<Journals>,
+    sync_latency: slow_peers::SyncLatency,
     metrics: ServerMetrics,
 
     /// The server is shutting down, and refuses new writes.
@@ -165,6 +176,7 @@ impl Server {
         let address = config.address.clone();
         let stamps = world.blocking(move || Stamps::load(world_handle, stored, address)).await;
         let stamps = stamps.map_err(|error| LinkError::Refused(error.to_string()))?;
+        let journals = Journals::load(world, &*store).await?;
         let core = Arc::new(ServerCore {
             world: world.clone(),
             config,
@@ -185,6 +197,8 @@ impl Server {
             large_discards: Arc::new(Semaphore::new(prepare::MAX_LARGE_DISCARDS)),
             collector: Collector::default(),
             polling: polling::Polling::default(),
+            journals,
+            sync_latency: slow_peers::SyncLatency::default(),
             repairing: Mutex::default(),
             metrics: ServerMetrics::default(),
             draining: AtomicBool::new(false),
@@ -195,6 +209,7 @@ impl Server {
             world.spawn("block-lease", Arc::clone(&core).run_heartbeats(restart_state)),
             world.spawn("block-updates", Arc::clone(&core).poll_updates()),
             world.spawn("block-fence", Arc::clone(&core).confirm_fences()),
+            world.spawn("block-probe", Arc::clone(&core).probe_peers()),
         ];
         Ok(Arc::new(Self { core, tasks }))
     }
@@ -251,7 +266,7 @@ impl Server {
         let core = &self.core;
         core.draining.store(true, SeqCst);
         let deadline = core.world.clock.now() + timeout;
-        while !core.is_idle() && core.world.clock.now() < deadline {
+        while !core.is_idle() && !core.lease.is_stopped() && core.world.clock.now() < deadline {
             core.world.clock.sleep(Duration::from_millis(5)).await;
         }
         core.stop_serving("the server was stopped");
@@ -261,6 +276,7 @@ impl Server {
         // Until the server has registered, the map does not know what the last crash lost.
         let clean =
             core.is_idle() && (core.incarnation() != UNREGISTERED || core.store.was_clean());
+        core.close_journals().await;
         let store = Arc::clone(&core.store);
         core.world.blocking(move || store.close(clean)).await?;
         Ok(clean)
@@ -372,6 +388,18 @@ impl Service for Server {
         Ok(self.core.answer(read, Verify::ChangedPages, deadline).await)
     }
 
+    async fn call_extended(
+        &self,
+        request: ExtendedRequest,
+        _: Time,
+    ) -> Result<ExtendedReply, Unanswered> {
+        Ok(self.core.handle_extended(request).await.unwrap_or_else(ExtendedReply::from))
+    }
+
+    fn is_fenced(&self, session: Fence) -> bool {
+        self.core.fences.contains(session)
+    }
+
     fn chain_members(&self, group: Group, chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
         let replica = self.core.replica(group)?;
         let machine = replica.machine.lock();
@@ -394,6 +422,26 @@ impl ServerCore {
             histogram.record(self.world.clock.now().since(started));
         }
         answer.unwrap_or_else(Reply::Refused)
+    }
+
+    async fn handle_extended(
+        self: &Arc<Self>,
+        request: ExtendedRequest,
+    ) -> Result<ExtendedReply, Refusal> {
+        self.check_lease()?;
+        match request {
+            ExtendedRequest::Digests { group, chain } => {
+                self.digests(group, chain).await.map(ExtendedReply::Digests)
+            }
+            ExtendedRequest::ListChunks { group, chain, hashes, after } => self
+                .list_chunks((group, chain), Some(hashes), after)
+                .await
+                .map(ExtendedReply::Basic),
+            ExtendedRequest::Ping => {
+                Ok(ExtendedReply::Latency(self.sync_latency.current(self.world.clock.now())))
+            }
+            ExtendedRequest::Journal(id, op) => self.handle_journal(id, op).await,
+        }
     }
 
     async fn handle(

@@ -11,6 +11,7 @@ use crate::{
 };
 
 pub(crate) mod copy_on_write;
+pub(crate) mod digest;
 pub(crate) mod epochs;
 pub(crate) mod gather;
 pub(crate) mod overlay;
@@ -160,6 +161,21 @@ pub trait Store: Send + Sync {
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError>;
+
+    /// The hash and the digest of each chunk of `group` that has blocks, sorted by hash. Two stores
+    /// have the same digest if they list the same blocks and versions for the chunk. May block.
+    ///
+    /// # Errors
+    /// [`StoreError::Stopped`].
+    fn chunk_digests(&self, group: HashRange) -> Result<Vec<(u64, u64)>, StoreError> {
+        let digests = digest::by_listing(|after, limit| self.list(group, after, limit))?;
+        Ok(digests.into_iter().collect())
+    }
+
+    /// The directory for replicas of clients' journals. Without one, the server stores none.
+    fn journal_directory(&self) -> Option<std::path::PathBuf> {
+        None
+    }
 
     /// The version of a block, or zero if the block does not exist. May block for one index lookup.
     ///

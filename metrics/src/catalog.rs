@@ -137,6 +137,10 @@ define! {
         "Requests and scrubs that found a damaged or unreadable page.";
     BLOCK_REPAIRS: Counter "plumeria_block_repairs_total" {result}
         "Attempts to repair a damaged block from other replicas.";
+    LISTED_BLOCKS: Counter "plumeria_listed_blocks_total"
+        "Block versions that the server listed for resyncs, backfills and scrubs.";
+    JOURNAL_REPAIRS: Counter "plumeria_journal_repairs_total"
+        "Times that a journal replica fetched missing batches from another replica.";
     SCRUB_BYTES: Counter "plumeria_scrub_bytes_total"
         "Data that scrubs have verified.";
     SCRUB_FINISHED: Gauge "plumeria_scrub_finished_timestamp_seconds"

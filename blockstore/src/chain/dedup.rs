@@ -43,6 +43,8 @@ pub(crate) struct DedupTable {
     writers: BTreeMap<Writer, WriterState>,
     /// A logical clock for LRU eviction.
     clock: u64,
+    /// A writer was evicted, so the table no longer names all sessions that wrote.
+    has_evicted: bool,
 }
 
 impl DedupTable {
@@ -85,6 +87,12 @@ impl DedupTable {
         }
     }
 
+    /// Whether `session` may have sent a mutation.
+    pub(crate) fn may_know(&self, session: Fence) -> bool {
+        let writers = Writer { session, client: 0 }..=Writer { session, client: u64::MAX };
+        self.has_evicted || self.writers.range(writers).next().is_some()
+    }
+
     /// Drops the records of a fenced session, whose mutations are refused anyway.
     pub(crate) fn drop_session(&mut self, session: Fence) {
         self.writers.retain(|writer, _| writer.session != session);
@@ -125,6 +133,7 @@ impl DedupTable {
                 return;
             };
             self.writers.remove(&writer);
+            self.has_evicted = true;
         }
     }
 }

@@ -33,12 +33,35 @@ struct List {
 pub(crate) struct ListMerger {
     lists: Vec<List>,
     ended: bool,
+    /// The hashes of the chunks to list; `None` for the whole group.
+    chunks: Option<Vec<u64>>,
+}
+
+/// The hashes of the chunks whose digests are not the same in all of `members`, sorted.
+pub(crate) fn differing_chunks(members: &[Vec<(u64, u64)>]) -> Vec<u64> {
+    let mut holders = std::collections::BTreeMap::<(u64, u64), usize>::new();
+    for digest in members.iter().flatten() {
+        *holders.entry(*digest).or_default() += 1;
+    }
+    let differing = holders.into_iter().filter(|(_, count)| *count != members.len());
+    let mut hashes: Vec<u64> = differing.map(|((hash, _), _)| hash).collect();
+    hashes.dedup();
+    hashes
 }
 
 impl ListMerger {
     /// Starts a comparison of `members` lists.
     pub(crate) fn new(members: usize) -> Self {
-        Self { lists: (0..members).map(|_| List::default()).collect(), ended: false }
+        Self { lists: (0..members).map(|_| List::default()).collect(), ended: false, chunks: None }
+    }
+
+    /// Like [`Self::new`], for the chunks with these hashes only.
+    pub(crate) fn of_chunks(members: usize, hashes: Vec<u64>) -> Self {
+        Self { chunks: Some(hashes), ..Self::new(members) }
+    }
+
+    pub(crate) fn chunks(&self) -> Option<&[u64]> {
+        self.chunks.as_deref()
     }
 
     /// The members whose next page is needed, each with the block after which that page starts.

@@ -83,9 +83,12 @@ impl ClientCore {
         deadline: Time,
     ) -> Result<bool, Error> {
         let mut pending: BTreeMap<Group, FlushTarget> = BTreeMap::new();
-        for state in &table.all {
-            if let Some(target) = state.tracker.lock().unflushed() {
-                pending.insert(state.group, target);
+        let candidates: Vec<_> = self.unflushed.lock().iter().copied().collect();
+        for (bits, group) in candidates.into_iter().filter(|(bits, _)| *bits == table.bits) {
+            let tracker = table.of(group).tracker.lock();
+            match tracker.unflushed() {
+                Some(target) => drop(pending.insert(group, target)),
+                None => drop(self.unflushed.lock().remove(&(bits, group))),
             }
         }
         increment(&self.counters.flushes, pending.len() as u64);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, futures::Notified};
 
-use crate::map::MapView;
+use crate::map::{MapView, ViewUpdate};
 
 /// The newest known [`MapView`].
 pub(super) struct MapCache {
@@ -25,8 +25,9 @@ impl MapCache {
         Arc::clone(&self.newest.read())
     }
 
-    pub(super) fn replace(&self, view: MapView) {
-        *self.newest.write() = Arc::new(view);
+    /// Copies the view only if a request is using it.
+    pub(super) fn update(&self, update: ViewUpdate) {
+        update.apply_to(Arc::make_mut(&mut self.newest.write()));
         self.wake();
     }
 

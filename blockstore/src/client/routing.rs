@@ -7,7 +7,13 @@ use super::{
     ClientCore,
     group_state::{Content, GroupState, GroupTable, Part},
 };
-use crate::{disk::CHUNK, error::Error, ids::ChainVersion, map::MapView, protocol::link::Chain};
+use crate::{
+    disk::CHUNK,
+    error::Error,
+    ids::ChainVersion,
+    map::{MapView, ViewUpdate},
+    protocol::link::Chain,
+};
 
 impl ClientCore {
     pub(super) fn table(&self) -> Arc<GroupTable> {
@@ -46,14 +52,14 @@ impl ClientCore {
     }
 
     /// Installs a newer view, and splits the group states if the view has more groups.
-    pub(super) async fn install_view(&self, view: MapView) {
-        let (bits, table) = (view.bits, self.table());
+    pub(super) async fn install_view(&self, update: ViewUpdate) {
+        let (bits, version, table) = (update.view().bits, update.view().version, self.table());
         // The number of groups never decreases, so such a view is not from this cluster. An older
         // view comes from a deposed leader.
-        if bits < table.bits || view.version < self.map_cache.newest().version {
+        if bits < table.bits || version < self.map_cache.newest().version {
             return;
         }
-        self.map_cache.replace(view);
+        self.map_cache.update(update);
         if bits == table.bits {
             return;
         }
@@ -64,7 +70,9 @@ impl ClientCore {
             let _exclusive = state.gate.write().await;
             all.extend(state.split(self.config.volume, bits));
         }
+        all.iter().for_each(|child| self.mark_unflushed(child));
         *self.table.write() = Arc::new(GroupTable { bits, all });
+        self.unflushed.lock().retain(|(size, _)| *size >= bits);
         for state in &table.all {
             state.answered.notify_waiters();
         }
@@ -139,7 +147,7 @@ mod tests {
         let new = MapView { version: old.version + 1, ..old.clone() };
         // A deposed leader may answer last.
         for view in [new.clone(), old] {
-            core.install_view(view).await;
+            core.install_view(ViewUpdate::Whole(view)).await;
         }
         assert_eq!(*core.map_cache.newest(), new);
     }

@@ -119,7 +119,10 @@ impl ClientCore {
             match mutation.entry {
                 _ if tracker.retired => return Ok(None),
                 Some(issued) => issued,
-                None => *mutation.entry.insert(tracker.issue(mutation.part.clone())),
+                None => {
+                    self.mark_unflushed(state);
+                    *mutation.entry.insert(tracker.issue(mutation.part.clone()))
+                }
             }
         };
         let (mut retries, mut first) = (0, None);
@@ -369,6 +372,7 @@ impl ClientCore {
             // All current and future flushes report the error.
             tracker.failed = failed.or(tracker.failed.take());
             let change = tracker.replayed(version, parts);
+            self.mark_unflushed(state);
             drop(tracker);
             self.adjust_retained(change);
         }

@@ -7,7 +7,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    EngineCore, State, disk_error,
+    EngineCore, State,
+    digests::DigestChanges,
+    disk_error,
     files::{Files, ReadMode, Writer},
     index::{self, Batch},
     journal::Generation,
@@ -38,6 +40,7 @@ pub(super) struct Checkpointer {
 /// The writes of one checkpoint.
 struct CheckpointWrites<'a> {
     batch: Batch,
+    digests: DigestChanges,
     writer: Writer<'a>,
     /// Slots filled by a resync or backfill. They are evicted from the page cache, so that they do
     /// not displace client data.
@@ -89,6 +92,7 @@ impl Checkpointer {
             self.write_block(&mut writes, *key, dirty)?;
         }
         writes.batch.put(&rows::GENERATION_KEY, rows::generation_value(generation).to_vec());
+        writes.digests.write(&*self.core.index, &mut writes.batch)?;
         self.finish(writes)?;
         tracing::trace!(
             blocks = changes.blocks.len(),
@@ -150,6 +154,12 @@ impl Checkpointer {
             _ => dirty.version,
         };
         let had_row = old.is_some();
+        let has_row = kept | changed != 0 || dirty.whiteout;
+        writes.digests.replace(
+            key,
+            old.as_ref().map(|old| old.version),
+            has_row.then_some(version),
+        );
         let old = old.filter(|old| old.slot != Slot::NONE);
         if kept | changed == 0 {
             if dirty.whiteout {
@@ -304,7 +314,15 @@ impl State {
 impl<'a> CheckpointWrites<'a> {
     fn new(files: &'a Files) -> Self {
         let (batch, writer) = (Batch::default(), Writer::new(files));
-        Self { batch, writer, installed: Vec::new(), buffer: Vec::new(), buffer_start: None }
+        let digests = DigestChanges::default();
+        Self {
+            batch,
+            digests,
+            writer,
+            installed: Vec::new(),
+            buffer: Vec::new(),
+            buffer_start: None,
+        }
     }
 
     /// Buffers a page, so that adjacent pages are written with one call.

@@ -14,7 +14,7 @@ use crate::bug::{self, Bug};
 use crate::store::StoreError;
 
 /// The names that a block server creates in its directory.
-const ENTRIES: [&str; 16] = [
+const ENTRIES: [&str; 17] = [
     "clean",
     "clean.new",
     "extents",
@@ -25,6 +25,7 @@ const ENTRIES: [&str; 16] = [
     "index.damaged.new",
     "journal.0",
     "journal.1",
+    "journals",
     "lock",
     "map",
     "map.new",

@@ -12,8 +12,8 @@ use crate::{
     protocol::{
         identity::{Claim, MapStatus},
         link::{
-            Answer, Call, Chain, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate,
-            Registration,
+            Answer, Call, Chain, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice,
+            Registration, Verdict,
         },
     },
     snapshot::{self, Catalog},
@@ -46,6 +46,42 @@ impl MapView {
     pub fn chain(&self, group: Group) -> Option<&Chain> {
         let index = self.chains.binary_search_by_key(&group, |chain| chain.group).ok()?;
         self.chains.get(index)
+    }
+}
+
+/// What a client needs to bring its [`MapView`] up to date.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ViewUpdate {
+    /// A complete view.
+    Whole(MapView),
+    /// A view with only the chains that changed after the client's version.
+    Changes(MapView),
+}
+
+impl ViewUpdate {
+    /// The new view, which may lack unchanged chains.
+    #[must_use]
+    pub const fn view(&self) -> &MapView {
+        let (Self::Whole(view) | Self::Changes(view)) = self;
+        view
+    }
+
+    /// Updates `view`, which is at least as new as the version in the request.
+    pub fn apply_to(self, view: &mut MapView) {
+        match self {
+            Self::Changes(changes) if changes.bits == view.bits => {
+                let mut chains = std::mem::take(&mut view.chains);
+                for chain in changes.chains {
+                    match chains.binary_search_by_key(&chain.group, |chain| chain.group) {
+                        Ok(index) => chains[index] = chain,
+                        Err(index) => chains.insert(index, chain),
+                    }
+                }
+                *view = MapView { chains, ..changes };
+            }
+            // A split changes every chain.
+            Self::Whole(new) | Self::Changes(new) => *view = new,
+        }
     }
 }
 
@@ -201,6 +237,31 @@ pub trait MapService: Send + Sync {
 
     /// Fences a session. Returns once no server can act for the session.
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError>;
+
+    /// As [`MapService::chart`], for a client that has version `known`.
+    async fn view_update(
+        &self,
+        known: u64,
+        deadline: Time,
+    ) -> Result<Option<ViewUpdate>, MapError> {
+        Ok(self.chart(known, deadline).await?.map(ViewUpdate::Whole))
+    }
+
+    /// As [`MapService::fence`]. Returns whether the servers also made the session's writes durable,
+    /// which those of version 4 do not.
+    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
+        self.fence(session, deadline).await.map(|()| false)
+    }
+
+    /// Handles an event of a block server; see [`crate::protocol::link::MapLink::notify`].
+    async fn notify(
+        &self,
+        _sender: (ServerId, Incarnation),
+        _notice: Notice,
+        _deadline: Time,
+    ) -> Result<Verdict, MapError> {
+        Ok(Verdict::Declined)
+    }
 
     /// Changes the set of servers or the number of copies.
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError>;

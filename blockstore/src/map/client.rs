@@ -8,7 +8,7 @@ use futures_util::future::{Either, select};
 use tokio::sync::{Notify, watch};
 use world::{Time, World};
 
-use super::api::{Change, MapError, MapService, MapView, ServerInfo};
+use super::api::{Change, MapError, MapService, MapView, ServerInfo, ViewUpdate};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId, Volume},
@@ -16,7 +16,7 @@ use crate::{
         identity::{Claim, MapStatus},
         link::{
             Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, LinkError, MapLink,
-            MapUpdate, Registration,
+            MapUpdate, Notice, Registration, Verdict,
         },
     },
     snapshot::{self, Catalog},
@@ -187,6 +187,46 @@ impl MapClient {
         .await
     }
 
+    /// Long-polls for the changes after version `known`; returns `None` at the deadline.
+    ///
+    /// # Errors
+    /// When no leader answered.
+    pub async fn poll_view(
+        &self,
+        known: u64,
+        deadline: Time,
+    ) -> Result<Option<ViewUpdate>, MapError> {
+        self.call_leader(deadline, ReplyTime::LongPoll, |peer, limit| async move {
+            peer.view_update(known, limit).await
+        })
+        .await
+    }
+
+    /// Like [`Self::poll_view`], if the map is known to have changed. Returns `None` soon if it has
+    /// not, and skips a frozen coordinator.
+    pub(crate) async fn fetch_view(
+        &self,
+        known: u64,
+        deadline: Time,
+    ) -> Result<Option<ViewUpdate>, MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.view_update(known, limit).await
+        })
+        .await
+    }
+
+    /// Like [`Self::fence`]. Returns whether the session's writes are durable too.
+    pub(crate) async fn fence_and_flush(
+        &self,
+        session: Fence,
+        deadline: Time,
+    ) -> Result<bool, MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.fence_and_flush(session, limit).await
+        })
+        .await
+    }
+
     /// Fences a session at all block servers. Returns once none can act for the session.
     ///
     /// # Errors
@@ -348,6 +388,19 @@ impl MapLink for MapClient {
     ) -> Result<(), LinkError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.confirm(server, incarnation, fences, limit).await
+        })
+        .await
+        .map_err(link_error)
+    }
+
+    async fn notify(
+        &self,
+        sender: (ServerId, Incarnation),
+        notice: Notice,
+        deadline: Time,
+    ) -> Result<Verdict, LinkError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.notify(sender, notice, limit).await
         })
         .await
         .map_err(link_error)

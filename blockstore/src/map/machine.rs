@@ -5,6 +5,7 @@
 //! SOSP'03 section 4.5), and `placement` chooses the servers for replicas.
 
 mod fences;
+mod grants;
 mod history;
 mod placement;
 mod rows;
@@ -26,6 +27,7 @@ use crate::{
 };
 
 pub(crate) use fences::Fences;
+pub(crate) use grants::Grants;
 pub(crate) use history::{Epoch, History, Mismatch};
 pub(crate) use rows::{Replica, Row};
 
@@ -129,7 +131,7 @@ pub struct Map {
     pub(crate) fences: Fences,
     pub(crate) volumes: BTreeMap<Volume, String>,
     /// The space granted to each session, in bytes of user data.
-    pub(crate) grants: BTreeMap<Fence, u64>,
+    pub(crate) grants: Grants,
     /// `None` until all coordinators run version 5.
     pub(crate) history: Option<History>,
     /// The servers that had registered and were removed since the map has had a history.
@@ -184,7 +186,7 @@ impl Map {
             Command::Change(Change::Remove(server)) => self.remove(server),
             Command::Change(Change::Replicate(copies)) => self.replicate(copies),
             Command::Fence(session) => {
-                self.grants.remove(&session);
+                self.grants.set(session, 0);
                 for volume in self.catalog.unfinished_by(session) {
                     // A failure leaves an incomplete snapshot, which the next one replaces.
                     let _ = self.change_catalog(volume, &snapshot::Command::Abort { session });
@@ -330,13 +332,8 @@ impl Map {
             return 0;
         }
         let had = self.grants.get(&session).copied().unwrap_or(0);
-        let all: u64 = self.grants.values().sum();
-        let share = request.share(had, available.saturating_sub(all - had));
-        if share == 0 {
-            self.grants.remove(&session);
-        } else {
-            self.grants.insert(session, share);
-        }
+        let share = request.share(had, available.saturating_sub(self.grants.total_without(had)));
+        self.grants.set(session, share);
         share
     }
 
@@ -362,8 +359,18 @@ impl Map {
     /// The changes that a server with versions `known` is missing. Omits chains with a member that
     /// never registered.
     pub(crate) fn update_for(&self, server: ServerId, known: KnownVersions) -> MapUpdate {
-        let chains = (0_u32..)
-            .zip(&self.rows)
+        self.update_among(0..self.rows.len() as u32, server, known)
+    }
+
+    /// Like [`Self::update_for`], if `groups` includes all groups that the update may contain.
+    pub(crate) fn update_among(
+        &self,
+        groups: impl Iterator<Item = u32>,
+        server: ServerId,
+        known: KnownVersions,
+    ) -> MapUpdate {
+        let chains = groups
+            .filter_map(|group| Some((group, self.rows.get(group as usize)?)))
             .filter(|(_, row)| row.involves(server) && (known.map == 0 || row.changed > known.map));
         let (fenced, watermark) = self.fences.changes_since(known.fences);
         MapUpdate {

@@ -2,6 +2,7 @@
 
 mod access;
 mod checked;
+mod notice;
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +11,10 @@ use tonic::{Request, Response, Status};
 use world::{Address, Time, World};
 
 use super::{
-    api::{Change, MapError, MapService, MapView, ServerInfo, no_snapshots, status_from_view},
+    api::{
+        Change, MapError, MapService, MapView, ServerInfo, ViewUpdate, no_snapshots,
+        status_from_view,
+    },
     codec::{self, Malformed},
 };
 use crate::{
@@ -25,7 +29,10 @@ use crate::{
     },
     protocol::{
         identity::{Claim, MapStatus},
-        link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        link::{
+            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
+            Verdict,
+        },
     },
     snapshot::{self, Catalog},
 };
@@ -59,6 +66,17 @@ impl MapRpc {
         wire::limits!(Server::new(Self { world: world.clone(), service, recovering_node }))
     }
 
+    async fn chart(&self, ask: pb::ChartAsk, deadline: Time) -> Result<Option<ReplyBody>, Failed> {
+        let update = match ask.accepts_changes {
+            true => self.service.view_update(ask.newer_than, deadline).await?,
+            false => self.service.chart(ask.newer_than, deadline).await?.map(ViewUpdate::Whole),
+        };
+        Ok(update.map(|update| match update {
+            ViewUpdate::Whole(view) => ReplyBody::Chart(codec::view(&view)),
+            ViewUpdate::Changes(view) => ReplyBody::Changes(codec::view(&view)),
+        }))
+    }
+
     /// `version_4`: the caller is too old to send a claim.
     async fn execute(&self, ask: pb::Ask, version_4: bool) -> Result<Option<ReplyBody>, Failed> {
         let wait = Duration::from_nanos(ask.wait).min(MAX_WAIT);
@@ -80,8 +98,7 @@ impl MapRpc {
                 Some(ReplyBody::Granted(codec::granted(&granted)))
             }
             RequestBody::News(x) => {
-                let known = x.known.unwrap_or_default();
-                let known = KnownVersions { map: known.map, fences: known.fences };
+                let known = codec::from_known(x.known);
                 let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
                 let news = map.news(server, incarnation, known, deadline).await?;
                 news.map(|news| ReplyBody::News(codec::update(&news)))
@@ -91,11 +108,14 @@ impl MapRpc {
                 map.confirm(server, incarnation, x.fences, deadline).await?;
                 None
             }
-            RequestBody::Chart(x) => {
-                let view = map.chart(x.newer_than, deadline).await?;
-                view.map(|view| ReplyBody::Chart(codec::view(&view)))
+            RequestBody::Notice(x) => {
+                let (sender, notice) = notice::from_ask(x)?;
+                Some(notice::answer(map.notify(sender, notice, deadline).await?))
             }
-            RequestBody::Fence(id) => map.fence(Fence(id), deadline).await.map(|()| None)?,
+            RequestBody::Chart(x) => self.chart(x, deadline).await?,
+            RequestBody::Fence(id) => {
+                Some(ReplyBody::Flushed(map.fence_and_flush(Fence(id), deadline).await?))
+            }
             RequestBody::Reserve(x) => {
                 let (spent, holds) = (x.spent, x.holds);
                 let ask = SpaceRequest { spent, holds, least: x.least, most: x.most };
@@ -284,7 +304,8 @@ impl MapService for RemoteMap {
     }
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        match self.request(RequestBody::Chart(pb::ChartAsk { newer_than }), deadline).await? {
+        let ask = pb::ChartAsk { newer_than, accepts_changes: false };
+        match self.request(RequestBody::Chart(ask), deadline).await? {
             Some(ReplyBody::Chart(x)) => Ok(Some(codec::from_view(x)?)),
             None => Ok(None),
             _ => unexpected_reply(),
@@ -292,7 +313,42 @@ impl MapService for RemoteMap {
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.request(RequestBody::Fence(session.0), deadline).await.map(drop)
+        self.fence_and_flush(session, deadline).await.map(drop)
+    }
+
+    async fn view_update(
+        &self,
+        known: u64,
+        deadline: Time,
+    ) -> Result<Option<ViewUpdate>, MapError> {
+        let ask = pb::ChartAsk { newer_than: known, accepts_changes: true };
+        match self.request(RequestBody::Chart(ask), deadline).await? {
+            Some(ReplyBody::Chart(x)) => Ok(Some(ViewUpdate::Whole(codec::from_view(x)?))),
+            Some(ReplyBody::Changes(x)) => Ok(Some(ViewUpdate::Changes(codec::from_view(x)?))),
+            None => Ok(None),
+            _ => unexpected_reply(),
+        }
+    }
+
+    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
+        let reply = self.request(RequestBody::Fence(session.0), deadline).await?;
+        Ok(reply == Some(ReplyBody::Flushed(true)))
+    }
+
+    async fn notify(
+        &self,
+        sender: (ServerId, Incarnation),
+        notice: Notice,
+        deadline: Time,
+    ) -> Result<Verdict, MapError> {
+        let answer = self.send(RequestBody::Notice(notice::ask(sender, notice)), deadline).await?;
+        if !answer.checks_claims {
+            return Ok(Verdict::Declined);
+        }
+        match unpack(answer)? {
+            Some(ReplyBody::Verdict(x)) => Ok(notice::from_verdict(x)),
+            _ => unexpected_reply(),
+        }
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {

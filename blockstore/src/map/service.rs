@@ -5,13 +5,18 @@
 
 mod admission;
 mod duplicates;
+mod handover;
 mod initial;
 mod leases;
 mod monitor;
 mod pending_fence;
+mod polls;
 mod prune;
+mod row_index;
+mod slow;
 mod snapshots;
 mod space;
+mod space_account;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -28,10 +33,11 @@ use world::{Address, Time, World};
 use self::{
     leases::{LeaderState, Lease},
     monitor::ActiveLease,
-    pending_fence::PendingFence,
+    polls::Polls,
+    row_index::RowIndex,
 };
 use super::{
-    api::{Change, MapError, MapService, MapView, ServerInfo},
+    api::{Change, MapError, MapService, MapView, ServerInfo, ViewUpdate},
     codec,
     log::{Log, Replicated},
     machine::{Command, Map},
@@ -41,7 +47,10 @@ use crate::{
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
     protocol::{
         identity::{Claim, MapStatus},
-        link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        link::{
+            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
+            Verdict,
+        },
     },
     snapshot::{self, Catalog},
 };
@@ -100,6 +109,9 @@ pub struct MapServer {
     leader: Mutex<LeaderState>,
     /// Incremented when a server reports something, to wake waiting requests.
     reports_changed: watch::Sender<u64>,
+    /// Locked after the map.
+    index: Mutex<RowIndex>,
+    polls: Polls,
     /// The source of the fence watermark, if pruning is enabled.
     pruning: Mutex<Option<prune::PruneConfig>>,
 }
@@ -112,7 +124,18 @@ impl MapServer {
     fn unshared(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Self {
         let (world, reports_changed) = (world.clone(), watch::Sender::new(0));
         let (leader, pruning) = (Mutex::default(), Mutex::default());
-        Self { world, log, config, initial_domain: None, leader, reports_changed, pruning }
+        let (index, polls) = (Mutex::default(), Polls::default());
+        Self {
+            world,
+            log,
+            config,
+            initial_domain: None,
+            leader,
+            reports_changed,
+            index,
+            polls,
+            pruning,
+        }
     }
 
     /// Starts the service for the map that `host` replicates. The first leader creates the map.
@@ -263,55 +286,37 @@ impl MapServer {
         let leadership =
             (self.log.version() >= MAP_ID_VERSION).then(|| self.leader.lock().leadership);
         let reply = self.log.propose(codec::encode_command(command, leadership), deadline).await?;
+        self.wake_polls();
         codec::decode_outcome(&reply)?
     }
 
-    /// Waits until `ready` returns a value or `limit` passes. Polls again after each change of the
-    /// map and each server report.
-    async fn wait<R>(
+    /// Waits until `is_done` has held for each of `items`, or `limit` passes. Checks again after each
+    /// change of the map and each server report, but each check stops at the first unfinished item.
+    async fn wait_for_each<T: Copy>(
         &self,
+        mut items: Vec<T>,
         limit: Time,
-        ready: impl Fn() -> Result<Option<R>, MapError>,
-    ) -> Result<Option<R>, MapError> {
+        is_done: impl Fn(&LeaderState, T) -> bool,
+    ) -> Result<(), MapError> {
         let (mut changes, mut reports) = (self.log.moves(), self.reports_changed.subscribe());
         loop {
             reports.borrow_and_update();
-            if let Some(result) = ready()? {
-                return Ok(Some(result));
+            {
+                let leader = self.leader.lock();
+                while items.pop_if(|item| is_done(&leader, *item)).is_some() {}
             }
-            let changed = async {
-                let reports = reports.changed();
-                futures_util::pin_mut!(reports);
-                match select(changes.next(), reports).await {
-                    Either::Left((changed, _)) => changed.is_some(),
-                    Either::Right((changed, _)) => changed.is_ok(),
-                }
-            };
-            match self.world.until(limit, changed).await {
-                Ok(true) => {}
-                Ok(false) => {
+            if items.is_empty() {
+                return Ok(());
+            }
+            let reported = std::pin::pin!(reports.changed());
+            match self.world.until(limit, select(changes.next(), reported)).await {
+                Ok(Either::Left((None, _))) => {
                     return Err(MapError::Stopped("the coordinator is stopping".to_owned()));
                 }
-                Err(_) => return ready(),
+                Ok(_) => {}
+                Err(_) => return Ok(()),
             }
         }
-    }
-
-    /// Waits until all active servers have reported their space to this leader, at most for its
-    /// first lease. The map has only the space at registration.
-    async fn wait_for_space_reports(&self, deadline: Time) -> Result<(), MapError> {
-        let limit = self.leader.lock().since + self.config.lease;
-        let reported = || {
-            let active = self.active_servers();
-            let leader = self.leader.lock();
-            let reported = |(server, incarnation): &(ServerId, Incarnation)| {
-                let lease = leader.servers.get(server);
-                lease
-                    .is_some_and(|lease| lease.incarnation == *incarnation && lease.space.is_some())
-            };
-            Ok(active.iter().all(reported).then_some(()))
-        };
-        self.wait(limit.min(deadline), reported).await.map(drop)
     }
 
     fn check(&self, server: ServerId, incarnation: Incarnation) -> Result<(), MapError> {
@@ -384,12 +389,14 @@ impl MapService for MapServer {
             return Err(MapError::NotYet(reason));
         }
         self.check_not_running(&registration)?;
+        self.check_not_slow(&registration, deadline).await?;
         let (server, space) = (registration.server, registration.space);
         let address = registration.address.clone();
         let number = self.propose(&Command::Register(registration), deadline).await?;
         let incarnation = Incarnation(number);
         tracing::info!(%server, %address, incarnation = number, "block server joined");
         self.update_lease(server, incarnation, |lease| lease.space = Some(space))?;
+        self.request_reports_of_host(server, &address);
         Ok(incarnation)
     }
 
@@ -414,7 +421,11 @@ impl MapService for MapServer {
         }
         let now = self.world.clock.now();
         let until = now + self.config.lease;
-        self.leader.lock().backlog.record(heartbeat.server, heartbeat.owed, now);
+        {
+            let mut leader = self.leader.lock();
+            leader.backlog.record(heartbeat.server, heartbeat.owed, now);
+            leader.space.note_report();
+        }
         let mut knows_epochs = false;
         self.update_lease(heartbeat.server, heartbeat.incarnation, |lease| {
             lease.until = until;
@@ -428,7 +439,8 @@ impl MapService for MapServer {
             self.check_without_epochs(heartbeat.server)?;
         }
         // Read the map after renewing the lease, so that the lease comes with every earlier fence.
-        let news = self.with_map(|map| map.update_for(heartbeat.server, heartbeat.known));
+        let news =
+            self.with_index(|map, index| index.update_for(map, heartbeat.server, heartbeat.known));
         Ok(LeaseGrant { lease: self.config.lease, news, rate: self.config.rate })
     }
 
@@ -443,17 +455,7 @@ impl MapService for MapServer {
         self.update_lease(server, incarnation, |lease| {
             (lease.known, lease.report.polls_until) = (known, deadline);
         })?;
-        self.wait(deadline, || {
-            self.log.lead()?;
-            self.check(server, incarnation)?;
-            let (current, news) = self.with_map(|map| (map.known(), map.update_for(server, known)));
-            if current.map > known.map || current.fences > known.fences {
-                return Ok(Some(Some(news)));
-            }
-            Ok(self.leader.lock().take_report_request(server).then_some(None))
-        })
-        .await
-        .map(Option::flatten)
+        self.wait_for_update((server, incarnation), known, deadline).await
     }
 
     async fn confirm(
@@ -470,50 +472,40 @@ impl MapService for MapServer {
     }
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        self.check_leader_or_refuse(deadline).await?;
-        self.wait(deadline, || {
-            self.log.lead()?;
-            Ok(self.with_map(|map| (map.version > newer_than).then(|| map.view())))
-        })
-        .await
+        let is_newer = self.wait_for_version(newer_than, deadline).await?;
+        Ok(is_newer.then(|| self.with_map(Map::view)))
+    }
+
+    async fn view_update(
+        &self,
+        known: u64,
+        deadline: Time,
+    ) -> Result<Option<ViewUpdate>, MapError> {
+        let is_newer = self.wait_for_version(known, deadline).await?;
+        let changes = || self.with_index(|map, index| index.changes_since(map, known));
+        Ok(is_newer.then(|| ViewUpdate::Changes(changes())))
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
+        self.run_fence(session, deadline).await.map(drop)
+    }
+
+    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
+        self.run_fence(session, deadline).await
+    }
+
+    async fn notify(
+        &self,
+        sender: (ServerId, Incarnation),
+        notice: Notice,
+        deadline: Time,
+    ) -> Result<Verdict, MapError> {
         self.check_leader(deadline).await?;
-        let number = self.propose(&Command::Fence(session), deadline).await?;
-        let now = self.world.clock.now();
-        let since = *self.leader.lock().fences.entry(number).or_insert(now);
-        let mut fence = PendingFence { number, map: 0, since };
-        tracing::info!(session = session.0, number, "fencing a session at the block servers");
-        loop {
-            self.check_leader(deadline).await?;
-            let Some((expired, next)) = self.pending(&fence, true) else {
-                if fence.map > 0 {
-                    break;
-                }
-                // A server that expired or restarted may have left the session's write on only part
-                // of a chain. All servers must learn of the new chain versions, so that none serves
-                // before the resync.
-                fence.map = self.with_map(|map| map.version);
-                continue;
-            };
-            if !expired.is_empty() {
-                let expire = Command::Expire(expired);
-                monitor::log_command(&expire);
-                self.propose(&expire, deadline).await?;
-            }
-            let is_resolved =
-                || Ok(self.pending(&fence, false).is_none_or(|(expired, _)| !expired.is_empty()));
-            let ready = || is_resolved().map(|ready: bool| ready.then_some(()));
-            self.wait(next.min(deadline), ready).await?;
-            if self.world.clock.now() >= deadline {
-                return Err(MapError::Deadline);
-            }
+        match notice {
+            Notice::Stopping => self.decide_handover(sender, false),
+            Notice::Stopped => self.remove_stopped(sender, deadline).await,
+            Notice::SlowPeer(peer) => self.note_slow_peer(sender, peer),
         }
-        // The confirmations count only if this node is still the leader.
-        self.log.barrier(deadline).await?;
-        self.leader.lock().fences.remove(&number);
-        Ok(())
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
@@ -546,8 +538,11 @@ impl MapService for MapServer {
         self.init_leader(deadline).await?;
         let now = self.world.clock.now();
         let leader = self.leader.lock();
-        Ok(self.with_map(|map| {
-            map.servers.keys().filter_map(|id| leader.info(map, *id, now)).collect()
+        Ok(self.with_index(|map, index| {
+            map.servers
+                .keys()
+                .filter_map(|id| leader.info(map, (*id, index.load(map, *id)), now))
+                .collect()
         }))
     }
 

@@ -15,11 +15,15 @@ use world::{Address, Time, World};
 
 use crate::{
     ids::ServerId,
-    protocol::message::{Dial, MAX_BODY, Refusal, Reply, Request, Service, Unanswered},
+    protocol::{
+        extended::{ExtendedReply, ExtendedRequest},
+        message::{Dial, MAX_BODY, Refusal, Reply, Request, Service, Unanswered},
+    },
 };
 
 mod access;
 mod codec;
+pub(crate) mod extended_codec;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +33,10 @@ pub use codec::{Malformed, decode_reply, decode_request, encode_reply, encode_re
 const TIMEOUT_BYTES: usize = 4;
 /// Limit on the size of a request: a body, plus the deduplication records of all writers.
 const MAX_REQUEST: u32 = 2 * MAX_BODY as u32;
+
+/// The hop count that gives journal requests and probes a connection of their own. Writes to a
+/// stalled chain can fill the flow-control window of the other connections.
+pub(crate) const PRIORITY_HOP: usize = usize::MAX;
 
 /// The body that marks a read as [`Service::read_unverified`]. Servers of version 4 ignore the body
 /// of a read, and verify the pages.
@@ -55,13 +63,44 @@ impl BulkService {
     }
 
     fn decode(&self, message: Message) -> Result<Call, Malformed> {
-        let (timeout, header) =
-            message.head.split_first_chunk::<TIMEOUT_BYTES>().ok_or(Malformed)?;
-        let timeout = std::time::Duration::from_millis(u64::from(u32::from_le_bytes(*timeout)));
+        let (deadline, header) = self.split_head(&message.head)?;
         let is_marked = message.body == UNVERIFIED;
         let request = decode_request(message.kind, header, message.body)?;
         let is_unverified_read = is_marked && matches!(request, Request::Read { .. });
-        Ok(Call { request, deadline: self.world.clock.now() + timeout, is_unverified_read })
+        Ok(Call { request, deadline, is_unverified_read })
+    }
+
+    /// Returns the deadline of a request, and its header.
+    fn split_head<'a>(&self, head: &'a [u8]) -> Result<(Time, &'a [u8]), Malformed> {
+        let (timeout, header) = head.split_first_chunk::<TIMEOUT_BYTES>().ok_or(Malformed)?;
+        let timeout = std::time::Duration::from_millis(u64::from(u32::from_le_bytes(*timeout)));
+        Ok((self.world.clock.now() + timeout, header))
+    }
+
+    /// Decodes and executes an extended request. `principal` is absent without TLS.
+    async fn execute_extended(
+        &self,
+        peer: Identity,
+        principal: Option<&Principal>,
+        message: Message,
+    ) -> Result<Message, Denied> {
+        let (Ok((deadline, _)), Ok(request)) =
+            (self.split_head(&message.head), extended_codec::decode_request(message.body))
+        else {
+            return Ok(invalid(&Malformed.to_string()));
+        };
+        if let Some(principal) = principal
+            && let Some(refusal) = access::check_extended(principal, &request, &*self.service)?
+        {
+            return Ok(to_message(&Reply::Refused(refusal)));
+        }
+        if request.is_internal() && peer.role != Role::Block {
+            return Ok(invalid("only block servers may send this request"));
+        }
+        let reply = self.service.call_extended(request, deadline).await;
+        let reply = reply.unwrap_or_else(|_| Refusal::NotReady.into());
+        let (kind, head, body) = extended_codec::encode_reply(reply);
+        Ok(Message { kind, head, body })
     }
 
     async fn execute(&self, peer: Identity, call: Call) -> Message {
@@ -94,6 +133,10 @@ fn invalid(reason: &str) -> Message {
 #[async_trait]
 impl wire::bulk::Service for BulkService {
     async fn call(&self, peer: Identity, request: Message) -> Message {
+        if request.kind == extended_codec::REQUEST {
+            let reply = self.execute_extended(peer, None, request).await;
+            return reply.unwrap_or_else(|denied| invalid(&denied.0));
+        }
         match self.decode(request) {
             Ok(decoded) => self.execute(peer, decoded).await,
             Err(error) => invalid(&error.to_string()),
@@ -106,6 +149,9 @@ impl wire::bulk::Service for BulkService {
         principal: &Principal,
         request: Message,
     ) -> Result<Message, Denied> {
+        if request.kind == extended_codec::REQUEST {
+            return self.execute_extended(peer, Some(principal), request).await;
+        }
         let call = match self.decode(request) {
             Ok(decoded) => decoded,
             Err(error) => return Ok(invalid(&error.to_string())),
@@ -145,6 +191,13 @@ impl Remote {
         Self { world: world.clone(), client: Client::new(world, me, address.clone()) }
     }
 
+    /// Puts the time that is left before `header`.
+    fn head(&self, header: &[u8], deadline: Time) -> Bytes {
+        let timeout = deadline.since(self.world.clock.now()).as_millis();
+        let timeout = u32::try_from(timeout).unwrap_or(u32::MAX);
+        [&timeout.to_le_bytes(), header].concat().into()
+    }
+
     /// Sends `request`, with `marker` as its body if there is one.
     async fn send(
         &self,
@@ -154,12 +207,7 @@ impl Remote {
     ) -> Result<Reply, Unanswered> {
         let (kind, header, body) = encode_request(&request);
         let body = marker.map_or(body, Bytes::from_static);
-        let timeout = deadline.since(self.world.clock.now()).as_millis();
-        let timeout = u32::try_from(timeout).unwrap_or(u32::MAX);
-        let mut buffer = Vec::with_capacity(TIMEOUT_BYTES + header.len());
-        buffer.extend_from_slice(&timeout.to_le_bytes());
-        buffer.extend_from_slice(&header);
-        let message = Message { kind, head: Bytes::from(buffer), body };
+        let message = Message { kind, head: self.head(&header, deadline), body };
         // Each member verifies the page checksums of a write before it applies the write.
         let result = if matches!(request, Request::Mutate { .. } | Request::Forward { .. }) {
             self.client.call_checksummed(message, deadline).await
@@ -186,6 +234,21 @@ impl Service for Remote {
     async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
         let marker = matches!(read, Request::Read { .. }).then_some(UNVERIFIED);
         self.send(read, marker, deadline).await
+    }
+
+    async fn call_extended(
+        &self,
+        request: ExtendedRequest,
+        deadline: Time,
+    ) -> Result<ExtendedReply, Unanswered> {
+        let (head, body) = (self.head(&[], deadline), extended_codec::encode_request(request));
+        let message = Message { kind: extended_codec::REQUEST, head, body };
+        match self.client.call(message, deadline).await {
+            Ok(reply) => extended_codec::decode_reply(reply.kind, &reply.head, reply.body)
+                .map_err(|malformed| Unanswered(malformed.to_string())),
+            Err(error) if error.is_denied() => Ok(Refusal::Invalid(error.to_string()).into()),
+            Err(error) => Err(Unanswered(error.to_string())),
+        }
     }
 }
 
@@ -262,5 +325,14 @@ impl Service for PooledService {
     async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
         let service = self.pool.resolve(self.server, &self.address, self.hops);
         service.read_unverified(read, deadline).await
+    }
+
+    async fn call_extended(
+        &self,
+        request: ExtendedRequest,
+        deadline: Time,
+    ) -> Result<ExtendedReply, Unanswered> {
+        let service = self.pool.resolve(self.server, &self.address, self.hops);
+        service.call_extended(request, deadline).await
     }
 }

@@ -75,6 +75,8 @@ pub struct MapStatus {
     pub absent: Vec<ServerId>,
     /// Servers that refuse the map.
     pub refusals: Vec<MapRefusal>,
+    /// Servers that are kept out of their chains because they were persistently slow.
+    pub slow: Vec<ServerId>,
 }
 
 impl MapStatus {

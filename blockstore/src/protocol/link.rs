@@ -179,6 +179,31 @@ impl From<Answer> for Checked {
     }
 }
 
+/// An event that a block server reports to the map.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Notice {
+    /// The server is about to stop, and still serves. [`Verdict::Accepted`] means that its chains
+    /// can continue without the server.
+    Stopping,
+    /// The incarnation will never serve again, so its lease need not run out.
+    /// [`Verdict::Accepted`] means that the map has removed the server from its chains.
+    Stopped,
+    /// This server has been much slower than the sender's other peers for a long time.
+    SlowPeer(ServerId),
+}
+
+/// The map's answer to a [`Notice`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// The map takes no action. The server's lease runs out as after a crash.
+    Declined,
+    /// Send the notice again shortly.
+    Pending,
+    /// See the notice.
+    Accepted,
+}
+
 /// The volume map, as a block server sees it.
 #[async_trait]
 pub trait MapLink: Send + Sync {
@@ -207,7 +232,7 @@ pub trait MapLink: Send + Sync {
     ) -> Result<Option<MapUpdate>, LinkError>;
 
     /// Confirms all fences up to and including list version `fences`: no chain that this server
-    /// heads has a mutation of those sessions in flight, or will admit one.
+    /// heads has a mutation of those sessions in flight or unflushed, or will admit one.
     async fn confirm_fences(
         &self,
         server: ServerId,
@@ -215,6 +240,16 @@ pub trait MapLink: Send + Sync {
         fences: u64,
         deadline: Time,
     ) -> Result<(), LinkError>;
+
+    /// Reports an event of this incarnation. Idempotent.
+    async fn notify(
+        &self,
+        _sender: (ServerId, Incarnation),
+        _notice: Notice,
+        _deadline: Time,
+    ) -> Result<Verdict, LinkError> {
+        Ok(Verdict::Declined)
+    }
 
     /// Executes a call if the map satisfies the claim. The default suits a link that never returns
     /// a stamp: it checks nothing.

@@ -1,6 +1,8 @@
 //! Requests to block servers and their replies: client I/O, replication along a chain, resync and
 //! backfill. [`super::bulk`] encodes and transports them.
 
+pub mod extended;
+
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -506,6 +508,16 @@ pub trait Service: Send + Sync {
         self.call(read, deadline).await
     }
 
+    /// As [`Service::call`], for a request that version 4 does not know. The default answers as a
+    /// server of that version does.
+    async fn call_extended(
+        &self,
+        _request: extended::ExtendedRequest,
+        _deadline: Time,
+    ) -> Result<extended::ExtendedReply, Unanswered> {
+        Ok(Refusal::Invalid("unknown request".to_owned()).into())
+    }
+
     /// The members of version `chain` of a group's chain. Over TLS, only they may send this server
     /// replication requests. Handles of remote servers keep the default.
     ///
@@ -513,6 +525,11 @@ pub trait Service: Send + Sync {
     /// [`Refusal::Stale`] unless the server has that version.
     fn chain_members(&self, _: Group, _chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
         Ok(Vec::new())
+    }
+
+    /// Whether this server refuses `session`. Handles of remote servers keep the default.
+    fn is_fenced(&self, _session: Fence) -> bool {
+        false
     }
 
     /// The name under which the right to use `volume` is granted. Handles of remote servers keep

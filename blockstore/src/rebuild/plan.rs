@@ -163,7 +163,7 @@ impl Plan {
             let version = ChainVersion(first_version);
             (row.version, row.intact, row.changed) = (version, version, first_version);
         }
-        map.grants.clear();
+        map.grants = crate::map::machine::Grants::default();
         if map.catalog.revision() > 0 {
             Arc::make_mut(&mut map.catalog).changed = first_version;
         }

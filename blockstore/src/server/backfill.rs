@@ -21,7 +21,6 @@ use super::{ChainReplica, ServerCore};
 use crate::{
     chain::{
         Phase,
-        listing::ListMerger,
         reconcile::{Transfer, plan},
     },
     disk::{BLOCK, PAGE},
@@ -166,7 +165,8 @@ impl ServerCore {
         let mut permit = self.acquire_permit(&self.backfill.count_permits, replica, target).await?;
         for round in 1..=MAX_ROUNDS {
             // The lists are read twice, to count the blocks without keeping the lists in memory.
-            let (mut merger, mut blocks) = (ListMerger::new(2), 0);
+            let (mut merger, mut blocks) =
+                (self.begin_comparison((replica, *version), &both).await?, 0);
             while let Some(batch) = self.compare((replica, *version), &both, &mut merger).await? {
                 blocks += plan(&states, &batch).len();
             }
@@ -186,7 +186,7 @@ impl ServerCore {
                 drop(permit);
                 permit = self.acquire_permit(&self.backfill.copy_permits, replica, target).await?;
             }
-            let mut merger = ListMerger::new(2);
+            let mut merger = self.begin_comparison((replica, *version), &both).await?;
             while let Some(batch) = self.compare((replica, *version), &both, &mut merger).await? {
                 self.send_blocks(replica, (*version, joiner), &members, &plan(&states, &batch))
                     .await?;

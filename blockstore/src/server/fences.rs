@@ -10,20 +10,25 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::{
-    ServerCore,
+    ChainReplica, ServerCore,
     heartbeat::{MAP_TIMEOUT, RETRY_INTERVAL},
 };
 use crate::{
+    bug::{self, Bug},
     disk::Fence,
+    ids::ChainVersion,
     protocol::link::{FenceWatermark, LinkError, MapUpdate},
 };
 
 /// How often a pending fence checks whether its session's mutations have finished.
 const FENCE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+/// Timeout of one attempt to flush a chain. A commit continues after the timeout.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server's fences, and how far it has confirmed them.
 #[derive(Default)]
@@ -54,6 +59,11 @@ impl FenceState {
 
     pub(super) fn contains(&self, session: Fence) -> bool {
         self.sessions.read().contains(session)
+    }
+
+    /// Whether the session was closed or recovered.
+    pub(super) fn has_ended(&self, session: Fence) -> bool {
+        self.sessions.read().watermark.covers(session)
     }
 
     pub(super) fn confirmed_version(&self) -> u64 {
@@ -92,7 +102,7 @@ impl Fences {
 
 impl ServerCore {
     /// Confirms fences once no chain that this server heads has a mutation of their sessions in
-    /// flight.
+    /// flight or unflushed. Other sessions will see those mutations, and no client can replay them.
     pub(super) async fn confirm_fences(self: Arc<Self>) {
         let mut versions = self.fences.version.subscribe();
         let mut confirmed_sessions = BTreeSet::new();
@@ -108,8 +118,14 @@ impl ServerCore {
                 confirmed_sessions.retain(|session| all.listed().contains(session));
                 all.listed().difference(&confirmed_sessions).copied().collect()
             };
+            let written = self.chains_written_by(&sessions);
             while !self.can_confirm_all(&sessions) {
                 self.world.clock.sleep(FENCE_CHECK_INTERVAL).await;
+            }
+            join_all(written.iter().map(|(replica, chain)| self.flush_chain(replica, *chain)))
+                .await;
+            if self.lease.is_stopped() {
+                return;
             }
             confirmed_sessions.extend(sessions);
             self.fences.confirmed.store(fences, SeqCst);
@@ -135,6 +151,28 @@ impl ServerCore {
                 }
             }
             confirmed = fences;
+        }
+    }
+
+    /// The chains of this head that may have unflushed mutations of `sessions`.
+    fn chains_written_by(&self, sessions: &[Fence]) -> Vec<(Arc<ChainReplica>, ChainVersion)> {
+        let written = |replica: &Arc<ChainReplica>| {
+            let machine = replica.machine.lock();
+            let is_written = sessions.iter().any(|session| machine.may_have_unflushed(*session));
+            is_written.then(|| (Arc::clone(replica), machine.version()))
+        };
+        self.replicas.read().values().filter_map(written).collect()
+    }
+
+    /// Flushes the members until that succeeds, or a new chain version makes it unnecessary.
+    async fn flush_chain(&self, replica: &ChainReplica, chain: ChainVersion) {
+        let is_current = || replica.machine.lock().check_serving(chain).is_ok();
+        while is_current() && !self.lease.is_stopped() && !bug::is_enabled(Bug::ConfirmUnflushed) {
+            let deadline = self.world.clock.now() + FLUSH_TIMEOUT;
+            if self.flush_members(replica, chain, deadline).await.is_ok() {
+                return;
+            }
+            self.world.clock.sleep(RETRY_INTERVAL).await;
         }
     }
 

@@ -19,6 +19,8 @@ pub(super) struct ServerMetrics {
     pub(super) checksum_errors: Counter,
     pub(super) repaired_blocks: Counter,
     pub(super) failed_repairs: Counter,
+    pub(super) listed_blocks: Counter,
+    pub(super) journal_repairs: Counter,
 }
 
 impl ServerMetrics {
@@ -64,6 +66,8 @@ impl Server {
         into.set_labeled(&catalog::BLOCK_REPAIRS, "repaired", metrics.repaired_blocks.get());
         into.set_labeled(&catalog::BLOCK_REPAIRS, "failed", metrics.failed_repairs.get());
         into.set(&catalog::CHECKSUM_ERRORS, metrics.checksum_errors.get());
+        into.set(&catalog::LISTED_BLOCKS, metrics.listed_blocks.get());
+        into.set(&catalog::JOURNAL_REPAIRS, metrics.journal_repairs.get());
         into.set(&catalog::BLOCK_DIRTY, self.core.store.usage().dirty);
     }
 

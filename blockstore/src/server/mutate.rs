@@ -149,10 +149,9 @@ impl ServerCore {
     /// The commit starts when first polled, which is after the forward: the tail commits last and
     /// determines the latency.
     async fn commit(&self, change: &Change) -> Result<(), StoreError> {
-        match chunk_to_commit(change) {
-            Some(chunk) => self.store.commit(vec![chunk]).await,
-            None => Ok(()),
-        }
+        let Some(chunk) = chunk_to_commit(change) else { return Ok(()) };
+        let bytes = if let Change::Write(write) = change { write.body.len() } else { 0 };
+        self.timed_sync(bytes, self.store.commit(vec![chunk])).await
     }
 
     /// Retries until all successors have the mutation. Returns `false` if the chain changed or the

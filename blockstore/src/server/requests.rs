@@ -138,28 +138,6 @@ impl ServerCore {
         Ok(Reply::Applied { chain, order: machine.applied() })
     }
 
-    /// Handles [`Request::List`].
-    pub(super) async fn list(
-        &self,
-        group: Group,
-        chain: ChainVersion,
-        after: Option<BlockId>,
-    ) -> Result<Reply, Refusal> {
-        let replica = self.replica(group)?;
-        let (seen, swept) = {
-            let machine = replica.machine.lock();
-            machine.check_version(chain)?;
-            (machine.dedup_records(), machine.tombstones())
-        };
-        let (store, hashes, page) = (Arc::clone(&self.store), replica.hashes, self.config.page);
-        let listed = self.world.blocking(move || store.list(hashes, after, page)).await;
-        let (blocks, more) = listed.map_err(|error| self.refuse(&error))?;
-        let seen = if more { Vec::new() } else { seen };
-        // Tombstones are needed from the first page on.
-        let swept = if after.is_some() { Vec::new() } else { swept };
-        Ok(Reply::Blocks { chain, blocks, more, seen, swept })
-    }
-
     /// Handles [`Request::Fetch`].
     pub(super) async fn fetch(
         &self,

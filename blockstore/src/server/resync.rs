@@ -1,4 +1,4 @@
-//! Resyncs a chain after its version changes. The head lists the blocks of all members, copies
+//! Resyncs a chain after its version changes. The head compares the blocks of all members, copies
 //! those that `chain::reconcile` selects, and then lets the members serve.
 
 use std::{sync::Arc, time::Duration};
@@ -10,8 +10,7 @@ use super::{ChainReplica, ServerCore};
 use crate::{
     chain::{
         Phase,
-        listing::{ListMerger, Page},
-        reconcile::{Inventory, Transfer, authoritative, fallback_sources, plan},
+        reconcile::{Transfer, authoritative, fallback_sources, plan},
     },
     ids::{BlockVersion, ChainVersion},
     protocol::{
@@ -21,7 +20,7 @@ use crate::{
 };
 
 /// Timeout of a request to another member.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Timeout of the check that a member is reachable.
@@ -29,7 +28,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit on the blocks that one resync copies concurrently.
 const MAX_CONCURRENT_COPIES: usize = 16;
 /// Limit on the chains that one head resyncs concurrently.
-pub(super) const MAX_CONCURRENT_RESYNCS: usize = 8;
+pub(super) const MAX_CONCURRENT_RESYNCS: usize = 32;
 
 impl ServerCore {
     /// Retries the resync until it succeeds or the chain version changes.
@@ -80,7 +79,7 @@ impl ServerCore {
             Some(config) if config.version == chain => config.members.clone(),
             _ => return Ok(0),
         };
-        // Listing is expensive, so first check that all members are reachable.
+        // An unreachable member must not occupy a permit for the timeout of a whole attempt.
         try_join_all(members.iter().map(|member| self.ping(member))).await?;
         let states: Vec<ReplicaState> = members.iter().map(|member| member.standing).collect();
         let authoritative = authoritative(&states);
@@ -93,7 +92,7 @@ impl ServerCore {
             source = members[*first].server.0,
             "starting a resync"
         );
-        let (mut merger, mut count) = (ListMerger::new(members.len()), 0);
+        let (mut merger, mut count) = (self.begin_comparison((replica, chain), &members).await?, 0);
         while let Some(inventories) = self.compare((replica, chain), &members, &mut merger).await? {
             let plan = plan(&states, &inventories);
             for batch in plan.chunks(MAX_CONCURRENT_COPIES) {
@@ -161,32 +160,6 @@ impl ServerCore {
             Ok(Reply::Status(status)) if status.incarnation == member.incarnation => Ok(()),
             _ => Err((member.clone(), Refusal::Waiting(member.server))),
         }
-    }
-
-    /// Fetches the next pages of the members' lists, and returns the next batch to compare; `None`
-    /// after the last.
-    pub(super) async fn compare(
-        &self,
-        (replica, chain): (&ChainReplica, ChainVersion),
-        members: &[Member],
-        merger: &mut ListMerger,
-    ) -> Result<Option<Vec<Inventory>>, (Member, Refusal)> {
-        let requests = merger.needed_pages().into_iter().map(|(position, after)| async move {
-            let request = Request::List { group: replica.group, chain, after };
-            match self.call_member(&members[position], request).await? {
-                Reply::Blocks { blocks, more, seen: dedup, swept, .. } => {
-                    Ok((position, Page { blocks, more, dedup, tombstones: swept }))
-                }
-                _ => Err((
-                    members[position].clone(),
-                    Refusal::Invalid("unexpected reply to a list request".to_owned()),
-                )),
-            }
-        });
-        for (position, page) in try_join_all(requests).await? {
-            merger.add_page(position, page);
-        }
-        Ok(merger.next_batch())
     }
 
     /// Copies a block to the members that have another version. `fallbacks` lists the members with

@@ -45,8 +45,8 @@ impl ServerCore {
         self.space.exhausted.load(SeqCst) || full && !write.durable
     }
 
-    /// Whether a mutation may copy `bytes` from an older epoch. Copies may use the reserve, because
-    /// deleting a file needs some.
+    /// Whether `bytes` may be copied from an older epoch or added to a journal replica. Both may use
+    /// the reserve, because deleting a file needs them.
     pub(super) fn has_space_to_copy(&self, bytes: u64) -> bool {
         self.charge_space(bytes);
         bytes == 0 || !self.space.exhausted.load(SeqCst)

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "engine")]
 mod damage;
+#[cfg(feature = "engine")]
+mod failover;
 mod harness;
 mod scrub;
 mod snapshots;

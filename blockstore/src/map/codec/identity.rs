@@ -83,6 +83,7 @@ pub(crate) fn status(x: MapStatus) -> pb::MapStatus {
         formatted: x.formatted,
         absent: x.absent.iter().map(|id| id.0).collect(),
         refusals: x.refusals.into_iter().map(refusal).collect(),
+        slow: x.slow.iter().map(|id| id.0).collect(),
     }
 }
 
@@ -96,6 +97,7 @@ pub(crate) fn from_status(x: pb::MapStatus) -> MapStatus {
         stamp: x.stamp.map(from_stamp),
         formatted: x.formatted,
         absent: x.absent.into_iter().map(ServerId).collect(),
+        slow: x.slow.into_iter().map(ServerId).collect(),
         refusals: x.refusals.into_iter().map(refusal).collect(),
     }
 }

@@ -64,6 +64,12 @@ impl Row {
             || self.former.contains(&server)
     }
 
+    /// The servers that receive updates of this row.
+    pub(crate) fn involved(&self) -> impl Iterator<Item = ServerId> {
+        let members = self.chain.iter().map(|replica| replica.server);
+        members.chain(self.spare.iter().copied()).chain(self.former.iter().copied())
+    }
+
     /// Whether the server has the group's data, and no other running member has.
     pub(super) fn depends_on(&self, server: ServerId, servers: &Servers) -> bool {
         let has_data = |replica: &Replica| replica.state <= ReplicaState::Stale;
@@ -521,7 +527,7 @@ impl Map {
     }
 
     /// Converts a row for servers and clients; `None` while a member has never registered.
-    pub(super) fn chain(&self, group: u32, row: &Row) -> Option<Chain> {
+    pub(crate) fn chain(&self, group: u32, row: &Row) -> Option<Chain> {
         let member = |id: ServerId, state: ReplicaState| {
             let server = self.servers.get(&id)?;
             let (incarnation, address) = (server.incarnation, server.address.clone()?);

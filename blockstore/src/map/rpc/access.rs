@@ -42,6 +42,7 @@ pub(super) async fn check(
         Some(What::Heartbeat(x)) => x.server,
         Some(What::News(x)) => x.server,
         Some(What::Confirm(x)) => x.server,
+        Some(What::Notice(x)) => x.server,
         Some(What::Checked(pb::CheckedAsk { call: Some(call), .. })) => match call {
             Call::Register(x) => x.server,
             Call::Heartbeat(x) => x.server,

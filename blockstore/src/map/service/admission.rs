@@ -141,7 +141,9 @@ impl MapServer {
         self.log.barrier(deadline).await?;
         let now = self.world.clock.now();
         let refusals = self.leader.lock().refusals.current(now).cloned().collect();
+        let slow = self.leader.lock().slow.excluded(now);
         Ok(self.with_map(|map| MapStatus {
+            slow,
             stamp: map.stamp(),
             formatted: map.is_formatted(),
             absent: map.absent().collect(),

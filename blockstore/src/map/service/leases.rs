@@ -7,6 +7,9 @@ use world::Time;
 use super::{
     admission, duplicates,
     monitor::{Backlog, DownServers, RepairLog},
+    row_index::ServerLoad,
+    slow,
+    space_account::SpaceAccount,
 };
 use crate::{
     disk::{Fence, Space},
@@ -35,9 +38,8 @@ pub(super) struct LeaderState {
     pub(super) down: DownServers,
     pub(super) backlog: Backlog,
     pub(super) repair: RepairLog,
-    /// Bytes that sessions recently wrote, each with the time until which the servers' reports may
-    /// omit them.
-    pub(super) unreported: Vec<(Time, u64)>,
+    pub(super) space: SpaceAccount,
+    pub(super) slow: slow::SlowServers,
     /// When each session last requested space.
     pub(super) last_grant_request: BTreeMap<Fence, Time>,
 }
@@ -60,6 +62,15 @@ pub(super) struct Lease {
     pub(super) knows_epochs: bool,
     /// The incarnation is being expired, and must not get another lease.
     pub(super) revoked: bool,
+    pub(super) stop: Option<Stop>,
+}
+
+/// An incarnation's announced stop.
+#[derive(Clone, Copy)]
+pub(super) struct Stop {
+    pub(super) since: Time,
+    /// The leader has agreed to a handover.
+    pub(super) is_accepted: bool,
 }
 
 /// How current a server's report of its space is.
@@ -103,24 +114,17 @@ impl LeaderState {
         lease.and_then(|lease| lease.space).unwrap_or(server.space)
     }
 
-    /// Records that a session wrote `spent` bytes. Returns the total written within the last lease,
-    /// which the servers' reports may still count as free.
-    pub(super) fn unreported(&mut self, spent: u64, now: Time, lease: Duration) -> u64 {
-        self.unreported.retain(|(until, _)| *until > now);
-        if spent > 0 {
-            self.unreported.push((now + lease, spent));
-        }
-        self.unreported.iter().fold(0, |sum, (_, spent)| sum.saturating_add(*spent))
-    }
-
     /// Describes a server for operators.
-    pub(super) fn info(&self, map: &Map, server: ServerId, now: Time) -> Option<ServerInfo> {
+    pub(super) fn info(
+        &self,
+        map: &Map,
+        (server, load): (ServerId, ServerLoad),
+        now: Time,
+    ) -> Option<ServerInfo> {
         let row = map.servers.get(&server)?;
         let lease = self.servers.get(&server).filter(|lease| lease.incarnation == row.incarnation);
         let left = lease.map_or(Duration::ZERO, |lease| lease.until.since(now));
-        let chains = || map.rows.iter().filter(|group| group.replica(server).is_some());
-        let unequal = chains().filter(|group| !group.in_sync).count() as u32;
-        let missing = map.rows.iter().filter(|group| group.spare.contains(&server)).count() as u32;
+        let ServerLoad { groups, heads, unequal, missing } = load;
         Some(ServerInfo {
             server,
             address: row.address.clone(),
@@ -136,8 +140,8 @@ impl LeaderState {
             lease_left: left,
             space: self.space(server, row),
             dirty_bytes: lease.map_or(0, |lease| lease.dirty),
-            groups: chains().count() as u32,
-            heads: chains().filter(|group| group.head() == Some(server)).count() as u32,
+            groups,
+            heads,
             unequal,
             missing,
             owed: self.backlog.bytes(server),

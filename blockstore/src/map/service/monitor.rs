@@ -39,9 +39,10 @@ pub(super) async fn run(map: Weak<MapServer>, world: World) {
     }
 }
 
-/// Spawns the monitor task.
+/// Spawns the leader's background tasks.
 pub(super) fn spawn(world: &World, map: &Arc<MapServer>) {
     world.spawn("map-monitor", run(Arc::downgrade(map), world.clone()));
+    world.spawn("map-polls", super::polls::run(Arc::downgrade(map), map.log.moves()));
 }
 
 /// The lease of an incarnation that the map has not expired.

@@ -1,36 +1,84 @@
-//! Which block servers a fence still waits for.
+//! Fences a session at the leader, and waits until all block servers have confirmed that.
 
 use world::Time;
 
-use super::{MapServer, monitor};
-use crate::ids::{Incarnation, ServerId};
+use super::{LeaderState, Lease, MapServer, monitor};
+use crate::{
+    disk::Fence,
+    ids::{Incarnation, ServerId},
+    map::{MapError, machine::Command},
+};
 
 /// A fence that awaits confirmation.
-pub(super) struct PendingFence {
+struct PendingFence {
     /// The version of the fence list that includes the fence.
-    pub(super) number: u64,
+    number: u64,
     /// The map version that all servers must have applied; zero until all have confirmed.
-    pub(super) map: u64,
+    map: u64,
     /// When this leader first saw the fence.
-    pub(super) since: Time,
+    since: Time,
+}
+
+impl PendingFence {
+    const fn is_confirmed(&self, lease: &Lease) -> bool {
+        lease.confirmed >= self.number && lease.known.map >= self.map
+    }
 }
 
 impl MapServer {
+    /// See [`crate::map::MapService::fence_and_flush`].
+    pub(super) async fn run_fence(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
+        self.check_leader(deadline).await?;
+        let number = self.propose(&Command::Fence(session), deadline).await?;
+        let now = self.world.clock.now();
+        let since = *self.leader.lock().fences.entry(number).or_insert(now);
+        let mut fence = PendingFence { number, map: 0, since };
+        tracing::info!(session = session.0, number, "fencing a session at the block servers");
+        loop {
+            self.check_leader(deadline).await?;
+            let Some((expired, next)) = self.pending(&fence) else {
+                if fence.map > 0 {
+                    break;
+                }
+                // A server that expired or restarted may have left the session's write on only part
+                // of a chain. All servers must learn of the new chain versions, so that none serves
+                // before the resync.
+                fence.map = self.with_map(|map| map.version);
+                self.polls.broadcast(fence.map);
+                continue;
+            };
+            if !expired.is_empty() {
+                let expire = Command::Expire(expired);
+                monitor::log_command(&expire);
+                self.propose(&expire, deadline).await?;
+            }
+            let is_done = |leader: &LeaderState, (server, incarnation)| {
+                leader.servers.get(&server).is_some_and(|lease| fence.is_confirmed(lease))
+                    || self.check(server, incarnation).is_err()
+            };
+            self.wait_for_each(self.active_servers(), next.min(deadline), is_done).await?;
+            if self.world.clock.now() >= deadline {
+                return Err(MapError::Deadline);
+            }
+        }
+        // The confirmations count only if this node is still the leader.
+        self.log.barrier(deadline).await?;
+        let mut leader = self.leader.lock();
+        leader.fences.remove(&number);
+        let flushes = |(server, _)| leader.servers.get(&server).is_some_and(|it| it.knows_epochs);
+        Ok(self.active_servers().into_iter().all(flushes))
+    }
+
     /// Returns `None` once every active server has confirmed the fence. Otherwise returns the
-    /// servers to expire now, and when to check again. With `revoke`, those servers get no further
-    /// lease.
-    pub(super) fn pending(
-        &self,
-        fence: &PendingFence,
-        revoke: bool,
-    ) -> Option<(Vec<(ServerId, Incarnation)>, Time)> {
+    /// servers to expire now, and when to check again. Those servers get no further lease.
+    fn pending(&self, fence: &PendingFence) -> Option<(Vec<(ServerId, Incarnation)>, Time)> {
         let (now, lease) = (self.world.clock.now(), self.config.lease);
         let mut leader = self.leader.lock();
         let active = self.active_servers();
         let (mut rows, mut all) = (Vec::new(), true);
         for (server, incarnation) in active {
             let row = leader.lease_mut(server, incarnation, now + lease);
-            let done = row.confirmed >= fence.number && row.known.map >= fence.map;
+            let done = fence.is_confirmed(row);
             all &= done;
             // Even a long-silent server gets one lease to confirm this fence.
             let until = if done { row.until } else { row.until.max(fence.since + lease) };
@@ -42,9 +90,7 @@ impl MapServer {
             return None;
         }
         let expired = monitor::to_expire(&rows, now, lease);
-        if revoke {
-            leader.revoke(&expired);
-        }
+        leader.revoke(&expired);
         Some((expired, next))
     }
 }

@@ -7,19 +7,37 @@
 
 use std::time::Duration;
 
-use world::Time;
+use world::{Address, Time};
 
-use super::{LeaderState, MapServer};
+use super::{LeaderState, MapServer, space_account::Total};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::ServerId,
-    map::{MapError, machine::Command},
+    map::{Map, MapError, machine::Command},
 };
 
 /// How long a refusal waits for new heartbeats.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The servers' space is summed again once this fraction of the servers has reported, so that a
+/// grant costs the same in a cluster of any size.
+const RECOUNT_FRACTION: usize = 16;
 
 impl LeaderState {
+    fn total_space(&mut self, map: &Map) -> Total {
+        let is_current = |total: &Total| {
+            total.map_version == map.version
+                && self.space.reports < map.servers.len() / RECOUNT_FRACTION
+        };
+        if let Some(total) = self.space.total.filter(is_current) {
+            return total;
+        }
+        let reports = map.active_servers().into_iter().map(|(id, _)| self.report_received(id));
+        let oldest_report = reports.min().unwrap_or(Time::ZERO);
+        let bytes = map.available_space(|id, server| self.space(id, server));
+        self.space.reports = 0;
+        *self.space.total.insert(Total { map_version: map.version, bytes, oldest_report })
+    }
+
     /// Whether a heartbeat of `server` is wanted. Each request is returned once.
     pub(super) fn take_report_request(&mut self, server: ServerId) -> bool {
         let lease = self.servers.get_mut(&server);
@@ -45,7 +63,40 @@ impl MapServer {
         if granted >= request.least || !self.refresh_reports(deadline).await? {
             return Ok(granted);
         }
+        self.leader.lock().space.total = None;
         self.grant(session, SpaceRequest { spent: 0, ..request }, deadline).await
+    }
+
+    /// Waits until all active servers have reported their space to this leader, at most for its
+    /// first lease. The map has only the space at registration.
+    async fn wait_for_space_reports(&self, deadline: Time) -> Result<(), MapError> {
+        let limit = self.leader.lock().since + self.config.lease;
+        if self.world.clock.now() >= limit {
+            return Ok(());
+        }
+        let has_reported = |leader: &LeaderState, (server, incarnation)| {
+            let lease = leader.servers.get(&server);
+            lease.is_some_and(|lease| lease.incarnation == incarnation && lease.space.is_some())
+                || self.check(server, incarnation).is_err()
+        };
+        self.wait_for_each(self.active_servers(), limit.min(deadline), has_reported).await
+    }
+
+    /// Asks the other servers on the host of a new server for their space, which they may now share
+    /// with that server.
+    pub(super) fn request_reports_of_host(&self, new: ServerId, address: &Address) {
+        let (host, now) = (address.host(), self.world.clock.now());
+        let mut leader = self.leader.lock();
+        self.with_map(|map| {
+            for (id, _) in map.addresses().filter(|(id, other)| *id != new && other.host() == host)
+            {
+                let lease = leader.servers.get_mut(&id);
+                if let Some(lease) = lease.filter(|lease| lease.report.polls_until > now) {
+                    lease.report.requested = true;
+                    self.polls.wake_server(id);
+                }
+            }
+        });
     }
 
     async fn grant(
@@ -58,15 +109,8 @@ impl MapServer {
             let mut leader = self.leader.lock();
             let (now, lease) = (self.world.clock.now(), self.config.lease);
             leader.last_grant_request.insert(session, now);
-            let reports =
-                self.active_servers().into_iter().map(|(server, _)| leader.report_received(server));
-            // A write is committed before its session mentions it, so later reports include it.
-            let oldest_report = reports.min().unwrap_or(Time::ZERO);
-            leader.unreported.retain(|(until, _)| *until >= oldest_report + lease);
-            let unreported = leader.unreported(request.spent, now, lease);
-            let available =
-                self.with_map(|map| map.available_space(|id, server| leader.space(id, server)));
-            available.saturating_sub(unreported)
+            let total = self.with_map(|map| leader.total_space(map));
+            leader.space.available(total, request.spent, now, lease)
         };
         self.propose(&Command::Grant { session, request, available }, deadline).await
     }
@@ -85,12 +129,9 @@ impl MapServer {
         if asked.is_empty() {
             return Ok(false);
         }
-        self.reports_changed.send_modify(|count| *count += 1);
-        let all_reported = || {
-            let leader = self.leader.lock();
-            Ok(asked.iter().all(|server| leader.report_received(*server) > now).then_some(()))
-        };
-        self.wait(deadline.min(now + REFRESH_TIMEOUT), all_reported).await?;
+        asked.iter().for_each(|server| self.polls.wake_server(*server));
+        let has_reported = |leader: &LeaderState, server| leader.report_received(server) > now;
+        self.wait_for_each(asked, deadline.min(now + REFRESH_TIMEOUT), has_reported).await?;
         Ok(true)
     }
 }

@@ -7,8 +7,11 @@ use wire::{
 };
 
 use crate::{
-    ids::{ServerId, Target, Volume},
-    protocol::message::{Refusal, Request, Service},
+    ids::{ChainVersion, Group, ServerId, Target, Volume},
+    protocol::{
+        extended::{ExtendedRequest, JournalOp},
+        message::{Refusal, Request, Service},
+    },
 };
 
 /// Checks that `principal` may send `request`. Returns a refusal if that cannot be decided because
@@ -46,6 +49,51 @@ pub(super) fn check(
         | Request::Install { group, chain, .. }
         | Request::Serve { group, chain, .. } => (*group, *chain),
     };
+    check_member(principal, (group, chain), server)
+}
+
+/// As [`check`], for an extended request.
+pub(super) fn check_extended(
+    principal: &Principal,
+    request: &ExtendedRequest,
+    server: &dyn Service,
+) -> Result<Option<Refusal>, Denied> {
+    match request {
+        ExtendedRequest::Digests { group, chain }
+        | ExtendedRequest::ListChunks { group, chain, .. } => {
+            check_member(principal, (*group, *chain), server)
+        }
+        ExtendedRequest::Ping => {
+            principal.require(&[GrantKind::Block], "probe block servers").map(|()| None)
+        }
+        ExtendedRequest::Journal(_, JournalOp::Read { by, .. }) => {
+            if principal.grants.contains(&Grant::Block(NodeId(by.0))) {
+                return Ok(None);
+            }
+            Err(Denied(format!("{principal} may not act as block server {by}")))
+        }
+        // The server accepts a seal only for a fenced session.
+        ExtendedRequest::Journal(id, JournalOp::Seal { .. }) => {
+            principal.require(WRITERS, "recover journals")?;
+            check_volume(principal, id.volume, Access::ReadWrite, server)
+        }
+        ExtendedRequest::Journal(id, op) => {
+            if *op == JournalOp::Remove && server.is_fenced(id.session) {
+                principal.require(WRITERS, "recover journals")?;
+            } else {
+                rights::require_writable_session(principal, id.session.0, "write a journal")?;
+            }
+            check_volume(principal, id.volume, Access::ReadWrite, server)
+        }
+    }
+}
+
+/// Checks that `principal` is a block server in this version of the group's chain.
+fn check_member(
+    principal: &Principal,
+    (group, chain): (Group, ChainVersion),
+    server: &dyn Service,
+) -> Result<Option<Refusal>, Denied> {
     principal.require(&[GrantKind::Block], "replicate blocks")?;
     let is_sender = |member: &ServerId| principal.grants.contains(&Grant::Block(NodeId(member.0)));
     match server.chain_members(group, chain) {

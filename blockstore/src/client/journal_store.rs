@@ -1,0 +1,253 @@
+//! Chooses, creates, seals and deletes the replicas of quorum journals.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use world::Address;
+
+use super::{
+    ClientCore, map_error,
+    quorum_journal::{Replica, Writer},
+};
+use crate::{
+    bug::{self, Bug},
+    disk::Fence,
+    error::Error,
+    ids::{ServerId, combine},
+    map::{ServerInfo, ServerState},
+    protocol::{
+        bulk::PRIORITY_HOP,
+        extended::{ExtendedReply, JournalId, JournalOp},
+        link::ReplicaState,
+        message::Refusal,
+    },
+    quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
+};
+
+/// The fewest replicas of which a majority tolerates a failure.
+const MIN_REPLICAS: usize = 3;
+/// [`Quorum::FourOfSix`] uses this many failure domains, and this many servers in each.
+const ZONES: usize = 3;
+const SERVERS_PER_ZONE: usize = 2;
+/// How often, and at which interval, the deletion of a replica is attempted.
+const REMOVE_ATTEMPTS: u32 = 30;
+const REMOVE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The [`JournalStore`] of a cluster.
+pub(super) struct ClusterJournals {
+    core: Arc<ClientCore>,
+    /// The addresses of the servers that were chosen or sealed.
+    addresses: Mutex<BTreeMap<ServerId, Address>>,
+    /// The last choice of six servers, and the version of the map that it is based on.
+    six: Mutex<Option<(u64, Vec<u64>)>>,
+}
+
+impl ClusterJournals {
+    pub(super) fn new(core: Arc<ClientCore>) -> Self {
+        Self { core, addresses: Mutex::default(), six: Mutex::default() }
+    }
+
+    /// The replicas of `set` whose addresses are known.
+    fn replicas(&self, set: &ReplicaSet) -> Vec<Arc<Replica>> {
+        let (core, addresses) = (&self.core, self.addresses.lock());
+        let id =
+            JournalId { volume: core.config.volume, session: Fence(set.session), epoch: set.epoch };
+        let replica = |server: ServerId| {
+            let service = core.dial.dial_hop(server, addresses.get(&server)?, PRIORITY_HOP);
+            Some(Replica::new(&core.world, id, (server, service)))
+        };
+        set.servers.iter().copied().map(ServerId).filter_map(replica).collect()
+    }
+
+    /// Lists all servers, and remembers the addresses of those that `select` returns.
+    async fn select_servers(
+        &self,
+        select: impl FnOnce(Vec<ServerInfo>) -> Vec<ServerInfo>,
+    ) -> Result<Vec<ServerInfo>, Error> {
+        let selected =
+            select(self.core.map.servers(self.core.deadline()).await.map_err(map_error)?);
+        let known = selected.iter().filter_map(|info| Some((info.server, info.address.clone()?)));
+        self.addresses.lock().extend(known);
+        Ok(selected)
+    }
+
+    /// The servers for [`Quorum::FourOfSix`]; empty if there are not enough.
+    async fn choose_six(&self, offset: u64) -> Result<Vec<u64>, Error> {
+        let version = self.core.map_cache.newest().version;
+        let last = self.six.lock().clone();
+        if let Some((_, servers)) = last.as_ref().filter(|(based_on, _)| *based_on == version) {
+            return Ok(servers.clone());
+        }
+        let chosen = self.select_servers(|all| spread_over_zones(all, offset)).await?;
+        let servers: Vec<u64> = chosen.iter().map(|info| info.server.0).collect();
+        if servers.is_empty() && last.is_none_or(|(_, last)| !last.is_empty()) {
+            tracing::warn!(
+                "a journal quorum of 4of6 needs two running block servers in each of three failure domains; \
+                 using a majority of the journal's chain until then"
+            );
+        }
+        *self.six.lock() = Some((version, servers.clone()));
+        Ok(servers)
+    }
+
+    /// The members of the chain at `offset`.
+    fn chain_members(&self, offset: u64) -> Vec<u64> {
+        let chain = self.core.chain(&self.core.group_at(offset));
+        let members = chain.into_iter().flat_map(|chain| chain.members);
+        let mut addresses = self.addresses.lock();
+        let mut servers = Vec::new();
+        for member in members.filter(|member| member.standing != ReplicaState::Leaving) {
+            servers.push(member.server.0);
+            addresses.insert(member.server, member.address);
+        }
+        servers
+    }
+}
+
+/// Two running servers from each of three failure domains, by rendezvous hashing of `seed`; empty if
+/// there are not enough.
+fn spread_over_zones(mut servers: Vec<ServerInfo>, seed: u64) -> Vec<ServerInfo> {
+    servers.retain(|info| {
+        matches!(info.state, ServerState::Up | ServerState::Equalizing) && !info.domain.is_empty()
+    });
+    servers.sort_by_key(|info| combine(seed, info.server.0));
+    let (mut zones, mut chosen) = (BTreeMap::<String, Vec<ServerInfo>>::new(), Vec::new());
+    for info in servers {
+        let zone = zones.entry(info.domain.clone()).or_default();
+        zone.push(info);
+        if zone.len() == SERVERS_PER_ZONE {
+            chosen.extend_from_slice(zone);
+        }
+        if chosen.len() == ZONES * SERVERS_PER_ZONE {
+            return chosen;
+        }
+    }
+    Vec::new()
+}
+
+/// What a recovery found at one replica.
+enum Sealed {
+    Intact(Vec<Batch>),
+    Lost,
+    Unanswered,
+}
+
+async fn seal_replica(replica: &Arc<Replica>) -> Sealed {
+    let mut all: Vec<Batch> = Vec::new();
+    loop {
+        let from = all.last().map_or(0, Batch::end);
+        match replica.call(JournalOp::Seal { from }).await {
+            Ok(ExtendedReply::Batches { batches, more, .. }) => {
+                let has_advanced = batches.last().is_some_and(|last| last.end() > from);
+                all.extend(batches);
+                if !(more && has_advanced) {
+                    return Sealed::Intact(all);
+                }
+            }
+            Ok(ExtendedReply::UnknownJournal) => return Sealed::Lost,
+            Ok(_) | Err(_) => return Sealed::Unanswered,
+        }
+    }
+}
+
+#[async_trait]
+impl JournalStore for ClusterJournals {
+    async fn choose_servers(&self, offset: u64, quorum: Quorum) -> Result<Vec<u64>, Error> {
+        let mut servers = match quorum {
+            Quorum::FourOfSix => self.choose_six(offset).await?,
+            Quorum::Majority => Vec::new(),
+        };
+        if servers.is_empty() {
+            servers = self.chain_members(offset);
+        }
+        if !(MIN_REPLICAS..=ZONES * SERVERS_PER_ZONE).contains(&servers.len()) {
+            servers.clear();
+        }
+        servers.sort_unstable();
+        Ok(servers)
+    }
+
+    async fn open(&self, set: ReplicaSet, copied: u64) -> Result<Arc<dyn QuorumJournal>, Error> {
+        let writer = Writer { replicas: self.replicas(&set), write_quorum: set.write_quorum() };
+        let servers = set.servers.iter().copied().map(ServerId).collect();
+        // All replicas must exist, so that a server which lacks one is known to have lost it.
+        writer.execute(JournalOp::Open { servers, copied }, set.servers.len()).await?;
+        Ok(Arc::new(writer))
+    }
+
+    async fn seal(&self, set: &ReplicaSet) -> Result<Vec<Batch>, Error> {
+        let core = &self.core;
+        let needed =
+            if bug::is_enabled(Bug::RecoverFromOneReplica) { 1 } else { set.read_quorum() };
+        let (deadline, mut unread) = (core.deadline(), set.servers.clone());
+        let (mut intact, mut batches) = (0, BTreeMap::new());
+        for round in 0.. {
+            let select = |mut all: Vec<ServerInfo>| {
+                all.retain(|info| info.address.is_some() && unread.contains(&info.server.0));
+                all
+            };
+            let listed = self.select_servers(select).await?;
+            // A server that the map does not list was removed.
+            unread = listed.iter().map(|info| info.server.0).collect();
+            let running = listed.iter().filter(|info| info.state != ServerState::Down);
+            let servers = running.map(|info| info.server.0).collect();
+            let mut replicas = self.replicas(&ReplicaSet { servers, ..set.clone() });
+            if bug::is_enabled(Bug::RecoverFromOneReplica) {
+                replicas.truncate(1);
+            }
+            for (replica, sealed) in
+                replicas.iter().zip(join_all(replicas.iter().map(seal_replica)).await)
+            {
+                match sealed {
+                    Sealed::Intact(found) => {
+                        intact += 1;
+                        batches.extend(found.into_iter().map(|batch| (batch.at, batch)));
+                    }
+                    Sealed::Lost => {}
+                    Sealed::Unanswered => continue,
+                }
+                unread.retain(|server| *server != replica.server.0);
+            }
+            if intact >= needed || unread.is_empty() {
+                break;
+            }
+            if core.world.clock.now() >= deadline {
+                let server = unread.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+                tracing::warn!(
+                    session = set.session,
+                    servers = server,
+                    "recovery needs another replica of the journal; start one of these block \
+                     servers, or remove those that are lost with `plumeria server remove`"
+                );
+                return Err(Error::Stalled { server });
+            }
+            core.backoff(round).await;
+        }
+        if intact < needed {
+            tracing::error!(
+                session = set.session,
+                intact,
+                needed,
+                "too many replicas of a journal are lost; its last commits may be missing"
+            );
+        }
+        Ok(batches.into_values().collect())
+    }
+
+    fn remove(&self, set: &ReplicaSet) {
+        for replica in self.replicas(set) {
+            let world = self.core.world.clone();
+            self.core.world.spawn("remove a journal replica", async move {
+                for _ in 0..REMOVE_ATTEMPTS {
+                    let result = replica.call(JournalOp::Remove).await;
+                    if matches!(result, Ok(_) | Err(Refusal::Invalid(_))) {
+                        return;
+                    }
+                    world.clock.sleep(REMOVE_INTERVAL).await;
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The encoding of extended requests and their replies: a protobuf message as the body.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::codec::{self, Malformed};
+use crate::{
+    disk::Fence,
+    ids::{BlockId, ChainVersion, Group, ServerId, Volume},
+    pb::{
+        self, extended_answer::What as ReplyBody, extended_ask::What as RequestBody,
+        journal_record::What as JournalBody,
+    },
+    protocol::extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp, MAX_CHUNKS},
+    quorum::{Batch, MAX_BATCH_BYTES, MAX_REPLICAS},
+};
+
+/// The kind of every extended request.
+pub(crate) const REQUEST: u16 = 11;
+/// The kind of every reply but [`ExtendedReply::Basic`].
+pub(crate) const REPLY: u16 = 108;
+
+pub(crate) fn encode_request(request: ExtendedRequest) -> Bytes {
+    let body = match request {
+        ExtendedRequest::Digests { group, chain } => {
+            RequestBody::Digests(pb::GroupVersion { group: group.0, version: chain.0 })
+        }
+        ExtendedRequest::ListChunks { group, chain, hashes, after } => {
+            let after = after.into_iter().flat_map(|id| [id.volume.0, id.block]).collect();
+            RequestBody::ListChunks(pb::ListChunks {
+                group: group.0,
+                version: chain.0,
+                hashes,
+                after,
+            })
+        }
+        ExtendedRequest::Ping => RequestBody::Ping(true),
+        ExtendedRequest::Journal(id, op) => RequestBody::Journal(journal_record(id, op)),
+    };
+    pb::ExtendedAsk { what: Some(body) }.encode_to_vec().into()
+}
+
+pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> {
+    Ok(match pb::ExtendedAsk::decode(body).ok().and_then(|ask| ask.what).ok_or(Malformed)? {
+        RequestBody::Digests(x) => {
+            ExtendedRequest::Digests { group: Group(x.group), chain: ChainVersion(x.version) }
+        }
+        RequestBody::ListChunks(x) if x.hashes.len() <= MAX_CHUNKS => {
+            let after = match x.after[..] {
+                [] => None,
+                [volume, block] => Some(BlockId { volume: Volume(volume), block }),
+                _ => return Err(Malformed),
+            };
+            let (group, chain) = (Group(x.group), ChainVersion(x.version));
+            ExtendedRequest::ListChunks { group, chain, hashes: x.hashes, after }
+        }
+        RequestBody::ListChunks(_) => return Err(Malformed),
+        RequestBody::Ping(_) => ExtendedRequest::Ping,
+        RequestBody::Journal(x) => {
+            let (id, op) = from_journal_record(x)?;
+            ExtendedRequest::Journal(id, op)
+        }
+    })
+}
+
+/// Encodes a reply as kind, header and body.
+pub(crate) fn encode_reply(reply: ExtendedReply) -> (u16, Bytes, Bytes) {
+    let body = match reply {
+        ExtendedReply::Basic(reply) => return codec::encode_reply(&reply),
+        ExtendedReply::Digests(digests) => {
+            let (hashes, digests) = digests.into_iter().unzip();
+            ReplyBody::Digests(pb::Digests { hashes, digests })
+        }
+        ExtendedReply::Latency(latency) => {
+            ReplyBody::LatencyMicros(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX))
+        }
+        ExtendedReply::Batches { batches, more, copied } => {
+            let batches = batches.into_iter().map(batch).collect();
+            ReplyBody::Batches(pb::JournalBatches { batches, more, copied })
+        }
+        ExtendedReply::UnknownJournal => ReplyBody::UnknownJournal(true),
+    };
+    (REPLY, Bytes::new(), pb::ExtendedAnswer { what: Some(body) }.encode_to_vec().into())
+}
+
+pub(crate) fn decode_reply(
+    kind: u16,
+    header: &[u8],
+    body: Bytes,
+) -> Result<ExtendedReply, Malformed> {
+    if kind != REPLY {
+        return codec::decode_reply(kind, header, body).map(ExtendedReply::Basic);
+    }
+    Ok(match pb::ExtendedAnswer::decode(body).ok().and_then(|it| it.what).ok_or(Malformed)? {
+        ReplyBody::Digests(x) => {
+            if x.hashes.len() != x.digests.len() || !x.hashes.is_sorted_by(|a, b| a < b) {
+                return Err(Malformed);
+            }
+            ExtendedReply::Digests(x.hashes.into_iter().zip(x.digests).collect())
+        }
+        ReplyBody::LatencyMicros(micros) => ExtendedReply::Latency(Duration::from_micros(micros)),
+        ReplyBody::Batches(x) => {
+            let batches = x.batches.into_iter().map(from_batch).collect::<Result<_, _>>()?;
+            ExtendedReply::Batches { batches, more: x.more, copied: x.copied }
+        }
+        ReplyBody::UnknownJournal(_) => ExtendedReply::UnknownJournal,
+    })
+}
+
+pub(crate) fn journal_record(id: JournalId, op: JournalOp) -> pb::JournalRecord {
+    let body = match op {
+        JournalOp::Open { servers, copied } => {
+            let servers = servers.iter().map(|server| server.0).collect();
+            JournalBody::Open(pb::JournalOpen { servers, copied })
+        }
+        JournalOp::Append { batch: new, copied } => {
+            JournalBody::Append(pb::JournalAppend { batch: Some(batch(new)), copied })
+        }
+        JournalOp::Release { copied } => JournalBody::Release(copied),
+        JournalOp::Read { from, by } => JournalBody::Read(pb::JournalRead { from, by: by.0 }),
+        JournalOp::Seal { from } => JournalBody::Seal(from),
+        JournalOp::Remove => JournalBody::Remove(true),
+    };
+    let (volume, session, epoch) = (id.volume.0, id.session.0, id.epoch);
+    pb::JournalRecord { volume, session, epoch, what: Some(body) }
+}
+
+pub(crate) fn from_journal_record(
+    x: pb::JournalRecord,
+) -> Result<(JournalId, JournalOp), Malformed> {
+    let op = match x.what.ok_or(Malformed)? {
+        JournalBody::Open(x) if x.servers.len() <= MAX_REPLICAS => JournalOp::Open {
+            servers: x.servers.into_iter().map(ServerId).collect(),
+            copied: x.copied,
+        },
+        JournalBody::Open(_) => return Err(Malformed),
+        JournalBody::Append(x) => {
+            JournalOp::Append { batch: from_batch(x.batch.ok_or(Malformed)?)?, copied: x.copied }
+        }
+        JournalBody::Release(copied) => JournalOp::Release { copied },
+        JournalBody::Read(x) => JournalOp::Read { from: x.from, by: ServerId(x.by) },
+        JournalBody::Seal(from) => JournalOp::Seal { from },
+        JournalBody::Remove(_) => JournalOp::Remove,
+    };
+    Ok((JournalId { volume: Volume(x.volume), session: Fence(x.session), epoch: x.epoch }, op))
+}
+
+fn batch(Batch { at, bytes }: Batch) -> pb::JournalBatch {
+    pb::JournalBatch { at, bytes }
+}
+
+fn from_batch(pb::JournalBatch { at, bytes }: pb::JournalBatch) -> Result<Batch, Malformed> {
+    let is_valid = (1..=MAX_BATCH_BYTES).contains(&bytes.len())
+        && at.checked_add(bytes.len() as u64).is_some();
+    is_valid.then_some(Batch { at, bytes }).ok_or(Malformed)
+}

@@ -1,0 +1,51 @@
+//! Tests of the files of journal replicas.
+
+use parking_lot::Mutex;
+use world::World;
+
+use super::{segments::Segments, table::Table};
+use crate::{
+    disk::Fence,
+    ids::Volume,
+    protocol::extended::{ExtendedReply, JournalId, JournalOp},
+    quorum::Batch,
+};
+
+const BYTES: u64 = 512;
+
+fn id(session: u64) -> JournalId {
+    JournalId { volume: Volume(1), session: Fence(session), epoch: 1 }
+}
+
+fn batch(number: u64) -> Batch {
+    Batch { at: number * BYTES, bytes: vec![number as u8; BYTES as usize].into() }
+}
+
+#[tokio::test]
+async fn reused_segments_keep_the_needed_batches() {
+    let (world, directory) = (World::real(), tempfile::tempdir().unwrap());
+    let load = || Segments::load(&world, directory.path().join("journals"), 16 << 10).unwrap();
+    let (mut segments, table) = load();
+    let table = Mutex::new(table);
+    let mut execute = |session, op| {
+        table.lock().execute(id(session), op);
+        segments.commit(&table).unwrap();
+    };
+    for session in 1..=3 {
+        execute(session, JournalOp::Open { servers: Vec::new(), copied: 0 });
+        execute(session, JournalOp::Append { batch: batch(0), copied: 0 });
+    }
+    execute(3, JournalOp::Remove);
+    for number in 1..60 {
+        execute(
+            2,
+            JournalOp::Append { batch: batch(number), copied: number.saturating_sub(5) * BYTES },
+        );
+        let stored = |table: &Table| [1, 2, 3].map(|session| table.read(id(session), 0, None));
+        assert_eq!(stored(&load().1), stored(&table.lock()), "after batch {number}");
+    }
+    let idle = ExtendedReply::Batches { batches: vec![batch(0)], more: false, copied: 0 };
+    assert_eq!(load().1.read(id(1), 0, None), idle);
+    assert_eq!(load().1.read(id(3), 0, None), ExtendedReply::UnknownJournal);
+    assert!(world.disk.list(&directory.path().join("journals")).unwrap().len() <= 5);
+}

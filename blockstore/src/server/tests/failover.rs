@@ -1,0 +1,151 @@
+//! Quorum journals, handovers, and the cost of resyncs and fences, on three servers with real engines.
+#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use world::Time;
+
+use super::harness::{Cluster, SESSION, VOLUME, pattern};
+use crate::{
+    disk::{BLOCK, CHUNK, Durability, Fence, Offset, PAGE, VirtualDisk},
+    error::Error,
+    ids::ServerId,
+    map::ServerState,
+    protocol::{
+        extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp},
+        message::Service,
+    },
+    quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
+};
+
+struct Fixture {
+    cluster: Cluster,
+    store: Arc<dyn JournalStore>,
+    set: ReplicaSet,
+    journal: Arc<dyn QuorumJournal>,
+    _handles: (Arc<dyn VirtualDisk>, tempfile::TempDir),
+}
+
+async fn with_journal() -> Fixture {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_on(Some(directory.path().to_owned())).await;
+    let client = cluster.client().await;
+    let store = client.journal_store().unwrap();
+    let servers = store.choose_servers(0, Quorum::Majority).await.unwrap();
+    let set = ReplicaSet { session: SESSION, epoch: 1, servers };
+    let journal = store.open(set.clone(), 0).await.unwrap();
+    Fixture { cluster, store, set, journal, _handles: (client, directory) }
+}
+
+fn batch(number: u8) -> Batch {
+    Batch { at: u64::from(number) * PAGE, bytes: pattern(PAGE, number).into() }
+}
+
+async fn eventually(condition: impl AsyncFn() -> bool) {
+    let poll = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), poll).await.unwrap();
+}
+
+async fn down_servers(cluster: &Cluster) -> Vec<u64> {
+    let servers = cluster.map.servers(Time::NEVER).await.unwrap();
+    servers.iter().filter(|it| it.state == ServerState::Down).map(|it| it.server.0).collect()
+}
+
+#[tokio::test]
+async fn commit_needs_a_majority() {
+    let mut it = with_journal().await;
+    it.cluster.crash(1);
+    it.journal.append(batch(0), 0).await.unwrap();
+    it.cluster.crash(2);
+    assert!(matches!(it.journal.append(batch(1), 0).await, Err(Error::Stalled { .. })));
+}
+
+#[tokio::test]
+async fn seal_needs_a_read_quorum() {
+    let mut it = with_journal().await;
+    it.cluster.crash(1);
+    it.journal.append(batch(0), 0).await.unwrap();
+    it.cluster.restart(1).await;
+    it.cluster.crash(2);
+    it.cluster.restart(2).await;
+    it.cluster.crash(3);
+    it.cluster.map.fence(Fence(SESSION), Time::NEVER).await.unwrap();
+    assert_eq!(it.store.seal(&it.set).await.unwrap(), [batch(0)]);
+}
+
+#[tokio::test]
+async fn sealed_journal_accepts_no_batch() {
+    let it = with_journal().await;
+    it.cluster.map.fence(Fence(SESSION), Time::NEVER).await.unwrap();
+    assert_eq!(it.store.seal(&it.set).await.unwrap(), []);
+    assert_eq!(it.journal.append(batch(0), 0).await, Err(Error::Fenced(SESSION)));
+}
+
+#[tokio::test]
+async fn replica_fills_its_gap_from_the_others() {
+    let mut it = with_journal().await;
+    it.cluster.crash(1);
+    it.journal.append(batch(0), 0).await.unwrap();
+    it.cluster.restart(1).await;
+    it.cluster.serving().await;
+    it.journal.append(batch(1), 0).await.unwrap();
+    let id = JournalId { volume: VOLUME, session: Fence(SESSION), epoch: 1 };
+    let read = ExtendedRequest::Journal(id, JournalOp::Read { from: 0, by: ServerId(2) });
+    let whole =
+        ExtendedReply::Batches { batches: vec![batch(0), batch(1)], more: false, copied: 0 };
+    let server = it.cluster.server(1);
+    eventually(async || server.call_extended(read.clone(), Time::NEVER).await == Ok(whole.clone()))
+        .await;
+}
+
+#[tokio::test]
+async fn only_a_lone_server_hands_over_its_chains() {
+    let timeout = Duration::from_secs(5);
+    let cluster = Cluster::start().await;
+    let together = join_all((1..=3).map(|server| cluster.server(server).hand_over(timeout))).await;
+    assert_eq!(together, [false; 3]);
+
+    let cluster = Cluster::start().await;
+    assert!(cluster.server(2).hand_over(timeout).await);
+    assert_eq!(down_servers(&cluster).await, [2]);
+    assert!(!cluster.server(2).has_lease());
+    assert!(!cluster.server(3).hand_over(timeout).await, "one copy would be left");
+}
+
+#[tokio::test]
+async fn resync_lists_only_the_chunks_that_changed() {
+    let mut it = with_journal().await;
+    let client = it.cluster.client().await;
+    let write = async |chunk: u64, block: u64| {
+        let at = Offset(chunk * CHUNK + block * BLOCK);
+        client.write(at, vec![pattern(PAGE, 1).into()], Durability::Later).await.unwrap();
+    };
+    join_all((0..400).map(|number| write(number / 4, number % 4))).await;
+    client.discard(Offset(CHUNK), CHUNK).await.unwrap();
+    client.flush().await.unwrap();
+    assert!(it.cluster.server(1).hand_over(Duration::from_secs(5)).await);
+    it.cluster.stop(1).await;
+    write(7, 9).await;
+    it.cluster.restart(1).await;
+    it.cluster.serving().await;
+    let copied = it.cluster.server(1).read_stored(VOLUME, 7 * CHUNK + 9 * BLOCK, PAGE as u32);
+    assert_eq!(copied.unwrap().body, pattern(PAGE, 1));
+    let listed: u64 =
+        (1..=3).map(|id| it.cluster.server(id).core.metrics.listed_blocks.get()).sum();
+    assert!((1..50).contains(&listed), "{listed} blocks were listed");
+}
+
+#[tokio::test]
+async fn fence_flushes_the_writes_of_its_session() {
+    let cluster = Cluster::start().await;
+    cluster.write(1, 0, &pattern(PAGE, 1), false).await;
+    let dirty = || (1..=3).map(|server| cluster.server(server).status().dirty_bytes).sum::<u64>();
+    assert!(dirty() > 0);
+    assert_eq!(cluster.map.fence_and_flush(Fence(SESSION), Time::NEVER).await, Ok(true));
+    assert_eq!(dirty(), 0);
+}
