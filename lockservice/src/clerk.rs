@@ -197,13 +197,23 @@ impl Clerk {
         config: Config,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
     ) -> Result<Arc<Self>, Error> {
-        let client = Client {
-            owner: config.owner,
-            host: config.host,
-            kind: config.kind,
-            able: false,
-            nonce: world.rng().next_u64(),
-        };
+        Self::open_restricted(world, service, (config, false), renewal_service).await
+    }
+
+    /// Like [`Clerk::open_with_renewal_service`]. If `is_restricted`, no client of version 4 recovers
+    /// the session. That needs all coordinators to run version 5.
+    ///
+    /// # Errors
+    /// See [`Clerk::open`].
+    pub async fn open_restricted(
+        world: World,
+        service: Arc<dyn Service>,
+        (config, is_restricted): (Config, bool),
+        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
+    ) -> Result<Arc<Self>, Error> {
+        let nonce = crate::protocol::recovery_class::nonce(world.rng().next_u64(), is_restricted);
+        let (owner, host, kind) = (config.owner, config.host, config.kind);
+        let client = Client { owner, host, kind, able: false, nonce };
         let acquire_timeout = config.patience.unwrap_or(Duration::from_secs(30));
         let deadline = world.clock.now() + acquire_timeout;
         loop {

@@ -19,6 +19,7 @@ pub(crate) mod name;
 pub(crate) mod namespace;
 pub(crate) mod path;
 pub(crate) mod proto;
+pub(crate) mod recovery_class;
 pub mod relay;
 pub mod remote;
 pub(crate) mod router;

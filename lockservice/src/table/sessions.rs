@@ -4,6 +4,8 @@
 //! too, the work is reassigned only after the recoverer itself has been recovered, because until
 //! then it may still be writing.
 
+use std::collections::BTreeMap;
+
 use wire::rights::{self, SessionOwner};
 
 use super::{Session, State, Table};
@@ -158,22 +160,31 @@ impl Table {
             })
             .map(|(&session, _)| session)
             .collect();
+        let mut load = BTreeMap::<SessionId, usize>::new();
+        for row in self.sessions.values().take_while(|_| !unassigned.is_empty()) {
+            if let State::Dead { recoverer: Some(by) } = row.state {
+                *load.entry(by).or_default() += 1;
+            }
+        }
         for dead in unassigned {
+            let dead_client = &self.sessions[&dead].client;
             let namespace = self.namespace_of(dead);
             let recoverer = self
                 .sessions
                 .iter()
                 .filter(|(_, row)| row.state == State::Live && row.client.able)
+                .filter(|(_, row)| row.client.can_recover(dead_client))
                 .filter(|(_, row)| {
                     Some(row.client.namespace()) == namespace
                         || bug::is_enabled(Bug::RecovererOfOtherVolume)
                 })
                 .map(|(&able, _)| able)
-                .min_by_key(|able| (self.recovering(*able).count(), *able));
+                .min_by_key(|able| (load.get(able), *able));
             if let Some(row) = self.sessions.get_mut(&dead) {
                 row.state = State::Dead { recoverer };
             }
             if let Some(by) = recoverer {
+                *load.entry(by).or_default() += 1;
                 let held = self.pieces.held_by(dead);
                 self.notify(by, || Event::Recover { dead, held });
             }
@@ -192,5 +203,37 @@ impl Table {
         self.recovering(by)
             .map(|dead| Event::Recover { dead, held: self.pieces.held_by(dead) })
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::{
+        message::{Command, Kind},
+        recovery_class::nonce,
+    };
+
+    #[test]
+    fn version_4_does_not_recover_a_restricted_session() {
+        let mut table = Table::new();
+        let open = |table: &mut Table, nonce| {
+            let (owner, host) = (String::new(), String::new());
+            let client = Client { owner, host, kind: Kind::Tool, able: true, nonce };
+            let reply = table.handle(Command::Open { client, replace: false });
+            let Reply::Opened(session) = reply else { panic!("{reply:?}") };
+            session
+        };
+        let recoveries = |table: &Table, by| -> Vec<_> {
+            let dead =
+                |event| if let Event::Recover { dead, .. } = event { Some(dead) } else { None };
+            table.recoveries_of(by).into_iter().filter_map(dead).collect()
+        };
+        let [old, restricted, plain] =
+            [7, nonce(0, true), nonce(0, false)].map(|it| open(&mut table, it));
+        table.mark_dead(plain);
+        table.mark_dead(restricted);
+        let new = open(&mut table, nonce(u64::MAX, false));
+        assert_eq!([recoveries(&table, old), recoveries(&table, new)], [[plain], [restricted]]);
     }
 }
