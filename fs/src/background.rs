@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use crate::{
     disk::MAX_CONCURRENT_WRITES,
     fs::Fs,
-    journal::{CHECKPOINT_THRESHOLD, Journal, Trim},
+    journal::{CHECKPOINT_THRESHOLD, Trim},
     layout::geometry::InodeNo,
     state::{State, journal::CheckpointTick},
     sync::Signals,
@@ -24,6 +24,8 @@ const TICK: Duration = Duration::from_secs(1);
 const MAX_LEDGER_TICKS: u64 = 3;
 /// How often a mount looks for orphans that dead mounts left in its inode segment.
 const ORPHAN_SCAN_INTERVAL: Duration = Duration::from_secs(60);
+/// The mounts in this many journal slots also look in the segments that no mount holds.
+const SWEEPING_SLOTS: u32 = 2;
 /// How long orphans accumulate before they are freed together.
 const RECLAIM_DELAY: Duration = Duration::from_millis(200);
 /// The most files in one background write-back job, and the bytes after which it takes no more.
@@ -45,6 +47,9 @@ impl Fs {
         self.spawn_loop("reclaim", |s| &s.reclaim, TICK, reclaim_task);
         self.spawn_loop("orphan scan", |s| &s.never, ORPHAN_SCAN_INTERVAL, orphan_scan_task);
         self.spawn_loop("write-back retry", |s| &s.never, retry_interval, retry_write_back_task);
+        if self.quorum.get().is_some() {
+            self.spawn_loop("journal replicas", |s| &s.journal_replicas, TICK, replicas_task);
+        }
     }
 
     /// Spawns a task that runs `work` whenever `signal` is sent or `interval` has passed. The
@@ -133,6 +138,13 @@ async fn commit_task(fs: Arc<Fs>, _signalled: bool) {
     }
 }
 
+async fn replicas_task(fs: Arc<Fs>, _signalled: bool) {
+    let (Some(journal), Some(quorum)) = (fs.journal.get(), fs.quorum.get()) else { return };
+    if let Err(error) = journal.maintain_replicas(*quorum).await {
+        tracing::debug!(%error, "cannot update the journal's replicas; will retry");
+    }
+}
+
 /// Periodic work that must not wait behind a busy write-back.
 async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     {
@@ -194,13 +206,17 @@ async fn retry_write_back_task(fs: Arc<Fs>, _signalled: bool) {
 }
 
 async fn orphan_scan_task(fs: Arc<Fs>, _signalled: bool) {
-    if let Err(error) = fs.adopt_orphans().await {
+    let mut result = fs.adopt_orphans().await;
+    if fs.journal.get().is_some_and(|journal| journal.slot() < SWEEPING_SLOTS) {
+        result = result.and(fs.sweep_orphans(&mut *fs.mutexes.orphan_sweep.lock().await).await);
+    }
+    if let Err(error) = result {
         tracing::warn!(%error, "scan for orphans of other mounts failed; will retry");
     }
 }
 
 async fn checkpoint_task(fs: Arc<Fs>, signalled: bool) {
-    let used = fs.journal.get().map_or(0, Journal::used);
+    let used = fs.journal.get().map_or(0, |journal| journal.used());
     let mut max_age = fs.config.data_push_after.as_secs().max(1);
     if fs.state.lock().journal.ledger_needs_checkpoint() {
         max_age = max_age.min(MAX_LEDGER_TICKS);

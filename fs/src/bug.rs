@@ -42,6 +42,11 @@ world::seeded_bugs! {
             "a dead session is not fenced before its journal is replayed",
             Test("session_without_journal_is_fenced")
         ),
+        RecoverUnsealed(
+            "recover-unsealed",
+            "recovery ignores the records that only the journal's replicas have",
+            Simulation
+        ),
         SkipMark(
             "skip-mark",
             "recovery does not mark segments whose free extents may hold data",

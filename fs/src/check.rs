@@ -29,14 +29,14 @@ use crate::{
     journal::recover::scan,
     layout::{
         geometry::{
-            Extent, InodeNo, JOURNAL_SLOTS, LOCK_NEW_INODE_SEGMENT, LOCK_NEW_SPACE_SEGMENT,
-            journal_start,
+            Extent, InodeNo, LOCK_NEW_INODE_SEGMENT, LOCK_NEW_SPACE_SEGMENT, journal_start,
         },
         hash::HashKey,
         inode::FileType,
         journal_header::JournalHeader,
     },
     mkfs::superblock,
+    slots,
 };
 
 /// Maximum number of disk reads in flight.
@@ -279,7 +279,7 @@ impl Check<'_> {
 
     async fn check_journals(&mut self) -> Result<(), Error> {
         let disk = &self.disk;
-        let findings: Vec<Option<Finding>> = stream::iter(0..JOURNAL_SLOTS)
+        let findings: Vec<Option<Finding>> = stream::iter(0..slots::count(&**disk).await?)
             .map(|slot| check_journal(disk, slot))
             .buffered(MAX_CONCURRENT_READS)
             .try_collect()

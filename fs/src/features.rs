@@ -20,7 +20,7 @@ use crate::{
     fs::Fs,
     layout::{
         features::{Features, LOCK_KNOWS_FEATURES, LOCK_SUPERBLOCK},
-        geometry::SUPERBLOCK,
+        geometry::{MAX_JOURNAL_SLOTS, SUPERBLOCK},
         superblock::{self, FORMAT, FORMAT_WITH_FEATURES},
     },
     txn::{Stop, Tx},
@@ -140,6 +140,37 @@ impl Fs {
         let deadline = self.new_deadline();
         let result = async { receiver.await.unwrap_or(Err(Error::Closed)) };
         self.with_deadline(deadline, "the superblock update", result).await
+    }
+
+    /// Doubles the journal slots if the volume still has `seen` of them. Returns the new number.
+    pub(crate) async fn add_journal_slots(&self, seen: u32) -> Result<u32, Error> {
+        self.check_features(true).await?;
+        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let (sender, receiver) = oneshot::channel();
+        // A task of its own, as in `enable_features`.
+        self.world.spawn("add journal slots", async move {
+            let _ = sender.send(fs.add_slots_under_lock(seen).await);
+        });
+        receiver.await.unwrap_or(Err(Error::Closed))
+    }
+
+    async fn add_slots_under_lock(&self, seen: u32) -> Result<u32, Error> {
+        self.enable_under_locks(Features::MANY_MOUNTS).await?;
+        let _guard = self.mutexes.superblock.lock().await;
+        let span = Span::one(LOCK_SUPERBLOCK);
+        let pin = self.locks.acquire(span, span, Mode::Exclusive).await?;
+        let mut page = self.disk.read(SUPERBLOCK, PAGE).await?.to_vec();
+        let mut slots = superblock::Superblock::decode(&page)?.map_or(seen, |it| it.log_slots);
+        if slots == seen {
+            slots = (seen * 2).min(MAX_JOURNAL_SLOTS);
+            let features = superblock::features(&page)?;
+            superblock::set_journal_slots(&mut page, slots);
+            self.write_superblock(&page, FORMAT_WITH_FEATURES, features).await?;
+            tracing::info!(slots, "added journal slots to the volume");
+        }
+        drop(pin);
+        self.locks.give_up(span).await?;
+        Ok(slots)
     }
 
     async fn enable_under_locks(&self, wanted: Features) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{SpaceRequest, VirtualDisk};
+use blockstore::{SpaceRequest, VirtualDisk, quorum::Quorum};
 use lockservice::{Locks, Mode, Span};
 use metrics::{Histogram, waits::Cause};
 use parking_lot::{Mutex, RwLock};
@@ -21,8 +21,11 @@ use crate::{
     error::Error,
     journal::{Journal, Trim},
     kernel::KernelCache,
-    layout::{features::Features, geometry::journal_lock},
-    mkfs,
+    layout::{
+        features::{Features, LOCK_KNOWS_FEATURES},
+        geometry::{JOURNAL_SLOTS, MAX_JOURNAL_SLOTS, journal_lock},
+    },
+    mkfs, slots,
     state::State,
     sync::{Mutexes, Signals},
 };
@@ -54,7 +57,9 @@ pub struct Fs {
     /// The volume's features as of the last read of the superblock.
     pub(crate) features: Mutex<Features>,
     /// Unset while the mount is read-only.
-    pub(crate) journal: OnceLock<Journal>,
+    pub(crate) journal: OnceLock<Arc<Journal>>,
+    /// Unset if the journal commits only through its chain.
+    pub(crate) quorum: OnceLock<Quorum>,
     /// Whether reads update access times.
     pub(crate) updates_atime: AtomicBool,
     /// Whether a mount that started read-only may claim a journal at its first change.
@@ -97,6 +102,7 @@ impl Fs {
             weak_self: Weak::clone(weak_self),
             features: Mutex::default(),
             journal: OnceLock::new(),
+            quorum: OnceLock::new(),
             updates_atime: AtomicBool::new(true),
             may_upgrade: AtomicBool::new(false),
             is_snapshot: AtomicBool::new(false),
@@ -124,33 +130,46 @@ impl Fs {
         Ok(())
     }
 
-    /// Checks that the features allow writing, and starts a journal in the first free slot.
+    /// Checks that the features allow writing, and starts a journal in a free slot. The volume was
+    /// last seen to have `slots` of them.
     pub(crate) async fn claim_journal(&self, slots: u32) -> Result<(), Error> {
-        for slot in 0..slots {
-            let span = Span::one(journal_lock(slot));
-            if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
-                // The features are read under the slot's lock, because the slot's previous holder
-                // may have enabled quotas and left a ledger.
-                if let Err(error) = self.check_features(true).await {
-                    self.locks.give_up(span).await?;
-                    return Err(error);
-                }
-                // After the features, because a session without their locks counts as version 4.
-                self.acquire_barrier().await?;
-                if self.journal.get().is_none() {
-                    self.load_ledger(slot).await?;
-                }
-                let disk = Arc::clone(&self.disk);
-                let journal = Journal::start(disk, self.locks.session(), slot).await?;
-                // If the caller starts the file system twice, the first journal stays in use.
-                let _ = self.journal.set(journal);
-                return Ok(());
-            }
+        let slot = self.lock_free_slot(slots).await?;
+        // The features are read under the slot's lock, because the slot's previous holder may have
+        // enabled quotas and left a ledger.
+        if let Err(error) = self.check_features(true).await {
+            self.locks.give_up(Span::one(journal_lock(slot))).await?;
+            return Err(error);
         }
-        Err(Error::Format(format!(
-            "all {slots} journal slots are in use: unmount another client first, or wait for the \
-             end of `plumeria fsck --repair`"
-        )))
+        // After the features, because a session without their locks counts as version 4.
+        self.acquire_barrier().await?;
+        if self.journal.get().is_none() {
+            self.load_ledger(slot).await?;
+        }
+        let journal = Journal::start(Arc::clone(&self.disk), self.locks.session(), slot).await?;
+        // If the caller starts the file system twice, the first journal stays in use.
+        let _ = self.journal.set(Arc::new(journal));
+        self.signals.journal_replicas.notify_one();
+        Ok(())
+    }
+
+    /// Locks a free slot, and adds slots to the volume if it has none.
+    async fn lock_free_slot(&self, mut count: u32) -> Result<u32, Error> {
+        loop {
+            if let Some(slot) = slots::try_lock(&self.world, &*self.locks, count).await? {
+                return Ok(slot);
+            }
+            // A repair holds this lock exclusively, and all slots.
+            let connection = Span::one(LOCK_KNOWS_FEATURES);
+            if !(JOURNAL_SLOTS..MAX_JOURNAL_SLOTS).contains(&count)
+                || self.locks.try_acquire(connection, Mode::Shared).await?.is_none()
+            {
+                return Err(Error::Format(format!(
+                    "all {count} journal slots are in use: unmount another client first, or wait \
+                     for the end of `plumeria fsck --repair`"
+                )));
+            }
+            count = self.add_journal_slots(count).await?;
+        }
     }
 
     /// Sets the kernel caches to invalidate when a lock is revoked.
@@ -162,6 +181,13 @@ impl Fs {
     /// mounts, and they of it. Call this before the file system is registered with the clerk.
     pub fn disable_loans(&self) {
         self.uses_loans.store(false, Ordering::Relaxed);
+    }
+
+    /// Makes syncs commit on a [quorum](blockstore::quorum) of block servers, so that they continue
+    /// while one is down. Call this before [`Fs::start`], and only if no client of version 4 can
+    /// recover the session.
+    pub fn use_journal_quorum(&self, quorum: Quorum) {
+        self.quorum.get_or_init(|| quorum);
     }
 
     pub(crate) fn uses_loans(&self) -> bool {
@@ -222,7 +248,14 @@ impl Fs {
         self.wait_until(|state| !state.reclaim.has_running_batch()).await?;
         self.state.lock().update_deleted_usage();
         self.sync().await?;
-        self.checkpoint(Trim::Now).await
+        self.checkpoint(Trim::Now).await?;
+        if let Some(journal) = self.journal.get()
+            && let Err(error) = journal.close_replicas().await
+        {
+            // The journal is empty, so its replicas only take space.
+            tracing::debug!(%error, "cannot delete the journal's replicas");
+        }
+        Ok(())
     }
 
     /// Makes every call fail with `error` from now on, and drops the caches of the mount and the

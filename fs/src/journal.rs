@@ -10,6 +10,7 @@ mod commit;
 mod inline;
 pub(crate) mod recover;
 pub(crate) mod ring;
+pub(crate) mod seal;
 
 pub use self::ring::{AppendError, Journal, Purpose, RING_BYTES};
 

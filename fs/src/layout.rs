@@ -9,7 +9,7 @@
 //!
 //! A mount that needs an allocation segment takes the *lowest* free one, which keeps a scan of the
 //! whole volume cheap: the number of blank segments between two used ones is at most the maximum
-//! number of mounts ([`geometry::JOURNAL_SLOTS`]).
+//! number of mounts ([`geometry::MAX_JOURNAL_SLOTS`]).
 
 pub mod bitmap;
 pub mod bytes;

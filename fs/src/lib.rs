@@ -58,6 +58,8 @@ pub mod quota;
 mod remount;
 pub mod repair;
 pub mod salvage;
+mod search;
+mod slots;
 mod space;
 mod span;
 mod state;

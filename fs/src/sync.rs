@@ -11,7 +11,7 @@
 //! 3. `space_segment`
 //! 4. `checkpoint`
 //! 5. `commit`: a commit releases it before it waits for a checkpoint or for write-back.
-//! 6. The two mutexes inside [`crate::journal::Journal`], which are never held together.
+//! 6. The two mutexes inside [`crate::journal::Journal`], `trim_mutex` first.
 //!
 //! The holders of `space_grant`, `superblock`, `journal_slot`, `barrier` and `inode_counts` wait only
 //! for the disk and the lock service.
@@ -22,7 +22,7 @@
 
 use tokio::sync::{Mutex, Notify};
 
-use crate::space::census::InodeCounts;
+use crate::space::census::{InodeCounts, Walk};
 
 /// Mutexes that allow one instance of each multi-step task at a time.
 #[derive(Default)]
@@ -48,6 +48,8 @@ pub(crate) struct Mutexes {
     pub barrier: Mutex<()>,
     /// The last count of inodes for `statfs`. Held while the inodes are counted again.
     pub inode_counts: Mutex<InodeCounts>,
+    /// The position of the sweep for orphans. Only its task locks this.
+    pub orphan_sweep: Mutex<Walk>,
 }
 
 /// Wake-ups for the background tasks, and for the calls that wait for them.
@@ -55,6 +57,10 @@ pub(crate) struct Mutexes {
 pub(crate) struct Signals {
     /// Requests a journal commit.
     pub commit: Notify,
+    /// A sync waits for the next commit.
+    pub is_sync_waiting: std::sync::atomic::AtomicBool,
+    /// Requests a review of the journal's replicas.
+    pub journal_replicas: Notify,
     /// Requests write-back of file data.
     pub write_back: Notify,
     /// Requests a checkpoint.

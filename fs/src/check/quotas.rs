@@ -15,7 +15,7 @@ use crate::{
         Damaged,
         bitmap::Bitmap,
         features::Features,
-        geometry::{InodeNo, JOURNAL_SLOTS},
+        geometry::InodeNo,
         inode::{FileType, Inode},
         quota::{
             Charge, LEDGER_PAGES, LedgerPage, QuotaId, QuotaRecord, Usage, index_address,
@@ -23,6 +23,7 @@ use crate::{
         },
         text::TextPage,
     },
+    slots,
 };
 
 const WRONG_USAGE: &str = "the recorded usage of its quota differs from its files: \
@@ -125,9 +126,9 @@ impl Check<'_> {
 
     async fn ledger_totals(&mut self) -> Result<BTreeMap<QuotaId, Usage>, Error> {
         let mut totals: BTreeMap<QuotaId, Usage> = BTreeMap::new();
+        let slots = slots::count(&*self.disk).await?;
         for number in 0..LEDGER_PAGES {
-            let length = u64::from(JOURNAL_SLOTS) * PAGE;
-            let bytes = self.disk.read(ledger_address(number, 0), length).await?;
+            let bytes = slots::read_ledger_pages(&*self.disk, number, slots).await?;
             for (slot, block) in (0..).zip(bytes.chunks_exact(PAGE as usize)) {
                 let page = TextPage::decode(block).and_then(|page| LedgerPage::decode(&page));
                 let page = self.undamaged(ledger_address(number, slot), page);

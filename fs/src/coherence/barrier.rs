@@ -14,7 +14,7 @@ use crate::{
     disk::RETRY_INTERVAL,
     error::Error,
     fs::Fs,
-    journal::{Journal, Trim},
+    journal::Trim,
     layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE},
     state::{State, barrier::Barrier, throttle::Throttle},
 };
@@ -118,8 +118,8 @@ impl Fs {
 
     fn is_drained(&self, state: &State) -> bool {
         let is_written = writable(state).is_empty() || bug::is_enabled(Bug::SnapshotUnwritten);
-        let is_checkpointed =
-            !state.needs_checkpoint(EVERYTHING) && self.journal.get().is_none_or(Journal::is_empty);
+        let is_checkpointed = !state.needs_checkpoint(EVERYTHING)
+            && self.journal.get().is_none_or(|journal| journal.is_empty());
         is_written
             && state.is_idle(EVERYTHING)
             && state.journal.is_committed()

@@ -25,7 +25,7 @@ impl Fs {
                 self.state.lock().borrowed.on_recall(&inodes);
                 self.end_loans(&inodes).await.ok()?;
             }
-            Body::Commit(()) => self.commit_journal().await.ok()?,
+            Body::Commit(()) => self.commit_for_sync().await.ok()?,
             Body::Append(append) => {
                 return Some(self.serve_append(from, &append).await?.encode_to_vec().into());
             }

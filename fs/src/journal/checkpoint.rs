@@ -68,6 +68,9 @@ impl Fs {
             let _no_commit = self.mutexes.commit.lock().await;
             self.state.lock().journal.begin_checkpoint()
         };
+        // Blocks never get ahead of the ring, so the volume stays consistent if a quorum is lost.
+        let committed = journal.committed();
+        self.retry_journal(|| journal.commit(committed)).await?;
         // Trim even if there is nothing to write, because the last trim may have failed.
         let Some(CheckpointBatch { blocks, pages }) = batch else {
             return self.trim(journal).await;
@@ -152,7 +155,7 @@ impl Fs {
             let state = self.state.lock();
             // A failure drops the record of what is not checkpointed, which recovery must replay.
             state.status.check()?;
-            state.journal.trim_point(journal.committed())
+            state.journal.trim_point(journal.copied())
         };
         match journal.trim(tail).await {
             Ok(()) => {

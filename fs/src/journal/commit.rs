@@ -1,5 +1,10 @@
 //! Journal commit: appends all uncommitted changes as one record and makes the record durable.
 
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
 use blockstore::Offset;
 use lockservice::Mode;
 use tokio::sync::MutexGuard;
@@ -10,7 +15,7 @@ use crate::{
     fs::Fs,
     journal::{
         CHECKPOINT_THRESHOLD, Trim,
-        ring::{AppendError, Journal, Purpose},
+        ring::{AppendError, Journal, Purpose, Route},
     },
     layout::{
         geometry::InodeNo,
@@ -29,6 +34,12 @@ const MAX_INLINE_RENAMED_FILES: usize = 200;
 /// After this many rounds of writing back renamed files, renames of dirty files wait until the
 /// commit has gone through.
 const MAX_RENAME_ROUNDS: u32 = 4;
+/// Beyond this many bytes in use, the checkpoint is overdue and syncs are paced.
+const PACING_THRESHOLD: u64 = CHECKPOINT_THRESHOLD + MAX_RECORD as u64;
+/// Paced syncs would take this long to fill the rest of the journal, so that they continue while a
+/// dead server delays the checkpoint.
+const PACING_HORIZON: Duration = Duration::from_secs(4);
+const MAX_PACING_DELAY: Duration = Duration::from_millis(50);
 
 /// A record that is appended and not durable yet.
 struct Appended {
@@ -57,6 +68,15 @@ impl Fs {
     ///
     /// Returns [`Error::NoSpace`] while the disk is full. The commit is then still retried.
     pub(crate) async fn commit_journal(&self) -> Result<(), Error> {
+        self.commit_by(Route::Chain).await
+    }
+
+    /// As [`Fs::commit_journal`], for a caller that needs no checkpoint afterwards.
+    pub(crate) async fn commit_for_sync(&self) -> Result<(), Error> {
+        self.commit_by(Route::Quorum).await
+    }
+
+    async fn commit_by(&self, route: Route) -> Result<(), Error> {
         let target = {
             let state = self.state.lock();
             let target = state.journal.last_change();
@@ -65,6 +85,7 @@ impl Fs {
             }
             target
         };
+        self.signals.is_sync_waiting.fetch_or(route == Route::Quorum, Ordering::Relaxed);
         self.signals.commit.notify_one();
         let mut is_committed = false;
         self.wait_until(|state| {
@@ -83,7 +104,15 @@ impl Fs {
             self.signals.state_changed.notify_waiters();
             return Ok(());
         };
-        self.commit_with_retries(journal, end).await?;
+        let is_sync = self.signals.is_sync_waiting.swap(false, Ordering::Relaxed);
+        let bytes = end.0.saturating_sub(journal.committed().0);
+        if is_sync && journal.used() > PACING_THRESHOLD && journal.has_quorum() {
+            let free = journal.available(Purpose::Operation).saturating_sub(MAX_RECORD as u64);
+            let delay = PACING_HORIZON.mul_f64((bytes as f64 / free.max(1) as f64).min(1.0));
+            self.world.clock.sleep(delay.min(MAX_PACING_DELAY)).await;
+        }
+        self.commit_with_retries(journal, end, if is_sync { Route::Quorum } else { Route::Chain })
+            .await?;
         {
             let mut state = self.state.lock();
             state.journal.mark_committed(last_change);
@@ -169,7 +198,7 @@ impl Fs {
             self.append_when_ready(|| self.append_new_bitmaps(journal, bitmaps)).await?;
         // With nothing to append, another task has appended them, but its commit may have failed.
         let end = appended.map_or_else(|| journal.end(), |appended| appended.end);
-        self.commit_with_retries(journal, end).await?;
+        self.commit_with_retries(journal, end, Route::Chain).await?;
         drop(guard);
         Ok(())
     }
@@ -232,16 +261,37 @@ impl Fs {
     }
 
     /// Makes the journal durable up to `end`, retrying while the disk is unavailable or full.
-    async fn commit_with_retries(&self, journal: &Journal, end: Lsn) -> Result<(), Error> {
+    async fn commit_with_retries(
+        &self,
+        journal: &Arc<Journal>,
+        end: Lsn,
+        route: Route,
+    ) -> Result<(), Error> {
         let started = self.world.clock.now();
+        self.retry_journal(|| journal.commit_by(&self.world, end, route)).await?;
+        self.latencies.commits.record(self.world.clock.now().since(started));
+        self.state.lock().journal.set_disk_full(false);
+        Ok(())
+    }
+
+    /// Repeats a write of the journal while the disk is unavailable or full.
+    pub(super) async fn retry_journal<F>(&self, write: impl Fn() -> F + Send) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), Error>> + Send,
+    {
+        let mut was_full = false;
         loop {
-            match journal.commit(end).await {
+            match write().await {
                 Ok(()) => {
-                    self.latencies.commits.record(self.world.clock.now().since(started));
-                    self.state.lock().journal.set_disk_full(false);
+                    if was_full {
+                        self.state.lock().journal.set_disk_full(false);
+                    }
                     return Ok(());
                 }
-                Err(Error::Disk(blockstore::Error::NoSpace)) => self.note_disk_full(),
+                Err(Error::Disk(blockstore::Error::NoSpace)) => {
+                    was_full = true;
+                    self.note_disk_full();
+                }
                 Err(Error::Disk(blockstore::Error::Fenced(_))) => return Err(Error::Expired),
                 Err(error) if error.is_transient() => {
                     tracing::warn!(%error, "virtual disk is not responding; retrying the commit");

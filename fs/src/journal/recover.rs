@@ -1,7 +1,7 @@
 //! Recovers a dead session by replaying its journal.
 //!
 //! 1. Fence the session at the block servers.
-//! 2. Find its journal through the slot locks that it held.
+//! 2. Find its journal through the slot locks that it held, and [complete](super::seal) the ring.
 //! 3. Apply each change that was made under a grant that the session still held, and that is newer
 //!    than the block on the disk.
 //! 4. Mark its space segments, whose free extents may now hold data.
@@ -17,9 +17,10 @@ use async_trait::async_trait;
 use blockstore::{Durability, Fence, Offset, PAGE, SECTOR, VirtualDisk};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use lockservice::{Grant, Held, Mode, Name, RecoverError, Recoverer, SessionId};
+use lockservice::{Grant, Held, Mode, Name, RecoverError, Recoverer, SessionId, Span};
 use world::World;
 
+use super::seal::seal;
 use crate::{
     bug::{self, Bug},
     error::Error,
@@ -27,7 +28,7 @@ use crate::{
     layout::{
         Damaged,
         bitmap::Bitmap,
-        geometry::{Block, JOURNAL_SLOTS, LOCK_JOURNALS, LOCK_SPACE, SegmentNo, journal_start},
+        geometry::{Block, LOCK_JOURNALS, LOCK_SPACE, MAX_JOURNAL_SLOTS, SegmentNo, journal_start},
         inline::Inline,
         journal_header::JournalHeader,
         record::{Change, Lsn, Record},
@@ -69,7 +70,12 @@ impl Recovery {
         self.world.fault_point("recovery: fenced").await;
         let (mut records, mut blocks) = (0, 0);
         let mut slots = Vec::new();
-        for slot in journal_slots(held) {
+        let count = crate::slots::count(&*self.disk).await?;
+        for slot in journal_slots(held).filter(|slot| *slot < count) {
+            if !bug::is_enabled(Bug::RecoverUnsealed) {
+                seal(&*self.disk, dead, slot).await?;
+            }
+            self.world.fault_point("recovery: sealed").await;
             // `None` means that the session died before it started a journal in the slot.
             let Some(found) = scan(&self.disk, dead, slot).await? else { continue };
             records += found.len();
@@ -111,10 +117,9 @@ pub(crate) async fn clear(disk: &Arc<dyn VirtualDisk>, slot: u32) -> Result<(), 
 }
 
 pub(crate) fn journal_slots(held: &[Held]) -> impl Iterator<Item = u32> + '_ {
-    exclusive(held).flat_map(|held| {
-        (0..JOURNAL_SLOTS)
-            .filter(move |slot| held.span.contains(Name::new(LOCK_JOURNALS, 0, *slot)))
-    })
+    let all = Span::segment(LOCK_JOURNALS, 0, MAX_JOURNAL_SLOTS);
+    let spans = exclusive(held).filter_map(move |held| held.span.intersection(all));
+    spans.flat_map(|span| span.start().index()..span.end().index())
 }
 
 pub(crate) fn space_segments(held: &[Held]) -> impl Iterator<Item = SegmentNo> + '_ {

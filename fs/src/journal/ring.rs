@@ -6,14 +6,24 @@
 //! everything that is pending with one durable write, padded to whole sectors, and concurrent
 //! callers share it. A slot is one chunk of the disk, so a durable write also covers all earlier
 //! writes to the slot.
+//!
+//! A commit may instead go to a [quorum](quorum) of block servers. Its records are *copied* to the
+//! ring later.
 
-use std::sync::Arc;
+mod quorum;
 
-use blockstore::{Durability, Offset, PAGE, SECTOR, VirtualDisk};
+use std::{collections::VecDeque, sync::Arc};
+
+use blockstore::{
+    Durability, Offset, PAGE, SECTOR, VirtualDisk,
+    quorum::{Batch, MAX_BATCH_BYTES},
+};
 use bytes::Bytes;
 use lockservice::SessionId;
 use parking_lot::Mutex;
 
+use self::quorum::QuorumState;
+pub(crate) use self::quorum::Route;
 use crate::{
     error::Error,
     layout::{
@@ -55,42 +65,63 @@ pub struct Journal {
     /// The size of the ring.
     ring: u64,
     state: Mutex<RingState>,
-    /// Allows one commit at a time.
+    /// Allows one write to the ring at a time. Locked after `trim_mutex`.
     commit_mutex: tokio::sync::Mutex<()>,
     /// Allows one header write at a time.
     trim_mutex: tokio::sync::Mutex<()>,
 }
 
-/// Positions in the stream, with `tail <= committed <= pending_at`.
+/// Positions in the stream, with `tail <= copied <= committed <= pending_at`.
 #[derive(Default)]
 struct RingState {
     /// Where recovery starts, according to the header on the disk.
     tail: u64,
     /// Everything before this position is durable.
     committed: u64,
+    /// Everything before this position is durable in the ring.
+    copied: u64,
     /// Where `pending` starts. Always a sector boundary.
     pending_at: u64,
     /// Records that no commit has taken yet.
     pending: Vec<u8>,
-    /// The records that a commit has taken and that are not known to be durable.
-    in_flight: Option<Batch>,
+    /// The records from `copied` to `pending_at`. Those of each commit are padded to whole sectors.
+    uncopied: VecDeque<Batch>,
+    /// The last write to the ring has an unknown outcome, so the disk must be flushed after the retry
+    /// and before any later write.
+    is_ring_uncertain: bool,
+    /// The same for the header.
+    is_header_uncertain: bool,
+    quorum: QuorumState,
     /// A permanent error.
     failed: Option<Error>,
-}
-
-/// The records of one commit, padded to whole sectors.
-#[derive(Clone)]
-struct Batch {
-    at: u64,
-    bytes: Bytes,
-    /// An earlier write of the batch has an unknown outcome, so the disk must be flushed after the
-    /// retry and before any later batch.
-    is_retry: bool,
 }
 
 impl RingState {
     fn end(&self) -> u64 {
         self.pending_at + self.pending.len() as u64
+    }
+
+    /// Makes the pending records part of the next commit.
+    fn take_pending(&mut self) {
+        let mut bytes = std::mem::take(&mut self.pending);
+        bytes.resize(bytes.len().next_multiple_of(SECTOR as usize), 0);
+        let mut rest = Bytes::from(bytes);
+        while !rest.is_empty() {
+            let batch = Batch {
+                at: self.pending_at,
+                bytes: rest.split_to(rest.len().min(MAX_BATCH_BYTES)),
+            };
+            self.pending_at = batch.end();
+            self.uncopied.push_back(batch);
+        }
+    }
+
+    /// Makes `error` permanent unless it is transient.
+    fn note_error(&mut self, error: Error) -> Error {
+        if !error.is_transient() {
+            self.failed = Some(error.clone());
+        }
+        error
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -186,82 +217,59 @@ impl Journal {
         Lsn(self.state.lock().committed)
     }
 
-    /// Waits until every record before `lsn` is durable.
+    /// Waits until every record before `lsn` is durable in the ring.
     ///
     /// # Errors
     /// If the disk fails. [`blockstore::Error::Stalled`], `Unreachable` and `NoSpace` are
     /// transient: the next commit writes the same records again. Every other error is permanent.
     pub async fn commit(&self, lsn: Lsn) -> Result<(), Error> {
-        if self.is_committed(lsn)? {
+        if self.is_copied(lsn)? {
             return Ok(());
         }
         let _guard = self.commit_mutex.lock().await;
-        while !self.is_committed(lsn)? {
-            let Some(batch) = self.next_batch() else { return Ok(()) };
-            let result = self.write_batch(&batch).await;
-            self.finish_batch(&batch, result)?;
+        if self.is_copied(lsn)? {
+            return Ok(());
         }
+        let (at, mut parts, is_retry) = {
+            let mut state = self.state.lock();
+            if lsn.0 > state.pending_at {
+                state.take_pending();
+            }
+            let parts: Vec<Bytes> =
+                state.uncopied.iter().map(|batch| batch.bytes.clone()).collect();
+            if parts.is_empty() {
+                return Ok(());
+            }
+            (state.copied, parts, std::mem::replace(&mut state.is_ring_uncertain, true))
+        };
+        let count = parts.len();
+        let bytes = if count == 1 { parts.remove(0) } else { parts.concat().into() };
+        let batch = Batch { at, bytes };
+        let mut result = write_to_ring(&*self.disk, (self.slot, self.ring), &batch).await;
+        if is_retry && result.is_ok() {
+            result = self.disk.flush().await;
+        }
+        let mut state = self.state.lock();
+        result.map_err(|error| state.note_error(error.into()))?;
+        state.uncopied.drain(..count);
+        (state.copied, state.is_ring_uncertain) = (batch.end(), false);
+        state.committed = state.committed.max(batch.end());
         Ok(())
     }
 
-    fn is_committed(&self, lsn: Lsn) -> Result<bool, Error> {
+    fn is_copied(&self, lsn: Lsn) -> Result<bool, Error> {
         let state = self.state.lock();
         state.check()?;
-        Ok(state.committed >= lsn.0)
+        Ok(state.copied >= lsn.0)
     }
 
-    /// The batch to write next: the one whose commit failed or was cancelled, or else all pending
-    /// records.
-    fn next_batch(&self) -> Option<Batch> {
-        let mut state = self.state.lock();
-        if state.in_flight.is_none() && !state.pending.is_empty() {
-            let mut bytes = std::mem::take(&mut state.pending);
-            bytes.resize(bytes.len().next_multiple_of(SECTOR as usize), 0);
-            let batch = Batch { at: state.pending_at, bytes: bytes.into(), is_retry: false };
-            state.pending_at += batch.bytes.len() as u64;
-            state.in_flight = Some(batch);
-        } else if let Some(batch) = &mut state.in_flight {
-            batch.is_retry = true;
-        }
-        state.in_flight.clone()
-    }
-
-    async fn write_batch(&self, batch: &Batch) -> Result<(), Error> {
-        let in_ring = batch.at % self.ring;
-        let first = (self.ring - in_ring).min(batch.bytes.len() as u64) as usize;
-        let rest = batch.bytes.slice(first..);
-        let at = Offset(journal_start(self.slot).0 + PAGE + in_ring);
-        let durability = if rest.is_empty() { Durability::Now } else { Durability::Later };
-        self.disk.write(at, vec![batch.bytes.slice(..first)], durability).await?;
-        if !rest.is_empty() {
-            let at = Offset(journal_start(self.slot).0 + PAGE);
-            self.disk.write(at, vec![rest], Durability::Now).await?;
-        }
-        if batch.is_retry {
-            self.disk.flush().await?;
-        }
-        Ok(())
-    }
-
-    fn finish_batch(&self, batch: &Batch, result: Result<(), Error>) -> Result<(), Error> {
-        let mut state = self.state.lock();
-        match result {
-            Ok(()) => {
-                state.in_flight = None;
-                state.committed = batch.at + batch.bytes.len() as u64;
-                Ok(())
-            }
-            Err(error) => {
-                if !error.is_transient() {
-                    state.failed = Some(error.clone());
-                }
-                Err(error)
-            }
-        }
+    /// The position up to which the ring has the journal.
+    pub(crate) fn copied(&self) -> Lsn {
+        Lsn(self.state.lock().copied)
     }
 
     /// Drops the records before `lsn`, whose changes must be checkpointed. Records that are not
-    /// committed are never dropped.
+    /// in the ring are never dropped.
     ///
     /// # Errors
     /// If the disk fails, in which case nothing is dropped.
@@ -270,7 +278,7 @@ impl Journal {
         let tail = {
             let state = self.state.lock();
             state.check()?;
-            lsn.0.min(state.committed)
+            lsn.0.min(state.copied)
         };
         if tail <= self.state.lock().tail {
             return Ok(());
@@ -282,10 +290,39 @@ impl Journal {
 
     async fn write_header(&self, tail: u64) -> Result<(), Error> {
         let header = JournalHeader { session: self.session, ring: self.ring, tail: Lsn(tail) };
-        let sector = Bytes::copy_from_slice(&header.encode());
+        let (sector, is_retry) = {
+            let mut state = self.state.lock();
+            let sector = header.encode_with(state.quorum.recorded.as_ref());
+            (
+                Bytes::copy_from_slice(&sector),
+                std::mem::replace(&mut state.is_header_uncertain, true),
+            )
+        };
+        if is_retry {
+            // The earlier header must not arrive after this one.
+            self.disk.flush().await?;
+        }
         self.disk.write(journal_start(self.slot), vec![sector], Durability::Now).await?;
+        self.state.lock().is_header_uncertain = false;
         Ok(())
     }
+}
+
+/// Durably writes `batch` to the ring of `ring` bytes in `slot`.
+pub(super) async fn write_to_ring(
+    disk: &dyn VirtualDisk,
+    (slot, ring): (u32, u64),
+    batch: &Batch,
+) -> Result<(), blockstore::Error> {
+    let (start, in_ring) = (journal_start(slot).0 + PAGE, batch.at % ring);
+    let first = (ring - in_ring).min(batch.bytes.len() as u64) as usize;
+    let rest = batch.bytes.slice(first..);
+    let durability = if rest.is_empty() { Durability::Now } else { Durability::Later };
+    disk.write(Offset(start + in_ring), vec![batch.bytes.slice(..first)], durability).await?;
+    if !rest.is_empty() {
+        disk.write(Offset(start), vec![rest], Durability::Now).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -39,8 +39,11 @@ impl Features {
     pub const LARGE_XATTRS: Self = Self { incompatible: 1, ..Self::NONE };
     /// Inodes may be charged to directory quotas, whose usage a writer must keep up to date.
     pub const QUOTAS: Self = Self { read_only: 2, ..Self::NONE };
+    /// The volume may have more than [`JOURNAL_SLOTS`](super::geometry::JOURNAL_SLOTS) journals.
+    pub const MANY_MOUNTS: Self = Self { incompatible: 2, ..Self::NONE };
     /// All features of this program.
-    pub const KNOWN: Self = Self::INODE_FLAGS.union(Self::LARGE_XATTRS).union(Self::QUOTAS);
+    pub const KNOWN: Self =
+        Self::INODE_FLAGS.union(Self::LARGE_XATTRS).union(Self::QUOTAS).union(Self::MANY_MOUNTS);
 
     /// The features of either set.
     #[must_use]
@@ -99,6 +102,7 @@ impl fmt::Display for Features {
             (Self::INODE_FLAGS, "inode_flags"),
             (Self::LARGE_XATTRS, "large_xattrs"),
             (Self::QUOTAS, "quotas"),
+            (Self::MANY_MOUNTS, "many_mounts"),
         ];
         let named = named.into_iter().filter(|(feature, _)| self.contains(*feature));
         let mut names: Vec<String> = named.map(|(_, name)| name.to_owned()).collect();

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! 0          superblock (one page)
-//! 2^40       journals: 64 MiB for each of 256 slots
+//! 2^40       journals: 64 MiB for each of up to 16,384 slots
 //! 2^44       per inode segment (8 KiB): inode bitmap page, orphan bitmap page
 //! 2^45       per space segment (256 KiB): extent bitmap pages, metadata classes then data classes
 //! 2^48       inodes: 512 bytes each, 16 MiB a segment
@@ -31,8 +31,10 @@ pub const SEGMENTS: u32 = 1 << 16;
 /// Bits in one bitmap page. This limits the inodes of a segment (index 0 is unused) and the extents
 /// of a size class in a segment.
 pub const BITMAP_BITS: u32 = 32_256;
-/// Number of journal slots, which limits the number of concurrent mounts.
+/// Number of journal slots of a new volume. Each mount that writes needs one.
 pub const JOURNAL_SLOTS: u32 = 256;
+/// The number of slots to which a volume grows as more mounts write at once.
+pub const MAX_JOURNAL_SLOTS: u32 = 1 << 14;
 /// Size of a journal slot, including its header page.
 pub const JOURNAL_SLOT_BYTES: u64 = 64 << 20;
 /// The largest extent size class: 1 TiB.
@@ -271,7 +273,7 @@ impl fmt::Display for InodeNo {
 /// If `slot` is out of range.
 #[must_use]
 pub const fn journal_lock(slot: u32) -> Name {
-    assert!(slot < JOURNAL_SLOTS, "journal slot out of range");
+    assert!(slot < MAX_JOURNAL_SLOTS, "journal slot out of range");
     Name::new(LOCK_JOURNALS, 0, slot)
 }
 
@@ -281,7 +283,7 @@ pub const fn journal_lock(slot: u32) -> Name {
 /// If `slot` is out of range.
 #[must_use]
 pub const fn journal_start(slot: u32) -> Offset {
-    assert!(slot < JOURNAL_SLOTS, "journal slot out of range");
+    assert!(slot < MAX_JOURNAL_SLOTS, "journal slot out of range");
     Offset(JOURNALS + slot as u64 * JOURNAL_SLOT_BYTES)
 }
 

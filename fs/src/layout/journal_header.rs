@@ -1,6 +1,9 @@
 //! The header sector of a journal slot: the owning session, and where replay starts.
 
-use blockstore::{PAGE, SECTOR};
+use blockstore::{
+    PAGE, SECTOR,
+    quorum::{MAX_REPLICAS, ReplicaSet},
+};
 use crc_fast::{CrcAlgorithm::Crc32Iscsi, checksum};
 use lockservice::SessionId;
 
@@ -13,6 +16,11 @@ use super::{
 
 const MAGIC: u32 = 0x504c_4c48;
 const LENGTH: usize = 40;
+// The replica set follows, and version 4 ignores it: checksum, count, epoch and servers.
+const COUNT: usize = LENGTH + 4;
+const EPOCH: usize = COUNT + 4;
+const SERVERS: usize = EPOCH + 8;
+const SET_END: usize = SERVERS + 8 * MAX_REPLICAS;
 
 /// The header of a mount's journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +45,36 @@ impl JournalHeader {
         let crc = checksum(Crc32Iscsi, &sector[8..LENGTH]) as u32;
         put_u32(&mut sector, 4, crc);
         sector
+    }
+
+    /// Encodes the header sector of a journal whose newest records are on the servers of `set`.
+    pub(crate) fn encode_with(&self, set: Option<&ReplicaSet>) -> [u8; SECTOR as usize] {
+        let mut sector = self.encode();
+        let Some(set) = set else { return sector };
+        put_u32(&mut sector, COUNT, set.servers.len() as u32);
+        put_u64(&mut sector, EPOCH, set.epoch);
+        for (at, server) in (SERVERS..SET_END).step_by(8).zip(&set.servers) {
+            put_u64(&mut sector, at, *server);
+        }
+        let crc = checksum(Crc32Iscsi, &sector[COUNT..SET_END]) as u32;
+        put_u32(&mut sector, LENGTH, crc);
+        sector
+    }
+
+    /// Decodes the replica set in the `sector` of this header; `None` if the ring has all records.
+    pub(crate) fn replica_set(&self, sector: &[u8]) -> Result<Option<ReplicaSet>, Damaged> {
+        let Some(bytes) = sector.get(COUNT..SET_END).filter(|it| it.iter().any(|byte| *byte != 0))
+        else {
+            return Ok(None);
+        };
+        let count = get_u32(sector, COUNT) as usize;
+        if get_u32(sector, LENGTH) != checksum(Crc32Iscsi, bytes) as u32
+            || !(1..=MAX_REPLICAS).contains(&count)
+        {
+            return Err(Damaged("journal header: invalid replica set"));
+        }
+        let servers = (0..count).map(|index| get_u64(sector, SERVERS + 8 * index)).collect();
+        Ok(Some(ReplicaSet { session: self.session.0, epoch: get_u64(sector, EPOCH), servers }))
     }
 
     /// Decodes `sector`; `None` if the slot was never used.

@@ -50,9 +50,11 @@ pub(crate) fn index_address() -> Offset {
     page_address(0)
 }
 
-/// The address of a ledger page. The same page of all slots is contiguous, for one read.
+/// The address of a ledger page. The same page of [`JOURNAL_SLOTS`] slots is contiguous, for one
+/// read.
 pub(crate) fn ledger_address(page: u32, slot: u32) -> Offset {
-    page_address(FIRST_LEDGER_PAGE + page * JOURNAL_SLOTS + slot)
+    let run = slot / JOURNAL_SLOTS * LEDGER_PAGES + page;
+    page_address(FIRST_LEDGER_PAGE + run * JOURNAL_SLOTS + slot % JOURNAL_SLOTS)
 }
 
 /// The number of a quota, as stored in [`Inode::quota`].
@@ -204,7 +206,7 @@ impl QuotaRecord {
             text.extend(number.to_le_bytes());
         }
         for (slot, ceiling) in &self.grants {
-            text.push(*slot as u8);
+            text.extend((*slot as u16).to_le_bytes());
             ceiling.encode(&mut text);
         }
         TextPage::of(&text)
@@ -224,7 +226,7 @@ impl QuotaRecord {
         let limits = Limits { bytes: limit(cursor.u64()?), inodes: limit(cursor.u64()?) };
         let mut grants = Vec::new();
         while !cursor.rest().is_empty() {
-            grants.push((u32::from(cursor.u8()?), Usage::decode(&mut cursor)?));
+            grants.push((u32::from(cursor.u16()?), Usage::decode(&mut cursor)?));
         }
         Ok(Some(Self { root, limits, is_complete: state == 1, grants }))
     }

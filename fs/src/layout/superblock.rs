@@ -10,7 +10,7 @@ use super::{
     Damaged,
     bytes::{get_i64, get_u32, get_u64, get_u128, put_i64, put_u32, put_u64, put_u128},
     features::Features,
-    geometry::JOURNAL_SLOTS,
+    geometry::{JOURNAL_SLOTS, MAX_JOURNAL_SLOTS},
     hash::HashKey,
     inode::Timestamp,
 };
@@ -99,7 +99,7 @@ impl Superblock {
         superblock.hash_key = HashKey([get_u64(page, KEY), get_u64(page, KEY + 8)]);
         superblock.birth =
             Timestamp { seconds: get_i64(page, BIRTH), nanos: get_u32(page, BIRTH + 8) };
-        if superblock.log_slots == 0 || superblock.log_slots > JOURNAL_SLOTS {
+        if superblock.log_slots == 0 || superblock.log_slots > MAX_JOURNAL_SLOTS {
             return Err(Damaged("superblock: invalid number of journal slots"));
         }
         Ok(Some(superblock))
@@ -125,6 +125,13 @@ pub fn features(page: &[u8]) -> Result<Features, Damaged> {
         },
         _ => Features::NONE,
     })
+}
+
+/// Sets the number of journal slots in a superblock `page`, and its checksum.
+pub(crate) fn set_journal_slots(page: &mut [u8], slots: u32) {
+    put_u32(page, SLOTS, slots);
+    let crc = checksum(Crc32Iscsi, &page[..CRC]) as u32;
+    put_u32(page, CRC, crc);
 }
 
 /// The first sector of the superblock `page` with another format and other features. All other

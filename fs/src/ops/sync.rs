@@ -104,7 +104,7 @@ impl Fs {
 
     async fn wait_for_commit(&self, deadline: &mut Time) -> Result<(), Error> {
         let _timer = self.time_wait(Cause::Journal, None);
-        self.while_progressing(deadline, "the journal", self.commit_journal()).await?;
+        self.while_progressing(deadline, "the journal", self.commit_for_sync()).await?;
         self.while_progressing(deadline, "another mount", self.commit_lenders()).await
     }
 }

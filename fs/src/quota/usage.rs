@@ -13,17 +13,18 @@ use crate::{
     layout::{
         Damaged,
         features::Features,
-        geometry::{JOURNAL_SLOTS, journal_start},
+        geometry::journal_start,
         journal_header::JournalHeader,
         quota::{LEDGER_PAGES, LedgerEntry, LedgerPage, QuotaId, UsageBySlot, ledger_address},
         text::TextPage,
     },
+    slots,
     state::journal::ledger::Ledger,
 };
 
 /// Reads page `number` of every ledger. The result is indexed by journal slot.
 async fn read_ledgers(disk: &dyn VirtualDisk, number: u32) -> Result<Vec<LedgerPage>, Error> {
-    let bytes = disk.read(ledger_address(number, 0), u64::from(JOURNAL_SLOTS) * PAGE).await?;
+    let bytes = slots::read_ledger_pages(disk, number, slots::count(disk).await?).await?;
     let decode = |page| LedgerPage::decode(&TextPage::decode(page)?);
     Ok(bytes.chunks_exact(PAGE as usize).map(decode).collect::<Result<_, Damaged>>()?)
 }

@@ -20,14 +20,14 @@ use crate::{
     error::Error,
     layout::{
         features::LOCK_KNOWS_FEATURES,
-        geometry::{JOURNAL_SLOTS, LOCK_JOURNALS, SegmentNo},
+        geometry::{LOCK_JOURNALS, MAX_JOURNAL_SLOTS, SegmentNo},
     },
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const JOURNALS: Span = Span::segment(LOCK_JOURNALS, 0, JOURNAL_SLOTS);
+const JOURNALS: Span = Span::segment(LOCK_JOURNALS, 0, MAX_JOURNAL_SLOTS);
 /// No session holds this lock, so listing the sessions without it lists all.
-const UNUSED_LOCK: Name = Name::new(LOCK_JOURNALS, 0, JOURNAL_SLOTS);
+const UNUSED_LOCK: Name = Name::new(LOCK_JOURNALS, 0, MAX_JOURNAL_SLOTS);
 
 /// Proof that no other client uses the volume. No client can start until this is released.
 pub struct Exclusion<'a> {

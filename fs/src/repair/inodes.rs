@@ -14,11 +14,12 @@ use crate::{
     error::Error,
     layout::{
         geometry::{
-            BITMAP_BITS, Extent, ExtentKind, INODE_BYTES, InodeNo, JOURNAL_SLOTS, SEGMENTS,
-            SegmentNo, extent_start, inode_address,
+            BITMAP_BITS, Extent, ExtentKind, INODE_BYTES, InodeNo, SEGMENTS, SegmentNo,
+            extent_start, inode_address,
         },
         inode::{Body, FileType, InodeBlock},
     },
+    slots,
     state::cache::allocation::MAP_WRITTEN,
 };
 
@@ -30,7 +31,8 @@ const PROBE_BYTES: u64 = 4 * PAGE;
 impl Planner {
     /// Scans the segments until enough unused ones show that no used segment can follow.
     pub(super) async fn scan_inodes(&mut self) -> Result<(), Error> {
-        let (mut next, mut end) = (0, JOURNAL_SLOTS + 1);
+        let gap = slots::count(&*self.disk).await?;
+        let (mut next, mut end) = (0, gap + 1);
         while next < end.min(SEGMENTS) {
             let batch: Vec<SegmentNo> =
                 (next..next + SEGMENTS_PER_READ).filter_map(SegmentNo::new).collect();
@@ -48,7 +50,7 @@ impl Planner {
                     | self.add_bitmap(segment.orphan_map(), orphans);
                 if has_bitmap || !is_zero(&probe) {
                     self.scan_segment(segment).await?;
-                    end = segment.get() + JOURNAL_SLOTS + 2;
+                    end = segment.get() + gap + 2;
                 }
             }
             next += SEGMENTS_PER_READ;

@@ -16,7 +16,7 @@ use crate::{
     layout::{
         bitmap::Bitmap,
         features::Features,
-        geometry::{InodeNo, JOURNAL_SLOTS},
+        geometry::InodeNo,
         inode::FileType,
         quota::{
             ID_LIMIT, INDEX_LOCK, LEDGER_PAGES, LedgerPage, QuotaId, QuotaRecord, Usage,
@@ -24,6 +24,7 @@ use crate::{
         },
         text::TextPage,
     },
+    slots,
 };
 
 /// The writer of a ledger page that the repair creates. No session has this number.
@@ -140,9 +141,9 @@ impl Planner {
             *sum = *sum + Usage::of_bytes(bytes) + Usage::ONE_INODE;
         }
         let mut changed: BTreeMap<Offset, LedgerPage> = BTreeMap::new();
+        let slots = slots::count(&*self.disk).await?;
         for number in 0..LEDGER_PAGES {
-            let length = u64::from(JOURNAL_SLOTS) * PAGE;
-            let bytes = self.disk.read(ledger_address(number, 0), length).await?;
+            let bytes = slots::read_ledger_pages(&*self.disk, number, slots).await?;
             let mut first = LedgerPage::new(NO_SESSION);
             for (slot, block) in (0..).zip(bytes.chunks_exact(PAGE as usize)) {
                 if is_zero(block) {

@@ -40,6 +40,7 @@ impl TolerantRecovery {
         self.disk.fence(Fence(dead.0)).await?;
         let disk = TolerantDisk::new(Arc::clone(&self.disk));
         for slot in journal_slots(held) {
+            ignore_damage(crate::journal::seal::seal(&*self.disk, dead, slot).await)?;
             ignore_damage(replay_slot(&disk, (dead, held), slot).await)?;
         }
         for segment in space_segments(held) {

@@ -21,7 +21,8 @@ use crate::{
     check::{Finding, Report},
     error::Error,
     features,
-    layout::geometry::{InodeNo, JOURNAL_SLOT_BYTES, JOURNAL_SLOTS, journal_start},
+    layout::geometry::{InodeNo, JOURNAL_SLOT_BYTES, journal_start},
+    slots,
 };
 
 impl Planner {
@@ -29,7 +30,7 @@ impl Planner {
     pub(super) async fn stages(&mut self, found: &Report) -> Result<Vec<Stage>, Error> {
         let [mut discard, mut prepare, mut root, mut inodes, mut free, mut finish] =
             <[Stage; 6]>::default();
-        let journals = self.stale_journals(found);
+        let journals = self.stale_journals(found, slots::count(&*self.disk).await?);
         for &slot in &journals {
             discard.discards.push((journal_start(slot), JOURNAL_SLOT_BYTES));
             self.actions.push(Action::ClearJournal { slot });
@@ -72,13 +73,13 @@ impl Planner {
 
     /// The slots of journals that are damaged or hold records. No session owns a journal during a
     /// repair, so these were checkpointed, or replayed as far as possible.
-    fn stale_journals(&self, found: &Report) -> BTreeSet<u32> {
+    fn stale_journals(&self, found: &Report, slots: u32) -> BTreeSet<u32> {
         let reported = found.findings.iter().filter_map(|finding| match finding {
             Finding::BadLog { slot, .. } | Finding::LogInUse { slot, .. } => Some(*slot),
             _ => None,
         });
         let is_unreadable =
             |slot: &u32| self.tolerant.has_unreadable(journal_start(*slot), JOURNAL_SLOT_BYTES);
-        reported.chain((0..JOURNAL_SLOTS).filter(is_unreadable)).collect()
+        reported.chain((0..slots).filter(is_unreadable)).collect()
     }
 }

@@ -21,12 +21,13 @@ use crate::{
     features,
     journal::recover::{clear, mark_dirty, replay, scan},
     layout::{
-        geometry::{INODE_BYTES, InodeNo, JOURNAL_SLOTS, SEGMENTS, SegmentNo, journal_start},
+        geometry::{INODE_BYTES, InodeNo, SEGMENTS, SegmentNo, journal_start},
         inline::Inline,
         journal_header::JournalHeader,
         record::Record,
         version::{Version, version_of},
     },
+    slots,
 };
 
 /// The most reads in flight.
@@ -96,7 +97,7 @@ impl Journals {
 /// not an error.
 pub async fn replay_all_journals(disk: &Arc<dyn VirtualDisk>) -> Result<Journals, Error> {
     features::check_supported(features::read(disk).await?, true)?;
-    let found: Vec<_> = stream::iter(0..JOURNAL_SLOTS)
+    let found: Vec<_> = stream::iter(0..slots::count(&**disk).await?)
         .map(|slot| read_journal(disk, slot))
         .buffered(MAX_CONCURRENT_READS)
         .try_collect()
@@ -152,7 +153,11 @@ async fn read_journal(
     let read = async {
         let header = JournalHeader::decode(&disk.read(journal_start(slot), SECTOR).await?)?;
         session = header.map_or(SessionId(0), |header| header.session);
-        if session.0 == 0 { Ok(None) } else { scan(disk, session, slot).await }
+        if session.0 == 0 {
+            return Ok(None);
+        }
+        crate::journal::seal::fence_and_seal(&**disk, session, slot).await?;
+        scan(disk, session, slot).await
     };
     let (records, error) = match read.await {
         Ok(Some(records)) if !records.is_empty() => (records, None),
@@ -219,8 +224,8 @@ async fn decide(
     compare.await.or_else(|error| describe_damage(error).map(|_| Verdict::Undecided))
 }
 
-/// Marks every space segment that was ever used, because any of them may have had an owner. Mounts
-/// take the lowest free segment, so a gap of unused ones is no longer than the number of mounts.
+/// Marks every space segment that was ever used, because any of them may have had an owner. A gap
+/// of unused ones is no longer than the number of journal slots.
 async fn mark_used_segments(disk: &Arc<dyn VirtualDisk>) -> Result<(), Error> {
     let mark = |segment: SegmentNo| async move {
         let mark = async {
@@ -235,13 +240,14 @@ async fn mark_used_segments(disk: &Arc<dyn VirtualDisk>) -> Result<(), Error> {
         // The check that follows reports a damaged bitmap.
         mark.await.or_else(|error| describe_damage(error).map(|_| true))
     };
-    let (mut next, mut end) = (0, JOURNAL_SLOTS);
+    let gap = slots::count(&**disk).await?;
+    let (mut next, mut end) = (0, gap);
     while next < end.min(SEGMENTS) {
         let batch = (next..next + MAX_CONCURRENT_READS as u32).filter_map(SegmentNo::new);
         let used = futures_util::future::try_join_all(batch.map(mark)).await?;
         next += MAX_CONCURRENT_READS as u32;
         if used.contains(&true) {
-            end = next + JOURNAL_SLOTS;
+            end = next + gap;
         }
     }
     Ok(())

@@ -1,10 +1,11 @@
 //! Allocates inodes and extents. A mount allocates from segments whose locks it holds entirely, so
 //! an allocation needs no message.
 
-use blockstore::Offset;
+use blockstore::{Offset, PAGE};
 use lockservice::{Mode, Name, Pin, Span};
 use tokio::sync::oneshot;
 
+use super::census::Walk;
 use crate::{
     error::Error,
     fs::Fs,
@@ -17,12 +18,18 @@ use crate::{
         quota::RESERVED_SEGMENT,
         version::Version,
     },
+    search::{IN_ORDER, Search, Segments},
     state::cache::entry::Content,
     txn::{Access, Effect, Need, PageKind, Stop, Tx},
 };
 
 /// The most free inodes that are examined to find one whose lock is held.
 const MAX_CANDIDATES: u32 = 64;
+
+const INODE_SEGMENTS: Segments =
+    Segments { count: SEGMENTS, bitmaps: |it| (it.inode_map(), 2 * PAGE) };
+const SPACE_SEGMENTS: Segments =
+    Segments { count: RESERVED_SEGMENT, bitmaps: |it| (it.space_head(), 64 * PAGE) };
 
 impl Tx<'_> {
     /// Allocates an inode from this mount's segment, and sets its bit in this attempt.
@@ -118,7 +125,7 @@ impl Tx<'_> {
 }
 
 impl Fs {
-    /// Switches to the lowest unused inode segment that has free inodes, unless the current one has
+    /// Switches to an inode segment that is not held and has free inodes, unless the current one has
     /// some.
     pub(crate) async fn take_inode_segment(&self) -> Result<(), Error> {
         let _guard = self.mutexes.inode_segment.lock().await;
@@ -130,8 +137,11 @@ impl Fs {
             return Ok(());
         }
         let _no_check = self.exclude_check(LOCK_NEW_INODE_SEGMENT).await?;
-        for number in 0..SEGMENTS {
-            let Some(segment) = SegmentNo::new(number) else { break };
+        let (mut search, mut last) = (Search::default(), None);
+        while let Some(segment) =
+            search.next((&self.world, &*self.disk), INODE_SEGMENTS, last).await?
+        {
+            last = Some(segment);
             if Some(segment) == current {
                 continue;
             }
@@ -224,7 +234,24 @@ impl Fs {
         }
     }
 
-    /// Switches to the next unused space segment after the current one.
+    /// Adopts the orphans in the next segments of `walk` that no mount holds. A search for a segment
+    /// visits only the first ones for certain.
+    pub(crate) async fn sweep_orphans(&self, walk: &mut Walk) -> Result<(), Error> {
+        if walk.ahead().is_none() {
+            *walk = Walk::default();
+        }
+        for maps in walk.read(&*self.disk).await? {
+            if maps.segment.get() >= IN_ORDER && maps.orphans.is_ok_and(|it| it.count() > 0) {
+                let _guard = self.mutexes.inode_segment.lock().await;
+                if let Some(_pin) = self.try_acquire(maps.segment.inode_locks()).await? {
+                    self.adopt_orphans_in(maps.segment).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Switches to another space segment that is not held.
     ///
     /// The work runs in a separate task, so that the segment stays pinned after the caller's
     /// timeout. A discard in flight could otherwise clear data of the segment's next owner.
@@ -244,18 +271,23 @@ impl Fs {
     /// Must run under the `space_segment` mutex, and must not be cancelled.
     async fn switch_space_segment(&self) -> Result<(), Error> {
         let _no_check = self.exclude_check(LOCK_NEW_SPACE_SEGMENT).await?;
-        let current = self.state.lock().allocator.space_segment();
         // The current segment is full, or was lost to a mount that freed an extent in it.
-        let from = current.map_or(0, |segment| segment.get() + 1);
-        for number in (from..RESERVED_SEGMENT).chain(0..from) {
-            let Some(segment) = SegmentNo::new(number) else { break };
+        let (mut search, mut last) = self.state.lock().allocator.space_search();
+        while let Some(segment) =
+            search.next((&self.world, &*self.disk), SPACE_SEGMENTS, last).await?
+        {
+            last = Some(segment);
             let lock = segment.space_lock();
             let span = Span::one(lock);
             let Some(_pin) = self.try_acquire(span).await? else { continue };
             self.discard_stale_extents(segment).await?;
-            self.state.lock().allocator.use_space_segment(segment);
+            self.state.lock().allocator.use_space_segment(
+                segment,
+                if search.is_new(segment) { Search::default() } else { search },
+            );
             return Ok(());
         }
+        self.state.lock().allocator.restart_space_search();
         Err(Error::NoSpace)
     }
 

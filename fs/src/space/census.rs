@@ -13,6 +13,7 @@ use crate::{
         bitmap::Bitmap,
         geometry::{JOURNAL_SLOTS, SEGMENTS, SegmentNo},
     },
+    slots,
 };
 
 /// The segments whose bitmaps are read with one request.
@@ -41,13 +42,15 @@ pub(crate) struct Walk {
     /// The number of consecutive segments that were never used. An emptied segment does not count,
     /// because it says nothing about later ones.
     blank: u32,
+    /// The number of journal slots, once a gap is long enough for that to matter.
+    slots: Option<u32>,
 }
 
 impl Walk {
-    /// The segments that are read next, or `None` at the end. Mounts take the lowest free segment,
-    /// so a gap of blank segments is no longer than the number of mounts.
+    /// The segments that are read next, or `None` at the end. A gap of blank segments is no longer
+    /// than the number of journal slots; see [`crate::search`].
     pub(crate) fn ahead(&self) -> Option<Range<u32>> {
-        (self.at < SEGMENTS && self.blank <= JOURNAL_SLOTS)
+        (self.at < SEGMENTS && self.blank <= self.slots.unwrap_or(JOURNAL_SLOTS))
             .then(|| self.at..self.at + SEGMENTS_PER_READ)
     }
 
@@ -70,6 +73,9 @@ impl Walk {
             }
         }
         self.at += SEGMENTS_PER_READ;
+        if self.blank > JOURNAL_SLOTS && self.slots.is_none() {
+            self.slots = Some(slots::count(disk).await?);
+        }
         Ok(used)
     }
 }

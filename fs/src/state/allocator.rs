@@ -5,7 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use blockstore::Offset;
 use lockservice::Span;
 
-use crate::layout::geometry::{Block, Extent, ExtentKind, SegmentNo};
+use crate::{
+    layout::geometry::{Block, Extent, ExtentKind, SegmentNo},
+    search::Search,
+};
+
+/// After this many allocations from a space segment, the search for the next one starts afresh.
+const USEFUL_ALLOCATIONS: usize = 64;
 
 /// Identifies one extent bitmap of a space segment: the extents' use and their size class.
 pub(crate) type ExtentClass = (ExtentKind, u8);
@@ -20,6 +26,8 @@ pub(crate) struct Allocator {
     /// The bit at which the search for a free inode starts.
     inode_hint: u32,
     space_segment: Option<SegmentNo>,
+    /// The search that found `space_segment`, and the allocations since.
+    space_search: (Search, usize),
     /// The bit at which the search for a free extent of each class starts.
     extent_hints: BTreeMap<ExtentClass, u32>,
     /// Reserved extents, by bitmap address and bit. They may lie in earlier space segments.
@@ -49,7 +57,19 @@ impl Allocator {
         self.space_segment
     }
 
-    pub(crate) fn use_space_segment(&mut self, segment: SegmentNo) {
+    /// Where the search for the next space segment continues.
+    pub(crate) fn space_search(&self) -> (Search, Option<SegmentNo>) {
+        let (search, allocations) = self.space_search;
+        let continues = allocations < USEFUL_ALLOCATIONS && self.space_segment.is_some();
+        (if continues { search } else { Search::default() }, self.space_segment)
+    }
+
+    pub(crate) fn restart_space_search(&mut self) {
+        self.space_search = Default::default();
+    }
+
+    pub(crate) fn use_space_segment(&mut self, segment: SegmentNo, search: Search) {
+        self.space_search = (search, 0);
         self.space_segment = Some(segment);
         self.extent_hints.clear();
     }
@@ -65,6 +85,7 @@ impl Allocator {
         hints: Vec<(ExtentClass, u32)>,
     ) {
         self.reserved.extend(reservations);
+        self.space_search.1 += hints.len();
         self.extent_hints.extend(hints);
     }
 

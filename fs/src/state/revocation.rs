@@ -151,7 +151,7 @@ mod tests {
         let [old, new] = [3, 4].map(|number| SegmentNo::new(number).unwrap());
         let mut state = State::new();
         state.allocator.apply(vec![(old.extent_bitmap(ExtentKind::Data, 0), 7)], Vec::new());
-        state.allocator.use_space_segment(new);
+        state.allocator.use_space_segment(new, crate::search::Search::default());
         assert!(!state.is_idle(Span::one(old.space_lock())));
         assert!(state.is_idle(Span::one(new.space_lock())));
     }

@@ -21,6 +21,7 @@ mod fsck;
 mod handover;
 mod holes;
 mod loans;
+mod many_mounts;
 mod operations;
 mod posix;
 mod prefetch;

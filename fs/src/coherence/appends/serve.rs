@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{
-        geometry::{InodeNo, JOURNAL_SLOTS, receipt_address},
+        geometry::{InodeNo, MAX_JOURNAL_SLOTS, receipt_address},
         receipt::{AppendId, Receipt},
     },
     state::{
@@ -33,7 +33,7 @@ impl Fs {
     ) -> Option<Reply> {
         let (ino, slot) = (InodeNo(request.ino), request.slot);
         let is_valid =
-            ino.is_valid() && slot < JOURNAL_SLOTS && request.record.len() <= MAX_RECORD_BYTES;
+            ino.is_valid() && slot < MAX_JOURNAL_SLOTS && request.record.len() <= MAX_RECORD_BYTES;
         let journal = self.journal.get().filter(|_| is_valid && !from.is_read_only());
         let Some(journal) = journal else { return Some(Outcome::Refused.into()) };
         if request.record.is_empty() {

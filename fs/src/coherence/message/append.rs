@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::{
-    layout::geometry::{JOURNAL_SLOTS, MAX_SIZE},
+    layout::geometry::{MAX_JOURNAL_SLOTS, MAX_SIZE},
     state::appends::served::Outcome,
 };
 
@@ -57,7 +57,7 @@ impl Reply {
 
     pub(crate) fn slot(&self) -> Option<u32> {
         let Some(Status::Slot(slot)) = self.status else { return None };
-        (slot < JOURNAL_SLOTS).then_some(slot)
+        (slot < MAX_JOURNAL_SLOTS).then_some(slot)
     }
 
     /// An invalid reply counts as a failure, after which the record may be in the file.

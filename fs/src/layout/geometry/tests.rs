@@ -9,7 +9,7 @@ fn regions_do_not_overlap() {
     assert_eq!(InodeNo::new(SegmentNo::default(), 1), Some(InodeNo::ROOT));
     let last = SegmentNo::new(SEGMENTS - 1).unwrap();
     assert!(
-        journal_start(JOURNAL_SLOTS - 1).0 + JOURNAL_SLOT_BYTES
+        journal_start(MAX_JOURNAL_SLOTS - 1).0 + JOURNAL_SLOT_BYTES
             <= SegmentNo::default().inode_map().0
     );
     assert!(last.orphan_map().0 + PAGE <= SegmentNo::default().space_head().0);

@@ -160,7 +160,7 @@ async fn unaware_mount_blocks_a_feature() {
         other.try_acquire(lock(features), Mode::Exclusive).await.unwrap().is_some()
     };
     let _reader = volume.mount_with(Config { read_only: true, ..Config::default() }).await;
-    assert!(!can_enable(Features { incompatible: 2, ..Features::NONE }).await);
+    assert!(!can_enable(Features { incompatible: 4, ..Features::NONE }).await);
     let read_only = Features { read_only: Features::KNOWN.read_only + 1, ..Features::NONE };
     assert!(can_enable(read_only).await);
     other.give_up(lock(read_only)).await.unwrap();

@@ -1,0 +1,218 @@
+//! Commits on a [quorum](blockstore::quorum) of block servers, and the choice of those servers.
+//!
+//! Invariant: every committed record is in the ring, or on a write quorum of the set that the header
+//! names. One commit runs at a time, so the writer is at most that commit ahead of the durable point.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use blockstore::quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet};
+use futures_util::future::{Either, select};
+use tokio::sync::oneshot;
+use world::World;
+
+use super::Journal;
+use crate::{
+    error::Error,
+    layout::{geometry::journal_start, record::Lsn},
+};
+
+/// How long a commit waits for its first route before it tries the other one too.
+const HEDGE_DELAY: Duration = Duration::from_millis(50);
+/// A larger commit tries the chain first, so that its bytes are not written twice.
+const MAX_QUORUM_FIRST_BYTES: u64 = 256 << 10;
+/// After a set could not be opened, this many reviews skip the same servers.
+const REVIEWS_BEFORE_RETRY: u32 = 10;
+
+/// Where a commit goes first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// The ring, where a checkpoint needs the records anyway.
+    Chain,
+    Quorum,
+}
+
+#[derive(Default)]
+pub(super) struct QuorumState {
+    store: Option<Arc<dyn JournalStore>>,
+    /// The set that header writes name.
+    pub(super) recorded: Option<ReplicaSet>,
+    /// The replicas of that set, once the header on the disk is known to name them.
+    active: Option<Arc<dyn QuorumJournal>>,
+    /// Earlier sets that the header on the disk may still name.
+    obsolete: Vec<ReplicaSet>,
+    epoch: u64,
+    /// The last position that the replicas were told to release.
+    released: u64,
+    /// The servers of the last failed attempt, and the reviews that still skip them.
+    failed: (Vec<u64>, u32),
+    is_closed: bool,
+}
+
+impl Journal {
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.state.lock().quorum.active.is_some()
+    }
+
+    /// Waits until every record before `lsn` is durable in the ring or on a write quorum. Errors are
+    /// those of [`Journal::commit`].
+    pub(crate) async fn commit_by(
+        self: &Arc<Self>,
+        world: &World,
+        lsn: Lsn,
+        route: Route,
+    ) -> Result<(), Error> {
+        if !self.has_quorum() {
+            return self.commit(lsn).await;
+        }
+        let is_small = lsn.0.saturating_sub(self.committed().0) <= MAX_QUORUM_FIRST_BYTES;
+        let mut quorum = pin!(self.commit_on_quorum(lsn));
+        let mut chain = pin!(self.commit_in_task(world, lsn));
+        let hedge = world.clock.now() + HEDGE_DELAY;
+        if route == Route::Quorum && is_small {
+            match world.until(hedge, &mut quorum).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => return chain.await,
+                Err(_) => {}
+            }
+        } else if let Ok(result) = world.until(hedge, &mut chain).await {
+            return result;
+        }
+        match select(quorum, chain).await {
+            Either::Left((true, _)) => Ok(()),
+            Either::Left((false, chain)) => chain.await,
+            Either::Right((result, _)) => result,
+        }
+    }
+
+    /// As [`Journal::commit`], which continues if the caller is cancelled.
+    async fn commit_in_task(self: &Arc<Self>, world: &World, lsn: Lsn) -> Result<(), Error> {
+        let (journal, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        world.spawn("journal write", async move {
+            let _ = sender.send(journal.commit(lsn).await);
+        });
+        receiver.await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Returns whether the records before `lsn` are committed. The chain reports the reason if not.
+    async fn commit_on_quorum(&self, lsn: Lsn) -> bool {
+        let (replicas, batches, copied) = {
+            let mut state = self.state.lock();
+            // One lock for both, so that a change of the set copies these batches first.
+            let Some(replicas) = state.quorum.active.clone().filter(|_| state.failed.is_none())
+            else {
+                return false;
+            };
+            state.take_pending();
+            let first = state.uncopied.partition_point(|batch| batch.end() <= state.committed);
+            (replicas, state.uncopied.range(first..).cloned().collect::<Vec<Batch>>(), state.copied)
+        };
+        let end = batches.last().map_or(0, Batch::end);
+        for batch in batches {
+            if replicas.append(batch, copied).await.is_err() {
+                return false;
+            }
+        }
+        let mut state = self.state.lock();
+        state.committed = state.committed.max(end);
+        state.committed >= lsn.0
+    }
+
+    /// Copies the committed records to the ring, and replaces the replicas if `quorum` now calls for
+    /// other servers. One task calls this periodically.
+    pub(crate) async fn maintain_replicas(&self, quorum: Quorum) -> Result<(), Error> {
+        let known = self.state.lock().quorum.store.clone();
+        let Some(store) = known.or_else(|| self.disk.journal_store()) else { return Ok(()) };
+        self.commit(self.committed()).await?;
+        let servers = store.choose_servers(journal_start(self.slot).0, quorum).await?;
+        let (set, copied) = {
+            let state = &mut *self.state.lock();
+            state.quorum.store = Some(Arc::clone(&store));
+            if !state.quorum.review(&servers, state.copied) {
+                return Ok(());
+            }
+            state.quorum.epoch += 1;
+            (
+                ReplicaSet { session: self.session.0, epoch: state.quorum.epoch, servers },
+                state.copied,
+            )
+        };
+        if set.servers.is_empty() {
+            return self.switch_replicas(None).await;
+        }
+        match store.open(set.clone(), copied).await {
+            Ok(replicas) => self.switch_replicas(Some((set, replicas))).await,
+            Err(error) => {
+                store.remove(&set);
+                self.state.lock().quorum.failed = (set.servers, REVIEWS_BEFORE_RETRY);
+                self.switch_replicas(None).await.and(Err(error.into()))
+            }
+        }
+    }
+
+    /// Deletes the replicas for good.
+    pub(crate) async fn close_replicas(&self) -> Result<(), Error> {
+        self.state.lock().quorum.is_closed = true;
+        self.switch_replicas(None).await
+    }
+
+    /// Makes the header name `new`. Commits use the chain meanwhile, and after an error.
+    async fn switch_replicas(
+        &self,
+        mut new: Option<(ReplicaSet, Arc<dyn QuorumJournal>)>,
+    ) -> Result<(), Error> {
+        let _guard = self.trim_mutex.lock().await;
+        let sent = {
+            let state = &mut *self.state.lock();
+            let quorum = &mut state.quorum;
+            // The slot of a closed journal may have a new owner.
+            if let Some((set, _)) = new.take_if(|_| quorum.is_closed) {
+                quorum.store.iter().for_each(|store| store.remove(&set));
+            }
+            if new.is_none() && quorum.recorded.is_none() && quorum.obsolete.is_empty() {
+                return Ok(());
+            }
+            quorum.active = None;
+            state.pending_at
+        };
+        let (set, replicas) = new.unzip();
+        let copied = self.commit(Lsn(sent)).await;
+        let tail = {
+            let state = &mut *self.state.lock();
+            let unused = if copied.is_ok() {
+                std::mem::replace(&mut state.quorum.recorded, set)
+            } else {
+                set
+            };
+            state.quorum.obsolete.extend(unused);
+            state.tail
+        };
+        copied?;
+        self.write_header(tail).await?;
+        let quorum = &mut self.state.lock().quorum;
+        quorum.active = replicas;
+        for set in std::mem::take(&mut quorum.obsolete) {
+            quorum.store.iter().for_each(|store| store.remove(&set));
+        }
+        tracing::debug!(set = ?quorum.recorded, "changed the journal's replicas");
+        Ok(())
+    }
+}
+
+impl QuorumState {
+    /// Releases what the ring has. Returns whether the set must change in order to use `servers`.
+    fn review(&mut self, servers: &[u64], copied: u64) -> bool {
+        self.failed.1 = self.failed.1.saturating_sub(1);
+        if self.is_closed {
+            return false;
+        }
+        let (Some(set), Some(replicas)) = (&self.recorded, &self.active) else {
+            let is_skipped = self.failed.1 > 0 && self.failed.0 == servers;
+            let is_unfinished = self.recorded.is_some() || !self.obsolete.is_empty();
+            return is_unfinished || !(servers.is_empty() || is_skipped);
+        };
+        if std::mem::replace(&mut self.released, copied) < copied {
+            replicas.release(copied);
+        }
+        set.servers != servers || replicas.has_lost_replica()
+    }
+}
