@@ -104,6 +104,9 @@ pub(crate) enum Command {
     /// input. Started by the daemon.
     #[command(hide = true)]
     Watchdog(Watchdog),
+    /// Report a block server as gone when standard input ends. Started by the server.
+    #[command(hide = true)]
+    ExitWatcher(Role),
     /// Show the cluster's health, capacity and repairs, and all servers and mounts.
     #[command(after_long_help = legend::STATUS)]
     Status(Cluster),

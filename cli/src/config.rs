@@ -93,6 +93,36 @@ pub(crate) struct Cache {
     /// not written, because version 4 refuses unknown keys.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub(crate) loans: bool,
+    /// Where syncs commit the journal. Default: `"2of3"`, which is not written either.
+    #[serde(skip_serializing_if = "JournalMode::is_default")]
+    pub(crate) journal: JournalMode,
+}
+
+/// Where syncs commit a mount's journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) enum JournalMode {
+    #[default]
+    #[serde(rename = "2of3")]
+    Majority,
+    #[serde(rename = "4of6")]
+    FourOfSix,
+    #[serde(rename = "chain")]
+    Chain,
+}
+
+impl JournalMode {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) const fn quorum(self) -> Option<blockstore::quorum::Quorum> {
+        match self {
+            Self::Majority => Some(blockstore::quorum::Quorum::Majority),
+            Self::FourOfSix => Some(blockstore::quorum::Quorum::FourOfSix),
+            Self::Chain => None,
+        }
+    }
 }
 
 impl Default for Cache {
@@ -103,6 +133,7 @@ impl Default for Cache {
             log_after: defaults.log_push_after,
             data_after: defaults.data_push_after,
             loans: true,
+            journal: JournalMode::default(),
         }
     }
 }

@@ -159,6 +159,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::UmountCall(call) => command::umount::call(&call),
         Command::Sync(sync) => command::sync::run(&sync, timeout, output),
         Command::Watchdog(watchdog) => command::watchdog::run(&watchdog),
+        Command::ExitWatcher(server) => role::exit_watcher::run(&world, &server.config).await,
         Command::Status(cluster) => {
             command::status::status(&world, &cluster, timeout, output).await
         }

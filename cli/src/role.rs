@@ -14,6 +14,7 @@ mod directory;
 mod embedded;
 mod endpoint;
 mod enrollment;
+pub(crate) mod exit_watcher;
 mod follower;
 mod generation;
 mod members_file;

@@ -53,15 +53,20 @@ impl Cluster {
         world: &World,
         config: clerk::Config,
     ) -> Result<Arc<Clerk>, Error> {
+        self.open_once(world, (config, false)).await
+    }
+
+    /// See [`Clerk::open_restricted`] for the flag.
+    async fn open_once(
+        &self,
+        world: &World,
+        config: (clerk::Config, bool),
+    ) -> Result<Arc<Clerk>, Error> {
         let factory = Arc::clone(&self.renewal_locks);
         let renewal_locks = move |world: &World| factory(world);
-        let opened = Clerk::open_with_renewal_service(
-            world.clone(),
-            Arc::clone(&self.locks),
-            config,
-            renewal_locks,
-        )
-        .await;
+        let opened =
+            Clerk::open_restricted(world.clone(), Arc::clone(&self.locks), config, renewal_locks)
+                .await;
         match opened {
             Err(error @ lockservice::Error::Denied(_)) => Err(Error::Refused(error.to_string())),
             opened => opened.or_unreachable("cannot open a session with the lock service"),
@@ -78,9 +83,18 @@ impl Cluster {
         config: clerk::Config,
         deadline: Time,
     ) -> Result<Arc<Clerk>, Error> {
+        self.open_with_retries(world, (config, false), deadline).await
+    }
+
+    pub(crate) async fn open_with_retries(
+        &self,
+        world: &World,
+        config: (clerk::Config, bool),
+        deadline: Time,
+    ) -> Result<Arc<Clerk>, Error> {
         let attempts = async {
             loop {
-                match self.open_session(world, config.clone()).await {
+                match self.open_once(world, config.clone()).await {
                     Err(Error::Unreachable { source, .. })
                         if source.downcast_ref() == Some(&lockservice::Error::Unreachable) => {}
                     result => return result,

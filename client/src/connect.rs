@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
+    quorum::Quorum,
     snapshot::{Catalog, Command, MAIN_VOLUME, VolumeCommand},
 };
 use fs::{
@@ -60,6 +61,7 @@ pub struct Connector {
     pub(crate) hooks: Arc<dyn Hooks>,
     pub(crate) volume: VolumeRef,
     uses_loans: bool,
+    quorum: Option<Quorum>,
 }
 
 impl Connector {
@@ -67,7 +69,15 @@ impl Connector {
     #[must_use]
     pub fn new(world: World, cluster: Cluster, config: Config) -> Self {
         let (hooks, volume) = (Arc::new(NoHooks), VolumeRef::main());
-        Self { world, cluster, config, hooks, volume, uses_loans: true }
+        Self {
+            world,
+            cluster,
+            config,
+            hooks,
+            volume,
+            uses_loans: true,
+            quorum: Some(Quorum::default()),
+        }
     }
 
     /// Calls `hooks` in every connection attempt, including reconnections.
@@ -80,6 +90,12 @@ impl Connector {
     #[must_use]
     pub fn with_loans(self, uses_loans: bool) -> Self {
         Self { uses_loans, ..self }
+    }
+
+    /// Sets the quorum on which the journal commits. With `None`, it commits through its chain.
+    #[must_use]
+    pub fn with_journal_quorum(self, quorum: Option<Quorum>) -> Self {
+        Self { quorum, ..self }
     }
 
     /// Works on `volume` instead.
@@ -143,11 +159,15 @@ impl Connector {
     pub async fn connect(&self) -> Result<Connection, Error> {
         self.volume.require_file_system()?;
         let (world, map) = (&self.world, &self.cluster.map);
-        let (clerk, disk, deadline) = abort_if_suspended(world, map, self.open_volume()).await?;
+        let (clerk, quorum) = abort_if_suspended(world, map, self.open_mount_session()).await?;
+        let (disk, deadline) = abort_if_suspended(world, map, self.open_volume(&clerk)).await?;
         let fs = Fs::new(world.clone(), disk.clone(), clerk.clone(), self.config.fs.clone());
         fs.show_snapshots(Arc::new(self.clone()));
         if !self.uses_loans {
             fs.disable_loans();
+        }
+        if let Some(quorum) = quorum {
+            fs.use_journal_quorum(quorum);
         }
         let recovery = Recovery::new(world.clone(), disk.clone());
         let holder = self.hooks.wrap_holder(fs.clone());
@@ -166,17 +186,47 @@ impl Connector {
         Ok(Connection { fs, clerk, hook_task })
     }
 
-    /// Opens the session and the disk of a formatted volume. Also returns the deadline of the
-    /// connection attempt.
-    async fn open_volume(&self) -> Result<(Arc<Clerk>, Arc<dyn VirtualDisk>, Time), Error> {
-        let clerk = self.open_session(self.config.session.clone()).await?;
-        let opened = self.open_formatted_disk(&clerk).await;
+    /// Opens the session of a file system. Also returns the quorum that its journal may use.
+    async fn open_mount_session(&self) -> Result<(Arc<Clerk>, Option<Quorum>), Error> {
+        let (now, timeout) = (self.world.clock.now(), self.config.timeout);
+        let mut quorum = self.quorum;
+        if quorum.is_some() && !self.is_upgraded(now + timeout / 2).await {
+            tracing::debug!("the cluster may have version 4 members; the journal uses no quorum");
+            quorum = None;
+        }
+        let config = self.config.session.clone();
+        let config = clerk::Config { owner: self.volume.owner(&config.owner), ..config };
+        let open =
+            self.cluster.open_with_retries(&self.world, (config, quorum.is_some()), now + timeout);
+        let clerk = open.await?;
+        self.hooks.session_opened(&clerk);
+        Ok((clerk, quorum))
+    }
+
+    /// Whether all coordinators, and all clients that could recover this one, are known to run
+    /// version 5.
+    async fn is_upgraded(&self, deadline: Time) -> bool {
+        // The map gets its id once the last coordinator is upgraded.
+        if !self.cluster.map.status(deadline).await.is_ok_and(|status| status.stamp.is_some()) {
+            return false;
+        }
+        // Version 4 knows only the main volume. A node that may not list sessions is in a secured
+        // cluster, which version 4 cannot join.
+        !self.volume.is_main()
+            || !self.cluster.locks.sessions(deadline).await.is_ok_and(|sessions| {
+                sessions.iter().any(|it| it.live && it.client.able && it.client.is_version_4())
+            })
+    }
+
+    /// Opens the disk of a formatted volume. Also returns the deadline of the connection attempt.
+    async fn open_volume(&self, clerk: &Clerk) -> Result<(Arc<dyn VirtualDisk>, Time), Error> {
+        let opened = self.open_formatted_disk(clerk).await;
         if matches!(opened, Err(Error::Refused(_) | Error::Failed { .. })) {
             // The session has written nothing. If closing fails, it expires with its lease.
             let deadline = self.world.clock.now() + self.config.timeout;
             let _ = self.world.until(deadline, clerk.close()).await;
         }
-        opened.map(|(disk, deadline)| (clerk, disk, deadline))
+        opened
     }
 
     async fn open_formatted_disk(

@@ -25,6 +25,8 @@ pub struct ClusterState {
     pub volume: Option<Volume>,
     /// Why block servers refuse the volume map.
     pub refusals: Vec<String>,
+    /// The block servers that are kept out of their chains because they were persistently slow.
+    pub slow_servers: Vec<u64>,
 }
 
 /// A coordinator, block server or worker.

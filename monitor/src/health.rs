@@ -74,6 +74,12 @@ impl Health {
         problems
             .extend(cluster.servers.iter().filter_map(|server| server_problem(cluster, server)));
         problems.extend(cluster.volume.and_then(redundancy_problem));
+        for server in &cluster.slow_servers {
+            let summary =
+                format!("block server {server} is persistently slow and out of its chains");
+            let remedy = "check its disk, processor and network, then restart it";
+            problems.push(degraded("server_slow", summary, remedy));
+        }
         for reason in &cluster.refusals {
             let remedy = "see \"A refused volume map\" in the troubleshooting guide";
             problems.push(degraded("map_refused", reason.clone(), remedy));

@@ -10,7 +10,9 @@ use crate::{
     config, diagnose,
     failure::Outcome,
     launch,
-    role::{BlockServer, Coordinator, Endpoints, Remote, Worker, stored_in},
+    role::{
+        BlockServer, Coordinator, Endpoints, Remote, Worker, exit_watcher::ExitWatcher, stored_in,
+    },
     signals::Shutdown,
 };
 
@@ -40,12 +42,16 @@ pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome 
         BlockServer::start(world, &config, remote.link(world), &block_pool, exposed).await?;
     endpoints.attach(&server.reporter);
     let mut shutdown = Shutdown::listen()?;
+    let mut watcher = ExitWatcher::start(&role.config);
     launch::report_ready();
     tokio::select! {
         biased;
         () = shutdown.requested() => {}
         failure = server.failed() => return Err(failure),
+        () = watcher.follow(world, || server.incarnation()) => {}
     }
+    watcher.dismiss();
+    server.hand_over().await;
     server.stop().await
 }
 

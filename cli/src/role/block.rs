@@ -25,6 +25,9 @@ use crate::{
 /// How long a shutdown waits for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a shutdown waits for its chains to have enough other members.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A running block server.
 pub(crate) struct BlockServer {
     node: u64,
@@ -90,6 +93,18 @@ impl BlockServer {
     pub(crate) async fn failed(&self) -> Failure {
         let reason = self.server.failure().await;
         Failure::new(Kind::Failed, format!("block server {} has stopped: {reason}", self.node))
+    }
+
+    /// Hands the server's chains over to their other members, if those can continue without it.
+    pub(crate) async fn hand_over(&self) {
+        if self.server.hand_over(HANDOVER_TIMEOUT).await {
+            tracing::info!(node = self.node, "block server handed over its chains");
+        }
+    }
+
+    /// The server's current incarnation.
+    pub(crate) fn incarnation(&self) -> blockstore::ids::Incarnation {
+        self.server.incarnation()
     }
 
     /// Shuts the server down cleanly.

@@ -114,7 +114,9 @@ impl ClientIdentity {
         };
         let publisher = StatusPublisher { world: world.clone(), identity: self };
         let connector = Connector::new(world.clone(), access.services.clone(), config);
-        let connector = connector.with_loans(access.cache.loans);
+        let connector = connector
+            .with_loans(access.cache.loans)
+            .with_journal_quorum(access.cache.journal.quorum());
         Ok(connector.with_hooks(Arc::new(publisher)).on_volume(&access.volume).await?)
     }
 }

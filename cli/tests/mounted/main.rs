@@ -13,6 +13,7 @@ mod cluster;
 mod configuration;
 mod export;
 mod extremes;
+mod failover;
 mod flags;
 mod format;
 mod full_disk;

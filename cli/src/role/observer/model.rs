@@ -38,6 +38,7 @@ pub(super) fn cluster(
     add_machines(&mut state.servers, contents);
     state.sessions = contents.sessions.iter().filter_map(session).collect();
     state.volume = contents.view.as_ref().map(|view| volume(&contents.servers, view));
+    state.slow_servers = contents.map.slow.iter().map(|server| server.0).collect();
     state.refusals = contents.map.refusals.iter().map(|refusal| refusal.reason.clone()).collect();
     state
 }

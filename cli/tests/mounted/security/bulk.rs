@@ -17,9 +17,13 @@ use blockstore::{
 use bytes::Bytes;
 use wire::bulk::{Client, Message};
 
-use super::callers::{
-    ANY_NODE, Caller, Callers, Mismatches, NOBODY, OPERATORS, Outcome, READERS, WRITERS, classify,
-    contains,
+use super::{
+    callers::{
+        ANY_NODE, Caller, Callers, Mismatches, NOBODY, OPERATORS, Outcome, READERS, WRITERS,
+        classify, contains,
+    },
+    cluster::BLOCK_SERVERS,
+    grpc::Message as Proto,
 };
 
 /// A volume that no file system uses.
@@ -81,6 +85,42 @@ fn rows(
     ]
 }
 
+/// The same for the requests that version 5 added.
+fn extended_rows(
+    (group, chain): (Group, ChainVersion),
+    own: u64,
+    foreign: u64,
+) -> Vec<(&'static str, Message, &'static str)> {
+    let of_chain = |field| {
+        Proto::nested(field, Proto::number(1, group.0.into()).and(Proto::number(2, chain.0)))
+    };
+    let journal = |session, op| {
+        Proto::nested(4, Proto::number(1, VOLUME.0).and(Proto::number(2, session)).and(op))
+    };
+    let open = || Proto::nested(4, Proto::default());
+    let batch = Proto::nested(1, Proto::nested(2, Proto::number(1, 1)));
+    let read = Proto::nested(7, Proto::number(2, BLOCK_SERVERS[0]));
+    let rows = [
+        ("digests", of_chain(1), "block"),
+        ("list chunks", of_chain(2), "block"),
+        ("ping", Proto::number(3, 1), "block other-block"),
+        ("open journal", journal(own, open()), WRITERS),
+        ("open foreign journal", journal(foreign, open()), NOBODY),
+        ("append", journal(own, Proto::nested(5, batch.clone())), WRITERS),
+        ("foreign append", journal(foreign, Proto::nested(5, batch)), NOBODY),
+        ("foreign release", journal(foreign, Proto::number(6, 1)), NOBODY),
+        ("read journal", journal(foreign, read), "block"),
+        ("seal", journal(foreign, Proto::number(8, 0)), WRITERS),
+        ("remove journal", journal(own, Proto::number(9, 1)), WRITERS),
+        ("remove foreign journal", journal(foreign, Proto::number(9, 1)), NOBODY),
+    ];
+    let timeout = Bytes::copy_from_slice(&30_000_u32.to_le_bytes());
+    let row = |(name, body, allowed): (_, Proto, _)| {
+        (name, Message::new(11, timeout.clone(), Bytes::from(body.0)), allowed)
+    };
+    rows.into_iter().map(row).collect()
+}
+
 #[test]
 fn every_bulk_request_has_a_row() {
     let rows = rows((Group(0), ChainVersion(1)), 1, 2);
@@ -123,7 +163,10 @@ pub(super) async fn check_table(callers: &Callers) {
             ("start scrub", scrub::rpc::request(scrub::Command::Start), OPERATORS),
             ("cancel scrub", scrub::rpc::request(scrub::Command::Cancel), OPERATORS),
             ("usage", Message::new(blockstore::usage::KIND, Bytes::new(), Bytes::new()), READERS),
-        ] {
+        ]
+        .into_iter()
+        .chain(extended_rows(version, caller.session.0, callers.foreign_session.0))
+        {
             let mut outcome = Err(String::new());
             for client in &clients {
                 if outcome.is_err() {

@@ -13,7 +13,7 @@ use super::callers::{Caller, Outcome, classify};
 
 /// An encoded protobuf message. Fields that are not added have their default values.
 #[derive(Clone, Default)]
-pub(super) struct Message(Vec<u8>);
+pub(super) struct Message(pub(super) Vec<u8>);
 
 impl Message {
     fn varint(mut self, mut value: u64) -> Self {

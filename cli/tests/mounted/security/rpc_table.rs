@@ -83,6 +83,8 @@ fn map_rows(own: u64, foreign: u64) -> Vec<Row> {
         (MAP, "Call heartbeat foreign", server(3, other), NOBODY),
         (MAP, "Call news", server(4, member), "block"),
         (MAP, "Call confirm", server(5, member), "block"),
+        (MAP, "Call notice", server(16, member), "block"),
+        (MAP, "Call notice foreign", server(16, other), NOBODY),
         (MAP, "Call chart", Message::nested(6, empty()), ANY_NODE),
         (MAP, "Call fence", Message::number(7, 5), OPERATORS),
         (MAP, "Call servers", Message::nested(8, empty()), ANY_NODE),

@@ -1,0 +1,68 @@
+//! Block servers that stop, die or freeze. Their lease of 200 s outlasts each test.
+
+use std::{fs, io::Write as _, process::Command, time::Duration};
+
+use crate::harness::{Cluster, Frozen, eventually};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> Option<()>) {
+    eventually(TIMEOUT, || condition().ok_or_else(|| format!("waiting until {what}")));
+}
+
+fn start() -> Cluster {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--lease", "600s"]);
+    cluster
+}
+
+fn state_of_first_server(cluster: &Cluster) -> String {
+    cluster.status()["block_servers"][0]["state"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn stopped_and_killed_servers_leave_their_chains_before_the_lease_ends() {
+    let cluster = start();
+    for signal in ["-TERM", "-KILL"] {
+        let server = cluster.pid("block-11");
+        let stat = fs::read_to_string(format!("/proc/{server}/stat")).unwrap();
+        // The supervisor would start the server again.
+        let supervisor = Frozen::new(stat.split(' ').nth(3).unwrap().parse().unwrap());
+        assert!(
+            Command::new("kill").args([signal, &server.to_string()]).status().unwrap().success()
+        );
+        wait_until("the server is down", || {
+            (state_of_first_server(&cluster) == "down").then_some(())
+        });
+        let mut file = fs::File::create(cluster.path("mnt/large")).unwrap();
+        file.write_all(&vec![1; 1 << 20]).unwrap();
+        file.sync_all().unwrap();
+        drop(supervisor);
+        wait_until("the server is back", || {
+            let row = &cluster.status()["block_servers"][0];
+            (row["state"] == "up" && row["missing_groups"] == 0).then_some(())
+        });
+    }
+    cluster.stop();
+}
+
+#[test]
+fn small_syncs_continue_while_a_server_is_frozen() {
+    let cluster = start();
+    let mut file = fs::File::create(cluster.path("mnt/log")).unwrap();
+    let mut append = || {
+        file.write_all(&[1; 100]).unwrap();
+        file.sync_all().unwrap();
+    };
+    // Only a commit on the quorum writes the data to a replica's file.
+    wait_until("the journal has replicas", || {
+        append();
+        let replica = fs::read(cluster.path("data/block-11/journals/0")).ok()?;
+        replica.windows(100).any(|bytes| bytes == [1; 100]).then_some(())
+    });
+    let frozen = Frozen::new(cluster.pid("block-11"));
+    (0..100).for_each(|_| append());
+    assert_eq!(state_of_first_server(&cluster), "up");
+    drop((frozen, file));
+    cluster.stop();
+}
