@@ -17,6 +17,7 @@ mod network;
 mod raft_core;
 mod remove;
 mod replication;
+mod scale;
 mod supervisor;
 mod tree;
 
@@ -54,6 +55,8 @@ enum Command {
     Locks(locks::Options),
     /// Measure the virtual disk: sequential and small I/O, read balance, rebuild and memory.
     Disk(disk::Options),
+    /// Measure the leader of the volume map with many simulated block servers and mounts.
+    Scale(scale::Options),
     /// Pack a reproducible source tree from the Cargo cache into a tar file.
     Tree {
         /// The tar file to write.
@@ -95,6 +98,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Command::Raft(options) => replication::run(&options),
         Command::Locks(options) => locks::run(&options),
         Command::Disk(options) => disk::run(&options),
+        Command::Scale(options) => scale::run(&options),
         Command::Data(kind) => data::make(&kind),
         Command::Sorted { input, output } => {
             println!("{}", data::validate_sorted(&input, &output)?);

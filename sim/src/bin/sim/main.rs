@@ -4,6 +4,7 @@
 
 mod bugs;
 mod catalogue;
+mod file_histories;
 mod histories;
 mod seeds;
 mod subprocess;
@@ -73,6 +74,8 @@ enum Command {
     FsBugs(BugSearch),
     /// Check the virtual disk of a running cluster for linearizability.
     Histories(histories::Histories),
+    /// Check reads, writes, appends and renames on real mounts for linearizability.
+    FileHistories(file_histories::FileHistories),
     /// Check that `blockstore` detects the block store's seeded bugs (feature `seeded-bugs`).
     BlockstoreBugs(BugSearch),
     /// Inject a fault at each sync of a real block server and a real coordinator.
@@ -178,6 +181,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Command::Fs(run) => run_schedules::<sim::targets::cluster::Files>(&mut out, &run),
         Command::FsBugs(search) => bugs::run::<sim::targets::cluster::Files>(&mut out, &search),
         Command::Histories(arguments) => histories::run(&mut out, &arguments),
+        Command::FileHistories(arguments) => file_histories::run(&mut out, &arguments),
         Command::Syncs { disk, every, from } => syncs::run(&mut out, &disk, every.get(), from),
         Command::BlockstoreBugs(search) => {
             bugs::run::<sim::targets::blocks::Blockstore>(&mut out, &search)

@@ -14,11 +14,15 @@ use async_trait::async_trait;
 use blockstore::{
     Fence, SpaceRequest,
     ids::{Incarnation, ServerId, Volume},
-    map::{Change, MapError, MapServer, MapService, MapView, ServerInfo},
+    map::{Change, MapError, MapServer, MapService, MapView, ServerInfo, ViewUpdate},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
+        extended::{ExtendedReply, ExtendedRequest},
         identity::{Claim, MapStatus},
-        link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        link::{
+            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
+            Verdict,
+        },
         message::{Dial, Reply, Request, Service, Unanswered},
     },
     snapshot::{Catalog, Command},
@@ -272,6 +276,21 @@ impl Service for ServerConnection {
     async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
         self.send(read, true, deadline).await
     }
+
+    async fn call_extended(
+        &self,
+        request: ExtendedRequest,
+        deadline: Time,
+    ) -> Result<ExtendedReply, Unanswered> {
+        let service_slot = Arc::new(Mutex::new(self.net.servers.lock().get(&self.to).cloned()));
+        let (net, world) = (self.net.clone(), self.world.clone());
+        let connection =
+            ServiceConnection { net, local: self.from, world, remote: self.to, service_slot };
+        let call = |server: Arc<dyn Service>, until| async move {
+            server.call_extended(request, until).await
+        };
+        connection.ask(deadline, call).await.unwrap_or_else(|| Err(Unanswered("lost".to_owned())))
+    }
 }
 
 /// A coordinator's service and its world; `None` while the coordinator is down.
@@ -376,6 +395,36 @@ impl MapService for MapConnection {
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
         self.relay(deadline, move |map, until| async move { map.fence(session, until).await }).await
+    }
+
+    async fn view_update(
+        &self,
+        known: u64,
+        deadline: Time,
+    ) -> Result<Option<ViewUpdate>, MapError> {
+        self.relay(deadline, move |map, until| async move { map.view_update(known, until).await })
+            .await
+    }
+
+    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
+        self.relay(
+            deadline,
+            move |map, until| async move { map.fence_and_flush(session, until).await },
+        )
+        .await
+    }
+
+    async fn notify(
+        &self,
+        sender: (ServerId, Incarnation),
+        notice: Notice,
+        deadline: Time,
+    ) -> Result<Verdict, MapError> {
+        self.relay(
+            deadline,
+            move |map, until| async move { map.notify(sender, notice, until).await },
+        )
+        .await
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {

@@ -99,6 +99,10 @@ pub(super) struct ObservedDisk {
 
 #[async_trait]
 impl VirtualDisk for ObservedDisk {
+    fn journal_store(&self) -> Option<Arc<dyn blockstore::quorum::JournalStore>> {
+        self.disk.journal_store()
+    }
+
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         let began = self.observers.now();
         let bytes = self.disk.read(at, length).await?;

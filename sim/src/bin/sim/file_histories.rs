@@ -1,0 +1,200 @@
+//! `plumeria-sim file-histories`: checks files on real mounts for linearizability.
+#![expect(clippy::disallowed_methods, reason = "the mounts are real")]
+
+use std::{
+    fs::{self, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+    time::{Duration, Instant},
+};
+
+use anyhow::Context as _;
+use clap::Args;
+use sim::linearizability::{Model, Operation, Outcome, Verdict, check};
+
+const CLIENTS_PER_MOUNT: usize = 2;
+/// The pause after each operation, which keeps a history short enough to check.
+const PAUSE: Duration = Duration::from_millis(15);
+const SEARCH_BUDGET: u64 = 5_000_000;
+
+/// Arguments of the `file-histories` command.
+#[derive(Args)]
+pub(crate) struct FileHistories {
+    /// Mount points of one volume.
+    #[arg(required = true, num_args = 2..)]
+    mounts: Vec<PathBuf>,
+    /// Number of concurrent histories, each in its own directory.
+    #[arg(long, default_value_t = 4)]
+    histories: u64,
+    /// Duration of each history, in seconds.
+    #[arg(long, default_value_t = 8)]
+    seconds: u64,
+    /// The first seed. Each seed can be used once on a volume.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
+/// The files of a history, by the way in which they are changed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum File {
+    Overwritten,
+    Appended,
+    Renamed,
+}
+
+const FILES: [File; 3] = [File::Overwritten, File::Appended, File::Renamed];
+
+/// A read, or a write of a unique value.
+#[derive(Clone, Copy, Debug)]
+struct Access {
+    file: File,
+    value: Option<u64>,
+}
+
+const fn mix(digest: u64, value: u64) -> u64 {
+    (digest.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// A file is a sequence of values, and its state is a digest of that sequence.
+struct Files;
+
+impl Model for Files {
+    type Key = File;
+    type State = u64;
+    type Input = Access;
+    type Output = u64;
+
+    fn key(&self, access: &Access) -> File {
+        access.file
+    }
+
+    fn initial(&self, _: &File) -> u64 {
+        0
+    }
+
+    fn step(&self, state: &u64, access: &Access, output: Option<&u64>) -> Option<u64> {
+        match access.value {
+            Some(value) => Some(mix(if access.file == File::Appended { *state } else { 0 }, value)),
+            None => output.is_none_or(|read| read == state).then_some(*state),
+        }
+    }
+
+    fn observes(&self, access: &Access, _: &u64) -> bool {
+        access.value.is_none()
+    }
+}
+
+fn path(directory: &Path, file: File) -> PathBuf {
+    directory.join(format!("{file:?}"))
+}
+
+/// Performs `access`. A read returns the file's digest. Every other write is synced.
+fn perform(directory: &Path, access: Access) -> io::Result<u64> {
+    let target = path(directory, access.file);
+    let Some(value) = access.value else {
+        let bytes = fs::read(target)?;
+        let (values, rest) = bytes.as_chunks();
+        let start = rest.len() as u64;
+        return Ok(values.iter().map(|value| u64::from_le_bytes(*value)).fold(start, mix));
+    };
+    let written = if access.file == File::Renamed {
+        directory.join(value.to_string())
+    } else {
+        target.clone()
+    };
+    let is_append = access.file == File::Appended;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .append(is_append)
+        .create(true)
+        .truncate(false)
+        .open(&written)?;
+    if is_append {
+        file.write_all(&value.to_le_bytes())?;
+    } else {
+        file.write_all_at(&value.to_le_bytes(), 0)?;
+    }
+    if value.is_multiple_of(2) {
+        file.sync_all()?;
+    }
+    if written != target {
+        fs::rename(written, target)?;
+    }
+    Ok(0)
+}
+
+/// Runs one client until `end`. `clock` orders the calls and returns of all clients.
+fn run_client(
+    directory: &Path,
+    (seed, client): (u64, u64),
+    clock: &AtomicU64,
+    end: Instant,
+) -> anyhow::Result<Vec<Operation<Access, u64>>> {
+    let mut operations = Vec::new();
+    while Instant::now() < end {
+        let called = clock.fetch_add(1, SeqCst);
+        let random = mix(mix(mix(1, seed), client), operations.len() as u64) >> 32;
+        let value = random.is_multiple_of(2).then_some(called + 1);
+        let input = Access { file: FILES[(random / 2 % 3) as usize], value };
+        let output = perform(directory, input)
+            .with_context(|| format!("{input:?} in {}", directory.display()))?;
+        let outcome = Outcome::Returned { at: clock.fetch_add(1, SeqCst), output };
+        operations.push(Operation { client, called, input, outcome });
+        std::thread::sleep(PAUSE);
+    }
+    Ok(operations)
+}
+
+/// Records and checks one history. Returns the number of its operations.
+fn run_history(arguments: &FileHistories, seed: u64) -> anyhow::Result<usize> {
+    let directories: Vec<PathBuf> =
+        arguments.mounts.iter().map(|it| it.join(format!("history-{seed}"))).collect();
+    fs::create_dir(&directories[0])?;
+    FILES.iter().try_for_each(|file| fs::write(path(&directories[0], *file), []))?;
+    let (clock, end) =
+        (&AtomicU64::new(0), Instant::now() + Duration::from_secs(arguments.seconds));
+    let clients = directories.iter().cycle().take(directories.len() * CLIENTS_PER_MOUNT);
+    let recorded = in_threads((0..).zip(clients), |(client, directory)| {
+        run_client(directory, (seed, client), clock, end)
+    });
+    let history = recorded.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
+    match check(&Files, &history, SEARCH_BUDGET) {
+        Verdict::Linearizable { .. } => Ok(history.len()),
+        Verdict::Violated { report } => anyhow::bail!("not linearizable:\n{report}"),
+        Verdict::Exhausted { key } => anyhow::bail!("the search for an order of {key} gave up"),
+    }
+}
+
+fn in_threads<T: Send, R: Send>(
+    items: impl Iterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let work = &work;
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = items.map(|item| scope.spawn(move || work(item))).collect();
+        threads
+            .into_iter()
+            .map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
+
+/// Records and checks the histories, and prints a summary. A failed operation fails its history.
+pub(crate) fn run(out: &mut impl Write, arguments: &FileHistories) -> anyhow::Result<ExitCode> {
+    let seeds = arguments.seed..arguments.seed + arguments.histories;
+    let (mut operations, mut code) = (0, ExitCode::SUCCESS);
+    for (seed, result) in in_threads(seeds, |seed| (seed, run_history(arguments, seed))) {
+        match result {
+            Ok(count) => operations += count,
+            Err(error) => {
+                writeln!(out, "history {seed}: {error:#}")?;
+                code = ExitCode::FAILURE;
+            }
+        }
+    }
+    writeln!(out, "{} histories, {operations} operations", arguments.histories)?;
+    Ok(code)
+}
