@@ -249,13 +249,19 @@ impl Fs {
         self.state.lock().update_deleted_usage();
         self.sync().await?;
         self.checkpoint(Trim::Now).await?;
-        if let Some(journal) = self.journal.get()
-            && let Err(error) = journal.close_replicas().await
-        {
-            // The journal is empty, so its replicas only take space.
-            tracing::debug!(%error, "cannot delete the journal's replicas");
+        let Some(journal) = self.journal.get() else { return Ok(()) };
+        loop {
+            match journal.close_replicas().await {
+                // The header must not arrive after the slot has passed to another mount.
+                Err(Error::Disk(
+                    blockstore::Error::Stalled { .. } | blockstore::Error::Unreachable,
+                )) => {
+                    self.world.clock.sleep(crate::disk::RETRY_INTERVAL).await;
+                }
+                // The journal is empty, so replicas that stay only take space.
+                _ => return Ok(()),
+            }
         }
-        Ok(())
     }
 
     /// Makes every call fail with `error` from now on, and drops the caches of the mount and the

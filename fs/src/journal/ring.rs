@@ -7,7 +7,7 @@
 //! callers share it. A slot is one chunk of the disk, so a durable write also covers all earlier
 //! writes to the slot.
 //!
-//! A commit may instead go to a [quorum](quorum) of block servers. Its records are *copied* to the
+//! A commit may instead go to a [quorum] of block servers. Its records are *copied* to the
 //! ring later.
 
 mod quorum;
