@@ -106,7 +106,7 @@ fn default_logs_have_the_events() {
     await_log(&processes, &["mount-mnt"], &["mount started", "recovered a dead session"]);
 
     processes.kill("b13");
-    await_log(&processes, &coordinators, &["block server lease expired", "groups need repair"]);
+    await_log(&processes, &coordinators, &["its chains", "groups need repair"]);
     processes.run("b13");
     processes.await_status(&client, is_healthy);
     processes.unmount();
