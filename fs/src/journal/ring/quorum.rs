@@ -41,7 +41,7 @@ pub(super) struct QuorumState {
     /// Earlier sets that the header on the disk may still name.
     obsolete: Vec<ReplicaSet>,
     epoch: u64,
-    /// The last position that the replicas were told to release.
+    /// The position in the last release request to the replicas.
     released: u64,
     /// The servers of the last failed attempt, and the reviews that still skip them.
     failed: (Vec<u64>, u32),
