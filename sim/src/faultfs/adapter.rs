@@ -3,8 +3,10 @@
 //! Kernel caching is disabled, so that each write and sync of a process arrives immediately.
 
 use std::{
-    ffi::OsStr,
+    collections::BTreeMap,
+    ffi::{OsStr, OsString},
     fs::Metadata,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     io,
     os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
     time::{Duration, SystemTime},
@@ -341,9 +343,8 @@ impl fuser::Filesystem for Adapter {
             Ok(entries) => entries,
             Err(error) => return reply.error(errno(&error)),
         };
-        for (position, (name, metadata)) in entries.iter().enumerate().skip(offset as usize) {
-            let ino = INodeNo(metadata.ino());
-            if reply.add(ino, position as u64 + 1, kind(metadata), name) {
+        for (cookie, (name, metadata)) in after_cookie(entries, offset) {
+            if reply.add(INodeNo(metadata.ino()), cookie, kind(&metadata), name) {
                 break;
             }
         }
@@ -388,5 +389,27 @@ impl fuser::Filesystem for Adapter {
             _ => return reply.error(Errno::EOPNOTSUPP),
         };
         empty(reply, result);
+    }
+}
+
+/// The entries that follow `cookie`, with their own cookies. A cookie depends only on the name, so a
+/// change of the directory makes no listing repeat or skip another entry.
+fn after_cookie<T>(entries: Vec<(OsString, T)>, cookie: u64) -> BTreeMap<u64, (OsString, T)> {
+    let cookie_of =
+        |name: &OsString| (BuildHasherDefault::<DefaultHasher>::new().hash_one(name) >> 2) + 1;
+    let entries = entries.into_iter().map(|entry| (cookie_of(&entry.0), entry));
+    entries.filter(|(own, _)| *own > cookie).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_entry_does_not_repeat_another() {
+        let entries = |names: &[&str]| names.iter().map(|name| (name.into(), ())).collect();
+        let last = *after_cookie(entries(&["log"]), 0).keys().last().unwrap();
+        let rest = after_cookie(entries(&["checkpoint", "log"]), last);
+        assert!(rest.values().all(|(name, ())| name != "log"));
     }
 }

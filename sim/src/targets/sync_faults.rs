@@ -90,9 +90,7 @@ impl SyncFaultRunner {
     /// # Errors
     /// If the tokio runtime cannot be created.
     pub fn new(disk: &Path) -> std::io::Result<Self> {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        Ok(Self { disk: disk.to_owned(), runtime, runs: 0 })
+        Ok(Self { disk: disk.to_owned(), runtime: new_runtime()?, runs: 0 })
     }
 
     fn send_command(&self, command: &str) -> Result<(), String> {
@@ -127,15 +125,19 @@ impl SyncFaultRunner {
     fn run<W: Workload>(&mut self, fault: Option<(SyncFault, u64)>) -> Result<u64, String> {
         self.runs += 1;
         let dir = self.disk.join(self.runs.to_string());
-        let _inside = self.runtime.enter();
-        let world = World::real();
         self.send_command("on")?;
         if let Some((fault, sync)) = fault {
             self.send_command(&fault.command(sync))?;
         }
         let mut workload = W::default();
-        let ended = workload.work(&world, &dir);
+        let runtime = new_runtime().map_err(|error| error.to_string())?;
+        let ended = {
+            let _inside = runtime.enter();
+            workload.work(&World::real(), &dir)
+        };
         let syncs = self.syncs()?;
+        // A checkpoint in progress must not outlive the power cut.
+        runtime.shutdown_timeout(TIMEOUT);
         match fault {
             None => ended?,
             Some((_, sync)) if syncs >= sync => {
@@ -148,6 +150,8 @@ impl SyncFaultRunner {
             Some(_) => ended?,
         }
         self.send_command("cut\non")?;
+        let _inside = self.runtime.enter();
+        let world = World::real();
         workload.check(&world, &dir)?;
         remove(&world, &dir)?;
         self.send_command("cut\non").map(|()| syncs)
@@ -160,6 +164,10 @@ impl SyncFaultRunner {
         word.and_then(|word| word.parse().ok())
             .ok_or_else(|| format!("unexpected status from the disk: {result:?}"))
     }
+}
+
+fn new_runtime() -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
 }
 
 /// Removes a server's directory, with retries: a checkpoint may still be being written for a
