@@ -53,15 +53,15 @@ impl Cluster {
         world: &World,
         config: clerk::Config,
     ) -> Result<Arc<Clerk>, Error> {
-        self.open_once(world, (config, false)).await
+        Ok(self.open_once(world, (config, false)).await?.0)
     }
 
-    /// See [`Clerk::open_restricted`] for the flag.
+    /// See [`Clerk::open_restricted`] for the flags.
     async fn open_once(
         &self,
         world: &World,
         config: (clerk::Config, bool),
-    ) -> Result<Arc<Clerk>, Error> {
+    ) -> Result<(Arc<Clerk>, bool), Error> {
         let factory = Arc::clone(&self.renewal_locks);
         let renewal_locks = move |world: &World| factory(world);
         let opened =
@@ -83,7 +83,7 @@ impl Cluster {
         config: clerk::Config,
         deadline: Time,
     ) -> Result<Arc<Clerk>, Error> {
-        self.open_with_retries(world, (config, false), deadline).await
+        Ok(self.open_with_retries(world, (config, false), deadline).await?.0)
     }
 
     pub(crate) async fn open_with_retries(
@@ -91,7 +91,7 @@ impl Cluster {
         world: &World,
         config: (clerk::Config, bool),
         deadline: Time,
-    ) -> Result<Arc<Clerk>, Error> {
+    ) -> Result<(Arc<Clerk>, bool), Error> {
         let attempts = async {
             loop {
                 match self.open_once(world, config.clone()).await {

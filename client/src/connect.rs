@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
+    protocol::identity::MapStatus,
     quorum::Quorum,
     snapshot::{Catalog, Command, MAIN_VOLUME, VolumeCommand},
 };
@@ -189,33 +190,16 @@ impl Connector {
     /// Opens the session of a file system. Also returns the quorum that its journal may use.
     async fn open_mount_session(&self) -> Result<(Arc<Clerk>, Option<Quorum>), Error> {
         let (now, timeout) = (self.world.clock.now(), self.config.timeout);
-        let mut quorum = self.quorum;
-        if quorum.is_some() && !self.is_upgraded(now + timeout / 2).await {
-            tracing::debug!("the cluster may have version 4 members; the journal uses no quorum");
-            quorum = None;
-        }
-        let config = self.config.session.clone();
-        let config = clerk::Config { owner: self.volume.owner(&config.owner), ..config };
-        let open =
-            self.cluster.open_with_retries(&self.world, (config, quorum.is_some()), now + timeout);
-        let clerk = open.await?;
-        self.hooks.session_opened(&clerk);
-        Ok((clerk, quorum))
-    }
-
-    /// Whether all coordinators, and all clients that could recover this one, are known to run
-    /// version 5.
-    async fn is_upgraded(&self, deadline: Time) -> bool {
         // The map gets its id once the last coordinator is upgraded.
-        if !self.cluster.map.status(deadline).await.is_ok_and(|status| status.stamp.is_some()) {
-            return false;
+        let is_upgraded = |status: MapStatus| status.stamp.is_some();
+        let restrict = self.quorum.is_some()
+            && self.cluster.map.status(now + timeout / 2).await.is_ok_and(is_upgraded);
+        let config = (self.config.session.clone(), restrict);
+        let (clerk, is_restricted) = self.open_session_until(config, now + timeout).await?;
+        if self.quorum.is_some() && !is_restricted {
+            tracing::info!("the cluster may have members of version 4; the journal uses no quorum");
         }
-        // Version 4 knows only the main volume. A node that may not list sessions is in a secured
-        // cluster, which version 4 cannot join.
-        !self.volume.is_main()
-            || !self.cluster.locks.sessions(deadline).await.is_ok_and(|sessions| {
-                sessions.iter().any(|it| it.live && it.client.able && it.client.is_version_4())
-            })
+        Ok((clerk, self.quorum.filter(|_| is_restricted)))
     }
 
     /// Opens the disk of a formatted volume. Also returns the deadline of the connection attempt.
@@ -254,12 +238,20 @@ impl Connector {
         }
     }
 
-    async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
-        let config = clerk::Config { owner: self.volume.owner(&config.owner), ..config };
+    pub(crate) async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
-        let clerk = self.cluster.open_session_until(&self.world, config, deadline).await?;
-        self.hooks.session_opened(&clerk);
-        Ok(clerk)
+        Ok(self.open_session_until((config, false), deadline).await?.0)
+    }
+
+    /// See [`Clerk::open_restricted`] for the flags.
+    async fn open_session_until(
+        &self,
+        (config, restrict): (clerk::Config, bool),
+        deadline: Time,
+    ) -> Result<(Arc<Clerk>, bool), Error> {
+        let config = clerk::Config { owner: self.volume.owner(&config.owner), ..config };
+        let open = self.cluster.open_with_retries(&self.world, (config, restrict), deadline);
+        open.await.inspect(|(clerk, _)| self.hooks.session_opened(clerk))
     }
 
     fn disk_config(&self, clerk: &Clerk) -> ClientConfig {

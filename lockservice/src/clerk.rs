@@ -50,6 +50,7 @@ use crate::{
         message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
         namespace::Namespace,
+        recovery_class,
         relay::{Recipient, RelayError},
         service::Service,
     },
@@ -197,23 +198,25 @@ impl Clerk {
         config: Config,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
     ) -> Result<Arc<Self>, Error> {
-        Self::open_restricted(world, service, (config, false), renewal_service).await
+        Ok(Self::open_restricted(world, service, (config, false), renewal_service).await?.0)
     }
 
     /// Like [`Clerk::open_with_renewal_service`]. If `is_restricted`, no client of version 4 recovers
-    /// the session. That needs all coordinators to run version 5.
+    /// the session. That needs all coordinators to run version 5. While such a client is connected, the
+    /// session is opened without the restriction. Also returns whether it has one.
     ///
     /// # Errors
     /// See [`Clerk::open`].
     pub async fn open_restricted(
         world: World,
         service: Arc<dyn Service>,
-        (config, is_restricted): (Config, bool),
+        (config, mut is_restricted): (Config, bool),
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
-    ) -> Result<Arc<Self>, Error> {
-        let nonce = crate::protocol::recovery_class::nonce(world.rng().next_u64(), is_restricted);
+    ) -> Result<(Arc<Self>, bool), Error> {
+        let random = world.rng().next_u64();
+        let nonce = recovery_class::nonce(random, is_restricted);
         let (owner, host, kind) = (config.owner, config.host, config.kind);
-        let client = Client { owner, host, kind, able: false, nonce };
+        let mut client = Client { owner, host, kind, able: false, nonce };
         let acquire_timeout = config.patience.unwrap_or(Duration::from_secs(30));
         let deadline = world.clock.now() + acquire_timeout;
         loop {
@@ -223,13 +226,19 @@ impl Clerk {
                 Ok(Ok(opened)) => {
                     let acquire_timeout =
                         config.patience.unwrap_or(opened.lease * 3 + Duration::from_secs(30));
-                    return Ok(Self::begin(
+                    let clerk = Self::begin(
                         (world, service),
                         (opened, client.namespace()),
                         sent,
                         acquire_timeout,
                         renewal_service,
-                    ));
+                    );
+                    return Ok((clerk, is_restricted));
+                }
+                Ok(Err(Error::Denied(reason)))
+                    if is_restricted && reason.contains(recovery_class::VERSION_4_IS_CONNECTED) =>
+                {
+                    (is_restricted, client.nonce) = (false, recovery_class::nonce(random, false));
                 }
                 Ok(Err(error @ (Error::Protocol(_) | Error::Denied(_)))) => return Err(error),
                 Ok(Err(_)) if world.clock.now() < deadline => {

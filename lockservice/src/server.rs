@@ -5,6 +5,7 @@
 
 pub mod engine;
 mod events;
+mod expiry;
 mod groups;
 pub mod leases;
 mod marks;
@@ -46,6 +47,7 @@ use crate::{
         },
         name::{Grant, Name, SessionId},
         namespace::Namespace,
+        recovery_class::VERSION_4_IS_CONNECTED,
         relay::Relay,
         service::{Events, Service},
     },
@@ -112,6 +114,8 @@ struct Inner {
     /// changes.
     term: Option<u64>,
     leases: Leases,
+    /// Sessions whose lease has ended, and whose expiry waits for that of their possible recoverers.
+    postponed: BTreeSet<SessionId>,
     marks: Marks,
     /// When a revocation was resent to each holder that appeared to have missed it.
     resent_at: BTreeMap<SessionId, Time>,
@@ -201,6 +205,7 @@ impl Server {
         if term != inner.term {
             inner.term = term;
             inner.leases.clear();
+            inner.postponed.clear();
             inner.marks.clear();
             inner.resent_at.clear();
             self.request_counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
@@ -223,21 +228,7 @@ impl Server {
             return;
         }
         self.relays.lock().sweep(&live);
-        for session in inner.leases.sweep(now, self.config.lease, &live) {
-            self.world.spawn("lock-expire", Arc::clone(self).expire(session));
-        }
-    }
-
-    /// Ends a session whose lease has expired. After a failure the next sweep retries, here or on
-    /// the next leader.
-    async fn expire(self: Arc<Self>, session: SessionId) {
-        let client = self.client_of(session).map(|client| monitoring::describe(&client));
-        tracing::warn!(session = session.0, client, "lease expired; ending the session");
-        let deadline = self.world.clock.now() + self.config.lease;
-        if self.propose(Command::Expire(session), deadline).await.is_ok() {
-            self.expirations.add(1);
-            self.relays.lock().on_lease_expired(session);
-        }
+        self.expire_sessions(&mut inner, now, &live);
     }
 
     /// Handles holders that have blocked a waiter for a whole lease. A holder that reports no
@@ -335,6 +326,10 @@ impl Server {
 #[async_trait]
 impl Service for Server {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
+        if self.look(|table| table.has_unfit_recoverer(&client)) {
+            self.engine.barrier(deadline).await?;
+            return Err(Error::Denied(VERSION_4_IS_CONNECTED.to_owned()));
+        }
         self.commit_open(Command::Open { client, replace }, deadline).await
     }
 

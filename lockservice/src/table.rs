@@ -141,7 +141,9 @@ impl Table {
                 self.open(client, replace, Some(owner))
             }
             Command::Batch { session, seq, asks } => self.apply_batch(session, seq, asks),
-            Command::Expire(session) => self.expire(session),
+            Command::Expire(session) if !self.is_live(session) => Reply::Expired,
+            Command::Expire(session) => self.expire(&[session], &[]),
+            Command::ExpireMany { sessions, overdue } => self.expire(&sessions, &overdue),
             Command::Recovered { dead, by, seen } => self.recovered(dead, by, seen),
             Command::Close(session) => self.close(session),
             Command::Tree { session, seq, ops } => self.apply_registry_ops(session, seq, &ops),

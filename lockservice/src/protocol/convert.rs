@@ -339,6 +339,10 @@ impl Command {
                 shard: 0,
             }),
             Self::Expire(session) => P::Expire(session.0),
+            Self::ExpireMany { sessions, overdue } => P::ExpireMany(proto::ExpireMany {
+                sessions: sessions.iter().map(|session| session.0).collect(),
+                overdue: overdue.iter().map(|session| session.0).collect(),
+            }),
             Self::Recovered { dead, by, seen } => {
                 P::Recovered(proto::Recovered { dead: dead.0, by: by.0, seen: seen.0 })
             }
@@ -378,6 +382,14 @@ impl Command {
                 asks: decode_lock_ops(batch.asks)?,
             },
             P::Expire(session) => Self::Expire(decode_session_id(session)?),
+            P::ExpireMany(many) => Self::ExpireMany {
+                sessions: many
+                    .sessions
+                    .into_iter()
+                    .map(decode_session_id)
+                    .collect::<Decoded<_>>()?,
+                overdue: many.overdue.into_iter().map(decode_session_id).collect::<Decoded<_>>()?,
+            },
             P::Recovered(recovered) => Self::Recovered {
                 dead: decode_session_id(recovered.dead)?,
                 by: decode_session_id(recovered.by)?,

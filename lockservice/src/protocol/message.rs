@@ -246,6 +246,13 @@ pub enum Command {
         /// The node and its access.
         owner: SessionOwner,
     },
+    /// Like [`Command::Expire`], for sessions that fail together. From version 5 on.
+    ExpireMany {
+        /// The sessions whose leases expired.
+        sessions: Vec<SessionId>,
+        /// Sessions that have missed a renewal. They are assigned a recovery only if no other can be.
+        overdue: Vec<SessionId>,
+    },
 }
 
 /// The result of a [`Command`].

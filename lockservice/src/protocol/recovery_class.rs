@@ -11,6 +11,9 @@ const RANDOM_BITS: u32 = 40;
 const CURRENT: u64 = 0x9d_51a4;
 const RESTRICTED: u64 = CURRENT + 1;
 
+/// Why a restricted session is denied: it might be left without a recoverer.
+pub(crate) const VERSION_4_IS_CONNECTED: &str = "a client of version 4 is connected";
+
 /// The nonce of a client of this release. `is_restricted`: version 4 cannot recover the session.
 pub(crate) const fn nonce(random: u64, is_restricted: bool) -> u64 {
     let prefix = if is_restricted { RESTRICTED } else { CURRENT };

@@ -88,6 +88,11 @@ impl Leases {
         expired
     }
 
+    /// Whether `session` has missed a renewal, and is therefore likely to expire.
+    pub(super) fn is_overdue(&self, session: SessionId, now: Time, lease: Duration) -> bool {
+        self.0.get(&session).is_some_and(|it| it.expiring || it.until.since(now) < lease / 2)
+    }
+
     /// Refuses further renewals of `session`. The current lease runs to its end, because the client
     /// may use its locks until then.
     pub fn stop_renewing(&mut self, session: SessionId, now: Time) {

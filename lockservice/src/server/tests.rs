@@ -17,6 +17,7 @@ use crate::{
 };
 
 mod announce;
+mod expiry;
 mod owners;
 mod relay;
 

@@ -4,7 +4,7 @@
 //! too, the work is reassigned only after the recoverer itself has been recovered, because until
 //! then it may still be writing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wire::rights::{self, SessionOwner};
 
@@ -14,6 +14,7 @@ use crate::{
     protocol::{
         message::{Client, Event, Reply},
         name::{Grant, SessionId, Span},
+        namespace::Namespace,
     },
 };
 
@@ -51,16 +52,30 @@ impl Table {
         Reply::Opened(session)
     }
 
-    pub(super) fn expire(&mut self, session: SessionId) -> Reply {
-        if self.live(session).is_none() {
-            return Reply::Expired;
+    /// Marks `sessions` dead, and assigns their recoveries to others than `overdue` where possible.
+    pub(super) fn expire(&mut self, sessions: &[SessionId], overdue: &[SessionId]) -> Reply {
+        for &session in sessions {
+            self.mark_dead(session);
+            if bug::is_enabled(Bug::NotRecovered) {
+                self.end_session(session);
+            }
         }
-        self.mark_dead(session);
-        if bug::is_enabled(Bug::NotRecovered) {
-            self.end_session(session);
-        }
-        self.assign_recoverers();
+        self.assign_recoverers_except(&overdue.iter().copied().collect());
         Reply::Done
+    }
+
+    /// The live sessions that can recover others, each with its namespace.
+    pub(crate) fn recoverers(&self) -> impl Iterator<Item = (SessionId, Namespace)> {
+        let able = self.sessions.iter().filter(|(_, it)| it.state == State::Live && it.client.able);
+        able.map(|(session, row)| (*session, row.client.namespace()))
+    }
+
+    /// Whether `client` asks that no client of version 4 recovers it, while such a client could.
+    pub(crate) fn has_unfit_recoverer(&self, client: &Client) -> bool {
+        self.sessions.values().any(|it| {
+            let is_unfit = it.client.able && !it.client.can_recover(client);
+            is_unfit && it.state == State::Live && it.client.namespace() == client.namespace()
+        })
     }
 
     /// Completes a recovery. `seen` is at least every grant number of `dead` on any shard.
@@ -144,9 +159,13 @@ impl Table {
         self.grant_waiters(&freed);
     }
 
-    /// Assigns each dead session without a recoverer to the eligible live session of its
-    /// namespace with the fewest recoveries.
     fn assign_recoverers(&mut self) {
+        self.assign_recoverers_except(&BTreeSet::new());
+    }
+
+    /// Assigns each dead session without a recoverer to the eligible live session of its
+    /// namespace with the fewest recoveries. Those in `overdue` come last.
+    fn assign_recoverers_except(&mut self, overdue: &BTreeSet<SessionId>) {
         let unassigned: Vec<SessionId> = self
             .sessions
             .iter()
@@ -179,7 +198,7 @@ impl Table {
                         || bug::is_enabled(Bug::RecovererOfOtherVolume)
                 })
                 .map(|(&able, _)| able)
-                .min_by_key(|able| (load.get(able), *able));
+                .min_by_key(|able| (overdue.contains(able), load.get(able), *able));
             if let Some(row) = self.sessions.get_mut(&dead) {
                 row.state = State::Dead { recoverer };
             }
