@@ -4,7 +4,10 @@
 //! that shares the fewest groups with the other replicas. This inverts the goal of copysets
 //! (ATC'13): a failed disk should have many partners, so that its repair runs in parallel.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{Map, Replica, Row, Server};
 use crate::{
@@ -18,8 +21,11 @@ const SEPARATING_MOVES_PER_SERVER: usize = 2;
 /// The number of replicas on each server, and of groups that each pair of servers shares.
 struct Load {
     count: BTreeMap<ServerId, u64>,
-    pairs: BTreeMap<(ServerId, ServerId), u64>,
+    /// Counted at the first use: that is expensive, and most calls place nothing.
+    pairs: OnceCell<Pairs>,
 }
+
+type Pairs = BTreeMap<(ServerId, ServerId), u64>;
 
 /// The servers that have or will have a replica of the group, except those that are leaving.
 fn holders(row: &Row) -> impl Iterator<Item = ServerId> {
@@ -38,27 +44,30 @@ fn pair(a: ServerId, b: ServerId) -> (ServerId, ServerId) {
 
 impl Load {
     fn of(rows: &[Row]) -> Self {
-        let mut load = Self { count: BTreeMap::new(), pairs: BTreeMap::new() };
-        for row in rows {
-            let all: Vec<ServerId> = holders(row).collect();
-            for (index, server) in all.iter().enumerate() {
-                load.add(*server, &all[..index]);
-            }
+        let mut count = BTreeMap::new();
+        for server in rows.iter().flat_map(holders) {
+            *count.entry(server).or_default() += 1;
         }
-        load
+        Self { count, pairs: OnceCell::new() }
+    }
+
+    /// The load of a map without replicas, for a caller that does not keep the rows up to date.
+    fn empty() -> Self {
+        Self { count: BTreeMap::new(), pairs: Pairs::new().into() }
     }
 
     fn add(&mut self, server: ServerId, partners: &[ServerId]) {
         *self.count.entry(server).or_default() += 1;
-        for partner in partners {
-            *self.pairs.entry(pair(server, *partner)).or_default() += 1;
+        if let Some(pairs) = self.pairs.get_mut() {
+            add_pairs(pairs, server, partners);
         }
     }
 
     fn take(&mut self, server: ServerId, partners: &[ServerId]) {
         *self.count.entry(server).or_default() -= 1;
+        let Some(pairs) = self.pairs.get_mut() else { return };
         for partner in partners.iter().filter(|partner| **partner != server) {
-            *self.pairs.entry(pair(server, *partner)).or_default() -= 1;
+            *pairs.entry(pair(server, *partner)).or_default() -= 1;
         }
     }
 
@@ -67,13 +76,30 @@ impl Load {
     }
 
     /// The number of groups that `server` shares with `partners`: the maximum and the sum.
-    fn shared(&self, server: ServerId, partners: &[ServerId]) -> (u64, u64) {
-        let of = |partner: &ServerId| {
-            self.pairs.get(&pair(server, *partner)).copied().unwrap_or_default()
-        };
+    fn shared(&self, rows: &[Row], server: ServerId, partners: &[ServerId]) -> (u64, u64) {
+        let pairs = self.pairs.get_or_init(|| count_pairs(rows));
+        let of =
+            |partner: &ServerId| pairs.get(&pair(server, *partner)).copied().unwrap_or_default();
         let partners = partners.iter().filter(|partner| **partner != server);
         partners.map(of).fold((0, 0), |(most, sum), n| (most.max(n), sum + n))
     }
+}
+
+fn add_pairs(pairs: &mut Pairs, server: ServerId, partners: &[ServerId]) {
+    for partner in partners {
+        *pairs.entry(pair(server, *partner)).or_default() += 1;
+    }
+}
+
+fn count_pairs(rows: &[Row]) -> Pairs {
+    let mut pairs = Pairs::new();
+    for row in rows {
+        let all: Vec<ServerId> = holders(row).collect();
+        for (index, server) in all.iter().enumerate() {
+            add_pairs(&mut pairs, *server, &all[..index]);
+        }
+    }
+    pairs
 }
 
 /// A deterministic, pseudo-random tie-breaker.
@@ -84,7 +110,7 @@ fn tie_breaker(group: usize, server: ServerId) -> u64 {
 impl Map {
     /// Places the initial chains, before any server has registered.
     pub(super) fn place_initial(&mut self) {
-        let mut load = Load::of(&[]);
+        let mut load = Load::empty();
         for group in 0..self.rows.len() {
             let mut all: Vec<ServerId> = Vec::new();
             while all.len() < usize::from(self.replication)
@@ -186,11 +212,8 @@ impl Map {
 
     /// Adds spares until the group has enough replicas, or no server is available.
     fn add_missing(&mut self, load: &mut Load, group: usize) {
-        loop {
+        while holders(&self.rows[group]).count() < usize::from(self.replication) {
             let all: Vec<ServerId> = holders(&self.rows[group]).collect();
-            if all.len() >= usize::from(self.replication) {
-                return;
-            }
             let (row, servers) = (&mut self.rows[group], &self.servers);
             let may_stay = |replica: &&mut Replica| {
                 replica.leaving
@@ -243,7 +266,7 @@ impl Map {
             eligible.into_iter().filter(|(id, server)| usage(**id, server, 0) < least);
         least_loaded
             .min_by_key(|(id, server)| {
-                let shared = load.shared(**id, partners);
+                let shared = load.shared(&self.rows, **id, partners);
                 (shared, usage(**id, server, 1), tie_breaker(group, **id))
             })
             .map(|(id, _)| *id)
@@ -300,7 +323,7 @@ impl Map {
             if rest_domains.contains(domain) {
                 continue;
             }
-            let key = (load.shared(to, &rest), tie_breaker(group, to));
+            let key = (load.shared(&self.rows, to, &rest), tie_breaker(group, to));
             if best.is_none_or(|(least, _)| key < least) {
                 best = Some((key, group));
             }
