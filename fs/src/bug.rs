@@ -47,6 +47,16 @@ world::seeded_bugs! {
             "recovery ignores the records that only the journal's replicas have",
             Simulation
         ),
+        UnlistBeforeCopy(
+            "unlist-before-copy",
+            "recovery removes the replicas from the journal's header before the ring has their records",
+            Simulation
+        ),
+        DeleteBeforeCopy(
+            "delete-before-copy",
+            "recovery deletes the journal's replicas before the ring has their records",
+            Simulation
+        ),
         SkipMark(
             "skip-mark",
             "recovery does not mark segments whose free extents may hold data",

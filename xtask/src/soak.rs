@@ -35,6 +35,9 @@ pub(crate) fn soak() -> Result<()> {
     find_bugs("lockservice-bugs", &[])?;
     find_bugs("blockstore-bugs", &[])?;
     find_bugs("fs-bugs", &["--only", "keep-old-loads"])?;
+    for bug in ["recover-unsealed", "unlist-before-copy", "delete-before-copy"] {
+        find_bugs("cluster-bugs", &["--only", bug])?;
+    }
     bugs::check(&[])?;
     soak_file_system()?;
     soak_mapreduce()

@@ -13,6 +13,7 @@ use lockservice::SessionId;
 
 use super::ring::write_to_ring;
 use crate::{
+    bug::{self, Bug},
     error::Error,
     layout::{geometry::journal_start, journal_header::JournalHeader},
 };
@@ -39,11 +40,19 @@ pub(crate) async fn seal(
     let unsupported =
         || Error::Format("this disk cannot read the replicas of a journal".to_owned());
     let store = disk.journal_store().ok_or_else(unsupported)?;
-    for run in contiguous_runs(header, &store.seal(&set).await?) {
+    let batches = store.seal(&set).await?;
+    let sector = Bytes::copy_from_slice(&header.encode());
+    let unlist = || disk.write(journal_start(slot), vec![sector.clone()], Durability::Now);
+    if bug::is_enabled(Bug::UnlistBeforeCopy) {
+        unlist().await?;
+    }
+    if bug::is_enabled(Bug::DeleteBeforeCopy) {
+        store.remove(&set);
+    }
+    for run in contiguous_runs(header, &batches) {
         write_to_ring(disk, (slot, header.ring), &run).await?;
     }
-    let sector = Bytes::copy_from_slice(&header.encode());
-    disk.write(journal_start(slot), vec![sector], Durability::Now).await?;
+    unlist().await?;
     store.remove(&set);
     Ok(())
 }

@@ -66,6 +66,12 @@ pub const INVARIANTS: [&str; 17] = [
     check::foreign::NAME,
 ];
 
+/// The names of the invariants of quorum journals, which need at least three block servers.
+pub const QUORUM_INVARIANTS: [&str; 2] = [check::quorum::SEALED, check::quorum::RECOVERED];
+
+/// The name of the count of recoverers that were killed after they had read a quorum.
+pub const RECOVERER_CRASHES: &str = "recoverers killed halfway";
+
 /// Which components a schedule stresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {

@@ -3,7 +3,7 @@
 
 use sim::{
     Report, Simulation,
-    targets::cluster::{Cluster, Fault, INVARIANTS, Options},
+    targets::cluster::{Cluster, Fault, INVARIANTS, Options, QUORUM_INVARIANTS, RECOVERER_CRASHES},
 };
 
 #[test]
@@ -17,13 +17,14 @@ fn cluster_schedules_pass_with_full_coverage() {
             }
         }
     }
-    for invariant in INVARIANTS {
+    for invariant in INVARIANTS.into_iter().chain(QUORUM_INVARIANTS) {
         let n = total.judged.get(invariant).copied().unwrap_or_default();
         // F1 to F4 are checked once per schedule, and F3 only if the search stays within its
         // budget.
         assert!(n >= 45, "{invariant} was checked only {n} times");
     }
     assert!(total.of("reconnections") > 0, "no mount reconnected after losing its lease");
+    assert!(total.of(RECOVERER_CRASHES) > 0, "no recoverer was killed halfway");
     for fault in Fault::ALL {
         let n = total.faults.get(fault.name()).copied().unwrap_or_default();
         assert!(n >= 1, "{} was never injected", fault.name());

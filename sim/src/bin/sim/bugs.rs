@@ -55,19 +55,27 @@ seeded!(sim::targets::cluster::Files, FileBug::all(), FileBug::choose);
 enum FileBug {
     Fs(fs::bug::Bug),
     Locks(lockservice::bug::Bug),
+    Blocks(blockstore::bug::Bug),
 }
 
 #[cfg(feature = "seeded-bugs")]
 impl FileBug {
     fn all() -> Vec<Self> {
         let locks = Self::Locks(lockservice::bug::Bug::RecoveredUnderLoan);
-        fs::bug::Bug::ALL.into_iter().map(Self::Fs).chain([locks]).collect()
+        let quorum = {
+            use blockstore::bug::Bug::{
+                AppendAfterSeal, CommitOnOneReplica, RecoverFromOneReplica,
+            };
+            [AppendAfterSeal, CommitOnOneReplica, RecoverFromOneReplica].map(Self::Blocks)
+        };
+        fs::bug::Bug::ALL.into_iter().map(Self::Fs).chain([locks]).chain(quorum).collect()
     }
 
     const fn name(self) -> &'static str {
         match self {
             Self::Fs(bug) => bug.name(),
             Self::Locks(bug) => bug.name(),
+            Self::Blocks(bug) => bug.name(),
         }
     }
 
@@ -75,15 +83,18 @@ impl FileBug {
         match self {
             Self::Fs(bug) => bug.description(),
             Self::Locks(bug) => bug.description(),
+            Self::Blocks(bug) => bug.description(),
         }
     }
 
     fn choose(bug: Option<Self>) {
-        let (fs, locks) = match bug {
-            Some(Self::Fs(bug)) => (Some(bug), None),
-            Some(Self::Locks(bug)) => (None, Some(bug)),
-            None => (None, None),
+        let (fs, locks, blocks) = match bug {
+            Some(Self::Fs(bug)) => (Some(bug), None, None),
+            Some(Self::Locks(bug)) => (None, Some(bug), None),
+            Some(Self::Blocks(bug)) => (None, None, Some(bug)),
+            None => (None, None, None),
         };
+        blockstore::bug::Bug::choose(blocks);
         fs::bug::Bug::choose(fs);
         lockservice::bug::Bug::choose(locks);
     }

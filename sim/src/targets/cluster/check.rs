@@ -16,6 +16,7 @@ pub(super) mod latest;
 pub(super) mod loans;
 pub(super) mod lock_held;
 pub(super) mod open_file;
+pub(super) mod quorum;
 mod sector_read;
 pub(super) mod synced;
 pub(super) mod write_once;

@@ -24,8 +24,7 @@ pub(super) async fn exercise(
     observers: Observers,
 ) {
     let Ok(volume) = connector.clone_volume(&snapshot, &snapshot.name).await else { return };
-    let hooks =
-        ObserverHooks { world: world.clone(), observers: observers.clone(), is_clone: true };
+    let hooks = ObserverHooks { world: world.clone(), observers: observers.clone(), client: None };
     let clone = connector.with_volume(volume).with_hooks(Arc::new(hooks));
     let content = Bytes::from(snapshot.name.repeat(300));
     let first = connect(&world, &clone).await;

@@ -152,7 +152,7 @@ fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connect
     let hooks = ObserverHooks {
         world: world.clone(),
         observers: params.observers.clone(),
-        is_clone: false,
+        client: Some(params.client),
     };
     let connector = Connector::new(world.clone(), cluster, config).with_hooks(Arc::new(hooks));
     connector.with_loans(params.client % CLIENTS_PER_ONE_WITHOUT_LOANS != 3)

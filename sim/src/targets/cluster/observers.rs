@@ -1,5 +1,7 @@
 //! Wrappers around a mount's disk, lock holder and recoverer that report each call to the checkers.
 
+mod journals;
+
 use client::Hooks;
 use lockservice::{Clerk, Locks as _, clerk};
 use std::{
@@ -12,13 +14,21 @@ use world::World;
 use async_trait::async_trait;
 use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk};
 use bytes::Bytes;
-use fs::{Fs, Recovery};
+use fs::{
+    Fs, Recovery,
+    layout::geometry::{MAX_JOURNAL_SLOTS, journal_start},
+};
 use lockservice::{Held, Holder, Mode, RecoverError, Recoverer, SessionId, Span};
 use parking_lot::Mutex;
 use world::Clock;
 
-use super::check::{clean, disk_history::DiskHistory};
+use self::journals::ObservedStore;
+pub(super) use self::journals::RecovererTrap;
+use super::check::{clean, disk_history::DiskHistory, quorum::QuorumHistory};
 use crate::targets::locks::check::LockChecker;
+
+/// How long a trapped recoverer lives on, so that its background tasks can send their requests.
+const TRAP_DELAY: Duration = Duration::from_millis(20);
 
 /// The checkers of one schedule.
 #[derive(Clone)]
@@ -26,6 +36,9 @@ pub(super) struct Observers {
     /// Checks the recovery of dead sessions.
     pub(super) checker: Arc<Mutex<LockChecker>>,
     pub(super) blocks: Arc<Mutex<DiskHistory>>,
+    /// Locked before `blocks`.
+    pub(super) quorums: Arc<Mutex<QuorumHistory>>,
+    pub(super) trap: Arc<Mutex<RecovererTrap>>,
     /// A clock that shows the true time.
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -41,8 +54,9 @@ pub(super) struct ObserverHooks {
     /// The mount's machine.
     pub(super) world: World,
     pub(super) observers: Observers,
-    /// The sessions use a clone. The history of blocks covers only the main volume.
-    pub(super) is_clone: bool,
+    /// The mount's number; `None` if the sessions use a clone. The history of blocks covers only the
+    /// main volume.
+    pub(super) client: Option<u64>,
 }
 
 impl Hooks for ObserverHooks {
@@ -56,10 +70,9 @@ impl Hooks for ObserverHooks {
     }
 
     fn wrap_disk(&self, session: SessionId, disk: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
-        if self.is_clone {
-            return disk;
-        }
-        Arc::new(ObservedDisk { disk, session: session.0, observers: self.observers.clone() })
+        let Some(client) = self.client else { return disk };
+        let (owner, observers) = (Some((client, self.world.clone())), self.observers.clone());
+        Arc::new(ObservedDisk { disk, session: session.0, owner, observers })
     }
 
     fn wrap_holder(&self, fs: Arc<Fs>) -> Arc<dyn Holder> {
@@ -71,7 +84,7 @@ impl Hooks for ObserverHooks {
             recovery,
             by,
             observers: self.observers.clone(),
-            is_clone: self.is_clone,
+            is_clone: self.client.is_none(),
         })
     }
 }
@@ -94,13 +107,28 @@ impl Drop for DetachOnDrop {
 pub(super) struct ObservedDisk {
     pub(super) disk: Arc<dyn VirtualDisk>,
     pub(super) session: u64,
+    /// The client's number and machine.
+    pub(super) owner: Option<(u64, World)>,
     pub(super) observers: Observers,
+}
+
+impl ObservedDisk {
+    /// Never returns if this session is a recoverer that must die before its next write.
+    async fn pass_trap(&self) {
+        let Some((client, world)) = &self.owner else { return };
+        if self.observers.trap.lock().stops(self.session) {
+            world.clock.sleep(TRAP_DELAY).await;
+            *self.observers.trap.lock() = RecovererTrap::Caught(*client);
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 #[async_trait]
 impl VirtualDisk for ObservedDisk {
     fn journal_store(&self) -> Option<Arc<dyn blockstore::quorum::JournalStore>> {
-        self.disk.journal_store()
+        let (store, observers) = (self.disk.journal_store()?, self.observers.clone());
+        Some(Arc::new(ObservedStore { store, session: self.session, observers }))
     }
 
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
@@ -111,10 +139,16 @@ impl VirtualDisk for ObservedDisk {
     }
 
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
-        let by = (self.session, self.observers.now());
-        let durable = when == Durability::Now;
-        let change = self.observers.blocks.lock().write(by, at.0, &data.concat(), durable);
+        let is_journal = (journal_start(0)..journal_start(MAX_JOURNAL_SLOTS - 1)).contains(&at);
+        if is_journal {
+            self.pass_trap().await;
+        }
+        let (by, bytes) = ((self.session, self.observers.now()), data.concat());
+        let change = self.observers.blocks.lock().write(by, at.0, &bytes, when == Durability::Now);
         self.disk.write(at, data, when).await?;
+        if is_journal {
+            self.observers.quorums.lock().ring_written(&bytes);
+        }
         self.observers.blocks.lock().done(change, self.observers.now());
         Ok(())
     }
@@ -212,6 +246,10 @@ impl Recoverer for ObservedRecoverer {
         note_replay();
         let mut checker = self.observers.checker.lock();
         if done.is_ok() {
+            self.observers
+                .quorums
+                .lock()
+                .recovered(&mut self.observers.blocks.lock().results, dead.0);
             if self.is_clone {
                 checker.record_fence(dead);
             }

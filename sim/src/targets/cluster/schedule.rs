@@ -156,6 +156,8 @@ impl Schedule {
         let observers = Observers {
             checker: Arc::clone(&coordinators.checker),
             blocks: Arc::new(Mutex::new(blocks)),
+            quorums: Arc::default(),
+            trap: Arc::default(),
             clock: servers.true_clock(),
         };
         Self {
@@ -365,7 +367,7 @@ impl Schedule {
             self.log(|| format!("client {client} has failed and cannot reconnect"));
             self.kill_client(client, Duration::ZERO);
         }
-        any
+        self.kill_trapped_recoverer() || any
     }
 
     fn log(&self, line: impl FnOnce() -> String) {

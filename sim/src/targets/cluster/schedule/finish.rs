@@ -177,7 +177,8 @@ impl Schedule {
                 }
                 world.clock.sleep(Duration::from_millis(50)).await;
             };
-            let disk = Arc::new(ObservedDisk { disk, session: NO_SESSION.0, observers });
+            let disk =
+                Arc::new(ObservedDisk { disk, session: NO_SESSION.0, owner: None, observers });
             *slot.lock() = Some(fsck::damage(disk).await);
         });
         self.until("the volume is checked", |_| found.lock().is_some())?;

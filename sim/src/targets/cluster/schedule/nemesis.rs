@@ -11,7 +11,7 @@ use crate::{
             faults::Fault as NetFault,
             net::{COORDINATORS, Net, NodeAddr},
         },
-        cluster::faults::Fault,
+        cluster::{RECOVERER_CRASHES, faults::Fault, observers::RecovererTrap},
         raft,
     },
 };
@@ -60,14 +60,8 @@ impl Schedule {
         let servers = self.servers.servers();
         let server = servers[self.rng.pick(servers.len())];
         match fault {
-            Fault::ClientCrash | Fault::AllClientsCrash => {
-                let victims = if self.has_one_writer && self.rng.chance(70) {
-                    vec![self.writer]
-                } else {
-                    self.clients(fault == Fault::AllClientsCrash)
-                };
-                self.kill_clients(&victims)
-            }
+            Fault::ClientCrash => self.crash_clients(false),
+            Fault::AllClientsCrash => self.crash_clients(true),
             Fault::ClientPause => self.pause_client(),
             Fault::ClientFromCoordinators => self.cut_client(&COORDINATORS),
             Fault::ClientFromServer => self.cut_client(&[server]),
@@ -195,6 +189,31 @@ impl Schedule {
         clients
     }
 
+    fn crash_clients(&mut self, all: bool) -> bool {
+        let is_writer = self.has_one_writer && self.rng.chance(70);
+        let victims = if is_writer { vec![self.writer] } else { self.clients(all) };
+        self.arm_trap();
+        self.kill_clients(&victims)
+    }
+
+    /// In half of the schedules, makes the next recoverer of a quorum journal die halfway: before it
+    /// writes the ring, changes the header or clears the journal.
+    fn arm_trap(&self) {
+        let mut trap = self.observers.trap.lock();
+        if self.seed.is_multiple_of(2) && !matches!(*trap, RecovererTrap::Caught(_)) {
+            *trap = RecovererTrap::Armed(self.steps % 3);
+        }
+    }
+
+    /// Returns whether a recoverer was waiting to be killed.
+    pub(super) fn kill_trapped_recoverer(&mut self) -> bool {
+        let RecovererTrap::Caught(client) = *self.observers.trap.lock() else { return false };
+        *self.observers.trap.lock() = RecovererTrap::Off;
+        self.log(|| format!("client {client} dies during a recovery"));
+        self.report.count(RECOVERER_CRASHES, 1);
+        self.kill_clients(&[client])
+    }
+
     fn kill_clients(&mut self, clients: &[u64]) -> bool {
         for client in clients {
             let downtime = self.rng.millis(0, 3000);
@@ -256,6 +275,11 @@ impl Schedule {
     /// Ends all faults and waits until all chains are healthy and all operations have ended.
     pub(super) fn heal(&mut self) -> Result<(), Error> {
         self.log(|| "all faults healed".to_owned());
+        // A recoverer that is about to be caught needs a moment.
+        if !self.kill_trapped_recoverer() {
+            *self.observers.trap.lock() = RecovererTrap::Off;
+        }
+        self.run_for(Duration::from_millis(100))?;
         self.servers.net.heal();
         self.coordinators.heal();
         self.servers.map_group.heal();
