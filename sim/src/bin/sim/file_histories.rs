@@ -18,6 +18,8 @@ use sim::linearizability::{Model, Operation, Outcome, Verdict, check};
 const CLIENTS_PER_MOUNT: usize = 2;
 /// The pause after each operation, which keeps a history short enough to check.
 const PAUSE: Duration = Duration::from_millis(15);
+/// The pause after a failed operation. Each may add a write of unknown outcome, which slows the check.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(300);
 const SEARCH_BUDGET: u64 = 5_000_000;
 
 /// Arguments of the `file-histories` command.
@@ -26,6 +28,10 @@ pub(crate) struct FileHistories {
     /// Mount points of one volume.
     #[arg(required = true, num_args = 2..)]
     mounts: Vec<PathBuf>,
+    /// A further mount that may fail and be mounted again. Its one client syncs every write. The mount
+    /// must use no loans, which would show writes before they are synced.
+    #[arg(long, value_name = "MOUNT")]
+    unreliable: Option<PathBuf>,
     /// Number of concurrent histories, each in its own directory.
     #[arg(long, default_value_t = 4)]
     histories: u64,
@@ -91,8 +97,9 @@ fn path(directory: &Path, file: File) -> PathBuf {
     directory.join(format!("{file:?}"))
 }
 
-/// Performs `access`. A read returns the file's digest. Every other write is synced.
-fn perform(directory: &Path, access: Access) -> io::Result<u64> {
+/// Performs `access`. A read returns the file's digest. Every other write is synced, or with
+/// `is_durable` every write and rename.
+fn perform(directory: &Path, access: Access, is_durable: bool) -> io::Result<u64> {
     let target = path(directory, access.file);
     let Some(value) = access.value else {
         let bytes = fs::read(target)?;
@@ -117,52 +124,66 @@ fn perform(directory: &Path, access: Access) -> io::Result<u64> {
     } else {
         file.write_all_at(&value.to_le_bytes(), 0)?;
     }
-    if value.is_multiple_of(2) {
+    if is_durable || value.is_multiple_of(2) {
         file.sync_all()?;
     }
     if written != target {
         fs::rename(written, target)?;
+        if is_durable {
+            fs::File::open(directory)?.sync_all()?;
+        }
     }
     Ok(0)
 }
 
 /// Runs one client until `end`. `clock` orders the calls and returns of all clients.
 fn run_client(
-    directory: &Path,
+    (directory, is_unreliable): (&Path, bool),
     (seed, client): (u64, u64),
     clock: &AtomicU64,
     end: Instant,
 ) -> anyhow::Result<Vec<Operation<Access, u64>>> {
     let mut operations = Vec::new();
-    while Instant::now() < end {
+    for number in (0..).take_while(|_| Instant::now() < end) {
         let called = clock.fetch_add(1, SeqCst);
-        let random = mix(mix(mix(1, seed), client), operations.len() as u64) >> 32;
+        let random = mix(mix(mix(1, seed), client), number) >> 32;
         let value = random.is_multiple_of(2).then_some(called + 1);
         let input = Access { file: FILES[(random / 2 % 3) as usize], value };
-        let output = perform(directory, input)
-            .with_context(|| format!("{input:?} in {}", directory.display()))?;
-        let outcome = Outcome::Returned { at: clock.fetch_add(1, SeqCst), output };
+        let (outcome, pause) = match perform(directory, input, is_unreliable) {
+            Ok(output) => (Outcome::Returned { at: clock.fetch_add(1, SeqCst), output }, PAUSE),
+            Err(_) if is_unreliable => (Outcome::Unknown { until: None }, PAUSE_AFTER_FAILURE),
+            Err(error) => {
+                return Err(error).context(format!("{input:?} in {}", directory.display()));
+            }
+        };
         operations.push(Operation { client, called, input, outcome });
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(pause);
+        while is_unreliable && !directory.exists() && Instant::now() < end {
+            std::thread::sleep(PAUSE);
+        }
     }
     Ok(operations)
 }
 
-/// Records and checks one history. Returns the number of its operations.
-fn run_history(arguments: &FileHistories, seed: u64) -> anyhow::Result<usize> {
-    let directories: Vec<PathBuf> =
-        arguments.mounts.iter().map(|it| it.join(format!("history-{seed}"))).collect();
+/// Records and checks one history. Returns the number of its operations, and of those that failed.
+fn run_history(arguments: &FileHistories, seed: u64) -> anyhow::Result<(usize, usize)> {
+    let directory_in = |mount: &PathBuf| mount.join(format!("history-{seed}"));
+    let directories: Vec<PathBuf> = arguments.mounts.iter().map(directory_in).collect();
+    let unreliable = arguments.unreliable.as_ref().map(directory_in);
     fs::create_dir(&directories[0])?;
     FILES.iter().try_for_each(|file| fs::write(path(&directories[0], *file), []))?;
     let (clock, end) =
         (&AtomicU64::new(0), Instant::now() + Duration::from_secs(arguments.seconds));
     let clients = directories.iter().cycle().take(directories.len() * CLIENTS_PER_MOUNT);
+    let clients =
+        clients.map(|it| (&**it, false)).chain(unreliable.as_deref().map(|it| (it, true)));
     let recorded = in_threads((0..).zip(clients), |(client, directory)| {
         run_client(directory, (seed, client), clock, end)
     });
     let history = recorded.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
+    let failed = history.iter().filter(|it| matches!(it.outcome, Outcome::Unknown { .. })).count();
     match check(&Files, &history, SEARCH_BUDGET) {
-        Verdict::Linearizable { .. } => Ok(history.len()),
+        Verdict::Linearizable { .. } => Ok((history.len(), failed)),
         Verdict::Violated { report } => anyhow::bail!("not linearizable:\n{report}"),
         Verdict::Exhausted { key } => anyhow::bail!("the search for an order of {key} gave up"),
     }
@@ -182,19 +203,24 @@ fn in_threads<T: Send, R: Send>(
     })
 }
 
-/// Records and checks the histories, and prints a summary. A failed operation fails its history.
+/// Records and checks the histories, and prints a summary. A failed operation of a reliable mount fails
+/// its history.
 pub(crate) fn run(out: &mut impl Write, arguments: &FileHistories) -> anyhow::Result<ExitCode> {
     let seeds = arguments.seed..arguments.seed + arguments.histories;
-    let (mut operations, mut code) = (0, ExitCode::SUCCESS);
+    let (mut operations, mut failures, mut code) = (0, 0, ExitCode::SUCCESS);
     for (seed, result) in in_threads(seeds, |seed| (seed, run_history(arguments, seed))) {
         match result {
-            Ok(count) => operations += count,
+            Ok((all, failed)) => (operations, failures) = (operations + all, failures + failed),
             Err(error) => {
                 writeln!(out, "history {seed}: {error:#}")?;
                 code = ExitCode::FAILURE;
             }
         }
     }
-    writeln!(out, "{} histories, {operations} operations", arguments.histories)?;
+    writeln!(
+        out,
+        "{} histories, {operations} operations, {failures} of unknown outcome",
+        arguments.histories
+    )?;
     Ok(code)
 }
