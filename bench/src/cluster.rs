@@ -3,7 +3,7 @@
 //! Each lives in its own directory, and is unmounted, stopped and removed on drop.
 
 pub(crate) mod moosefs;
-mod tcp;
+pub(crate) mod tcp;
 
 use std::{
     fs,

@@ -55,7 +55,7 @@ enum Command {
     Locks(locks::Options),
     /// Measure the virtual disk: sequential and small I/O, read balance, rebuild and memory.
     Disk(disk::Options),
-    /// Measure the leader of the volume map with many simulated block servers and mounts.
+    /// Measure a coordinator with many simulated block servers and mounts.
     Scale(scale::Options),
     /// Pack a reproducible source tree from the Cargo cache into a tar file.
     Tree {
