@@ -47,6 +47,7 @@ mod admit;
 mod backfill;
 mod collect;
 mod compare;
+mod confirm;
 mod fences;
 mod handover;
 mod heartbeat;

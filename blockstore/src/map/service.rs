@@ -505,6 +505,7 @@ impl MapService for MapServer {
             Notice::Stopping => self.decide_handover(sender, false),
             Notice::Stopped => self.remove_stopped(sender, deadline).await,
             Notice::SlowPeer(peer) => self.note_slow_peer(sender, peer),
+            Notice::Fenced(session) => self.confirm_one_fence(sender, session),
         }
     }
 

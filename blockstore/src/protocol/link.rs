@@ -20,7 +20,7 @@ use world::{Address, Time};
 
 pub use super::chains::{Chain, FenceWatermark, KnownVersions, MapUpdate, Member, ReplicaState};
 use crate::{
-    disk::Space,
+    disk::{Fence, Space},
     ids::{ChainVersion, Group, Incarnation, ServerId},
     protocol::identity::{Claim, Stamp},
     snapshot::Catalog,
@@ -191,6 +191,8 @@ pub enum Notice {
     Stopped,
     /// This server has been much slower than the sender's other peers for a long time.
     SlowPeer(ServerId),
+    /// Confirms the fence of this session, while an earlier one waits for an unavailable chain.
+    Fenced(Fence),
 }
 
 /// The map's answer to a [`Notice`].

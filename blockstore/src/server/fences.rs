@@ -1,34 +1,17 @@
-//! Fencing at a block server: the sessions that it refuses, and the confirmation of new fences to
-//! the map.
+//! The sessions that a block server refuses.
 
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
-    time::Duration,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
 
-use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::{
-    ChainReplica, ServerCore,
-    heartbeat::{MAP_TIMEOUT, RETRY_INTERVAL},
-};
 use crate::{
-    bug::{self, Bug},
     disk::Fence,
-    ids::ChainVersion,
-    protocol::link::{FenceWatermark, LinkError, MapUpdate},
+    protocol::link::{FenceWatermark, MapUpdate},
 };
-
-/// How often a pending fence checks whether its session's mutations have finished.
-const FENCE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// Timeout of one attempt to flush a chain. A commit continues after the timeout.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server's fences, and how far it has confirmed them.
 #[derive(Default)]
@@ -66,6 +49,20 @@ impl FenceState {
         self.sessions.read().watermark.covers(session)
     }
 
+    /// The version of the fence list.
+    pub(super) fn versions(&self) -> watch::Receiver<u64> {
+        self.version.subscribe()
+    }
+
+    /// The individually listed sessions.
+    pub(super) fn listed(&self) -> BTreeSet<Fence> {
+        self.sessions.read().listed.clone()
+    }
+
+    pub(super) fn set_confirmed(&self, version: u64) {
+        self.confirmed.store(version, SeqCst);
+    }
+
     pub(super) fn confirmed_version(&self) -> u64 {
         self.confirmed.load(SeqCst)
     }
@@ -92,96 +89,6 @@ impl Fences {
 
     fn contains(&self, session: Fence) -> bool {
         self.listed.contains(&session) || self.watermark.covers(session)
-    }
-
-    /// The individually listed sessions.
-    fn listed(&self) -> &BTreeSet<Fence> {
-        &self.listed
-    }
-}
-
-impl ServerCore {
-    /// Confirms fences once no chain that this server heads has a mutation of their sessions in
-    /// flight or unflushed. Other sessions will see those mutations, and no client can replay them.
-    pub(super) async fn confirm_fences(self: Arc<Self>) {
-        let mut versions = self.fences.version.subscribe();
-        let mut confirmed_sessions = BTreeSet::new();
-        let mut confirmed = 0;
-        loop {
-            if versions.wait_for(|fences| *fences > confirmed).await.is_err() {
-                return;
-            }
-            // Read the version first, so that the list includes at least that version's sessions.
-            let fences = *self.fences.version.borrow();
-            let sessions: Vec<Fence> = {
-                let all = self.fences.sessions.read();
-                confirmed_sessions.retain(|session| all.listed().contains(session));
-                all.listed().difference(&confirmed_sessions).copied().collect()
-            };
-            let written = self.chains_written_by(&sessions);
-            while !self.can_confirm_all(&sessions) {
-                self.world.clock.sleep(FENCE_CHECK_INTERVAL).await;
-            }
-            join_all(written.iter().map(|(replica, chain)| self.flush_chain(replica, *chain)))
-                .await;
-            if self.lease.is_stopped() {
-                return;
-            }
-            confirmed_sessions.extend(sessions);
-            self.fences.confirmed.store(fences, SeqCst);
-            loop {
-                let deadline = self.world.clock.now() + MAP_TIMEOUT;
-                let (server, incarnation) = (self.config.server, self.incarnation());
-                match self.link.confirm_fences(server, incarnation, fences, deadline).await {
-                    Ok(()) => break,
-                    Err(
-                        LinkError::Unreachable(_)
-                        | LinkError::Expired(_)
-                        | LinkError::Superseded(_),
-                    ) => {
-                        if self.lease.is_stopped() {
-                            return;
-                        }
-                        self.world.clock.sleep(RETRY_INTERVAL).await;
-                    }
-                    Err(fatal) => {
-                        self.fail(&fatal.to_string());
-                        return;
-                    }
-                }
-            }
-            confirmed = fences;
-        }
-    }
-
-    /// The chains of this head that may have unflushed mutations of `sessions`.
-    fn chains_written_by(&self, sessions: &[Fence]) -> Vec<(Arc<ChainReplica>, ChainVersion)> {
-        let written = |replica: &Arc<ChainReplica>| {
-            let machine = replica.machine.lock();
-            let is_written = sessions.iter().any(|session| machine.may_have_unflushed(*session));
-            is_written.then(|| (Arc::clone(replica), machine.version()))
-        };
-        self.replicas.read().values().filter_map(written).collect()
-    }
-
-    /// Flushes the members until that succeeds, or a new chain version makes it unnecessary.
-    async fn flush_chain(&self, replica: &ChainReplica, chain: ChainVersion) {
-        let is_current = || replica.machine.lock().check_serving(chain).is_ok();
-        while is_current() && !self.lease.is_stopped() && !bug::is_enabled(Bug::ConfirmUnflushed) {
-            let deadline = self.world.clock.now() + FLUSH_TIMEOUT;
-            if self.flush_members(replica, chain, deadline).await.is_ok() {
-                return;
-            }
-            self.world.clock.sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    fn can_confirm_all(&self, sessions: &[Fence]) -> bool {
-        let replicas: Vec<_> = self.replicas.read().values().cloned().collect();
-        replicas.iter().all(|replica| {
-            let mut machine = replica.machine.lock();
-            sessions.iter().all(|session| machine.can_confirm_fence(*session))
-        })
     }
 }
 

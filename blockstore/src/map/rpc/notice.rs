@@ -1,6 +1,7 @@
 //! The notices of block servers and the map's verdicts on the wire.
 
 use crate::{
+    disk::Fence,
     ids::{Incarnation, ServerId},
     map::codec::Malformed,
     pb::{self, notice_ask::What},
@@ -15,6 +16,7 @@ pub(super) const fn ask(
         Notice::Stopping => What::Stopping(true),
         Notice::Stopped => What::Stopped(true),
         Notice::SlowPeer(peer) => What::SlowPeer(peer.0),
+        Notice::Fenced(session) => What::Fenced(session.0),
     };
     pb::NoticeAsk { server: server.0, incarnation: incarnation.0, what: Some(what) }
 }
@@ -24,6 +26,7 @@ pub(super) fn from_ask(x: pb::NoticeAsk) -> Result<((ServerId, Incarnation), Not
         What::Stopping(_) => Notice::Stopping,
         What::Stopped(_) => Notice::Stopped,
         What::SlowPeer(peer) => Notice::SlowPeer(ServerId(peer)),
+        What::Fenced(session) => Notice::Fenced(Fence(session)),
     };
     Ok(((ServerId(x.server), Incarnation(x.incarnation)), notice))
 }

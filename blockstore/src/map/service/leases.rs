@@ -1,6 +1,9 @@
 //! The leader's volatile state: leases, and the latest reports of servers and sessions.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use world::Time;
 
@@ -32,9 +35,7 @@ pub(super) struct LeaderState {
     /// When this leadership began.
     pub(super) since: Time,
     pub(super) servers: BTreeMap<ServerId, Lease>,
-    /// When this leader first saw each pending fence, by list version. A retried request therefore
-    /// does not restart the wait for a silent server.
-    pub(super) fences: BTreeMap<u64, Time>,
+    pub(super) fences: BTreeMap<Fence, FenceProgress>,
     pub(super) down: DownServers,
     pub(super) backlog: Backlog,
     pub(super) repair: RepairLog,
@@ -42,6 +43,14 @@ pub(super) struct LeaderState {
     pub(super) slow: slow::SlowServers,
     /// When each session last requested space.
     pub(super) last_grant_request: BTreeMap<Fence, Time>,
+}
+
+/// What the requests for one pending fence share.
+pub(super) struct FenceProgress {
+    /// When this leader first saw the fence. A retry does not restart the wait for a silent server.
+    pub(super) since: Time,
+    /// The servers that have confirmed this fence ahead of an earlier one.
+    pub(super) confirmed_by: BTreeSet<(ServerId, Incarnation)>,
 }
 
 /// A server's lease and its latest report to this leader.

@@ -1,16 +1,20 @@
 //! Fences a session at the leader, and waits until all block servers have confirmed that.
 
+use std::collections::BTreeSet;
+
 use world::Time;
 
-use super::{LeaderState, Lease, MapServer, monitor};
+use super::{LeaderState, MapServer, leases::FenceProgress, monitor};
 use crate::{
     disk::Fence,
     ids::{Incarnation, ServerId},
     map::{MapError, machine::Command},
+    protocol::link::Verdict,
 };
 
 /// A fence that awaits confirmation.
 struct PendingFence {
+    session: Fence,
     /// The version of the fence list that includes the fence.
     number: u64,
     /// The map version that all servers must have applied; zero until all have confirmed.
@@ -20,8 +24,13 @@ struct PendingFence {
 }
 
 impl PendingFence {
-    const fn is_confirmed(&self, lease: &Lease) -> bool {
-        lease.confirmed >= self.number && lease.known.map >= self.map
+    fn is_confirmed(&self, leader: &LeaderState, server: ServerId) -> bool {
+        let Some(lease) = leader.servers.get(&server) else { return false };
+        let has_sent_notice =
+            |it: &FenceProgress| it.confirmed_by.contains(&(server, lease.incarnation));
+        lease.known.map >= self.map
+            && (lease.confirmed >= self.number
+                || leader.fences.get(&self.session).is_some_and(has_sent_notice))
     }
 }
 
@@ -30,9 +39,9 @@ impl MapServer {
     pub(super) async fn run_fence(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
         self.check_leader(deadline).await?;
         let number = self.propose(&Command::Fence(session), deadline).await?;
-        let now = self.world.clock.now();
-        let since = *self.leader.lock().fences.entry(number).or_insert(now);
-        let mut fence = PendingFence { number, map: 0, since };
+        let new = FenceProgress { since: self.world.clock.now(), confirmed_by: BTreeSet::new() };
+        let since = self.leader.lock().fences.entry(session).or_insert(new).since;
+        let mut fence = PendingFence { session, number, map: 0, since };
         tracing::info!(session = session.0, number, "fencing a session at the block servers");
         loop {
             self.check_leader(deadline).await?;
@@ -53,8 +62,7 @@ impl MapServer {
                 self.propose(&expire, deadline).await?;
             }
             let is_done = |leader: &LeaderState, (server, incarnation)| {
-                leader.servers.get(&server).is_some_and(|lease| fence.is_confirmed(lease))
-                    || self.check(server, incarnation).is_err()
+                fence.is_confirmed(leader, server) || self.check(server, incarnation).is_err()
             };
             self.wait_for_each(self.active_servers(), next.min(deadline), is_done).await?;
             if self.world.clock.now() >= deadline {
@@ -64,9 +72,24 @@ impl MapServer {
         // The confirmations count only if this node is still the leader.
         self.log.barrier(deadline).await?;
         let mut leader = self.leader.lock();
-        leader.fences.remove(&number);
+        leader.fences.remove(&session);
         let flushes = |(server, _)| leader.servers.get(&server).is_some_and(|it| it.knows_epochs);
         Ok(self.active_servers().into_iter().all(flushes))
+    }
+
+    /// See [`crate::protocol::link::Notice::Fenced`]. The server repeats the notice, so it is dropped if
+    /// no request waits for it.
+    pub(super) fn confirm_one_fence(
+        &self,
+        sender: (ServerId, Incarnation),
+        session: Fence,
+    ) -> Result<Verdict, MapError> {
+        self.check(sender.0, sender.1)?;
+        if let Some(progress) = self.leader.lock().fences.get_mut(&session) {
+            progress.confirmed_by.insert(sender);
+        }
+        self.reports_changed.send_modify(|count| *count += 1);
+        Ok(Verdict::Accepted)
     }
 
     /// Returns `None` once every active server has confirmed the fence. Otherwise returns the
@@ -77,8 +100,8 @@ impl MapServer {
         let active = self.active_servers();
         let (mut rows, mut all) = (Vec::new(), true);
         for (server, incarnation) in active {
-            let row = leader.lease_mut(server, incarnation, now + lease);
-            let done = fence.is_confirmed(row);
+            let row = *leader.lease_mut(server, incarnation, now + lease);
+            let done = fence.is_confirmed(&leader, server);
             all &= done;
             // Even a long-silent server gets one lease to confirm this fence.
             let until = if done { row.until } else { row.until.max(fence.since + lease) };

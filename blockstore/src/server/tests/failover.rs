@@ -10,10 +10,11 @@ use super::harness::{Cluster, SESSION, VOLUME, pattern};
 use crate::{
     disk::{BLOCK, CHUNK, Durability, Fence, Offset, PAGE, VirtualDisk},
     error::Error,
-    ids::ServerId,
+    ids::{Incarnation, ServerId},
     map::ServerState,
     protocol::{
         extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp},
+        link::{MapLink as _, Notice, Verdict},
         message::Service,
     },
     quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
@@ -148,4 +149,34 @@ async fn fence_flushes_the_writes_of_its_session() {
     assert!(dirty() > 0);
     assert_eq!(cluster.map.fence_and_flush(Fence(SESSION), Time::NEVER).await, Ok(true));
     assert_eq!(dirty(), 0);
+}
+
+#[tokio::test]
+async fn unavailable_chain_delays_only_the_fence_of_its_writer() {
+    let cluster = Cluster::start().await;
+    cluster.write(1, 0, &pattern(PAGE, 1), false).await;
+    // The tail keeps its lease, so the chain does not change.
+    let tail = cluster.member(2, 0);
+    cluster.pool.detach(ServerId(tail));
+    let after = |time| cluster.world.clock.now() + time;
+    assert!(cluster.map.fence(Fence(SESSION), after(Duration::from_millis(300))).await.is_err());
+    cluster.map.fence(Fence(SESSION + 1), after(Duration::from_secs(15))).await.unwrap();
+    assert!(cluster.map.fence(Fence(SESSION), after(Duration::from_millis(600))).await.is_err());
+    cluster.pool.attach(ServerId(tail), cluster.handle(tail));
+    cluster.map.fence(Fence(SESSION), after(Duration::from_secs(60))).await.unwrap();
+}
+
+#[tokio::test]
+async fn slow_server_is_taken_out_once_two_peers_agree() {
+    let cluster = Cluster::start().await;
+    let report = async |peer| {
+        let (sender, notice) = ((ServerId(peer), Incarnation(1)), Notice::SlowPeer(ServerId(3)));
+        cluster.map.notify(sender, notice, Time::NEVER).await.unwrap()
+    };
+    assert_eq!([report(1).await, report(1).await], [Verdict::Declined; 2]);
+    assert_eq!(report(2).await, Verdict::Accepted);
+    eventually(async || down_servers(&cluster).await == [3]).await;
+    let client = cluster.client().await;
+    client.write(Offset(0), vec![pattern(PAGE, 1).into()], Durability::Now).await.unwrap();
+    assert_eq!(down_servers(&cluster).await, [3]);
 }

@@ -32,9 +32,9 @@ pub(super) fn pattern(length: u64, seed: u8) -> Vec<u8> {
 }
 
 pub(super) struct Cluster {
-    world: World,
+    pub(super) world: World,
     pub(super) map: MapClient,
-    pool: ConnectionPool,
+    pub(super) pool: ConnectionPool,
     dir: Option<PathBuf>,
     memory: BTreeMap<u64, MemStore>,
     servers: BTreeMap<u64, Arc<Server>>,
