@@ -1,8 +1,8 @@
-//! Block servers that stop, die or freeze. Their lease of 200 s outlasts each test.
+//! Block servers that stop, die or freeze. Most tests use a lease that outlasts them.
 
 use std::{fs, io::Write as _, process::Command, time::Duration};
 
-use crate::harness::{Cluster, Frozen, eventually};
+use crate::harness::{Cluster, Frozen, eventually, kill};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -65,4 +65,41 @@ fn small_syncs_continue_while_a_server_is_frozen() {
     assert_eq!(state_of_first_server(&cluster), "up");
     drop((frozen, file));
     cluster.stop();
+}
+
+#[test]
+fn journal_on_four_of_six_survives_a_zone_and_is_recovered() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--lease", "9s"]);
+    let (data, config) = (cluster.text("data"), cluster.path("data/run/six.toml"));
+    for (verb, server, zone) in [("set", 11, "a"), ("set", 12, "b"), ("set", 13, "c")]
+        .into_iter()
+        .chain([("add", 14, "a"), ("add", 15, "b"), ("add", 16, "c")])
+    {
+        cluster.run(&["server", verb, &data, &server.to_string(), "--domain", zone]);
+    }
+    let client = fs::read_to_string(cluster.path("data/run/client.toml")).unwrap();
+    fs::write(&config, client + "\n[cache]\njournal = \"4of6\"\n").unwrap();
+    let mounted =
+        cluster.json(&["mount", config.to_str().unwrap(), &cluster.text("mnt2"), "--detach"]);
+    let (mut file, mut written) = (fs::File::create(cluster.path("mnt2/log")).unwrap(), Vec::new());
+    let mut append = |byte: u8| {
+        file.write_all(&[byte; 100]).unwrap();
+        file.sync_all().unwrap();
+        written.extend([byte; 100]);
+    };
+    let has_replica = |server: u64, byte: u8| {
+        let replica = fs::read(cluster.path(&format!("data/block-{server}/journals/0")));
+        replica.unwrap_or_default().windows(100).any(|bytes| bytes == [byte; 100])
+    };
+    wait_until("the journal has six replicas", || {
+        append(1);
+        (11..=16).all(|server| has_replica(server, 1)).then_some(())
+    });
+    let zone = [11, 14].map(|server| Frozen::new(cluster.pid(&format!("block-{server}"))));
+    (0..10).for_each(|_| append(2));
+    assert!([12, 13, 15, 16].into_iter().all(|server| has_replica(server, 2)));
+    kill(mounted[0]["pid"].as_u64().unwrap() as u32);
+    assert!(fs::read(cluster.path("mnt/log")).unwrap() == written);
+    drop(zone);
 }
