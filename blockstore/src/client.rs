@@ -15,6 +15,7 @@ mod quorum_journal;
 mod read;
 mod routing;
 mod send;
+mod snapshot_view;
 mod sync;
 
 use std::{
@@ -207,11 +208,20 @@ impl Client {
         length: u64,
         freshness: Freshness,
     ) -> Result<Bytes, Error> {
+        self.read_from((self.core.config.volume, freshness), at, length).await
+    }
+
+    async fn read_from(
+        &self,
+        source: read::Source,
+        at: Offset,
+        length: u64,
+    ) -> Result<Bytes, Error> {
         check_range(at, length, SECTOR)?;
         let core = &self.core;
         let deadline = core.deadline();
         let read = |(offset, length): (u64, u64)| {
-            core.with_deadline(offset, deadline, core.fetch(offset, length, freshness))
+            core.with_deadline(offset, deadline, core.fetch(offset, length, source))
         };
         let zeros = |length: u64| BytesMut::zeroed(length as usize).freeze();
         let pieces: Vec<(u64, u64)> = split_range(at.0, length, core.config.piece).collect();

@@ -16,7 +16,9 @@ pub(crate) mod solo_log;
 #[cfg(test)]
 mod tests;
 
-pub use api::{Change, MapError, MapService, MapView, ServerInfo, ServerState, ViewUpdate};
+pub use api::{
+    Change, MapError, MapService, MapView, Publication, ServerInfo, ServerState, ViewUpdate,
+};
 pub use client::MapClient;
 pub use log::Log;
 pub use machine::{MAIN, Map};

@@ -12,6 +12,7 @@ mod codec;
 mod commands;
 mod family;
 mod lineage;
+mod published;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use std::collections::BTreeMap;
 pub use commands::{Command, MAX_SNAPSHOTS, check_name};
 pub(crate) use family::Family;
 pub(crate) use lineage::Lineage;
+pub use published::published_name;
 pub use schedule::{Period, Schedule};
 pub use volumes::{MAX_VOLUMES, NamedVolume, VolumeCommand};
 pub use wire::rights::MAIN_VOLUME;
@@ -39,7 +41,7 @@ pub struct Catalog {
     revision: u32,
     /// The version of the map that made the last change.
     pub(crate) changed: u64,
-    /// Incremented whenever a view ends, which may leave blocks that nothing reads.
+    /// Incremented whenever the end of a view may leave unread blocks anywhere in the volume.
     removals: u64,
     /// Each base that has had a snapshot or a branch, and each branch.
     volumes: BTreeMap<Volume, History>,
@@ -54,7 +56,7 @@ pub struct Catalog {
 pub(crate) struct History {
     /// The current content. Its last epoch is the newest of the volume.
     live: Lineage,
-    /// Oldest first.
+    /// The snapshots of users, then the published ones, each oldest first.
     snapshots: Vec<Snapshot>,
     schedule: Schedule,
     /// The session of the last revert, to recognize a retry.
@@ -98,10 +100,11 @@ impl Catalog {
         self.revision
     }
 
-    /// The snapshots of `volume`, oldest first, including incomplete ones.
+    /// The snapshots of `volume`, oldest first, including incomplete ones but no
+    /// [published](Self::published) ones.
     #[must_use]
     pub fn snapshots(&self, volume: Volume) -> &[Snapshot] {
-        self.volumes.get(&volume).map_or(&[], |history| &history.snapshots)
+        self.volumes.get(&volume).map_or(&[], |history| history.by_kind().0)
     }
 
     /// The complete snapshot with this name.

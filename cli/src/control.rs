@@ -31,7 +31,9 @@ pub(crate) enum Error {
     Denied,
     #[error("the mounted directory was removed, or the cluster is unreachable")]
     SubdirGone,
-    #[error("the mount shows a snapshot; use a mount of the volume, which has it in .snapshots")]
+    #[error(
+        "the mount shows a snapshot or is a read replica; use an ordinary mount, which has snapshots in .snapshots"
+    )]
     Snapshot,
     #[error("write-back failed: {0}")]
     WriteBack(Errno),

@@ -1,6 +1,6 @@
 //! Parses mount options in the syntax of `mount(8)` and `/etc/fstab`.
 
-use std::{path::Path, time::Duration};
+use std::{ops::RangeInclusive, path::Path, time::Duration};
 
 use mount::{ExtraOptions, Restriction};
 use world::Address;
@@ -12,6 +12,11 @@ use crate::{
 
 /// The default of the option `log_slow`.
 const SLOW_OPERATION: Duration = Duration::from_secs(1);
+
+/// The default and the range of the option `follow`.
+const MAX_LAG: Duration = Duration::from_secs(60);
+const MAX_LAG_RANGE: RangeInclusive<Duration> =
+    Duration::from_secs(3)..=Duration::from_secs(21_600);
 
 /// The parsed options of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +33,8 @@ pub(crate) struct MountOptions {
     pub(crate) volume: Option<String>,
     /// The snapshot to mount instead of the volume.
     pub(crate) snapshot: Option<String>,
+    /// Set for a read replica: the bound on its lag.
+    pub(crate) follow: Option<Duration>,
     /// The directory of the volume to mount instead of its root.
     pub(crate) subdir: Option<String>,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
@@ -48,6 +55,7 @@ impl Default for MountOptions {
             http: None,
             volume: None,
             snapshot: None,
+            follow: None,
             subdir: None,
             without: Vec::new(),
             extra,
@@ -78,7 +86,7 @@ impl MountOptions {
     pub(crate) fn for_kernel(&self, source: &Path) -> (mount::Options, ExtraOptions) {
         let options = mount::Options {
             source: mount_table::encode_source(source),
-            read_only: self.read_only || self.snapshot.is_some(),
+            read_only: self.read_only || self.snapshot.is_some() || self.follow.is_some(),
             synchronous: self.synchronous,
             without: self.without.clone(),
             hide: true,
@@ -112,6 +120,7 @@ impl MountOptions {
             "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
             "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
             "allow_other" => self.extra.allow_other = true,
+            "follow" => self.follow = Some(MAX_LAG),
             "remount" => self.remount = true,
             "nonempty" => self.nonempty = true,
             "user" | "users" | "owner" | "group" => {
@@ -139,6 +148,13 @@ impl MountOptions {
                 self.volume = Some(name.to_owned());
             }
             Some(("snapshot", name)) => self.snapshot = Some(name.to_owned()),
+            Some(("follow", max_lag)) => {
+                let max_lag = humantime::parse_duration(max_lag).or_fail(Kind::Usage, invalid)?;
+                if !MAX_LAG_RANGE.contains(&max_lag) {
+                    return Err(Failure::usage(format!("{}: use 3s to 6h", invalid())));
+                }
+                self.follow = Some(max_lag);
+            }
             Some(("subdir", "")) => {
                 return Err(Failure::usage(format!(
                     "{}: name a directory of the volume",
@@ -193,6 +209,7 @@ mod tests {
         assert_eq!(strict.without, [Restriction::Devices]);
         assert_eq!(read("ro,sync,rw,async"), Some(MountOptions::default()));
         assert_eq!(read("quota"), None);
+        assert_eq!((read("follow=1m"), read("follow=1s")), (read("follow"), None));
         assert_eq!(read("log_slow=off,log_slow=1s"), Some(MountOptions::default()));
         assert_eq!((read("log_slow=5"), read("http=9100")), (None, None));
     }

@@ -21,6 +21,7 @@ mod members_file;
 mod membership;
 mod mounted;
 mod observer;
+mod publisher;
 mod raft_admin;
 mod raft_groups;
 mod reader;

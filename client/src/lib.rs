@@ -3,7 +3,8 @@
 //! A [`Connector`] opens a lock-service session, opens the virtual disk under that session's fence,
 //! formats the volume if it is new, and starts a file system on both. The result is a
 //! [`Connection`]. [`keep_connected`] replaces the connection of a mount that has lost its lease.
-//! A [`SnapshotSession`] takes a snapshot or reverts to one. A connector works on the main volume
+//! A [`SnapshotSession`] takes a snapshot or reverts to one. A [`ReadReplica`] follows the snapshots
+//! that [`run_publisher`] takes. A connector works on the main volume
 //! unless it is [given another](Connector::on_volume).
 //!
 //! All I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
@@ -14,7 +15,9 @@ mod cluster;
 mod connect;
 mod error;
 mod fences;
+mod follow;
 mod hooks;
+mod publisher;
 mod reconnect;
 mod schedule;
 mod snapshot_names;
@@ -31,7 +34,9 @@ pub use cluster::{Cluster, LockServiceFactory, open_volume};
 pub use connect::{Config, Connection, Connector};
 pub use error::Error;
 pub use fences::fence_watermark;
+pub use follow::ReadReplica;
 pub use hooks::{Hooks, NoHooks};
+pub use publisher::run_publisher;
 pub use reconnect::{Frontend, keep_connected};
 pub use schedule::run_schedule;
 pub use snapshot_names::{format_time, unused_name};

@@ -6,7 +6,7 @@ use blockstore::{
     Fence,
     client::Client,
     ids::Volume,
-    snapshot::{Catalog, Command, Period, Snapshot, VolumeCommand, check_name},
+    snapshot::{Catalog, Command, Period, Snapshot, VolumeCommand, check_name, published_name},
 };
 use fs::{Recovery, freeze::Freeze};
 use lockservice::{Clerk, Locks as _, clerk};
@@ -100,6 +100,23 @@ impl SnapshotSession {
             return Ok(None);
         }
         self.create_with(&mut freeze, name, Some(period)).await.map(Some)
+    }
+
+    /// Takes a snapshot for read replicas, unless that stops the writers for more than `max_pause`.
+    /// Also returns the time up to which it has all changes.
+    pub(crate) async fn publish(&mut self, max_pause: Duration) -> Result<(Snapshot, Time), Error> {
+        let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
+        let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
+        let written = world.until(self.pause_deadline(), freeze.write_back()).await;
+        written.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
+        self.check_chains().await?;
+        let (name, as_of) = (published_name(self.fence()), world.clock.now());
+        let take = async {
+            freeze.stop_writers().await.map_err(fs_error)?;
+            self.take(&freeze, &name, None).await
+        };
+        let taken = world.until(as_of + max_pause, take).await;
+        Ok((taken.or_unreachable("the snapshot would stop the writers for too long")??, as_of))
     }
 
     async fn create_with(

@@ -50,12 +50,14 @@ impl Connector {
         let volume = self.volume.handle;
         let begin = Command::Begin { session, name: name.to_owned(), period, created: 0 };
         let catalog = self.change_catalog(begin).await?;
-        let begun = catalog.snapshots(volume).iter().find(|it| it.name == name);
-        let id = begun.ok_or_else(|| no_such_snapshot(name))?.id;
+        let named = |catalog: &Catalog| {
+            let mut all = catalog.snapshots(volume).iter().chain(catalog.published(volume));
+            all.find(|it| it.name == name).cloned().ok_or_else(|| no_such_snapshot(name))
+        };
+        let id = named(&catalog)?.id;
         sync(disk, &catalog).await?;
         check.await?;
-        let catalog = self.change_catalog(Command::Complete { session, id }).await?;
-        find(&catalog, volume, name).cloned()
+        named(&*self.change_catalog(Command::Complete { session, id }).await?)
     }
 }
 

@@ -47,8 +47,17 @@ impl<'a> Freeze<'a> {
     /// # Errors
     /// If the lock service fails.
     pub async fn stop_writers(&mut self) -> Result<(), Error> {
-        self.acquire(LOCK_BEFORE_BARRIER).await?;
+        self.write_back().await?;
         self.acquire(LOCK_BARRIER).await
+    }
+
+    /// The first step of [`Self::stop_writers`]: waits until every mount has flushed most of its
+    /// changes, and every dead one is recovered. The writers continue.
+    ///
+    /// # Errors
+    /// If the lock service fails.
+    pub async fn write_back(&mut self) -> Result<(), Error> {
+        self.acquire(LOCK_BEFORE_BARRIER).await
     }
 
     /// Makes every worker drop its cache and restart, and keeps new clients out.

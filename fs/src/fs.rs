@@ -66,6 +66,8 @@ pub struct Fs {
     pub(crate) may_upgrade: AtomicBool,
     /// Whether the disk is a snapshot, which no remount makes writable.
     pub(crate) is_snapshot: AtomicBool,
+    /// Set in a read replica.
+    pub(crate) max_lag: OnceLock<Duration>,
     /// Whether this mount gives and takes loans.
     uses_loans: AtomicBool,
     pub(crate) snapshots: Snapshots,
@@ -106,6 +108,7 @@ impl Fs {
             updates_atime: AtomicBool::new(true),
             may_upgrade: AtomicBool::new(false),
             is_snapshot: AtomicBool::new(false),
+            max_lag: OnceLock::new(),
             uses_loans: AtomicBool::new(true),
             snapshots: Snapshots::default(),
             latencies: Latencies::default(),

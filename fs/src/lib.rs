@@ -20,6 +20,7 @@
 //! | [`quota`] | Directory quotas |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`freeze`] | Holding the volume still for a snapshot |
+//! | [`follow`] | A read replica, which steps from snapshot to snapshot |
 //! | [`repair`] | The repair of a damaged volume that no client uses |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
@@ -43,6 +44,7 @@ mod config;
 mod disk;
 mod error;
 mod features;
+pub mod follow;
 pub mod freeze;
 mod fs;
 #[doc(hidden)]

@@ -59,6 +59,9 @@ impl Fs {
         ] {
             into.set_labeled(&metric, label, value);
         }
+        if let Some(lag) = self.lag() {
+            into.set_seconds(&catalog::FOLLOW_LAG, lag.as_secs_f64());
+        }
         let latencies = &self.latencies;
         for (cause, histogram) in Cause::ALL.iter().zip(&latencies.waits) {
             into.set_histogram(&catalog::WAIT_DURATION, cause.name(), histogram);

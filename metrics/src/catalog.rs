@@ -91,6 +91,8 @@ define! {
         "Messages exchanged with the lock service, without lease renewals.";
     JOURNAL_COMMIT_DURATION: Histogram "plumeria_journal_commit_duration_seconds"
         "Time to make a journal record durable on the block servers.";
+    FOLLOW_LAG: Gauge "plumeria_follow_lag_seconds"
+        "The age of the oldest change that a read replica may lack.";
     VOLUME_BYTES: Counter "plumeria_volume_bytes_total" {direction}
         "Data read from or written to the block servers, counted once for all copies.";
 

@@ -21,6 +21,10 @@ pub const DAEMON: &str = "system.plumeria.daemon";
 /// the whole volume does not have this attribute, and a mount of a snapshot fails with `EROFS`.
 pub const SUBDIR: &str = "system.plumeria.subdir";
 
+/// The value is the lag of a read replica in seconds, as decimal text. Other mounts do not have this
+/// attribute.
+pub const LAG: &str = "system.plumeria.lag";
+
 /// The value says where the file is stored; see [`decode_layout`]. Reading it takes the file's lock
 /// in shared mode.
 pub const LAYOUT: &str = "system.plumeria.layout";

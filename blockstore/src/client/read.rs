@@ -15,7 +15,7 @@ use super::{ClientCore, detach::DetachOnDrop, group_state::GroupState, increment
 use crate::{
     disk::PAGE,
     error::Error,
-    ids::ServerId,
+    ids::{ServerId, Volume},
     protocol::{
         link::{Chain, Member},
         message::{Freshness, Refusal, Reply, Request, page_sums},
@@ -28,6 +28,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW_SERVER_PENALTY: Duration = Duration::from_secs(2);
 /// Each stripe of this size is read from one member, so that the member's read-ahead is effective.
 const READ_STRIPE: u64 = 16 << 20;
+
+/// What to read: the client's volume or one of its snapshots.
+pub(super) type Source = (Volume, Freshness);
 
 /// The result of reading from one member.
 enum Outcome {
@@ -51,7 +54,7 @@ impl ClientCore {
         self: &Arc<Self>,
         offset: u64,
         length: u64,
-        freshness: Freshness,
+        source @ (volume, freshness): Source,
     ) -> Result<Bytes, Error> {
         let mut round = 0;
         loop {
@@ -67,7 +70,7 @@ impl ClientCore {
             let read = Request::Read {
                 group: state.group,
                 chain: chain.version,
-                volume: self.config.volume,
+                volume,
                 offset,
                 length: length as u32,
                 freshness,
@@ -115,7 +118,7 @@ impl ClientCore {
             }
             drop(requests);
             if damaged.len() == members.len() && !damaged.is_empty() {
-                return self.read_halves((offset, length), &damaged, freshness).await;
+                return self.read_halves((offset, length), &damaged, source).await;
             }
             self.backoff(round).await;
             round += 1;
@@ -141,7 +144,7 @@ impl ClientCore {
         self: &'a Arc<Self>,
         (offset, length): (u64, u64),
         damaged: &[u64],
-        freshness: Freshness,
+        source: Source,
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
         let (first, end) = (damaged.first().copied().unwrap_or(offset), offset + length);
         let middle = (offset + length / 2).max(offset + PAGE) / PAGE * PAGE;
@@ -151,7 +154,7 @@ impl ClientCore {
         Box::pin(async move {
             let mut bytes = BytesMut::zeroed(length as usize);
             for (from, to) in [(offset, middle), (middle, end)] {
-                let part = self.fetch(from, to - from, freshness).await?;
+                let part = self.fetch(from, to - from, source).await?;
                 let at = (from - offset) as usize;
                 // An empty result means zeros.
                 bytes[at..at + part.len()].copy_from_slice(&part);

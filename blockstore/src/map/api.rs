@@ -19,6 +19,18 @@ use crate::{
     snapshot::{self, Catalog},
 };
 
+/// What a read replica learns about its volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Publication {
+    /// The volume number of the newest published snapshot, if this leader has published one.
+    pub snapshot: Option<Volume>,
+    /// The snapshot has every change that was completed this long ago.
+    pub age: Duration,
+    /// Why the latest attempt to publish failed.
+    pub problem: Option<String>,
+}
+
 /// A client's snapshot of the volume map: the chain of each group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MapView {
@@ -307,6 +319,17 @@ pub trait MapService: Send + Sync {
     /// keep the default.
     fn local_catalog(&self) -> Arc<Catalog> {
         Arc::default()
+    }
+
+    /// Returns the newest published snapshot of `volume`, and asks for one at each `interval`. The
+    /// request lasts for a minute.
+    async fn follow(
+        &self,
+        _volume: Volume,
+        _interval: Duration,
+        _deadline: Time,
+    ) -> Result<Publication, MapError> {
+        Err(no_snapshots())
     }
 
     /// Changes the snapshots of `volume`, and returns a catalog that includes the change.

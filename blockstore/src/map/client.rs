@@ -8,7 +8,7 @@ use futures_util::future::{Either, select};
 use tokio::sync::{Notify, watch};
 use world::{Time, World};
 
-use super::api::{Change, MapError, MapService, MapView, ServerInfo, ViewUpdate};
+use super::api::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId, Volume},
@@ -295,6 +295,22 @@ impl MapClient {
     pub async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.catalog(limit).await
+        })
+        .await
+    }
+
+    /// See [`MapService::follow`].
+    ///
+    /// # Errors
+    /// When no leader answered, or [`MapError::Refused`] if the volume cannot be followed.
+    pub async fn follow(
+        &self,
+        volume: Volume,
+        interval: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.follow(volume, interval, limit).await
         })
         .await
     }

@@ -2,6 +2,7 @@
 
 mod access;
 mod checked;
+mod follow;
 mod notice;
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +13,7 @@ use world::{Address, Time, World};
 
 use super::{
     api::{
-        Change, MapError, MapService, MapView, ServerInfo, ViewUpdate, no_snapshots,
+        Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate, no_snapshots,
         status_from_view,
     },
     codec::{self, Malformed},
@@ -117,13 +118,12 @@ impl MapRpc {
                 Some(ReplyBody::Flushed(map.fence_and_flush(Fence(id), deadline).await?))
             }
             RequestBody::Reserve(x) => {
-                let (spent, holds) = (x.spent, x.holds);
-                let ask = SpaceRequest { spent, holds, least: x.least, most: x.most };
-                Some(ReplyBody::Reserved(map.reserve(Fence(x.session), ask, deadline).await?))
+                let pb::SpaceAsk { session, spent, holds, least, most } = x;
+                let ask = SpaceRequest { spent, holds, least, most };
+                Some(ReplyBody::Reserved(map.reserve(Fence(session), ask, deadline).await?))
             }
             RequestBody::Change(x) => {
-                map.change(codec::from_change(x)?, deadline).await?;
-                None
+                map.change(codec::from_change(x)?, deadline).await.map(|()| None)?
             }
             RequestBody::Servers(_) => {
                 let servers = map.servers(deadline).await?;
@@ -141,6 +141,7 @@ impl MapRpc {
             RequestBody::Catalog(_) => {
                 Some(ReplyBody::Catalog(map.catalog(deadline).await?.to_message()))
             }
+            RequestBody::Follow(x) => Some(follow::serve(&**map, x, deadline).await?),
             RequestBody::Snapshot(x) => {
                 let (volume, command) = codec::from_snapshot_command(x)?;
                 let catalog = map.snapshot(volume, command, deadline).await?;
@@ -416,6 +417,22 @@ impl MapService for RemoteMap {
             return status_from_view(self, deadline).await.map(|_| Arc::default());
         }
         unpack_catalog(answer)
+    }
+
+    async fn follow(
+        &self,
+        volume: Volume,
+        interval: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        let answer = self.send(follow::ask(volume, interval), deadline).await?;
+        if !answer.checks_claims {
+            return Err(no_snapshots());
+        }
+        match unpack(answer)? {
+            Some(ReplyBody::Publication(x)) => Ok(follow::from_publication(x)),
+            _ => unexpected_reply(),
+        }
     }
 
     async fn snapshot(

@@ -5,6 +5,7 @@
 
 mod admission;
 mod duplicates;
+mod followers;
 mod handover;
 mod initial;
 mod leases;
@@ -12,6 +13,7 @@ mod monitor;
 mod pending_fence;
 mod polls;
 mod prune;
+mod publications;
 mod row_index;
 mod slow;
 mod snapshots;
@@ -37,7 +39,7 @@ use self::{
     row_index::RowIndex,
 };
 use super::{
-    api::{Change, MapError, MapService, MapView, ServerInfo, ViewUpdate},
+    api::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
     codec,
     log::{Log, Replicated},
     machine::{Command, Map},
@@ -178,6 +180,7 @@ impl MapServer {
             let request = SpaceRequest::default();
             self.propose(&Command::Grant { session, request, available: 0 }, deadline).await?;
         }
+        self.delete_expired_publications(deadline).await?;
         self.prune_fences(deadline).await
     }
 
@@ -561,6 +564,15 @@ impl MapService for MapServer {
 
     async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
         self.read_catalog(deadline).await
+    }
+
+    async fn follow(
+        &self,
+        volume: Volume,
+        interval: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        self.serve_follower(volume, interval, deadline).await
     }
 
     async fn snapshot(

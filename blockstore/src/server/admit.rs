@@ -49,11 +49,11 @@ impl ServerCore {
             if !self.has_space_to_copy(prepared.copied_bytes()) {
                 return Err(Refusal::NoSpace(self.config.server));
             }
-            let changed = chunks_to_collect(&catalog, change, &prepared);
+            let changed = changed_chunks(change, &prepared);
             if let Some(admission) =
                 self.admit((replica, chain), Origin::Client, ticket, (change, prepared))?
             {
-                replica.garbage.lock().add_chunks(changed);
+                note_garbage(replica, &catalog, change, changed);
                 return Ok(admission);
             }
         }
@@ -135,14 +135,25 @@ fn is_outdated(catalog: &Catalog, volume: Volume) -> bool {
     }
 }
 
-/// The chunks in which a mutation may leave versions that no view reads.
-fn chunks_to_collect(catalog: &Catalog, change: &Change, prepared: &Prepared) -> Vec<u64> {
-    let Some(family) = catalog.family(change.volume()) else { return Vec::new() };
+/// The hashes of the chunks in which a mutation replaces versions.
+fn changed_chunks(change: &Change, prepared: &Prepared) -> Vec<u64> {
     let mut chunks = match change {
-        Change::Write(write) if family.keeps_overwritten_blocks(write.volume.epoch()) => Vec::new(),
         Change::Write(write) => vec![BlockId::containing(write.volume, write.offset).hash()],
         Change::Discard(_) => prepared.chunks().collect(),
     };
     chunks.dedup();
     chunks
+}
+
+/// Records the `chunks` of a mutation if it may leave versions that no view reads, now or later.
+fn note_garbage(replica: &ChainReplica, catalog: &Catalog, change: &Change, chunks: Vec<u64>) {
+    let volume = change.volume();
+    let Some(family) = catalog.family(volume).filter(|_| !chunks.is_empty()) else { return };
+    let mut garbage = replica.garbage.lock();
+    if family.is_published_before(volume.epoch()) {
+        garbage.defer(volume, chunks.iter().copied());
+    }
+    if matches!(change, Change::Discard(_)) || !family.keeps_overwritten_blocks(volume.epoch()) {
+        garbage.add_chunks(chunks);
+    }
 }

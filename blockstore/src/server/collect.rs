@@ -9,7 +9,7 @@
 //! 3. A purge of the whiteouts that have nothing left to hide.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -83,16 +83,21 @@ impl ServerCore {
             }
             (machine.version(), machine.catalog())
         };
-        let ranges = replica.garbage.lock().take(replica.hashes, (chain, catalog.removals()));
+        let ranges = replica.garbage.lock().take(replica.hashes, chain, &catalog);
         for range in ranges {
             let mut rest = Some(range);
             while rest.is_some() {
                 self.check_lease()?;
                 let (store, known) = (Arc::clone(&self.store), Arc::clone(&catalog));
                 let found = self.world.blocking(move || next_garbage(&*store, &known, rest)).await;
-                let garbage;
-                (garbage, rest) = found.map_err(|error| self.refuse(&error))?;
-                if let Some((chunk, unreferenced)) = garbage {
+                let examined;
+                (examined, rest) = found.map_err(|error| self.refuse(&error))?;
+                let Some((chunk, found)) = examined else { continue };
+                for epoch in found.deferred {
+                    replica.garbage.lock().defer(chunk.volume.in_epoch(epoch), [chunk.hash()]);
+                }
+                if !found.unreferenced.is_empty() || !found.whiteouts.is_empty() {
+                    let unreferenced = found.unreferenced;
                     self.collect_chunk((replica, chain), &catalog, chunk, unreferenced).await?;
                     self.world.clock.sleep(CHUNK_PAUSE).await;
                 }
@@ -114,7 +119,7 @@ impl ServerCore {
         self.run_step((replica, chain), chunk, async || Ok(as_mutations(unreferenced))).await?;
         let (store, catalog) = (Arc::clone(&self.store), Arc::clone(catalog));
         let find = move || match catalog.family(chunk.volume) {
-            Some(family) => find_garbage(&*store, family, chunk).map(|(_, whiteouts)| whiteouts),
+            Some(family) => find_garbage(&*store, family, chunk).map(|found| found.whiteouts),
             None => Ok(Purges::new()),
         };
         // A client may write to a whiteout, so they are listed while no mutation is ordered.
@@ -175,30 +180,33 @@ impl ServerCore {
     }
 }
 
-/// A chunk that has garbage, and its unreferenced versions.
-type Found = (Blocks, Purges);
+/// The garbage of one chunk.
+struct Found {
+    /// The versions that no view reads.
+    unreferenced: Purges,
+    /// The whiteouts that hide nothing.
+    whiteouts: Purges,
+    /// The epochs that have replaced versions which a published snapshot may still read.
+    deferred: BTreeSet<u32>,
+}
+
+type Examined = (Blocks, Found);
 
 /// Examines the next chunk in `hashes`. Also returns the remaining hashes. Blocks.
 fn next_garbage(
     store: &dyn Store,
     catalog: &Catalog,
     mut hashes: Option<HashRange>,
-) -> Result<(Option<Found>, Option<HashRange>), StoreError> {
+) -> Result<(Option<Examined>, Option<HashRange>), StoreError> {
     let chunk = epochs::next_chunk(store, &mut hashes)?;
     let Some((chunk, family)) = chunk.and_then(|it| Some((it, catalog.family(it.volume)?))) else {
         return Ok((None, hashes));
     };
-    let (unreferenced, whiteouts) = find_garbage(store, family, chunk)?;
-    let has_garbage = !unreferenced.is_empty() || !whiteouts.is_empty();
-    Ok((has_garbage.then_some((chunk, unreferenced)), hashes))
+    Ok((Some((chunk, find_garbage(store, family, chunk)?)), hashes))
 }
 
-/// The unreferenced versions of a chunk, and its whiteouts that hide nothing. Blocks.
-fn find_garbage(
-    store: &dyn Store,
-    family: Family<'_>,
-    chunk: Blocks,
-) -> Result<(Purges, Purges), StoreError> {
+/// Examines one chunk. Blocks.
+fn find_garbage(store: &dyn Store, family: Family<'_>, chunk: Blocks) -> Result<Found, StoreError> {
     let (mut unreferenced, mut whiteouts) = (Purges::new(), Purges::new());
     // Most blocks of a chunk were written in the same epochs.
     let mut verdicts = BTreeMap::new();
@@ -215,7 +223,9 @@ fn find_garbage(
             }
         }
     }
-    Ok((unreferenced, whiteouts))
+    let replacing = verdicts.keys().flat_map(|epochs| epochs.iter().skip(1).copied());
+    let deferred = replacing.filter(|epoch| family.is_published_before(*epoch)).collect();
+    Ok(Found { unreferenced, whiteouts, deferred })
 }
 
 fn as_mutations(purges: Purges) -> Vec<(Target, Vec<u64>)> {

@@ -121,7 +121,9 @@ fn from_history(x: pb::VolumeSnapshots) -> Option<History> {
     let volume = Volume(x.volume);
     let live = Lineage::from_bounds(&x.live)?;
     let snapshot = |x: pb::Snapshot| {
-        check_name(&x.name).ok()?;
+        if !super::published::is_published_name(&x.name) {
+            check_name(&x.name).ok()?;
+        }
         Some(Snapshot {
             id: x.id,
             name: x.name,

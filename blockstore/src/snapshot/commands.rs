@@ -1,6 +1,9 @@
 //! The changes of the catalog. Each can be repeated, because a client retries after a lost reply.
 
-use super::{Catalog, History, Period, Schedule, Snapshot, VolumeCommand, family::next_epoch};
+use super::{
+    Catalog, History, Period, Schedule, Snapshot, VolumeCommand, family::next_epoch,
+    published::is_published_name,
+};
 use crate::{
     disk::Fence,
     ids::{Target, Volume},
@@ -18,7 +21,7 @@ pub enum Command {
     Begin {
         /// The session that takes the snapshot.
         session: Fence,
-        /// See [`check_name`].
+        /// See [`check_name`] and [`published_name`](super::published_name).
         name: String,
         /// Set for a scheduled snapshot, which must be due.
         period: Option<Period>,
@@ -161,8 +164,9 @@ impl Catalog {
             return Ok(false);
         }
         let remains = |old: &Snapshot| history.snapshots.iter().any(|it| it.id == old.id);
+        let needs_scan = |old: &Snapshot| !remains(old) && !before.is_published_ancestor(old);
         let has_removal =
-            !before.snapshots.iter().all(remains) || history.reverted_by != before.reverted_by;
+            before.snapshots.iter().any(needs_scan) || history.reverted_by != before.reverted_by;
         self.removals = self.removals.wrapping_add(has_removal.into());
         self.volumes.insert(volume, history);
         self.reserved_epochs.extend((end > 0).then_some((volume.base(), end)));
@@ -179,7 +183,9 @@ impl Catalog {
 
 impl History {
     fn add(&mut self, snapshot: Snapshot, next_epoch: u32) -> Result<(), String> {
-        check_name(&snapshot.name)?;
+        if !is_published_name(&snapshot.name) || snapshot.period.is_some() {
+            check_name(&snapshot.name)?;
+        }
         self.snapshots.retain(|it| it.is_complete);
         if self.snapshots.iter().any(|it| it.name == snapshot.name) {
             return Err(format!(
@@ -187,11 +193,16 @@ impl History {
                 snapshot.name
             ));
         }
-        if self.snapshots.len() >= MAX_SNAPSHOTS {
+        let (of_users, published) = self.by_kind();
+        let (count, end) = match snapshot.is_published() {
+            true => (published.len(), self.snapshots.len()),
+            false => (of_users.len(), of_users.len()),
+        };
+        if count >= MAX_SNAPSHOTS {
             return Err(format!("a volume can have {MAX_SNAPSHOTS} snapshots; delete one first"));
         }
         self.live = self.live.followed_by(next_epoch);
-        self.snapshots.push(snapshot);
+        self.snapshots.insert(end, snapshot);
         Ok(())
     }
 

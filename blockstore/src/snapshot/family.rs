@@ -62,7 +62,7 @@ impl<'a> Family<'a> {
     }
 
     /// Whether `epoch` begins only in a later revision of the catalog, if at all.
-    pub(super) fn is_future(self, epoch: u32) -> bool {
+    pub(crate) fn is_future(self, epoch: u32) -> bool {
         let is_ahead = |last: u32| epoch > last && epoch / RANGE_EPOCHS == last / RANGE_EPOCHS;
         epoch >= self.end || self.members().any(|(_, history)| is_ahead(history.live.last()))
     }

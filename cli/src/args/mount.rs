@@ -17,6 +17,7 @@ Mount options (-o):
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
   nonempty               do not warn if the mount point is not empty
   snapshot=NAME          mount a snapshot, read-only
+  follow[=D]             a read replica: read-only, without locks, at most D behind (default 1m)
   http=ADDRESS           serve /metrics, /livez and /readyz there
   log_slow=D             log operations that take D or longer (default 1s), or `off`
   remount                replace the flags of an existing mount with the given ones

@@ -45,6 +45,9 @@ pub(crate) async fn run(
 ) -> Outcome {
     let mut options = MountOptions::read(&mount.options, mount.sloppy)?;
     options.snapshot = mount.snapshot.clone().or(options.snapshot);
+    if options.snapshot.is_some() && options.follow.is_some() {
+        return Err(Failure::usage("a snapshot never changes: use either snapshot or follow"));
+    }
     let output = if mount.quiet { output.quiet() } else { output };
     if options.remount {
         return remount(mount, &options, timeout, output);
@@ -118,14 +121,14 @@ async fn serve(
             output.line(&format!("mounted on {}; Ctrl-C unmounts", mountpoint.display()));
         }
     };
-    if let Some(name) = &options.snapshot {
+    if options.snapshot.is_some() || options.follow.is_some() {
         let connector = identity.connector(world, &access, true, timeout).await?;
         let ready = |mount: &mount::Mount| {
             endpoints.attach(&role::snapshot_reporter(world, mount));
             report_ready();
         };
         let place = (&**source, &**mountpoint, options);
-        return role::serve_snapshot(world, (&connector, name), place, timeout, ready).await;
+        return role::serve_snapshot(world, &connector, place, timeout, ready).await;
     }
     let (mounted, mut shutdown) =
         Mounted::start(world, &access, source, mountpoint, identity, options, timeout).await?;

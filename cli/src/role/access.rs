@@ -66,6 +66,12 @@ impl Remote {
         Self { me, cache, volume, follower: Follower::start(world, me, client) }
     }
 
+    /// The cluster as a tool in a coordinator's process, which already follows the membership.
+    pub(super) fn of_coordinator(world: &World, client: &Client, follower: Arc<Follower>) -> Self {
+        let me = super::identity(client, NodeId(world.rng().next_u64() >> 1), Role::Tool);
+        Self { me, cache: Cache::default(), volume: client.volume().to_owned(), follower }
+    }
+
     /// Queries the status of all coordinators.
     pub(crate) async fn survey(&self, deadline: Time) -> Survey {
         self.follower.directory().survey(Vec::new(), deadline).await

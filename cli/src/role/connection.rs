@@ -103,6 +103,17 @@ impl ClientIdentity {
         read_only: bool,
         timeout: Duration,
     ) -> Outcome<Connector> {
+        Ok(self.main_connector(world, access, read_only, timeout).on_volume(&access.volume).await?)
+    }
+
+    /// A connector for the main volume, with this identity.
+    pub(super) fn main_connector(
+        self,
+        world: &World,
+        access: &Access,
+        read_only: bool,
+        timeout: Duration,
+    ) -> Connector {
         let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         let config = client::Config {
             session: self.session(),
@@ -113,11 +124,10 @@ impl ClientIdentity {
             timeout,
         };
         let publisher = StatusPublisher { world: world.clone(), identity: self };
-        let connector = Connector::new(world.clone(), access.services.clone(), config);
-        let connector = connector
+        Connector::new(world.clone(), access.services.clone(), config)
             .with_loans(access.cache.loans)
-            .with_journal_quorum(access.cache.journal.quorum());
-        Ok(connector.with_hooks(Arc::new(publisher)).on_volume(&access.volume).await?)
+            .with_journal_quorum(access.cache.journal.quorum())
+            .with_hooks(Arc::new(publisher))
     }
 }
 

@@ -25,6 +25,7 @@ use crate::{
         endpoint::Endpoint,
         follower::Follower,
         members_file,
+        publisher::Publisher,
         raft_groups::{MAP, group_of},
         reporting::VERSION,
     },
@@ -44,6 +45,7 @@ pub(crate) struct Coordinator {
     /// The lock servers, indexed by shard.
     locks: Vec<Arc<Server>>,
     map: Arc<MapServer>,
+    publisher: Publisher,
     serving: ServerHandle,
     /// Follows the membership of all coordinators.
     pub(super) follower: Arc<Follower>,
@@ -114,6 +116,7 @@ impl Coordinator {
             lock_hosts,
             map_host,
             locks,
+            publisher: Publisher::start(world, (&config.client, &follower), Arc::clone(&map)),
             map,
             serving,
             follower,
@@ -158,6 +161,7 @@ impl Coordinator {
     /// disconnected, because with a short lease an election would use up most of a mount's
     /// remaining lease time.
     pub(crate) async fn stop(self) {
+        self.publisher.stop(&self.world).await;
         let deadline = self.world.clock.now() + LEADER_TRANSFER_TIMEOUT;
         let locks = self.lock_hosts.iter().map(|host| host.step_down(deadline).boxed());
         for transferred in join_all(locks.chain([self.map_host.step_down(deadline).boxed()])).await

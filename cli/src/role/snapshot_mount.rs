@@ -1,5 +1,4 @@
-//! Serves a snapshot to the kernel. Such a mount has no session and takes no locks, so it never
-//! delays another mount.
+//! Serves a snapshot or a read replica to the kernel. Such a mount has no session and takes no locks.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -16,15 +15,20 @@ use crate::{
     signals::Shutdown,
 };
 
-/// Mounts the snapshot `name`, calls `ready`, and returns once it is unmounted.
+/// Mounts the snapshot or the read replica that the options name, calls `ready`, and returns once it is unmounted.
 pub(crate) async fn serve_snapshot(
     world: &World,
-    (connector, name): (&Connector, &str),
+    connector: &Connector,
     (source, mountpoint, options): (&Path, &Path, &MountOptions),
     timeout: Duration,
     ready: impl FnOnce(&mount::Mount),
 ) -> Outcome {
-    let fs = connector.open_snapshot(name).await?;
+    let (fs, following) = if let Some(max_lag) = options.follow {
+        let replica = connector.follow(max_lag).await?;
+        (Arc::clone(replica.fs()), Some(world.spawn("read replica", replica.run())))
+    } else {
+        (connector.open_snapshot(options.snapshot.as_deref().unwrap_or_default()).await?, None)
+    };
     let mut shutdown = Shutdown::listen()?;
     let path = mountpoint.to_owned();
     world.blocking(move || remove_dead_mounts(&path)).await?;
@@ -35,7 +39,8 @@ pub(crate) async fn serve_snapshot(
         .await
         .or_fail(Kind::Failed, || format!("cannot mount on {}", mountpoint.display()))?;
     let watchdog = mount.connection().map(|id| watchdog::spawn_without_lease(world, id));
-    tracing::info!(?mountpoint, snapshot = name, "mount started");
+    let max_lag = options.follow.map(tracing::field::debug);
+    tracing::info!(?mountpoint, snapshot = options.snapshot, max_lag, "mount started");
     ready(&mount);
     tokio::select! {
         biased;
@@ -43,11 +48,11 @@ pub(crate) async fn serve_snapshot(
         _ = mount.ended() => {}
     }
     let unmounted = mount.unmount(timeout, true).await;
-    watchdog.iter().for_each(world::Task::abort);
+    watchdog.iter().chain(&following).for_each(world::Task::abort);
     unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())
 }
 
-/// Reports on the mount of a snapshot.
+/// Reports on the mount of a snapshot or a read replica.
 pub(crate) fn snapshot_reporter(world: &World, mount: &mount::Mount) -> Arc<dyn Reporter> {
     let (world, fs, monitor) = (world.clone(), mount.fs(), mount.monitor());
     reporting::reporter(move || client_report::of_mount(&world, &fs, &monitor))

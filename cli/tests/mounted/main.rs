@@ -15,6 +15,7 @@ mod export;
 mod extremes;
 mod failover;
 mod flags;
+mod follow;
 mod format;
 mod full_disk;
 mod harness;

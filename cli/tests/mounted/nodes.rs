@@ -83,7 +83,12 @@ fn cluster_grows_and_removes_and_revokes_machines() {
 
     let block = cluster.child("c", "block");
     kill(block);
-    eventually(DEADLINE, || (!is_running(block)).then_some(()).ok_or_else(String::new));
+    // The map lists the killed server as up until its exit is reported, so wait for the restart first.
+    eventually(DEADLINE, || {
+        let log = fs::read_to_string(cluster.path("c.log")).unwrap();
+        (log.matches("block server started").count() == 2).then_some(()).ok_or(log)
+    });
+    assert!(!is_running(block));
     cluster.wait_for_states("b", &["up", "up", "up", "up"]);
 
     cluster.run(&["node", "remove", &b, "a", "--timeout", "2m"]);
@@ -186,4 +191,20 @@ fn join_from_standard_input(cluster: &Machines, name: &str, token: &str) {
     writeln!(join.stdin.take().unwrap(), "{token}").unwrap();
     let output = join.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", describe(&output));
+}
+
+#[test]
+fn read_only_node_follows_a_volume() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
+    cluster.start("a");
+    join_from_standard_input(&cluster, "reader", &cluster.token("a", "mount-ro", 1));
+    let follow =
+        ["mount", &cluster.text("reader"), &cluster.text("mnt2"), "-o", "follow=3s", "--detach"];
+    assert_rejected(&follow, 1, "no file system yet");
+    cluster.run(&["mount", &cluster.text("a"), &cluster.text("mnt"), "--detach"]);
+    cluster.run(&follow);
+    fs::write(cluster.path("mnt/file"), "text").unwrap();
+    let read = || fs::read_to_string(cluster.path("mnt2/file")).unwrap_or_default();
+    eventually(DEADLINE, || (read() == "text").then_some(()).ok_or_else(String::new));
 }

@@ -101,7 +101,7 @@ impl Fs {
         *self.snapshots.directory.lock() = Some(directory).filter(|it| !it.is_in_snapshots());
     }
 
-    /// Whether this file system was opened with [`Fs::open_snapshot`].
+    /// Whether this file system was opened with [`Fs::open_snapshot`], or is a read replica.
     #[must_use]
     pub fn is_snapshot(&self) -> bool {
         self.is_snapshot.load(Ordering::Relaxed)

@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     fs::Fs,
     journal::Trim,
-    layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE},
+    layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE, LOCK_UNCHANGED},
     state::{State, barrier::Barrier, throttle::Throttle},
 };
 
@@ -38,13 +38,25 @@ impl Fs {
         let _pin = self.locks.acquire(span, span, Mode::Shared).await?;
         // Without this lock the next pause is longer, and nothing else changes.
         let notice = self.locks.try_acquire(Span::one(LOCK_BEFORE_BARRIER), Mode::Shared);
-        let (_, has_snapshots) =
-            futures_util::future::join(notice, self.disk.has_snapshots()).await;
+        let (_, (), has_snapshots) =
+            futures_util::future::join3(notice, self.announce_change(), self.disk.has_snapshots())
+                .await;
         let mut state = self.state.lock();
         // Without an answer, overwrites are charged as if there were snapshots.
         state.credit.set_has_snapshots(has_snapshots.unwrap_or(true));
         state.barrier = Barrier::Held;
         Ok(())
+    }
+
+    /// Takes [`LOCK_UNCHANGED`] from the publisher, if there is one, without waiting for it.
+    async fn announce_change(&self) {
+        let span = Span::one(LOCK_UNCHANGED);
+        if !matches!(self.locks.try_acquire(span, Mode::Shared).await, Ok(Some(_))) {
+            let locks = std::sync::Arc::clone(&self.locks);
+            // After an error the publisher notices the change only when it publishes unconditionally.
+            let request = async move { drop(locks.acquire(span, span, Mode::Shared).await) };
+            self.world.spawn("announce a change", request);
+        }
     }
 
     /// Lets a write-back or commit proceed. Only a retry after a failure finds the barrier released.

@@ -19,7 +19,7 @@ use crate::{
     journal::Trim,
     layout::{
         features::LOCK_IN_USE,
-        geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, journal_lock},
+        geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_UNCHANGED, journal_lock},
         quota::has_quota_locks,
     },
     span::{has_only_open_locks, inodes_in},
@@ -47,6 +47,9 @@ impl Holder for Fs {
             if keep.is_some() {
                 self.release_unused_open_locks(span);
             }
+            return;
+        }
+        if span == Span::one(LOCK_UNCHANGED) {
             return;
         }
         if span == Span::one(LOCK_BEFORE_BARRIER) {

@@ -43,6 +43,10 @@ impl MountedFs {
             let path = fs::path::of_directory(&self.fs(), self.root).await;
             return path.map(Bytes::from).map_err(|_| Errno::STALE);
         }
+        if name == control::LAG.as_bytes() {
+            let lag = self.fs().lag().ok_or(Errno::NODATA)?;
+            return Ok(format!("{:.3}", lag.as_secs_f64()).into());
+        }
         if name == control::DAEMON.as_bytes() {
             return Ok(self.description.clone());
         }

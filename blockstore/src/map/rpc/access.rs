@@ -53,7 +53,11 @@ pub(super) async fn check(
         }
         Some(What::Snapshot(x)) => {
             check_snapshot(principal, x)?;
-            return check_volume(principal, Volume(x.volume), map);
+            return check_volume(principal, (Volume(x.volume), Access::ReadWrite), map);
+        }
+        Some(What::Follow(x)) => {
+            principal.require(rights::READERS, "follow a volume")?;
+            return check_volume(principal, (Volume(x.volume), Access::ReadOnly), map);
         }
         Some(What::Reserve(x)) => {
             return rights::require_writable_session(principal, x.session, "reserve space");
@@ -94,14 +98,18 @@ fn check_snapshot(principal: &Principal, command: &pb::SnapshotCommand) -> Resul
     Ok(())
 }
 
-/// Checks the right to change `volume` in this replica's catalog.
-fn check_volume(principal: &Principal, volume: Volume, map: &dyn MapService) -> Result<(), Denied> {
+/// Checks the right to use `volume` in this replica's catalog.
+fn check_volume(
+    principal: &Principal,
+    (volume, access): (Volume, Access),
+    map: &dyn MapService,
+) -> Result<(), Denied> {
     if principal.has_any(OPERATORS) {
         return Ok(());
     }
     let catalog = map.local_catalog();
     let name = catalog.name_of(volume).ok_or_else(|| Denied("the volume is unknown".to_owned()))?;
-    rights::require_volume(principal, name, Access::ReadWrite)
+    rights::require_volume(principal, name, access)
 }
 
 /// A client may fence only a session whose recovery the lock service has assigned to its node. The

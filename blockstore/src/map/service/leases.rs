@@ -9,6 +9,7 @@ use world::Time;
 
 use super::{
     admission, duplicates,
+    followers::Followers,
     monitor::{Backlog, DownServers, RepairLog},
     row_index::ServerLoad,
     slow,
@@ -41,6 +42,7 @@ pub(super) struct LeaderState {
     pub(super) repair: RepairLog,
     pub(super) space: SpaceAccount,
     pub(super) slow: slow::SlowServers,
+    pub(super) followers: Followers,
     /// When each session last requested space.
     pub(super) last_grant_request: BTreeMap<Fence, Time>,
 }

@@ -11,7 +11,7 @@ use crate::{
     ids::{BlockId, BlockVersion, Volume},
     protocol::message::{Change, Discard, Freshness, Reply, Request},
     server::ChainReplica,
-    snapshot::{Command, Snapshot},
+    snapshot::{Command, Snapshot, published_name},
     store::Store,
 };
 
@@ -131,4 +131,27 @@ async fn read_is_repeated_after_a_purge() {
     };
     let (found, ()) = tokio::join!(read(&cluster, 2, VOLUME), overwrite);
     assert!(found == pattern(BLOCK, 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn published_snapshot_is_collected_without_a_full_scan() {
+    let cluster = Cluster::start().await;
+    cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
+    let session = crate::Fence(5);
+    change(
+        &cluster,
+        Command::Begin { session, name: published_name(session), period: None, created: 0 },
+    )
+    .await;
+    let catalog = || replica(&cluster, 0).machine.lock().catalog();
+    let (published, removals) = (catalog().published(VOLUME)[0].clone(), catalog().removals());
+    assert_eq!(catalog().snapshots(VOLUME), []);
+    // Lets the first round of collection pass, which scans everything.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.write(2, 0, &pattern(BLOCK, 2), true).await;
+    assert!(read(&cluster, 2, published.handle).await == pattern(BLOCK, 1));
+
+    change(&cluster, Command::Delete { id: published.id }).await;
+    assert_eq!(catalog().removals(), removals);
+    wait_until(|| (0..3).all(|position| !has_first_version(&cluster, position))).await;
 }

@@ -1,0 +1,183 @@
+//! Read replicas (`-o follow`) on real mounts.
+
+use std::{
+    fs, io,
+    os::unix::fs::{FileExt as _, MetadataExt as _},
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use rustix::io::Errno;
+
+use crate::harness::{Cluster, Frozen, assert_rejected, eventually};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_LAG_SECONDS: f64 = 3.0;
+
+/// A cluster with a writer on `mnt` and a read replica on `mnt2`.
+fn start(flags: &[&str]) -> Cluster {
+    let cluster = Cluster::new();
+    cluster.start(flags);
+    fs::write(cluster.path("mnt/first"), "first").unwrap();
+    cluster.run(&[
+        "mount",
+        &cluster.text("data"),
+        &cluster.text("mnt2"),
+        "-o",
+        "follow=3s",
+        "--detach",
+    ]);
+    assert_eq!(fs::read_to_string(cluster.path("mnt2/first")).unwrap(), "first");
+    cluster
+}
+
+fn wait_for_text(path: &Path, text: &str) {
+    eventually(TIMEOUT, || match fs::read_to_string(path) {
+        Ok(found) if found == text => Ok(()),
+        other => Err(format!("{}: {other:?}", path.display())),
+    });
+}
+
+fn lag(cluster: &Cluster) -> f64 {
+    let mut value = [0; 32];
+    let length = rustix::fs::getxattr(cluster.path("mnt2"), "system.plumeria.lag", &mut value);
+    str::from_utf8(&value[..length.unwrap()]).unwrap().parse().unwrap()
+}
+
+/// The bytes that a process has written, which include its replies to the kernel.
+fn replied_bytes(pid: u32) -> u64 {
+    let counters = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn replica_follows_without_a_session_and_keeps_its_cache() {
+    let cluster = start(&[]);
+    let (path, data) = (|name: &str| cluster.path(name), cluster.text("data"));
+    let large = vec![7; 8 << 20];
+    fs::write(path("mnt/large"), &large).unwrap();
+    fs::write(path("mnt/first"), "second").unwrap();
+    wait_for_text(&path("mnt2/first"), "second");
+    let replica = cluster.pid("mount-mnt2");
+    let cold = replied_bytes(replica);
+    assert!(fs::read(path("mnt2/large")).unwrap() == large);
+    let warm = replied_bytes(replica);
+    assert!(warm - cold >= 8 << 20);
+
+    // A replica that held the file's lock would block this write until the test times out.
+    let frozen = Frozen::new(replica);
+    fs::write(path("mnt/first"), "third").unwrap();
+    drop(frozen);
+    wait_for_text(&path("mnt2/first"), "third");
+    assert!(fs::read(path("mnt2/large")).unwrap() == large);
+    assert!(replied_bytes(replica) - warm < 4 << 20, "the unchanged file was read again");
+
+    let refused = fs::write(path("mnt2/first"), "x").unwrap_err();
+    assert_eq!(refused.kind(), io::ErrorKind::ReadOnlyFilesystem);
+    assert!(!cluster.status().to_string().contains("mnt2"));
+    assert_eq!(cluster.json(&["snapshot", "ls", &data])[0]["snapshots"], serde_json::json!([]));
+    assert_rejected(&["mount", &data, "x", "-o", "follow,snapshot=a"], 2, "either");
+    cluster.run(&["umount", &cluster.text("mnt2")]);
+    cluster.run(&["fsck", &data]);
+    cluster.stop();
+}
+
+/// The writer numbers its files in order, so a reader that goes backwards must never find a lower number.
+#[test]
+fn replica_shows_one_point_in_time() {
+    let cluster = start(&[]);
+    let path = |mount: &str, number: u64| cluster.path(&format!("{mount}/{}", number % 20));
+    let write = |number: u64| {
+        let temporary = cluster.path("mnt/new");
+        fs::write(&temporary, number.to_string().repeat(2000) + &format!(" {number}")).unwrap();
+        fs::rename(temporary, path("mnt", number)).unwrap();
+    };
+    let read = |slot: u64| loop {
+        match fs::read_to_string(path("mnt2", slot)) {
+            Ok(text) => {
+                let (body, number) = text.split_once(' ').unwrap();
+                assert!(body == number.repeat(2000), "file {slot} is mixed");
+                let number: u64 = number.parse().unwrap();
+                assert_eq!(number % 20, slot, "this is another file's content");
+                return number;
+            }
+            // The file was replaced while it was open.
+            Err(error) => {
+                assert!(matches!(Errno::from_io_error(&error), Some(Errno::STALE | Errno::IO)));
+            }
+        }
+    };
+    (0..20).for_each(write);
+    fs::write(cluster.path("mnt/first"), "ready").unwrap();
+    wait_for_text(&cluster.path("mnt2/first"), "ready");
+    let is_done = AtomicBool::new(false);
+    let check = || {
+        let (mut newest, mut steps) = (0, 0);
+        let deadline = std::time::Instant::now() + TIMEOUT;
+        for slot in (0..20).cycle() {
+            let number = read(slot);
+            assert!(number + 20 > newest, "{number} was read after {newest}");
+            steps += u32::from(number > newest + 20);
+            newest = newest.max(number);
+            assert!(std::time::Instant::now() < deadline, "only {steps} steps");
+            if steps == 6 {
+                return;
+            }
+        }
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| (20..).take_while(|_| !is_done.load(Relaxed)).for_each(write));
+        let results = [scope.spawn(check), scope.spawn(check)].map(thread::ScopedJoinHandle::join);
+        is_done.store(true, Relaxed);
+        assert!(results.iter().all(Result::is_ok));
+    });
+}
+
+#[test]
+fn open_file_never_shows_the_next_file_with_its_number() {
+    let cluster = start(&[]);
+    let path = |name: &str| cluster.path(name);
+    fs::write(path("mnt/old"), "old").unwrap();
+    wait_for_text(&path("mnt2/old"), "old");
+    let mut direct = fs::OpenOptions::new();
+    std::os::unix::fs::OpenOptionsExt::custom_flags(
+        &mut direct,
+        rustix::fs::OFlags::DIRECT.bits() as i32,
+    );
+    let old = direct.read(true).open(path("mnt2/old")).unwrap();
+    let number = old.metadata().unwrap().ino();
+    fs::remove_file(path("mnt/old")).unwrap();
+
+    // A new mount allocates from the start of the inode segment.
+    cluster.stop();
+    cluster.start(&[]);
+    let create = |name: &String| {
+        fs::write(path("mnt").join(name), "new").unwrap();
+        fs::metadata(path("mnt").join(name)).unwrap().ino() == number
+    };
+    let new =
+        (0..100).map(|index| format!("new{index}")).find(create).expect("the number is reused");
+    fs::write(path("mnt/first"), "ready").unwrap();
+    wait_for_text(&path("mnt2/first"), "ready");
+    let error = old.read_at(&mut [0; 4096], 0).unwrap_err();
+    assert_eq!(Errno::from_io_error(&error), Some(Errno::STALE));
+    assert_eq!(fs::read_to_string(path("mnt2").join(new)).unwrap(), "new");
+    assert!(old.read_at(&mut [0; 4096], 0).is_err());
+}
+
+#[test]
+fn calls_wait_while_the_lag_exceeds_its_bound() {
+    let cluster = start(&["--processes", "--lease", "600s"]);
+    let frozen = Frozen::new(cluster.pid("coordinator-1"));
+    eventually(TIMEOUT, || (lag(&cluster) > MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+    thread::scope(|scope| {
+        let reader = scope.spawn(|| fs::read_to_string(cluster.path("mnt2/first")).unwrap());
+        thread::sleep(Duration::from_millis(500));
+        let has_waited = !reader.is_finished();
+        drop(frozen);
+        assert_eq!((has_waited, reader.join().unwrap().as_str()), (true, "first"));
+    });
+    eventually(TIMEOUT, || (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+}

@@ -1,0 +1,153 @@
+//! Keeps a read replica on the newest published snapshot of its volume. That needs no session.
+
+use std::{sync::Arc, time::Duration};
+
+use blockstore::{
+    Fence,
+    client::{Client, ClientConfig},
+    ids::Volume,
+    map::MapError,
+};
+use fs::{Fs, follow::Follower};
+use world::Time;
+
+use crate::{
+    connect::Connector,
+    error::{Context as _, Error},
+    volume,
+};
+
+/// Snapshots are requested this many times within the bound on the lag, which leaves time for a slow
+/// write-back or a change of leader.
+const INTERVALS_PER_MAX_LAG: u32 = 6;
+/// An overdue snapshot is polled for this many times in each interval.
+const POLLS_PER_INTERVAL: u32 = 10;
+/// The leader forgets a replica after a minute.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(15);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A read-only file system that follows a volume.
+pub struct ReadReplica {
+    source: Source,
+    follower: Follower,
+    disk: Arc<Client>,
+    current: Volume,
+}
+
+/// Asks the volume map for published snapshots.
+struct Source {
+    connector: Connector,
+    max_lag: Duration,
+    /// Why the newest snapshot may be old.
+    problem: Option<String>,
+}
+
+impl Source {
+    fn interval(&self) -> Duration {
+        self.max_lag / INTERVALS_PER_MAX_LAG
+    }
+
+    /// The newest snapshot and the time at which it reaches the bound on the lag, unless it has.
+    async fn poll(&mut self) -> Result<Option<(Volume, Time)>, MapError> {
+        let Connector { world, cluster, volume, .. } = &self.connector;
+        let asked = world.clock.now();
+        let reply = cluster.map.follow(volume.handle, self.interval(), asked + POLL_TIMEOUT).await;
+        let reply = reply.inspect_err(|error| self.problem = Some(error.to_string()))?;
+        self.problem = reply.problem;
+        let snapshot = reply.snapshot.filter(|_| reply.age < self.max_lag);
+        Ok(snapshot.map(|snapshot| (snapshot, asked + self.max_lag.saturating_sub(reply.age))))
+    }
+
+    async fn first_snapshot(&mut self) -> Result<(Volume, Time), Error> {
+        let clock = Arc::clone(&self.connector.world.clock);
+        let deadline = clock.now() + self.connector.config.timeout;
+        while clock.now() < deadline {
+            match self.poll().await {
+                Ok(Some(found)) => return Ok(found),
+                Err(MapError::Refused(reason)) => return Err(Error::Refused(reason)),
+                Ok(None) | Err(_) => clock.sleep(FIRST_POLL_INTERVAL).await,
+            }
+        }
+        Err(self.problem()).or_unreachable("no snapshot was published for this read replica")
+    }
+
+    fn problem(&self) -> &str {
+        let unknown = "a mount may be slow to write back or dead: see `plumeria status`";
+        self.problem.as_deref().unwrap_or(unknown)
+    }
+}
+
+impl Connector {
+    /// Starts a read replica that is never more than `max_lag` behind. The caller must
+    /// [run](ReadReplica::run) it.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the volume has no file system or may not be read; otherwise the step that
+    /// failed or timed out.
+    pub async fn follow(&self, max_lag: Duration) -> Result<ReadReplica, Error> {
+        self.volume.require_file_system()?;
+        let (volume, near) = (self.volume.handle, self.config.local_host.clone());
+        let disk =
+            self.open_client(ClientConfig { volume, near, ..ClientConfig::new(Fence(0)) }).await?;
+        if volume::is_blank(&(disk.clone() as _)).await? {
+            let remedy = "first mount it without the option follow";
+            return Err(Error::Refused(format!("the volume has no file system yet: {remedy}")));
+        }
+        let mut source = Source { connector: self.clone(), max_lag, problem: None };
+        let (current, expiry) = source.first_snapshot().await?;
+        let first = (disk.view_snapshot(current), expiry);
+        let follower = Follower::start(self.world.clone(), first, self.config.fs.clone(), max_lag);
+        let follower = follower.await.or_failed("cannot open the published snapshot")?;
+        follower.fs().show_snapshots(Arc::new(self.clone()));
+        Ok(ReadReplica { source, follower, disk, current })
+    }
+}
+
+impl ReadReplica {
+    /// The file system.
+    #[must_use]
+    pub const fn fs(&self) -> &Arc<Fs> {
+        self.follower.fs()
+    }
+
+    /// Follows the volume, and never returns. Drop the future only after unmounting.
+    pub async fn run(mut self) {
+        let clock = Arc::clone(&self.source.connector.world.clock);
+        let (interval, mut was_behind) = (self.source.interval(), false);
+        loop {
+            let until_due = interval.saturating_sub(self.lag());
+            clock.sleep((until_due + interval / POLLS_PER_INTERVAL).min(MAX_POLL_INTERVAL)).await;
+            self.advance().await;
+            let is_behind = self.lag() >= self.source.max_lag;
+            match (std::mem::replace(&mut was_behind, is_behind), is_behind) {
+                (false, true) => {
+                    let (max_lag, reason) = (self.source.max_lag, self.source.problem());
+                    tracing::warn!(
+                        ?max_lag,
+                        reason,
+                        "the read replica is too far behind; calls wait"
+                    );
+                }
+                (true, false) => tracing::info!("the read replica has caught up"),
+                _ => {}
+            }
+        }
+    }
+
+    fn lag(&self) -> Duration {
+        self.fs().lag().unwrap_or_default()
+    }
+
+    async fn advance(&mut self) {
+        let Ok(Some((snapshot, expiry))) = self.source.poll().await else { return };
+        // Later snapshots have higher numbers. A former leader may still announce an earlier one.
+        if snapshot <= self.current {
+            return self.follower.renew(expiry);
+        }
+        match self.follower.step(self.disk.view_snapshot(snapshot), expiry).await {
+            Ok(()) => self.current = snapshot,
+            Err(error) => self.source.problem = Some(error.to_string()),
+        }
+    }
+}

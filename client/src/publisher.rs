@@ -1,0 +1,168 @@
+//! Publishes snapshots for read replicas. One publisher serves all replicas of a volume, so their
+//! number and their health make no difference to the writers.
+
+use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
+
+use blockstore::{ids::Volume, map::MapServer, snapshot::Snapshot};
+use fs::layout::geometry::LOCK_UNCHANGED;
+use lockservice::{Clerk, Locks as _, Mode, Span, clerk, message::Kind};
+use tokio::sync::{mpsc, watch};
+use world::{Time, World};
+
+use crate::{connect::Connector, error::Error, snapshots::SnapshotSession, volume_ref::VolumeRef};
+
+/// How often the requests of replicas are checked.
+const TICK: Duration = Duration::from_millis(100);
+/// Limit on the writers' pause. It doubles after each failure, up to the second value.
+const FIRST_MAX_PAUSE: Duration = Duration::from_millis(500);
+const LAST_MAX_PAUSE: Duration = Duration::from_secs(8);
+/// The longest time until a failed attempt is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A snapshot is replaced after this time even if no mount has announced a change.
+const MAX_UNCHANGED: Duration = Duration::from_secs(600);
+/// Timeout for taking [`LOCK_UNCHANGED`], and for closing its session.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Publishes for all followed volumes until `stop` completes, and then closes its sessions. `connect`
+/// is called only once a volume is followed.
+pub async fn run_publisher(
+    world: World,
+    map: Arc<MapServer>,
+    connect: impl Fn() -> Connector,
+    stop: impl Future<Output = ()>,
+) {
+    let mut running: BTreeMap<Volume, watch::Sender<Duration>> = BTreeMap::new();
+    // Each task holds a sender until it has closed its sessions.
+    let (alive, mut all_ended) = mpsc::channel::<()>(1);
+    let mut stop = std::pin::pin!(stop);
+    while world.until(world.clock.now() + TICK, &mut stop).await.is_err() {
+        let followed = map.followed_volumes();
+        running.retain(|volume, _| followed.contains_key(volume));
+        for (volume, interval) in followed {
+            let start = || {
+                let ((sender, interval), alive) = (watch::channel(interval), alive.clone());
+                let run = Publisher::new(connect(), volume).run(Arc::clone(&map), interval);
+                world.spawn("publisher", async move {
+                    run.await;
+                    drop(alive);
+                });
+                sender
+            };
+            running.entry(volume).or_insert_with(start).send_replace(interval);
+        }
+    }
+    drop((running, alive));
+    all_ended.recv().await;
+}
+
+/// The publisher of one volume.
+struct Publisher {
+    connector: Connector,
+    volume: Volume,
+    /// The session that holds [`LOCK_UNCHANGED`].
+    watcher: Option<Arc<Clerk>>,
+    /// The session of the snapshot in progress.
+    session: Option<SnapshotSession>,
+    /// The newest snapshot and its time, unless an attempt has failed since.
+    newest: Option<(Snapshot, Time)>,
+    max_pause: Duration,
+}
+
+impl Publisher {
+    const fn new(connector: Connector, volume: Volume) -> Self {
+        let max_pause = FIRST_MAX_PAUSE;
+        Self { connector, volume, watcher: None, session: None, newest: None, max_pause }
+    }
+
+    /// Runs until the sender of `interval` is dropped.
+    async fn run(mut self, map: Arc<MapServer>, mut interval: watch::Receiver<Duration>) {
+        let (world, mut has_failed) = (self.connector.world.clone(), false);
+        while interval.has_changed().is_ok() {
+            let outcome = tokio::select! {
+                biased;
+                () = async { while interval.changed().await.is_ok() {} } => None,
+                outcome = self.refresh() => Some(outcome.map_err(|error| describe(&error))),
+            };
+            if let Some(session) = self.session.take() {
+                session.close().await;
+            }
+            let Some(outcome) = outcome else { break };
+            if let Some(reason) = outcome.as_ref().err().filter(|_| !has_failed) {
+                let volume = &self.connector.volume.name;
+                tracing::warn!(volume, reason, "cannot publish for read replicas; retrying");
+            }
+            has_failed = outcome.is_err();
+            map.announce(self.volume, outcome);
+            let limit = if has_failed { RETRY_INTERVAL } else { Duration::MAX };
+            let finished = world.clock.now();
+            // The interval is sent again at each tick.
+            while interval.changed().await.is_ok()
+                && world.clock.now().since(finished) < limit.min(*interval.borrow())
+            {}
+        }
+        let Some(watcher) = self.watcher else { return };
+        let closed = world.until(world.clock.now() + LOCK_TIMEOUT, watcher.close()).await;
+        if !matches!(closed, Ok(Ok(()))) {
+            watcher.abandon();
+        }
+    }
+
+    /// Returns a snapshot and the time up to which it has all changes. Takes one only if the volume may
+    /// have changed.
+    async fn refresh(&mut self) -> Result<(Volume, Time), Error> {
+        let (catalog, now) = (self.connector.catalog().await?, self.connector.world.clock.now());
+        let is_unchanged = |it: &Arc<Clerk>| it.held(LOCK_UNCHANGED, Mode::Exclusive).is_some();
+        if let Some((snapshot, taken)) = &self.newest
+            && now.since(*taken) < MAX_UNCHANGED
+            && catalog.is_latest_published(self.volume, snapshot.id)
+            && self.watcher.as_ref().is_some_and(is_unchanged)
+        {
+            return Ok((snapshot.handle, now));
+        }
+        self.newest = None;
+        let volume = VolumeRef::all(&catalog).into_iter().find(|it| it.handle == self.volume);
+        let volume = volume.ok_or_else(|| Error::Refused("the volume was deleted".to_owned()))?;
+        volume.require_file_system()?;
+        self.connector.volume = volume;
+        self.watch_for_changes().await?;
+        let session = self.session.insert(self.connector.snapshot_session().await?);
+        let published = session.publish(self.max_pause).await;
+        self.max_pause = match published {
+            Ok(_) => (self.max_pause / 2).max(FIRST_MAX_PAUSE),
+            Err(_) => (self.max_pause * 2).min(LAST_MAX_PAUSE),
+        };
+        let (snapshot, as_of) = self.newest.insert(published?);
+        Ok((snapshot.handle, *as_of))
+    }
+
+    /// Takes [`LOCK_UNCHANGED`] before a snapshot. Every later change of the volume revokes it.
+    async fn watch_for_changes(&mut self) -> Result<(), Error> {
+        let (connector, span) = (&self.connector, Span::one(LOCK_UNCHANGED));
+        let now = connector.world.clock.now();
+        if let Some(expired) = self.watcher.take_if(|watcher| watcher.valid_until() <= now) {
+            expired.abandon();
+        }
+        let watcher = match &self.watcher {
+            Some(watcher) => watcher,
+            None => {
+                let config = clerk::Config { kind: Kind::Tool, ..connector.config.session.clone() };
+                let watcher = self.watcher.insert(connector.open_session(config).await?);
+                watcher.attach(Arc::new(clerk::NoopHolder), None);
+                watcher
+            }
+        };
+        if watcher.session().is_read_only() {
+            return Err(Error::Refused(
+                "the leading coordinator's certificate needs the role admin".to_owned(),
+            ));
+        }
+        // Without the lock, the next interval takes a snapshot too.
+        let acquire = watcher.acquire(span, span, Mode::Exclusive);
+        let _ = connector.world.until(now + LOCK_TIMEOUT, acquire).await;
+        Ok(())
+    }
+}
+
+fn describe(error: &Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
+}

@@ -1,0 +1,60 @@
+//! The disk of a read replica, which forwards to the current snapshot.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+pub(super) struct CurrentDisk(Mutex<Arc<dyn VirtualDisk>>);
+
+impl CurrentDisk {
+    pub(super) fn new(snapshot: Arc<dyn VirtualDisk>) -> Self {
+        Self(Mutex::new(snapshot))
+    }
+
+    /// Requests in flight continue on the previous snapshot.
+    pub(super) fn switch(&self, snapshot: Arc<dyn VirtualDisk>) {
+        *self.0.lock() = snapshot;
+    }
+
+    fn current(&self) -> Arc<dyn VirtualDisk> {
+        Arc::clone(&self.0.lock())
+    }
+}
+
+#[async_trait]
+impl VirtualDisk for CurrentDisk {
+    async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
+        self.current().read(at, length).await
+    }
+
+    async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
+        self.current().write(at, data, when).await
+    }
+
+    async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
+        self.current().discard(at, length).await
+    }
+
+    async fn flush(&self) -> Result<(), Error> {
+        self.current().flush().await
+    }
+
+    async fn fence(&self, dead: Fence) -> Result<(), Error> {
+        self.current().fence(dead).await
+    }
+
+    async fn space(&self) -> Result<Space, Error> {
+        self.current().space().await
+    }
+
+    async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {
+        self.current().reserve(request).await
+    }
+
+    fn traffic(&self) -> Traffic {
+        self.current().traffic()
+    }
+}

@@ -1,0 +1,172 @@
+//! The locks that a read replica grants to its own file system. They record what may be cached. The
+//! bound on the lag acts as their lease.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use lockservice::{
+    Error, Grant, Held, Locks, Mode, Name, Pin, SessionId, Span,
+    advisory::{LockOutcome, LockRequest, WaitMode},
+};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use world::{Time, World};
+
+use crate::layout::geometry::{LOCK_OPENS, LOCK_VOLUME};
+
+pub(super) struct LocalLocks {
+    world: World,
+    table: Mutex<Table>,
+    /// Notified when a waiting request may succeed.
+    changed: Notify,
+}
+
+struct Table {
+    granted: BTreeSet<Name>,
+    /// During a step: the granted locks that are being revoked.
+    revoking: Option<BTreeSet<Name>>,
+    valid_until: Time,
+}
+
+/// Whether a lock protects anything that is cached. All others are always held.
+const fn protects_cache(name: Name) -> bool {
+    !matches!(name.kind(), LOCK_VOLUME | LOCK_OPENS)
+}
+
+fn names_in(span: Span) -> impl Iterator<Item = Name> + Clone {
+    (span.start().0..span.end().0).map(Name).take_while(|name| protects_cache(*name))
+}
+
+fn pin(span: Span, mode: Mode) -> Pin {
+    Pin::new(Held { span, mode, grant: Grant(0) }, Box::new(|| ()))
+}
+
+impl LocalLocks {
+    pub(super) fn new(world: World, valid_until: Time) -> Self {
+        let table = Table { granted: BTreeSet::new(), revoking: None, valid_until };
+        Self { world, table: Mutex::new(table), changed: Notify::new() }
+    }
+
+    pub(super) fn renew(&self, valid_until: Time) {
+        let mut table = self.table.lock();
+        table.valid_until = table.valid_until.max(valid_until);
+        self.changed.notify_waiters();
+    }
+
+    /// The granted locks, sorted.
+    pub(super) fn granted(&self) -> Vec<Name> {
+        self.table.lock().granted.iter().copied().collect()
+    }
+
+    /// Makes requests for further locks wait, and returns the granted ones.
+    pub(super) fn stop_granting(&self) -> Vec<Name> {
+        self.table.lock().revoking = Some(BTreeSet::new());
+        self.granted()
+    }
+
+    /// Makes requests for `names` wait. The locks count as held until [`Self::release`].
+    pub(super) fn begin_revocation(&self, names: &[Name]) {
+        self.table.lock().revoking = Some(names.iter().copied().collect());
+    }
+
+    pub(super) fn release(&self, span: Span) {
+        let mut table = self.table.lock();
+        for name in names_in(span) {
+            table.granted.remove(&name);
+        }
+    }
+
+    pub(super) fn resume_granting(&self) {
+        self.table.lock().revoking = None;
+        self.changed.notify_waiters();
+    }
+
+    /// Grants all of `names`, or none.
+    fn try_grant(&self, mut names: impl Iterator<Item = Name> + Clone) -> bool {
+        let table = &mut *self.table.lock();
+        if self.world.clock.now() >= table.valid_until {
+            return names.next().is_none();
+        }
+        let Some(revoking) = &table.revoking else {
+            table.granted.extend(names);
+            return true;
+        };
+        names.all(|name| table.granted.contains(&name) && !revoking.contains(&name))
+    }
+}
+
+#[async_trait]
+impl Locks for LocalLocks {
+    fn session(&self) -> SessionId {
+        SessionId(0)
+    }
+
+    fn valid_until(&self) -> Time {
+        self.table.lock().valid_until
+    }
+
+    fn held(&self, name: Name, mode: Mode) -> Option<Held> {
+        let is_held = !protects_cache(name) || {
+            let table = self.table.lock();
+            self.world.clock.now() < table.valid_until && table.granted.contains(&name)
+        };
+        is_held.then(|| Held { span: Span::one(name), mode, grant: Grant(0) })
+    }
+
+    /// Lists only the locks that are being revoked. The caller looks for gates to remove, and the
+    /// other locks have none.
+    fn all_held(&self) -> Vec<Held> {
+        let table = self.table.lock();
+        let held =
+            |name: &Name| Held { span: Span::one(*name), mode: Mode::Shared, grant: Grant(0) };
+        table.revoking.iter().flatten().filter(|it| table.granted.contains(it)).map(held).collect()
+    }
+
+    fn newest(&self) -> Grant {
+        Grant(0)
+    }
+
+    async fn acquire(&self, need: Span, _: Span, mode: Mode) -> Result<Pin, Error> {
+        loop {
+            let changed = self.changed.notified();
+            if self.try_grant(names_in(need)) {
+                return Ok(pin(need, mode));
+            }
+            changed.await;
+        }
+    }
+
+    async fn try_acquire(&self, need: Span, mode: Mode) -> Result<Option<Pin>, Error> {
+        Ok(self.try_grant(names_in(need)).then(|| pin(need, mode)))
+    }
+
+    async fn hint(&self, names: &[Name], _: Mode) -> Result<(), Error> {
+        self.try_grant(names.iter().copied().filter(|name| protects_cache(*name)));
+        Ok(())
+    }
+
+    /// The next step revokes the locks that are not used.
+    async fn give_up(&self, _: Span) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn claim(
+        &self,
+        _: LockRequest,
+        _: WaitMode,
+        _: BoxFuture<'_, ()>,
+    ) -> Result<LockOutcome, Error> {
+        Ok(LockOutcome::Done)
+    }
+
+    fn report(&self, _: String) {}
+
+    fn messages(&self) -> u64 {
+        0
+    }
+
+    async fn close(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
