@@ -62,13 +62,8 @@ enum FileBug {
 impl FileBug {
     fn all() -> Vec<Self> {
         let locks = Self::Locks(lockservice::bug::Bug::RecoveredUnderLoan);
-        let quorum = {
-            use blockstore::bug::Bug::{
-                AppendAfterSeal, CommitOnOneReplica, RecoverFromOneReplica,
-            };
-            [AppendAfterSeal, CommitOnOneReplica, RecoverFromOneReplica].map(Self::Blocks)
-        };
-        fs::bug::Bug::ALL.into_iter().map(Self::Fs).chain([locks]).chain(quorum).collect()
+        let quorum = Self::Blocks(blockstore::bug::Bug::RecoverFromOneReplica);
+        fs::bug::Bug::ALL.into_iter().map(Self::Fs).chain([locks, quorum]).collect()
     }
 
     const fn name(self) -> &'static str {
