@@ -84,22 +84,25 @@ fn replica_follows_without_a_session_and_keeps_its_cache() {
     cluster.stop();
 }
 
-/// The writer numbers its files in order, so a reader that goes backwards must never find a lower number.
+/// The writer replaces or overwrites 20 files in turn. No file may be a whole turn behind an earlier read.
 #[test]
 fn replica_shows_one_point_in_time() {
     let cluster = start(&[]);
     let path = |mount: &str, number: u64| cluster.path(&format!("{mount}/{}", number % 20));
     let write = |number: u64| {
-        let temporary = cluster.path("mnt/new");
-        fs::write(&temporary, number.to_string().repeat(2000) + &format!(" {number}")).unwrap();
-        fs::rename(temporary, path("mnt", number)).unwrap();
+        let text = format!("{number:08}").repeat(400);
+        if number > 20 && number % 2 == 1 {
+            let file = fs::File::options().write(true).open(path("mnt", number)).unwrap();
+            return file.write_all_at(text.as_bytes(), 0).unwrap();
+        }
+        fs::write(cluster.path("mnt/new"), text).unwrap();
+        fs::rename(cluster.path("mnt/new"), path("mnt", number)).unwrap();
     };
     let read = |slot: u64| loop {
         match fs::read_to_string(path("mnt2", slot)) {
             Ok(text) => {
-                let (body, number) = text.split_once(' ').unwrap();
-                assert!(body == number.repeat(2000), "file {slot} is mixed");
-                let number: u64 = number.parse().unwrap();
+                assert!(text == text[..8].repeat(400), "file {slot} is mixed");
+                let number: u64 = text[..8].parse().unwrap();
                 assert_eq!(number % 20, slot, "this is another file's content");
                 return number;
             }
