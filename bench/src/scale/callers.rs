@@ -26,7 +26,7 @@ use world::{Address, Time, World};
 pub(super) const CLUSTER: ClusterId = ClusterId(0xbe);
 pub(super) const SESSION_LEASE: Duration = Duration::from_secs(30);
 /// Mounts share their connections, to stay below common limits on descriptors and ports.
-pub(super) const MOUNTS_PER_CONNECTION: usize = 2;
+pub(super) const MOUNTS_PER_CONNECTION: usize = 4;
 
 const SPACE: Space = Space { total: 8 << 40, free: 4 << 40 };
 /// About the size of the statistics in a real mount's renewal.
