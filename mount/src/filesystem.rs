@@ -5,6 +5,7 @@ pub(crate) mod generations;
 mod locks;
 mod names;
 mod open;
+mod size;
 mod sync;
 mod write;
 
@@ -77,6 +78,7 @@ impl MountedFs {
     /// The reply for an inode, with a name that the kernel may not cache.
     fn entry(&self, entry: &fs::Entry) -> Entry {
         self.lookups.add(ino_out(entry.attributes.ino), entry.attributes.generation);
+        self.lookups.note_replied_size(ino_out(entry.attributes.ino), entry.attributes.size);
         Entry {
             attributes: attributes_out(&entry.attributes),
             name_for: Duration::ZERO,
@@ -97,6 +99,7 @@ impl MountedFs {
     }
 
     fn attributes(&self, entry: &fs::Entry) -> (Attributes, Duration) {
+        self.lookups.note_replied_size(ino_out(entry.attributes.ino), entry.attributes.size);
         (attributes_out(&entry.attributes), self.attribute_lifetime(entry))
     }
 
@@ -164,7 +167,7 @@ impl FileSystem for MountedFs {
         // The kernel checks the permissions of a directory before it uses any cached name in it.
         self.verify_names(ino).await?;
         let entry = self.check_stale(match handle {
-            Some(_) => self.fs().getattr_for_read(ino_in(ino)).await,
+            Some(_) => self.attributes_for_read(ino).await,
             None => self.fs().getattr(ino_in(ino)).await,
         })?;
         self.current_attributes(ino, &entry)
@@ -363,11 +366,17 @@ impl FileSystem for MountedFs {
         process: Process,
     ) -> Result<u64> {
         self.monitor.written_bytes.add(bytes.len() as u64);
-        if open::is_direct(handle) && !options.mapped {
-            self.write_direct(ino, offset, bytes, options, process).await
+        let end = offset.saturating_add(bytes.len() as u64);
+        let extends_known_size = self.extends_known_size(ino, end);
+        let at = if open::is_direct(handle) && !options.mapped {
+            self.write_direct(ino, offset, bytes, options, process).await?
         } else {
-            self.write_buffered(ino, offset, bytes, options, process).await
+            self.write_buffered(ino, offset, bytes, options, process).await?
+        };
+        if extends_known_size && at == offset && !options.mapped {
+            self.lookups.confirm_size(ino, end);
         }
+        Ok(at)
     }
 
     async fn flush(&self, ino: Ino, handle: u64) -> Result<()> {

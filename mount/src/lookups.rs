@@ -17,6 +17,10 @@ struct CachedInode {
     generation: u64,
     /// Whether the file was read since the last [`LookupCounts::take_read`].
     read: bool,
+    /// Whether the file was opened for writing, or written, through this mount.
+    has_writer: bool,
+    /// A size that the kernel has for certain, even if it has discarded replies.
+    known_size: Option<u64>,
 }
 
 impl LookupCounts {
@@ -25,7 +29,37 @@ impl LookupCounts {
         let mut counts = self.0.lock();
         let inode = counts.entry(ino.0).or_default();
         inode.lookups += 1;
-        inode.generation = generation;
+        if std::mem::replace(&mut inode.generation, generation) != generation {
+            inode.known_size = None;
+        }
+    }
+
+    /// Notes a size in a reply. The kernel takes the first one for certain, and may take a smaller one.
+    pub(crate) fn note_replied_size(&self, ino: Ino, size: u64) {
+        if let Some(inode) = self.0.lock().get_mut(&ino.0) {
+            inode.known_size = Some(inode.known_size.map_or(size, |known| known.min(size)));
+        }
+    }
+
+    /// Notes that the kernel has at least `size`.
+    pub(crate) fn confirm_size(&self, ino: Ino, size: u64) {
+        if let Some(inode) = self.0.lock().get_mut(&ino.0) {
+            inode.known_size = inode.known_size.max(Some(size));
+        }
+    }
+
+    /// Notes that the file may be written. Returns the size that the kernel has for certain.
+    pub(crate) fn note_writer(&self, ino: Ino) -> u64 {
+        let mut counts = self.0.lock();
+        let Some(inode) = counts.get_mut(&ino.0) else { return 0 };
+        inode.has_writer = true;
+        inode.known_size.unwrap_or(0)
+    }
+
+    /// Whether a local write could keep the kernel from learning `size` from a reply.
+    pub(crate) fn may_miss_size(&self, ino: Ino, size: u64) -> bool {
+        let counts = self.0.lock();
+        counts.get(&ino.0).is_some_and(|inode| inode.has_writer && inode.known_size < Some(size))
     }
 
     /// Whether the kernel knows this inode number under a different generation.

@@ -14,6 +14,7 @@ mod configuration;
 mod export;
 mod extremes;
 mod failover;
+mod file_size;
 mod flags;
 mod follow;
 mod format;

@@ -81,6 +81,9 @@ impl MountedFs {
     }
 
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
+        if flags.write {
+            self.lookups.note_writer(ino);
+        }
         let (fs, ino) = (self.fs(), ino_in(ino));
         if flags.write {
             // The kernel does not know the immutable and append-only flags.
