@@ -174,7 +174,18 @@ pub(crate) struct Frozen(u32);
 impl Frozen {
     pub(crate) fn new(pid: u32) -> Self {
         signal(pid, "-STOP");
-        Self(pid)
+        let frozen = Self(pid);
+        // The threads stop one by one. Until then, one could still accept a request.
+        eventually(Duration::from_secs(60), || {
+            let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+            let mut stats =
+                threads.filter_map(|it| fs::read_to_string(it.path().join("stat")).ok());
+            let is_awake = |stat: &String| {
+                stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['R', 'S']))
+            };
+            stats.find(is_awake).map_or(Ok(()), Err)
+        });
+        frozen
     }
 }
 
