@@ -68,7 +68,10 @@ impl Table {
                     )));
                 }
                 State::Dead { recoverer: None }
-                    if able.clone().any(|it| it.client.namespace() == row.client.namespace()) =>
+                    if able.clone().any(|it| {
+                        it.client.namespace() == row.client.namespace()
+                            && it.client.can_recover(&row.client)
+                    }) =>
                 {
                     return Err(InvariantViolation(format!("{session:?} is not being recovered")));
                 }
