@@ -165,6 +165,29 @@ fn run_client(
     Ok(operations)
 }
 
+/// Drops each read that returned the value of an overwrite in progress on its own mount. The kernel
+/// puts those bytes into its page cache before the mount receives the write.
+fn without_early_reads(
+    history: &[Operation<Access, u64>],
+    mounts: u64,
+) -> Vec<Operation<Access, u64>> {
+    let is_early = |read: &Operation<Access, u64>| {
+        let Outcome::Returned { at: read_end, output } = read.outcome else { return false };
+        let is_source = |write: &Operation<Access, u64>| {
+            let Outcome::Returned { at: write_end, .. } = write.outcome else { return false };
+            write.input.value.is_some_and(|value| mix(0, value) == output)
+                && write.client % mounts == read.client % mounts
+                && write.client.max(read.client) < mounts * CLIENTS_PER_MOUNT as u64
+                && write.called < read_end
+                && read.called < write_end
+        };
+        read.input.file == File::Overwritten
+            && read.input.value.is_none()
+            && history.iter().any(is_source)
+    };
+    history.iter().filter(|operation| !is_early(operation)).cloned().collect()
+}
+
 /// Records and checks one history. Returns the number of its operations, and of those that failed.
 fn run_history(arguments: &FileHistories, seed: u64) -> anyhow::Result<(usize, usize)> {
     let directory_in = |mount: &PathBuf| mount.join(format!("history-{seed}"));
@@ -181,6 +204,7 @@ fn run_history(arguments: &FileHistories, seed: u64) -> anyhow::Result<(usize, u
         run_client(directory, (seed, client), clock, end)
     });
     let history = recorded.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
+    let history = without_early_reads(&history, arguments.mounts.len() as u64);
     let failed = history.iter().filter(|it| matches!(it.outcome, Outcome::Unknown { .. })).count();
     match check(&Files, &history, SEARCH_BUDGET) {
         Verdict::Linearizable { .. } => Ok((history.len(), failed)),
