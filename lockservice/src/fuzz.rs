@@ -88,14 +88,20 @@ fn checkpoint(input: &[u8]) -> Option<()> {
     for session in table.live_sessions().collect::<Vec<_>>() {
         table.listen(session);
     }
-    Table::load(&table.save()).ok().map(drop)
+    Table::load(&table.save()).ok()?;
+    apply_samples(&mut table);
+    Some(())
+}
+
+fn apply_samples(table: &mut Table) {
+    for command in sample_requests().iter().filter_map(|request| Command::parse(request)) {
+        table.handle(command);
+    }
 }
 
 fn checkpoints() -> Vec<Vec<u8>> {
     let mut table = Table::new();
-    for command in sample_requests().iter().filter_map(|request| Command::parse(request)) {
-        table.handle(command);
-    }
+    apply_samples(&mut table);
     vec![table.save()]
 }
 

@@ -38,6 +38,8 @@ use crate::registry::checkpoint::decode_tree;
 pub struct CorruptCheckpoint(pub String);
 
 const FORMAT: u32 = 4;
+/// No cluster reaches this value in any counter. A higher one could overflow with later commands.
+const MAX_COUNTER: u64 = u64::MAX - (1 << 52);
 
 /// A point-in-time image of a table.
 pub(crate) struct TableImage {
@@ -137,6 +139,9 @@ impl Table {
                 saved.format
             )));
         }
+        if let Some(counter) = counters(&saved).find(|counter| *counter > MAX_COUNTER) {
+            return Err(CorruptCheckpoint(format!("the counter {counter} is too large")));
+        }
         let mut table = Self {
             next_session: saved.next_session,
             newest: Grant(saved.newest),
@@ -235,7 +240,23 @@ impl Table {
     }
 }
 
+/// The values that commands increment.
+fn counters(saved: &proto::Checkpoint) -> impl Iterator<Item = u64> {
+    let nodes = saved.tree.iter().flat_map(|tree| &tree.rows).flat_map(|row| {
+        let stat = row.stat.unwrap_or_default();
+        [row.next, stat.version, stat.children_version]
+    });
+    [saved.next_session, saved.newest, saved.next_waiter, saved.next_claim]
+        .into_iter()
+        .chain(saved.tree.as_ref().map(|tree| tree.revision))
+        .chain(saved.directory.as_ref().map(|directory| directory.newest))
+        .chain(nodes)
+}
+
 fn decode_session(row: proto::SessionState) -> Result<Session, DecodeError> {
+    if row.refused.is_some() && row.seq == 0 {
+        return Err(DecodeError("a rejected batch in a session that has sent none"));
+    }
     let state = match (row.live, row.recoverer) {
         _ if row.over => State::Ended,
         (true, _) => State::Live,

@@ -406,6 +406,29 @@ fn corrupt_checkpoint_never_panics() {
 }
 
 #[test]
+fn checkpoint_with_an_impossible_counter_is_rejected() {
+    use crate::protocol::proto::Checkpoint;
+    use prost::Message as _;
+
+    let saved = Checkpoint::decode(&Fixture::new(1).table.save()[..]).unwrap();
+    let edits: [fn(&mut Checkpoint); 8] = [
+        |it| it.sessions[0].refused = Some(Default::default()),
+        |it| it.next_session = u64::MAX,
+        |it| it.newest = u64::MAX,
+        |it| it.next_waiter = u64::MAX,
+        |it| it.next_claim = u64::MAX,
+        |it| it.directory.as_mut().unwrap().newest = u64::MAX,
+        |it| it.tree.as_mut().unwrap().revision = u64::MAX,
+        |it| it.tree.as_mut().unwrap().rows[0].next = u64::MAX,
+    ];
+    for (number, edit) in edits.iter().enumerate() {
+        let mut edited = saved.clone();
+        edit(&mut edited);
+        assert!(Table::load(&edited.encode_to_vec()).is_err(), "edit {number}");
+    }
+}
+
+#[test]
 fn client_cannot_overflow_the_grant_numbers() {
     let mut fixture = Fixture::new(2);
     fixture.ask(A, vec![LockOp::Seen(Grant(u64::MAX))]);
@@ -416,4 +439,5 @@ fn client_cannot_overflow_the_grant_numbers() {
     assert_eq!(fixture.run(recovered).0, Reply::Done);
     fixture.get(B, span(1, 2), Exclusive);
     assert!(fixture.table.held_by(B)[0].grant > before);
+    Table::load(&fixture.table.save()).unwrap();
 }
