@@ -144,8 +144,14 @@ impl Connector {
     /// # Errors
     /// The step that failed or timed out.
     pub async fn open_tool(&self) -> Result<(Arc<Clerk>, Arc<Client>), Error> {
-        let session = self.config.session.clone();
-        let session = clerk::Config { kind: Kind::Tool, replace: false, ..session };
+        self.open_tool_with(clerk::Config { replace: false, ..self.config.session.clone() }).await
+    }
+
+    pub(crate) async fn open_tool_with(
+        &self,
+        session: clerk::Config,
+    ) -> Result<(Arc<Clerk>, Arc<Client>), Error> {
+        let session = clerk::Config { kind: Kind::Tool, ..session };
         let clerk = self.open_session(session).await?;
         let config = ClientConfig { deadline: self.config.timeout, ..self.disk_config(&clerk) };
         let disk = self.open_client(config).await.inspect_err(|_| clerk.abandon())?;

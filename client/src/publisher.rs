@@ -11,6 +11,9 @@ use world::{Time, World};
 
 use crate::{connect::Connector, error::Error, snapshots::SnapshotSession, volume_ref::VolumeRef};
 
+/// The sessions of all coordinators have this owner, so that a new leader's sessions replace those of
+/// a dead one. Otherwise writers would wait for its lease.
+const OWNER: &str = "publisher";
 /// How often the requests of replicas are checked.
 const TICK: Duration = Duration::from_millis(100);
 /// Limit on the writers' pause. It doubles after each failure, up to the second value.
@@ -69,7 +72,9 @@ struct Publisher {
 }
 
 impl Publisher {
-    const fn new(connector: Connector, volume: Volume) -> Self {
+    fn new(mut connector: Connector, volume: Volume) -> Self {
+        OWNER.clone_into(&mut connector.config.session.owner);
+        connector.config.session.replace = true;
         let max_pause = FIRST_MAX_PAUSE;
         Self { connector, volume, watcher: None, session: None, newest: None, max_pause }
     }
@@ -124,8 +129,8 @@ impl Publisher {
         let volume = volume.ok_or_else(|| Error::Refused("the volume was deleted".to_owned()))?;
         volume.require_file_system()?;
         self.connector.volume = volume;
-        self.watch_for_changes().await?;
-        let session = self.session.insert(self.connector.snapshot_session().await?);
+        let session = self.session.insert(self.connector.open_snapshot_session(true).await?);
+        watch_for_changes(&self.connector, &mut self.watcher).await?;
         let published = session.publish(self.max_pause).await;
         self.max_pause = match published {
             Ok(_) => (self.max_pause / 2).max(FIRST_MAX_PAUSE),
@@ -134,33 +139,35 @@ impl Publisher {
         let (snapshot, as_of) = self.newest.insert(published?);
         Ok((snapshot.handle, *as_of))
     }
+}
 
-    /// Takes [`LOCK_UNCHANGED`] before a snapshot. Every later change of the volume revokes it.
-    async fn watch_for_changes(&mut self) -> Result<(), Error> {
-        let (connector, span) = (&self.connector, Span::one(LOCK_UNCHANGED));
-        let now = connector.world.clock.now();
-        if let Some(expired) = self.watcher.take_if(|watcher| watcher.valid_until() <= now) {
-            expired.abandon();
-        }
-        let watcher = match &self.watcher {
-            Some(watcher) => watcher,
-            None => {
-                let config = clerk::Config { kind: Kind::Tool, ..connector.config.session.clone() };
-                let watcher = self.watcher.insert(connector.open_session(config).await?);
-                watcher.attach(Arc::new(clerk::NoopHolder), None);
-                watcher
-            }
-        };
-        if watcher.session().is_read_only() {
-            return Err(Error::Refused(
-                "the leading coordinator's certificate needs the role admin".to_owned(),
-            ));
-        }
-        // Without the lock, the next interval takes a snapshot too.
-        let acquire = watcher.acquire(span, span, Mode::Exclusive);
-        let _ = connector.world.until(now + LOCK_TIMEOUT, acquire).await;
-        Ok(())
+/// Takes [`LOCK_UNCHANGED`] before a snapshot. Every later change of the volume revokes it.
+async fn watch_for_changes(
+    connector: &Connector,
+    watcher: &mut Option<Arc<Clerk>>,
+) -> Result<(), Error> {
+    let (span, now) = (Span::one(LOCK_UNCHANGED), connector.world.clock.now());
+    if let Some(expired) = watcher.take_if(|watcher| watcher.valid_until() <= now) {
+        expired.abandon();
     }
+    let watcher = match watcher {
+        Some(watcher) => watcher,
+        None => {
+            let config = clerk::Config { kind: Kind::Tool, ..connector.config.session.clone() };
+            let watcher = watcher.insert(connector.open_session(config).await?);
+            watcher.attach(Arc::new(clerk::NoopHolder), None);
+            watcher
+        }
+    };
+    if watcher.session().is_read_only() {
+        return Err(Error::Refused(
+            "the leading coordinator's certificate needs the role admin".to_owned(),
+        ));
+    }
+    // Without the lock, the next interval takes a snapshot too.
+    let acquire = watcher.acquire(span, span, Mode::Exclusive);
+    let _ = connector.world.until(now + LOCK_TIMEOUT, acquire).await;
+    Ok(())
 }
 
 fn describe(error: &Error) -> String {

@@ -47,9 +47,20 @@ impl Connector {
     /// # Errors
     /// If the cluster is unreachable.
     pub async fn snapshot_session(&self) -> Result<SnapshotSession, Error> {
+        self.open_snapshot_session(false).await
+    }
+
+    /// With `replace`, ends the earlier sessions of the same owner without waiting for their leases.
+    /// That is safe, because a session is fenced before it loses the barrier, and the map completes
+    /// no snapshot for a fenced session.
+    pub(crate) async fn open_snapshot_session(
+        &self,
+        replace: bool,
+    ) -> Result<SnapshotSession, Error> {
         let mut connector = self.clone();
         connector.config.session.owner = format!("snapshot for {}", self.config.session.owner);
-        let (clerk, disk) = connector.open_tool().await?;
+        let session = clerk::Config { replace, ..connector.config.session.clone() };
+        let (clerk, disk) = connector.open_tool_with(session).await?;
         // A dead mount must be recovered before the snapshot, and there may be no other client.
         let own_disk = self.hooks.wrap_disk(clerk.session(), disk.clone());
         let recoverer = match self.volume.size {

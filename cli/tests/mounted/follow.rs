@@ -11,7 +11,7 @@ use std::{
 
 use rustix::io::Errno;
 
-use crate::harness::{Cluster, Frozen, assert_rejected, eventually};
+use crate::harness::{Cluster, Frozen, assert_rejected, eventually, kill};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_LAG_SECONDS: f64 = 3.0;
@@ -183,4 +183,23 @@ fn calls_wait_while_the_lag_exceeds_its_bound() {
         assert_eq!((has_waited, reader.join().unwrap().as_str()), (true, "first"));
     });
     eventually(TIMEOUT, || (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+}
+
+#[test]
+fn dead_publisher_keeps_no_locks_for_its_lease() {
+    let cluster = start(&["--processes", "--lease", "600s"]);
+    let sessions = || format!("{:?}", cluster.json(&["sessions", &cluster.text("data")]));
+    // A writer that is frozen with unpublished changes keeps the publisher's session open.
+    let frozen = eventually(TIMEOUT, || {
+        fs::write(cluster.path("mnt/busy"), "busy").unwrap();
+        let frozen = Frozen::new(cluster.pid("mount-mnt"));
+        thread::sleep(Duration::from_secs(2));
+        let listed = sessions();
+        if listed.contains("snapshot for") { Ok(frozen) } else { Err(listed) }
+    });
+    kill(cluster.pid("coordinator-1"));
+    drop(frozen);
+    eventually(TIMEOUT, || (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+    fs::write(cluster.path("mnt/first"), "second").unwrap();
+    wait_for_text(&cluster.path("mnt2/first"), "second");
 }

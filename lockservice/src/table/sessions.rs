@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::rights::{self, SessionOwner};
+use wire::rights::{self, Access, SessionOwner};
 
 use super::{Session, State, Table};
 use crate::{
     bug::{self, Bug},
     protocol::{
-        message::{Client, Event, Reply},
+        message::{Client, Event, Kind, Reply},
         name::{Grant, SessionId, Span},
         namespace::Namespace,
     },
@@ -37,11 +37,18 @@ impl Table {
         self.next_session = rights::next_session_id(self.next_session, owner);
         let session = SessionId(self.next_session);
         client.able &= !session.is_read_only();
+        // An admin's tool may continue the work of another node, as a new leader's publisher does.
+        let is_admin_tool =
+            client.kind == Kind::Tool && owner.is_some_and(|it| it.access() == Access::Admin);
         let older: Vec<SessionId> = self
             .sessions
             .iter()
             .filter(|(_, row)| replace && row.client.owner == client.owner)
-            .filter(|(older, _)| owner.is_none() || older.node() == session.node())
+            .filter(|(older, row)| {
+                owner.is_none()
+                    || older.node() == session.node()
+                    || (is_admin_tool && row.client.kind == Kind::Tool)
+            })
             .map(|(&older, _)| older)
             .collect();
         self.sessions.insert(session, Session::new(client, State::Live));

@@ -113,6 +113,22 @@ async fn open_finds_and_replaces_only_sessions_of_its_node() {
     assert!(restarted > second && !fixture.is_live(first) && fixture.is_live(second));
 }
 
+#[tokio::test]
+async fn only_an_admin_replaces_the_tool_of_another_node() {
+    let fixture = Fixture::new().await;
+    let open = async |node, access, kind| {
+        let (client, owner) = (Client { kind, ..client("a", 1) }, SessionOwner::new(node, access));
+        let open = fixture.server.open_owned(client, true, owner.unwrap(), later(&fixture.clock));
+        open.await.unwrap().session
+    };
+    let tool = open(1, Access::Admin, Kind::Tool).await;
+    let mount = open(2, Access::Admin, Kind::Mount).await;
+    open(3, Access::ReadWrite, Kind::Tool).await;
+    assert!(fixture.is_live(tool));
+    open(4, Access::Admin, Kind::Tool).await;
+    assert!(!fixture.is_live(tool) && fixture.is_live(mount));
+}
+
 #[test]
 fn owners_survive_the_log_and_a_checkpoint() {
     let owner = SessionOwner::new(7, Access::ReadOnly).unwrap();
