@@ -49,6 +49,7 @@ mod collect;
 mod compare;
 mod confirm;
 mod fences;
+mod garbage;
 mod handover;
 mod heartbeat;
 pub(crate) mod journals;

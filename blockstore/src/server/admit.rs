@@ -150,10 +150,25 @@ fn note_garbage(replica: &ChainReplica, catalog: &Catalog, change: &Change, chun
     let volume = change.volume();
     let Some(family) = catalog.family(volume).filter(|_| !chunks.is_empty()) else { return };
     let mut garbage = replica.garbage.lock();
+    garbage.outdate_summary();
     if family.is_published_before(volume.epoch()) {
         garbage.defer(volume, chunks.iter().copied());
     }
     if matches!(change, Change::Discard(_)) || !family.keeps_overwritten_blocks(volume.epoch()) {
         garbage.add_chunks(chunks);
+    }
+}
+
+/// Updates a member's record of garbage for a mutation from the head. The member's catalog may differ
+/// from the head's, so every changed chunk is recorded.
+pub(super) fn note_forwarded(replica: &ChainReplica, change: &Change, prepared: &Prepared) {
+    match (change.volume().target(), change) {
+        (Target::Epoch(_), _) => {
+            replica.garbage.lock().add_chunks(changed_chunks(change, prepared))
+        }
+        (Target::Sync(_), Change::Write(write)) => {
+            replica.garbage.lock().adopt(replica.hashes, &write.body);
+        }
+        _ => {}
     }
 }

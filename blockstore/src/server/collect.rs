@@ -19,12 +19,12 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{ChainReplica, ServerCore, admit::Origin};
+use super::{ChainReplica, ServerCore, admit::Origin, prepare::Prepared};
 use crate::{
     bug::{self, Bug},
     chain::{Admission, Phase},
     disk::{BLOCK, Fence, SECTOR},
-    ids::{ChainVersion, Sequence, Target},
+    ids::{ChainVersion, Order, Sequence, Target, Volume},
     protocol::message::{Change, Refusal, Ticket, Write, Writer, page_sums},
     snapshot::{Catalog, Family},
     store::{
@@ -68,7 +68,6 @@ impl ServerCore {
                 if let Err(refusal) = core.collect_group(&replica).await {
                     let group = replica.group.0;
                     tracing::debug!(group, %refusal, "garbage collection failed; retrying");
-                    replica.garbage.lock().reset();
                 }
             }
             core.collector.is_running.store(false, SeqCst);
@@ -83,27 +82,54 @@ impl ServerCore {
             }
             (machine.version(), machine.catalog())
         };
-        let ranges = replica.garbage.lock().take(replica.hashes, chain, &catalog);
-        for range in ranges {
-            let mut rest = Some(range);
-            while rest.is_some() {
-                self.check_lease()?;
-                let (store, known) = (Arc::clone(&self.store), Arc::clone(&catalog));
-                let found = self.world.blocking(move || next_garbage(&*store, &known, rest)).await;
-                let examined;
-                (examined, rest) = found.map_err(|error| self.refuse(&error))?;
-                let Some((chunk, found)) = examined else { continue };
-                for epoch in found.deferred {
-                    replica.garbage.lock().defer(chunk.volume.in_epoch(epoch), [chunk.hash()]);
-                }
-                if !found.unreferenced.is_empty() || !found.whiteouts.is_empty() {
-                    let unreferenced = found.unreferenced;
-                    self.collect_chunk((replica, chain), &catalog, chunk, unreferenced).await?;
-                    self.world.clock.sleep(CHUNK_PAUSE).await;
-                }
+        let ranges = replica.garbage.lock().take(replica.hashes, &catalog);
+        for (index, range) in ranges.iter().enumerate() {
+            let collected = self.collect_range((replica, chain), &catalog, *range).await;
+            collected.inspect_err(|_| replica.garbage.lock().put_back(&ranges[index..]))?;
+        }
+        self.send_summary(replica, chain).await
+    }
+
+    async fn collect_range(
+        self: &Arc<Self>,
+        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
+        catalog: &Arc<Catalog>,
+        range: HashRange,
+    ) -> Result<(), Refusal> {
+        let mut rest = Some(range);
+        while rest.is_some() {
+            self.check_lease()?;
+            let (store, known) = (Arc::clone(&self.store), Arc::clone(catalog));
+            let found = self.world.blocking(move || next_garbage(&*store, &known, rest)).await;
+            let examined;
+            (examined, rest) = found.map_err(|error| self.refuse(&error))?;
+            let Some((chunk, found)) = examined else { continue };
+            for epoch in found.deferred {
+                replica.garbage.lock().defer(chunk.volume.in_epoch(epoch), [chunk.hash()]);
+            }
+            if !found.unreferenced.is_empty() || !found.whiteouts.is_empty() {
+                self.collect_chunk((replica, chain), catalog, chunk, found.unreferenced).await?;
+                self.world.clock.sleep(CHUNK_PAUSE).await;
             }
         }
         Ok(())
+    }
+
+    /// Tells the other members where garbage may remain. Does not wait for them: a summary is lost
+    /// only with a change of the chain, which causes another one.
+    async fn send_summary(
+        self: &Arc<Self>,
+        replica: &Arc<ChainReplica>,
+        chain: ChainVersion,
+    ) -> Result<(), Refusal> {
+        let now = self.world.clock.now();
+        if !replica.garbage.lock().is_summary_due(chain, now) {
+            return Ok(());
+        }
+        let _turn = replica.ordering.lock().await;
+        let Some(summary) = replica.garbage.lock().summarize(chain, now) else { return Ok(()) };
+        let change = as_write(Volume(0).with(Target::Sync(0)), 0, summary, false);
+        self.order((replica, chain), (change, Prepared::default())).map(drop)
     }
 
     async fn collect_chunk(
@@ -149,25 +175,34 @@ impl ServerCore {
         let mutations = plan().await?;
         let mut last = None;
         for (index, (target, blocks)) in mutations.iter().enumerate() {
-            if self.draining.load(SeqCst) {
-                return Err(Refusal::NotReady);
-            }
             let change = encode(chunk, *target, blocks, index + 1 == mutations.len());
-            let (prepared, ticket) =
-                (self.prepare(replica, &catalog, &change).await?, self.ticket());
-            match self.admit((replica, chain), Origin::Collector, &ticket, (&change, prepared))? {
-                Some(Admission::New(order)) => {
-                    self.start_replication(replica, (chain, order), ticket, change);
-                    last = Some(order);
-                }
-                Some(Admission::Refused(refusal)) => return Err(refusal),
-                _ => return Err(Refusal::NotReady),
-            }
+            let prepared = self.prepare(replica, &catalog, &change).await?;
+            last = Some(self.order((replica, chain), (change, prepared))?);
         }
         drop(turn);
         match last {
             Some(order) => self.wait_for_ack(replica, chain, order, deadline).await.map(drop),
             None => Ok(()),
+        }
+    }
+
+    /// Admits a mutation, and starts to replicate it. The caller holds the replica's `ordering`.
+    fn order(
+        self: &Arc<Self>,
+        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
+        (change, prepared): (Change, Prepared),
+    ) -> Result<Order, Refusal> {
+        if self.draining.load(SeqCst) {
+            return Err(Refusal::NotReady);
+        }
+        let ticket = self.ticket();
+        match self.admit((replica, chain), Origin::Collector, &ticket, (&change, prepared))? {
+            Some(Admission::New(order)) => {
+                self.start_replication(replica, (chain, order), ticket, change);
+                Ok(order)
+            }
+            Some(Admission::Refused(refusal)) => Err(refusal),
+            _ => Err(Refusal::NotReady),
         }
     }
 
@@ -238,7 +273,10 @@ fn encode(chunk: Blocks, target: Target, blocks: &[u64], durable: bool) -> Chang
     for bit in blocks.iter().map(|block| (block - chunk.first) as usize) {
         bitmap[bit / 8] |= 1 << (bit % 8);
     }
-    let (volume, offset) = (chunk.volume.with(target), chunk.first * BLOCK);
-    let (sums, body) = (page_sums(offset, &bitmap), Bytes::from(bitmap));
+    as_write(chunk.volume.with(target), chunk.first * BLOCK, bitmap, durable)
+}
+
+fn as_write(volume: Volume, offset: u64, body: Vec<u8>, durable: bool) -> Change {
+    let (sums, body) = (page_sums(offset, &body), Bytes::from(body));
     Change::Write(Write { volume, offset, durable, condition: None, sums, body })
 }

@@ -9,7 +9,7 @@ use std::{
 use futures_util::{FutureExt, future::join};
 use world::Time;
 
-use super::{ChainReplica, ServerCore, prepare::Prepared};
+use super::{ChainReplica, ServerCore, admit::note_forwarded, prepare::Prepared};
 use crate::{
     bug::{self, Bug},
     chain::{Admission, Delivery},
@@ -63,7 +63,11 @@ impl ServerCore {
         deadline: Time,
     ) -> Result<Reply, Refusal> {
         change.check()?;
-        if !matches!(change.volume().target(), Target::Base | Target::Branch(_) | Target::Sync(_)) {
+        // Only the head sends a sync with a body, which is a summary of the garbage.
+        if !matches!(
+            (change.volume().target(), &change),
+            (Target::Base | Target::Branch(_), _) | (Target::Sync(_), Change::Discard(_))
+        ) {
             return Err(Refusal::Invalid("a snapshot cannot be changed".to_owned()));
         }
         let replica = self.replica(group)?;
@@ -303,6 +307,7 @@ impl ServerCore {
                 );
                 let applied = match (&delivery, &prepared) {
                     (Delivery::Apply, Some(prepared)) => {
+                        note_forwarded(replica, &mutation.change, prepared);
                         self.apply(replica, (&mutation.change, prepared), mutation.version())
                     }
                     _ => Ok(()),

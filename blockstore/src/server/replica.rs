@@ -1,18 +1,15 @@
 //! A block server's state for one group.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::AtomicU64,
-};
+use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::garbage::Garbage;
 use crate::{
     chain::Machine,
-    ids::{ChainVersion, Group, GroupBits, Order, ServerId, Volume},
+    ids::{ChainVersion, Group, GroupBits, Order, ServerId},
     protocol::{link::Member, message::Refusal},
-    snapshot::Catalog,
     store::HashRange,
 };
 
@@ -85,52 +82,5 @@ impl ChainReplica {
             (Refusal::NotReady, Some(server)) => Refusal::Waiting(server),
             _ => refusal,
         }
-    }
-}
-
-/// Where a group may have garbage.
-#[derive(Default)]
-pub(super) struct Garbage {
-    /// The chain version and the catalog's removals as of the last pass over the whole group.
-    scanned: Option<(ChainVersion, u64)>,
-    /// The hashes of the chunks that changed since.
-    chunks: BTreeSet<u64>,
-    /// For each epoch, the chunks in which it has replaced versions that a published snapshot may read.
-    deferred: BTreeMap<Volume, BTreeSet<u64>>,
-}
-
-impl Garbage {
-    pub(super) fn add_chunks(&mut self, chunks: Vec<u64>) {
-        self.chunks.extend(chunks);
-    }
-
-    /// Examines `chunks` once no published snapshot is older than `epoch`.
-    pub(super) fn defer(&mut self, epoch: Volume, chunks: impl IntoIterator<Item = u64>) {
-        self.deferred.entry(epoch).or_default().extend(chunks);
-    }
-
-    /// Makes the next round examine the whole group.
-    pub(super) const fn reset(&mut self) {
-        self.scanned = None;
-    }
-
-    /// The hashes to examine. They count as examined from here on.
-    pub(super) fn take(
-        &mut self,
-        group: HashRange,
-        chain: ChainVersion,
-        catalog: &Catalog,
-    ) -> Vec<HashRange> {
-        let (mut chunks, state) = (std::mem::take(&mut self.chunks), (chain, catalog.removals()));
-        let is_due = |epoch: &Volume, _: &mut BTreeSet<u64>| {
-            catalog.family(*epoch).is_none_or(|family| {
-                !family.is_future(epoch.epoch()) && !family.is_published_before(epoch.epoch())
-            })
-        };
-        chunks.extend(self.deferred.extract_if(.., is_due).flat_map(|(_, chunks)| chunks));
-        if self.scanned.replace(state) != Some(state) {
-            return vec![group];
-        }
-        chunks.into_iter().map(|hash| HashRange { first: hash, last: hash }).collect()
     }
 }

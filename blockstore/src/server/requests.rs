@@ -185,6 +185,9 @@ impl ServerCore {
                 Phase::Serving => return Ok(Reply::Done { chain }),
                 Phase::Out | Phase::Leaving => return Err(Refusal::Misplaced),
             }
+            if machine.catalog().is_in_use() {
+                replica.garbage.lock().add_chunks([block.hash()]);
+            }
             let now = machine.stage(block, content);
             (now.map_or(Ok(()), |content| self.store.install(block, &content)), machine.phase())
         };

@@ -7,7 +7,7 @@ use world::Time;
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
-    disk::{BLOCK, PAGE},
+    disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, BlockVersion, Volume},
     protocol::message::{Change, Discard, Freshness, Reply, Request},
     server::ChainReplica,
@@ -154,4 +154,36 @@ async fn published_snapshot_is_collected_without_a_full_scan() {
     change(&cluster, Command::Delete { id: published.id }).await;
     assert_eq!(catalog().removals(), removals);
     wait_until(|| (0..3).all(|position| !has_first_version(&cluster, position))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_head_examines_only_the_chunks_that_changed() {
+    let mut cluster = Cluster::start().await;
+    let mut offsets = (1..).map(|chunk| chunk * CHUNK).filter(|at| cluster.same_group(0, *at));
+    let (unchanged, late) = (offsets.next().unwrap(), offsets.next().unwrap());
+    for (sequence, offset) in [(1, 0), (2, unchanged), (3, late)] {
+        cluster.write(sequence, offset, &pattern(BLOCK, 1), true).await;
+    }
+    let (session, catalog) =
+        (crate::Fence(5), |it: &Cluster| replica(it, 0).machine.lock().catalog());
+    let name = published_name(session);
+    change(&cluster, Command::Begin { session, name, period: None, created: 0 }).await;
+    let id = catalog(&cluster).published(VOLUME)[0].id;
+    // One chunk changes before the head's summary, and one after it.
+    cluster.write(4, 0, &pattern(BLOCK, 2), true).await;
+    let head = replica(&cluster, 0);
+    wait_until(|| !head.garbage.lock().is_summary_due(cluster.chain(0), Time::ZERO)).await;
+    cluster.write(5, late, &pattern(BLOCK, 2), true).await;
+
+    let (next, successor) = (cluster.member(1, 0), replica(&cluster, 1));
+    cluster.store(next).take_listed_chunks();
+    drop(head);
+    cluster.crash(cluster.member(0, 0));
+    wait_until(|| successor.machine.lock().is_head()).await;
+    cluster.map.snapshot(VOLUME, Command::Delete { id }, Time::NEVER).await.unwrap();
+    let block = |offset| BlockId::containing(VOLUME, offset);
+    let is_kept = |at| cluster.store(next).version(block(at)).unwrap() != BlockVersion::default();
+    wait_until(|| !is_kept(0) && !is_kept(late)).await;
+    assert!(is_kept(unchanged));
+    assert!(!cluster.store(next).take_listed_chunks().contains(&block(unchanged).hash()));
 }
