@@ -26,11 +26,13 @@ use crate::{
 /// Both clusters are replaced after this many rounds, so each goes first once. Two starts of one
 /// build differ by a few percent for as long as they run.
 const ROUNDS_PER_START: usize = 2;
-/// The workloads whose size follows `--files` are cut into [`SLICES`] shorter rounds, so that both
+/// The workloads with many small files are cut into [`SLICES`] shorter rounds, so that both
 /// clusters run at nearly the same moment.
-const SLICED_WORKLOADS: [&str; 7] =
-    ["create", "synced", "names", "append", "visible", "appends", "tail"];
+const SLICED_WORKLOADS: [&str; 8] =
+    ["create", "synced", "tree", "names", "append", "visible", "appends", "tail"];
 const SLICES: usize = 5;
+/// The files of the source tree, before it is cut into slices.
+const TREE_FILES: usize = 3_300;
 /// The time over which the processor use of an idle mount is measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 /// The most that an idle mount may use, in percent of a core.
@@ -93,19 +95,16 @@ impl Comparison<'_> {
     fn run(&self) -> Result<()> {
         let options = self.options;
         let scratch = Scratch::new(&options.dir)?;
-        let tar = scratch.0.join("tree.tar");
-        tree::pack(&tar, 3_300)?;
-        let input = Input { files: options.files, mib: options.mib, tar };
         if !options.json {
             let [first, second] = self.sides.each_ref().map(|side| side.name);
-            println!("{:48} {first:>10} {second:>10} {:>10}  goal", "medians", "speed");
+            println!("{:48} {first:>10} {second:>10} {:>20}  goal", "medians", "speed (95 %)");
         }
         let wanted = |workload: &&Workload| match &options.only[..] {
             [] => self.workloads.contains(&workload.name),
             only => only.iter().any(|name| name == workload.name),
         };
         for workload in WORKLOADS.iter().chain([&UNPACK]).filter(wanted) {
-            self.measure(&input, workload)
+            self.measure(&scratch.0, workload)
                 .with_context(|| format!("the workload `{}`", workload.name))?;
         }
         Ok(())
@@ -123,11 +122,13 @@ impl Comparison<'_> {
         Ok(clusters)
     }
 
-    fn measure(&self, input: &Input, workload: &Workload) -> Result<()> {
+    fn measure(&self, scratch: &Path, workload: &Workload) -> Result<()> {
         let mut series: [Series; 2] = Default::default();
         let slices = if SLICED_WORKLOADS.contains(&workload.name) { SLICES } else { 1 };
+        let tar = scratch.join("tree.tar");
+        tree::pack(&tar, TREE_FILES / slices)?;
         let input =
-            &Input { files: input.files.div_ceil(slices), tar: input.tar.clone(), ..*input };
+            &Input { files: self.options.files.div_ceil(slices), mib: self.options.mib, tar };
         let rounds = Vec::from_iter(0..self.options.rounds * slices);
         for (start, rounds) in rounds.chunks(ROUNDS_PER_START * slices).enumerate() {
             let clusters = self.start(start)?;
@@ -146,9 +147,9 @@ impl Comparison<'_> {
         for (number, row) in workload.rows.iter().enumerate() {
             let [first, second] = series.each_ref().map(|results| median(results, number));
             let medians = first.zip(second).context("no runs: `--rounds` is zero")?;
-            let speed = median_speed(row, &series, number);
+            let speed = Speed::of(speeds(row, &series, number));
             let goal = (self.goal)(workload);
-            self.print(row.name, medians, Some(speed), (goal, speed >= goal));
+            self.print(row.name, medians, Some(speed), (goal, speed.median >= goal));
         }
         Ok(())
     }
@@ -181,30 +182,53 @@ impl Comparison<'_> {
         &self,
         what: &str,
         values: (f64, f64),
-        speed: Option<f64>,
+        speed: Option<Speed>,
         (goal, reached): (f64, bool),
     ) {
         if self.options.json {
             let line = serde_json::json!({
                 "what": what, self.sides[0].name: values.0, self.sides[1].name: values.1,
-                "speed": speed, "goal": goal, "reached": reached,
+                "speed": speed.map(|speed| speed.median),
+                "speed_interval": speed.map(|speed| speed.interval), "goal": goal, "reached": reached,
             });
             return println!("{line}");
         }
         let verdict = if reached { "reached" } else { "missed" };
         let (first, second) = (format_value(values.0), format_value(values.1));
-        let speed = speed.map_or("-".to_owned(), |speed| format!("{speed:.3}"));
-        println!("{what:48} {first:>10} {second:>10} {speed:>10}  {goal}: {verdict}");
+        let speed = speed.map_or("-".to_owned(), |Speed { median, interval: [low, high] }| {
+            format!("{median:.3} ({low:.2} to {high:.2})")
+        });
+        println!("{what:48} {first:>10} {second:>10} {speed:>20}  {goal}: {verdict}");
     }
 }
 
-fn median_speed(row: &Row, [baseline, tested]: &[Series; 2], number: usize) -> f64 {
+/// The speed relative to the baseline.
+#[derive(Clone, Copy)]
+struct Speed {
+    median: f64,
+    /// The 95 % confidence interval of the median, if the rounds are independent.
+    interval: [f64; 2],
+}
+
+impl Speed {
+    /// `speeds` must not be empty.
+    fn of(mut speeds: Vec<f64>) -> Self {
+        speeds.sort_by(f64::total_cmp);
+        let (count, last) = (speeds.len() as f64, speeds.len() - 1);
+        // The number of rounds below the true median is binomial, with a deviation of sqrt(n) / 2.
+        let low = (count / 2.0 - 0.98 * count.sqrt() - 0.5).max(0.0) as usize;
+        let median = speeds[last / 2].midpoint(speeds[speeds.len() / 2]);
+        Self { median, interval: [speeds[low], speeds[last - low]] }
+    }
+}
+
+fn speeds(row: &Row, [baseline, tested]: &[Series; 2], number: usize) -> Vec<f64> {
     let speed = |(baseline, tested): (&Vec<f64>, &Vec<f64>)| {
         let (baseline, tested) = (baseline[number], tested[number]);
         // Rows that count errors are zero on both clusters.
-        vec![if baseline == tested { 1.0 } else { row.speed(tested, baseline) }]
+        if baseline == tested { 1.0 } else { row.speed(tested, baseline) }
     };
-    median(&baseline.iter().zip(tested).map(speed).collect(), 0).unwrap_or(f64::NAN)
+    baseline.iter().zip(tested).map(speed).collect()
 }
 
 /// The user and system time of a process.
@@ -213,4 +237,20 @@ fn cpu_seconds(pid: u32) -> Result<f64> {
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
     let ticks = fields.skip(11).take(2).map(str::parse::<f64>).sum::<Result<f64, _>>()?;
     Ok(ticks / TICKS_PER_SECOND)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Speed;
+
+    #[test]
+    fn interval_of_a_median_follows_the_binomial_ranks() {
+        for (count, expected) in [(1, [1.0, 1.0, 1.0]), (100, [50.5, 40.0, 61.0])] {
+            let Speed { median, interval } = Speed::of((1..=count).rev().map(f64::from).collect());
+            assert_eq!(
+                [median, interval[0], interval[1]].map(f64::to_bits),
+                expected.map(f64::to_bits)
+            );
+        }
+    }
 }
