@@ -164,7 +164,7 @@ fn note_garbage(replica: &ChainReplica, catalog: &Catalog, change: &Change, chun
 pub(super) fn note_forwarded(replica: &ChainReplica, change: &Change, prepared: &Prepared) {
     match (change.volume().target(), change) {
         (Target::Epoch(_), _) => {
-            replica.garbage.lock().add_chunks(changed_chunks(change, prepared))
+            replica.garbage.lock().add_chunks(changed_chunks(change, prepared));
         }
         (Target::Sync(_), Change::Write(write)) => {
             replica.garbage.lock().adopt(replica.hashes, &write.body);

@@ -73,15 +73,19 @@ impl Caller {
 
     /// Opens a session that replaces the older ones of the owner name `owner`.
     pub(super) async fn open(&self, owner: &str, able: bool) -> SessionId {
+        self.open_as(Kind::Tool, owner, able).await
+    }
+
+    async fn open_as(&self, kind: Kind, owner: &str, able: bool) -> SessionId {
         let (owner, host) = (owner.to_owned(), "test".to_owned());
-        let client = Client { owner, host, kind: Kind::Tool, able, nonce: self.next_seq().0 };
+        let client = Client { owner, host, kind, able, nonce: self.next_seq().0 };
         self.locks.open(client, true, self.deadline()).await.unwrap().session
     }
 }
 
 pub(super) struct Callers {
     pub(super) all: Vec<Caller>,
-    /// A live read-write session of a node that is not among the callers.
+    /// A live read-write session of a mount that is not among the callers.
     pub(super) foreign_session: SessionId,
     pub(super) coordinator: Address,
     pub(super) worker: Address,
@@ -97,7 +101,7 @@ impl Callers {
             caller
         };
         let bystander = caller("bystander", ca.world(99, &[Grant::Mount]), None, SessionId(0));
-        let foreign_session = bystander.open("mount", false).await;
+        let foreign_session = bystander.open_as(Kind::Mount, "mount", false).await;
         let member = BLOCK_SERVERS[0];
         let roles = [
             ("admin", Grant::Admin, Some((Role::Mount, 1))),
