@@ -2,6 +2,6 @@
 //! data and its eviction are in `state::cache`.
 
 pub(crate) mod load;
-mod no_locks;
 mod prefetch;
+pub(crate) mod snapshot_locks;
 pub(crate) mod snapshots;

@@ -6,7 +6,6 @@
 //! any has seen the new one.
 
 mod current_disk;
-mod local_locks;
 
 use std::{
     collections::BTreeMap,
@@ -19,8 +18,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use lockservice::{Holder as _, Mode, Name};
 use world::{Time, World};
 
-use self::{current_disk::CurrentDisk, local_locks::LocalLocks};
+use self::current_disk::CurrentDisk;
 use crate::{
+    cache::snapshot_locks::SnapshotLocks,
     config::Config,
     error::Error,
     features,
@@ -43,7 +43,7 @@ type Versions = BTreeMap<Name, Version>;
 /// A read replica. Its file system needs no [`Fs::close`].
 pub struct Follower {
     fs: Arc<Fs>,
-    locks: Arc<LocalLocks>,
+    locks: Arc<SnapshotLocks>,
     disk: Arc<CurrentDisk>,
     /// The versions in the current snapshot of the inodes that the last step kept.
     versions: Versions,
@@ -61,7 +61,7 @@ impl Follower {
         config: Config,
         max_lag: Duration,
     ) -> Result<Self, Error> {
-        let locks = Arc::new(LocalLocks::new(world.clone(), expiry));
+        let locks = Arc::new(SnapshotLocks::revocable(world.clone(), expiry));
         let disk = Arc::new(CurrentDisk::new(snapshot));
         let fs = Fs::new(world, disk.clone(), locks.clone(), Config { read_only: true, ..config });
         fs.is_snapshot.store(true, Ordering::Relaxed);

@@ -10,7 +10,7 @@ use blockstore::VirtualDisk;
 use parking_lot::Mutex;
 use world::{Time, World};
 
-use super::no_locks::NoLocks;
+use super::snapshot_locks::SnapshotLocks;
 use crate::{config::Config, error::Error, fs::Fs, layout::geometry::InodeNo};
 
 /// Limit on the snapshots that are open at a time. Others are opened again when they are used.
@@ -84,7 +84,8 @@ impl Fs {
         disk: Arc<dyn VirtualDisk>,
         config: Config,
     ) -> Result<Arc<Self>, Error> {
-        let fs = Self::new(world, disk, Arc::new(NoLocks), Config { read_only: true, ..config });
+        let locks = Arc::new(SnapshotLocks::always_held(world.clone()));
+        let fs = Self::new(world, disk, locks, Config { read_only: true, ..config });
         fs.is_snapshot.store(true, Ordering::Relaxed);
         fs.start().await?;
         Ok(fs)

@@ -1,5 +1,7 @@
-//! The locks that a read replica grants to its own file system. They record what may be cached. The
-//! bound on the lag acts as their lease.
+//! The locks of a file system on a snapshot, which involve no lock service.
+//!
+//! On a fixed snapshot, every lock is always held. A read replica moves from snapshot to snapshot, so
+//! its locks record what may be cached, and the bound on its lag acts as their lease.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +17,9 @@ use world::{Time, World};
 
 use crate::layout::geometry::{LOCK_OPENS, LOCK_VOLUME};
 
-pub(super) struct LocalLocks {
+pub(crate) struct SnapshotLocks {
     world: World,
+    is_revocable: bool,
     table: Mutex<Table>,
     /// Notified when a waiting request may succeed.
     changed: Notify,
@@ -29,55 +32,59 @@ struct Table {
     valid_until: Time,
 }
 
-/// Whether a lock protects anything that is cached. All others are always held.
-const fn protects_cache(name: Name) -> bool {
-    !matches!(name.kind(), LOCK_VOLUME | LOCK_OPENS)
-}
-
-fn names_in(span: Span) -> impl Iterator<Item = Name> + Clone {
-    (span.start().0..span.end().0).map(Name).take_while(|name| protects_cache(*name))
-}
-
 fn pin(span: Span, mode: Mode) -> Pin {
     Pin::new(Held { span, mode, grant: Grant(0) }, Box::new(|| ()))
 }
 
-impl LocalLocks {
-    pub(super) fn new(world: World, valid_until: Time) -> Self {
+impl SnapshotLocks {
+    pub(crate) fn revocable(world: World, valid_until: Time) -> Self {
         let table = Table { granted: BTreeSet::new(), revoking: None, valid_until };
-        Self { world, table: Mutex::new(table), changed: Notify::new() }
+        Self { world, is_revocable: true, table: Mutex::new(table), changed: Notify::new() }
     }
 
-    pub(super) fn renew(&self, valid_until: Time) {
+    pub(crate) fn always_held(world: World) -> Self {
+        Self { is_revocable: false, ..Self::revocable(world, Time::NEVER) }
+    }
+
+    /// Whether a lock protects cached data that may change. All others are always held.
+    const fn is_recorded(&self, name: Name) -> bool {
+        self.is_revocable && !matches!(name.kind(), LOCK_VOLUME | LOCK_OPENS)
+    }
+
+    fn names_in(&self, span: Span) -> impl Iterator<Item = Name> + Clone {
+        (span.start().0..span.end().0).map(Name).take_while(|name| self.is_recorded(*name))
+    }
+
+    pub(crate) fn renew(&self, valid_until: Time) {
         let mut table = self.table.lock();
         table.valid_until = table.valid_until.max(valid_until);
         self.changed.notify_waiters();
     }
 
     /// The granted locks, sorted.
-    pub(super) fn granted(&self) -> Vec<Name> {
+    pub(crate) fn granted(&self) -> Vec<Name> {
         self.table.lock().granted.iter().copied().collect()
     }
 
     /// Makes requests for further locks wait, and returns the granted ones.
-    pub(super) fn stop_granting(&self) -> Vec<Name> {
+    pub(crate) fn stop_granting(&self) -> Vec<Name> {
         self.table.lock().revoking = Some(BTreeSet::new());
         self.granted()
     }
 
     /// Makes requests for `names` wait. The locks count as held until [`Self::release`].
-    pub(super) fn begin_revocation(&self, names: &[Name]) {
+    pub(crate) fn begin_revocation(&self, names: &[Name]) {
         self.table.lock().revoking = Some(names.iter().copied().collect());
     }
 
-    pub(super) fn release(&self, span: Span) {
+    pub(crate) fn release(&self, span: Span) {
         let mut table = self.table.lock();
-        for name in names_in(span) {
+        for name in self.names_in(span) {
             table.granted.remove(&name);
         }
     }
 
-    pub(super) fn resume_granting(&self) {
+    pub(crate) fn resume_granting(&self) {
         self.table.lock().revoking = None;
         self.changed.notify_waiters();
     }
@@ -97,7 +104,7 @@ impl LocalLocks {
 }
 
 #[async_trait]
-impl Locks for LocalLocks {
+impl Locks for SnapshotLocks {
     fn session(&self) -> SessionId {
         SessionId(0)
     }
@@ -107,7 +114,7 @@ impl Locks for LocalLocks {
     }
 
     fn held(&self, name: Name, mode: Mode) -> Option<Held> {
-        let is_held = !protects_cache(name) || {
+        let is_held = !self.is_recorded(name) || {
             let table = self.table.lock();
             self.world.clock.now() < table.valid_until && table.granted.contains(&name)
         };
@@ -130,7 +137,7 @@ impl Locks for LocalLocks {
     async fn acquire(&self, need: Span, _: Span, mode: Mode) -> Result<Pin, Error> {
         loop {
             let changed = self.changed.notified();
-            if self.try_grant(names_in(need)) {
+            if self.try_grant(self.names_in(need)) {
                 return Ok(pin(need, mode));
             }
             changed.await;
@@ -138,11 +145,11 @@ impl Locks for LocalLocks {
     }
 
     async fn try_acquire(&self, need: Span, mode: Mode) -> Result<Option<Pin>, Error> {
-        Ok(self.try_grant(names_in(need)).then(|| pin(need, mode)))
+        Ok(self.try_grant(self.names_in(need)).then(|| pin(need, mode)))
     }
 
     async fn hint(&self, names: &[Name], _: Mode) -> Result<(), Error> {
-        self.try_grant(names.iter().copied().filter(|name| protects_cache(*name)));
+        self.try_grant(names.iter().copied().filter(|name| self.is_recorded(*name)));
         Ok(())
     }
 
