@@ -48,8 +48,8 @@ pub trait Tasks: Send + Sync {
         self.foreign(work)
     }
     /// Runs the future from `work` on a dedicated thread and scheduler, so that busy tasks
-    /// elsewhere cannot delay it. `work` gets that scheduler's `Tasks`. A simulation runs the
-    /// future as an ordinary task and passes `None`.
+    /// elsewhere cannot delay it. `work` gets that scheduler's `Tasks`. In a simulation, or if no
+    /// file descriptor is left, the future runs as an ordinary task and `work` gets `None`.
     #[expect(deprecated, reason = "an implementation may override the old name")]
     fn spawn_dedicated(&self, name: &'static str, work: DedicatedWork) {
         self.apart(name, work);

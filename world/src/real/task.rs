@@ -38,6 +38,7 @@ impl Tasks for RealTasks {
     }
 
     fn spawn_dedicated(&self, name: &'static str, work: DedicatedWork) {
+        let shared = self.0.clone();
         let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
@@ -48,7 +49,10 @@ impl Tasks for RealTasks {
                     // Do not wait for blocking work such as name lookups.
                     runtime.shutdown_background();
                 }
-                Err(error) => panic!("cannot start the scheduler of thread {name}: {error}"),
+                Err(error) => {
+                    tracing::warn!(name, %error, "cannot start a scheduler; using the shared one");
+                    shared.spawn(async move { work(None).await });
+                }
             }
         });
         if let Err(error) = spawned {
