@@ -9,7 +9,7 @@ use mapreduce::{
 use world::{Address, World};
 
 use crate::{
-    harness::{Counts, Workers, check, input, spec, submission, text},
+    harness::{Counts, Workers, check, input, small_input, spec, submission, text},
     memory::{FaultyFiles, MemoryFiles},
 };
 
@@ -68,6 +68,41 @@ async fn job_survives_one_bad_worker_but_not_all() {
     let failed = cluster.run(&files, spec("/out3")).await.unwrap_err();
     assert!(matches!(failed, Error::Task { attempts: 4, .. }), "{failed}");
     assert!(files.below("/out3").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_task_waits_for_a_worker_that_answers_late() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = small_input(&files, 1, 1000);
+    let broken = Arc::new(FaultyFiles::new(&files));
+    broken.broken.store(true, Ordering::SeqCst);
+    let me = wire::Identity::new(wire::ClusterId(7), wire::NodeId(1), wire::Role::Worker);
+    let mut workers = Workers::new();
+    workers.peers = Peers::new(&workers.world, Some(me));
+    workers.add(broken.clone(), 64 << 20).await;
+    let (world, address) = (&workers.world, Address::Unix(workers.directory().join("late.sock")));
+    let config = Config {
+        place: WorkerAddress::from(&address),
+        dir: workers.directory().join("late"),
+        slots: 1,
+        memory: 64 << 20,
+        programs: JobRegistry::builtin(),
+    };
+    let places = [workers.places(), vec![config.place.clone()]].concat();
+    let remote =
+        Cluster { files: files.clone(), peers: Peers::new(world, Some(me)), ballots: None };
+    let late = Worker::open(world, &remote, config).await.unwrap();
+    let listener = wire::listen(world, &address).await.unwrap();
+    let serve = async {
+        world.clock.sleep(Duration::from_millis(300)).await;
+        wire::Server::new(world, me).service(server(&late)).serve_on(listener)
+    };
+    let (cluster, watch) =
+        (Cluster { peers: workers.peers.clone(), ..remote.clone() }, Watch::default());
+    let job = run(world, &cluster, &places, submission(spec("/out")), &watch);
+    let (summary, _serving) = tokio::join!(job, serve);
+    summary.unwrap();
+    check(&files, "/out", &expected, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -38,6 +38,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between pings of a standby that is behind.
 const MIN_PING_INTERVAL: Duration = Duration::from_millis(20);
+/// How long after a coordinator's start a failed task waits for workers that have not answered yet.
+const JOIN_GRACE: Duration = Duration::from_secs(5);
 const RATE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Capacity of the loop's inbox, and the most events in one commit.
 const INBOX_CAPACITY: usize = 1024;
@@ -125,6 +127,8 @@ pub(super) struct State {
     pub(super) view: watch::Sender<Arc<Vec<u8>>>,
     /// The workers chosen as standbys, and the durable journal length.
     pub(super) standbys: watch::Sender<(Vec<WorkerNo>, u64)>,
+    /// Has one receiver for each worker whose first answer is outstanding.
+    joining: watch::Sender<()>,
     /// The journal's tail, for standbys.
     pub(super) recent: Arc<RecentEntries>,
     /// Each standby's replay offset in the current journal.
@@ -156,6 +160,7 @@ impl State {
             last_published: now,
             view: watch::Sender::default(),
             standbys: watch::Sender::default(),
+            joining: watch::Sender::default(),
             recent: Arc::default(),
             followed: BTreeMap::new(),
             last_heartbeat: BTreeMap::new(),
@@ -459,6 +464,7 @@ impl JobDriver {
         let (service, required_version) = (self.service(worker), self.spec.required_version());
         let submitter = self.submitter.clone();
         let node = self.hosts.at(&self.workers[worker.0 as usize]);
+        let mut joining = Some(self.state.joining.subscribe());
         self.spawn("job-watch", async move {
             let service = match service {
                 Ok(service) => service,
@@ -479,6 +485,7 @@ impl JobDriver {
                     if sender.send(Message::Event(presence, None)).await.is_err() {
                         return;
                     }
+                    joining.take();
                     let view = view.borrow().as_ref().clone();
                     let (chosen, length) = standbys.borrow_and_update().clone();
                     is_standby = chosen.contains(&worker);
@@ -494,6 +501,7 @@ impl JobDriver {
                         let _ = sender.send(Message::Pinged(worker, reply)).await;
                     }
                 }
+                joining.take();
                 // Wake early when the journal grows or the worker is chosen as a standby.
                 let next = world.clock.now() + PING_INTERVAL;
                 world.clock.sleep(MIN_PING_INTERVAL).await;
@@ -530,6 +538,8 @@ impl JobDriver {
             }
         };
         let (sender, service) = (self.sender.clone(), self.service(worker));
+        let (world, joining) = (self.world.clone(), self.state.joining.clone());
+        let grace_ends = self.since + JOIN_GRACE;
         self.spawn("job-attempt", async move {
             let outcome = match service {
                 Ok(service) => request.run(service.as_ref()).await,
@@ -540,6 +550,8 @@ impl JobDriver {
                     (Event::Done { worker, task, attempt, sizes }, Some(counters))
                 }
                 Ok(Outcome::Failed { reason, lost, record }) => {
+                    // Otherwise a broken worker that joins first could use up all attempts.
+                    let _ = world.until(grace_ends, joining.closed()).await;
                     let reason = format!("on {place}: {reason}");
                     (Event::Failed { worker, task, attempt, reason, lost, record }, None)
                 }
