@@ -9,6 +9,7 @@
 //! requests, and a mutation that any authoritative member applied counts as done.
 
 mod dedup;
+pub(crate) mod digest_search;
 pub(crate) mod judge;
 pub(crate) mod listing;
 pub(crate) mod reconcile;

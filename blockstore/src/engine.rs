@@ -1,8 +1,8 @@
 //! The storage engine of a block server.
 //!
 //! - Extent files store blocks in 64 KiB *slots*.
-//! - The index (RocksDB) has one row per block, with its slot and sixteen page checksums, one digest
-//!   per chunk, and the allocation bitmaps.
+//! - The index (RocksDB) has one row per block, with its slot and sixteen page checksums, a tree of
+//!   digests, and the allocation bitmaps.
 //! - The journal holds small changes until a *checkpoint* writes them to their slots.
 //!
 //! Changes stay in memory until a commit. A *light* commit appends to the journal; a *heavy* commit
@@ -27,7 +27,7 @@ use crate::{
     ids::{BlockId, BlockVersion, ServerId, Volume},
     protocol::message::{BlockContent, Change},
     store::{
-        CommitFuture, HashRange, ReadResult, Store, StoreError, Usage, Verify,
+        CommitFuture, DigestLevel, HashRange, ReadResult, Store, StoreError, Usage, Verify,
         overlay::{Key, Layer},
     },
 };
@@ -466,8 +466,8 @@ impl Store for Engine {
         self.core.list(group, after, limit)
     }
 
-    fn chunk_digests(&self, group: HashRange) -> Result<Vec<(u64, u64)>, StoreError> {
-        self.core.chunk_digests(group)
+    fn digests(&self, range: HashRange, level: DigestLevel) -> Result<Vec<(u64, u64)>, StoreError> {
+        self.core.digests(range, level)
     }
 
     fn journal_directory(&self) -> Option<PathBuf> {

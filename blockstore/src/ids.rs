@@ -1,5 +1,6 @@
 //! Identifiers of volumes, blocks, groups and servers, and the mapping from offsets to groups.
 
+pub(crate) mod hashes;
 mod volume;
 
 use std::fmt;

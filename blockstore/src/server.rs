@@ -432,8 +432,8 @@ impl ServerCore {
     ) -> Result<ExtendedReply, Refusal> {
         self.check_lease()?;
         match request {
-            ExtendedRequest::Digests { group, chain } => {
-                self.digests(group, chain).await.map(ExtendedReply::Digests)
+            ExtendedRequest::Digests { group, chain, level, ranges } => {
+                self.digests((group, chain), level, ranges).await.map(ExtendedReply::Digests)
             }
             ExtendedRequest::ListChunks { group, chain, hashes, after } => self
                 .list_chunks((group, chain), Some(hashes), after)

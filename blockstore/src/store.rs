@@ -16,34 +16,10 @@ pub(crate) mod epochs;
 pub(crate) mod gather;
 pub(crate) mod overlay;
 
+pub use crate::ids::hashes::{DigestLevel, HashRange};
+
 #[doc(hidden)]
 pub use crate::compat::store::*;
-
-/// An inclusive range of chunk hashes: a group, or a single chunk.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct HashRange {
-    /// The first hash.
-    pub first: u64,
-    /// The last hash.
-    pub last: u64,
-}
-
-impl HashRange {
-    /// The range of all hashes.
-    pub const ALL: Self = Self { first: 0, last: u64::MAX };
-
-    /// Whether the ranges share a hash.
-    #[must_use]
-    pub fn overlaps(self, other: Self) -> bool {
-        self.first <= other.last && other.first <= self.last
-    }
-
-    /// Whether `hash` is in the range.
-    #[must_use]
-    pub fn contains(self, hash: u64) -> bool {
-        self.first <= hash && hash <= self.last
-    }
-}
 
 /// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -162,13 +138,14 @@ pub trait Store: Send + Sync {
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError>;
 
-    /// The hash and the digest of each chunk of `group` that has blocks, sorted by hash. Two stores
-    /// have the same digest if they list the same blocks and versions for the chunk. May block.
+    /// The first hash and the digest of each node of `level` that has blocks, sorted by hash. `range`
+    /// consists of whole nodes. Two stores have the same digest if they list the same blocks and
+    /// versions for the node. May block.
     ///
     /// # Errors
     /// [`StoreError::Stopped`].
-    fn chunk_digests(&self, group: HashRange) -> Result<Vec<(u64, u64)>, StoreError> {
-        let digests = digest::by_listing(|after, limit| self.list(group, after, limit))?;
+    fn digests(&self, range: HashRange, level: DigestLevel) -> Result<Vec<(u64, u64)>, StoreError> {
+        let digests = digest::by_listing(level, |after, limit| self.list(range, after, limit))?;
         Ok(digests.into_iter().collect())
     }
 

@@ -37,18 +37,6 @@ pub(crate) struct ListMerger {
     chunks: Option<Vec<u64>>,
 }
 
-/// The hashes of the chunks whose digests are not the same in all of `members`, sorted.
-pub(crate) fn differing_chunks(members: &[Vec<(u64, u64)>]) -> Vec<u64> {
-    let mut holders = std::collections::BTreeMap::<(u64, u64), usize>::new();
-    for digest in members.iter().flatten() {
-        *holders.entry(*digest).or_default() += 1;
-    }
-    let differing = holders.into_iter().filter(|(_, count)| *count != members.len());
-    let mut hashes: Vec<u64> = differing.map(|((hash, _), _)| hash).collect();
-    hashes.dedup();
-    hashes
-}
-
 impl ListMerger {
     /// Starts a comparison of `members` lists.
     pub(crate) fn new(members: usize) -> Self {

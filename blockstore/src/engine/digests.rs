@@ -1,5 +1,5 @@
-//! The index's digest of each chunk. A checkpoint updates the digests in the same batch as the rows
-//! of the blocks.
+//! The index's [tree of digests](digest). A checkpoint updates the digests in the same batch as the
+//! rows of the blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +9,17 @@ use super::{
 };
 use crate::{
     ids::BlockVersion,
-    store::{HashRange, StoreError, digest, overlay::Key},
+    store::{DigestLevel, HashRange, StoreError, digest, overlay::Key},
 };
 
-const DIGEST_ROW: u8 = b'd';
-/// The key of the row which says that every chunk has its digest.
-const COMPLETE_KEY: [u8; 1] = *b"c";
+const DIGEST_ROW: u8 = b't';
+/// The key of the row which says that the tree covers all blocks.
+const COMPLETE_KEY: [u8; 1] = *b"s";
 
-fn row_key(hash: u64) -> [u8; 9] {
-    let mut key = [DIGEST_ROW; 9];
-    key[1..].copy_from_slice(&hash.to_be_bytes());
+fn row_key(level: DigestLevel, hash: u64) -> [u8; 10] {
+    let mut key = [DIGEST_ROW; 10];
+    key[1] = level.number();
+    key[2..].copy_from_slice(&hash.to_be_bytes());
     key
 }
 
@@ -45,9 +46,15 @@ impl DigestChanges {
 
     /// Adds the new digests to `batch`.
     pub(super) fn write(&self, index: &dyn Index, batch: &mut Batch) -> Result<(), StoreError> {
+        let mut rows = BTreeMap::<_, u64>::new();
         for (hash, change) in self.0.iter().filter(|(_, change)| **change != 0) {
-            let key = row_key(*hash);
-            match index.get(&key)?.map_or(0, |old| number(&old)).wrapping_add(*change) {
+            for level in DigestLevel::all() {
+                let sum = rows.entry(row_key(level, level.node(*hash).first)).or_default();
+                *sum = sum.wrapping_add(*change);
+            }
+        }
+        for (key, change) in rows {
+            match index.get(&key)?.map_or(0, |old| number(&old)).wrapping_add(change) {
                 0 => batch.delete(&key),
                 digest => batch.put(&key, digest.to_be_bytes().to_vec()),
             }
@@ -81,36 +88,76 @@ pub(super) fn upgrade(index: &dyn Index) -> Result<(), StoreError> {
 }
 
 impl EngineCore {
-    /// See [`crate::store::Store::chunk_digests`]. Lists only the chunks with changes in memory.
-    pub(super) fn chunk_digests(&self, group: HashRange) -> Result<Vec<(u64, u64)>, StoreError> {
+    /// See [`crate::store::Store::digests`]. Reads the rows of `level`, and below it only those on the
+    /// paths to chunks with changes in memory.
+    pub(super) fn digests(
+        &self,
+        range: HashRange,
+        level: DigestLevel,
+    ) -> Result<Vec<(u64, u64)>, StoreError> {
         // Memory is read first, because a checkpoint moves changes from there to the index.
+        let changed = self.changed_chunks(range)?;
+        Ok(self.current_digests(range, level, &changed)?.into_iter().collect())
+    }
+
+    /// The hashes of the chunks in `range` whose rows may be outdated.
+    fn changed_chunks(&self, range: HashRange) -> Result<BTreeSet<u64>, StoreError> {
         let (mut changed, mut discards) = (BTreeSet::new(), Vec::new());
         for layer in self.state.lock().layers() {
-            changed.extend(layer.blocks.range(Key::span(group)).map(|(key, _)| key.hash));
+            changed.extend(layer.blocks.range(Key::span(range)).map(|(key, _)| key.hash));
             discards
-                .extend(layer.range_discards.iter().filter(|it| it.group.overlaps(group)).copied());
+                .extend(layer.range_discards.iter().filter(|it| it.group.overlaps(range)).copied());
         }
-        let mut digests = BTreeMap::new();
-        let end = [&row_key(group.last)[..], &[0]].concat();
-        self.index.each(&row_key(group.first), &end, &mut |key, value| {
-            digests.insert(number(key), number(value));
-            true
-        })?;
-        let chunk = |hash: u64| HashRange { first: hash, last: hash };
-        for hash in digests.keys().filter(|_| !discards.is_empty()) {
+        if discards.is_empty() {
+            return Ok(changed);
+        }
+        for hash in self.stored_digests(range, DigestLevel::CHUNKS)?.into_keys() {
             // A chunk without rows was discarded after its digest was read.
             let mut is_discarded = true;
-            index::each_entry(&*self.index, Key::span(chunk(*hash)).into_inner(), |key, _| {
+            let blocks = Key::span(DigestLevel::CHUNKS.node(hash)).into_inner();
+            index::each_entry(&*self.index, blocks, |key, _| {
                 is_discarded = discards.iter().any(|discard| discard.overlaps_chunk(key.id));
                 false
             })?;
-            changed.extend(is_discarded.then_some(*hash));
+            changed.extend(is_discarded.then_some(hash));
         }
-        for hash in changed {
-            digests.remove(&hash);
+        Ok(changed)
+    }
+
+    /// Recomputes each node with a `changed` chunk from its children, and so never uses a row that a
+    /// concurrent checkpoint replaces.
+    fn current_digests(
+        &self,
+        range: HashRange,
+        level: DigestLevel,
+        changed: &BTreeSet<u64>,
+    ) -> Result<BTreeMap<u64, u64>, StoreError> {
+        let mut digests = self.stored_digests(range, level)?;
+        let outdated: BTreeSet<HashRange> =
+            changed.range(range.first..=range.last).map(|hash| level.node(*hash)).collect();
+        for node in outdated {
+            let parts = match level.children() {
+                Some(children) => self.current_digests(node, children, changed)?,
+                None => digest::by_listing(level, |after, limit| self.list(node, after, limit))?,
+            };
+            digests.remove(&node.first);
             digests
-                .extend(digest::by_listing(|after, limit| self.list(chunk(hash), after, limit))?);
+                .extend(parts.into_values().reduce(u64::wrapping_add).map(|it| (node.first, it)));
         }
-        Ok(digests.into_iter().collect())
+        Ok(digests)
+    }
+
+    fn stored_digests(
+        &self,
+        range: HashRange,
+        level: DigestLevel,
+    ) -> Result<BTreeMap<u64, u64>, StoreError> {
+        let mut digests = BTreeMap::new();
+        let end = [&row_key(level, range.last)[..], &[0]].concat();
+        self.index.each(&row_key(level, range.first), &end, &mut |key, value| {
+            digests.insert(number(key), number(value));
+            true
+        })?;
+        Ok(digests)
     }
 }

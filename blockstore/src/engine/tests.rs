@@ -14,6 +14,7 @@ use crate::{
 
 mod bulk;
 mod concurrent;
+mod digest_tree;
 mod host;
 mod resources;
 mod space;

@@ -4,7 +4,10 @@ use bytes::Bytes;
 
 use crate::{
     disk::Fence,
-    ids::{BlockId, ChainVersion, Group, ServerId, Volume},
+    ids::{
+        BlockId, ChainVersion, Group, ServerId, Volume,
+        hashes::{DigestLevel, HashRange},
+    },
     protocol::{
         bulk::extended_codec::{REPLY, decode_reply, decode_request, encode_reply, encode_request},
         extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp},
@@ -41,7 +44,12 @@ pub(super) fn extended_requests() -> Vec<Vec<u8>> {
     let (group, chain, after) = (Group(3), ChainVersion(4), Some(BlockId::default()));
     let others = [
         ExtendedRequest::Ping,
-        ExtendedRequest::Digests { group, chain },
+        ExtendedRequest::Digests {
+            group,
+            chain,
+            level: DigestLevel::CHUNKS,
+            ranges: vec![HashRange::ALL],
+        },
         ExtendedRequest::ListChunks { group, chain, hashes: vec![5, 9], after },
     ];
     let journal = records().into_iter().map(|(id, op)| ExtendedRequest::Journal(id, op));

@@ -1,4 +1,4 @@
-//! Compares the blocks of a chain's members. The members exchange one digest per chunk, and list
+//! Compares the blocks of a chain's members. The members compare their trees of digests, and list
 //! only the chunks that differ.
 
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use futures_util::future::try_join_all;
 use super::{ChainReplica, ServerCore, resync::ATTEMPT_TIMEOUT};
 use crate::{
     chain::{
-        listing::{ListMerger, Page, differing_chunks},
+        digest_search::{DigestSearch, Step},
+        listing::{ListMerger, Page},
         reconcile::Inventory,
     },
     ids::{BlockId, BlockVersion, ChainVersion, Group},
@@ -17,7 +18,7 @@ use crate::{
         link::Member,
         message::{Refusal, Reply, Request},
     },
-    store::{HashRange, Store, StoreError},
+    store::{DigestLevel, HashRange, Store, StoreError},
 };
 
 type Failed = (Member, Refusal);
@@ -30,26 +31,40 @@ impl ServerCore {
         (replica, chain): (&ChainReplica, ChainVersion),
         members: &[Member],
     ) -> Result<ListMerger, Failed> {
-        let group = replica.group;
-        let requests = members.iter().map(|member| async move {
-            let reply = if member.server == self.config.server {
-                self.digests(group, chain).await.map(ExtendedReply::Digests)
-            } else {
-                self.call_peer(member, ExtendedRequest::Digests { group, chain }).await
-            };
-            match reply {
-                Ok(ExtendedReply::Digests(digests)) => Ok(Some(digests)),
-                Ok(_) | Err(Refusal::Invalid(_)) => Ok(None),
-                Err(refusal) => Err((member.clone(), refusal)),
+        let mut search = DigestSearch::new(replica.hashes);
+        while search.ranges.len() <= MAX_CHUNKS {
+            let requests =
+                members.iter().map(|it| self.digests_of(it, (replica.group, chain), &search));
+            let digests: Option<Vec<_>> = try_join_all(requests).await?.into_iter().collect();
+            match digests.map(|digests| search.compare(&digests)) {
+                Some(Step::Descend(next)) => search = next,
+                Some(Step::Found(hashes)) if hashes.len() <= MAX_CHUNKS => {
+                    return Ok(ListMerger::of_chunks(members.len(), hashes));
+                }
+                _ => break,
             }
-        });
-        let digests: Option<Vec<_>> = try_join_all(requests).await?.into_iter().collect();
-        Ok(match digests.map(|digests| differing_chunks(&digests)) {
-            Some(hashes) if hashes.len() <= MAX_CHUNKS => {
-                ListMerger::of_chunks(members.len(), hashes)
-            }
-            _ => ListMerger::new(members.len()),
-        })
+        }
+        Ok(ListMerger::new(members.len()))
+    }
+
+    /// Returns `None` if the member runs version 4, or has too many digests for one reply.
+    async fn digests_of(
+        &self,
+        member: &Member,
+        (group, chain): (Group, ChainVersion),
+        search: &DigestSearch,
+    ) -> Result<Option<Vec<(u64, u64)>>, Failed> {
+        let (level, ranges) = (search.level, search.ranges.clone());
+        let reply = if member.server == self.config.server {
+            self.digests((group, chain), level, ranges).await.map(ExtendedReply::Digests)
+        } else {
+            self.call_peer(member, ExtendedRequest::Digests { group, chain, level, ranges }).await
+        };
+        match reply {
+            Ok(ExtendedReply::Digests(digests)) => Ok(Some(digests)),
+            Ok(_) | Err(Refusal::Invalid(_)) => Ok(None),
+            Err(refusal) => Err((member.clone(), refusal)),
+        }
     }
 
     /// Fetches the next pages of the members' lists, and returns the next batch to compare; `None`
@@ -112,14 +127,22 @@ impl ServerCore {
     /// Handles [`ExtendedRequest::Digests`].
     pub(super) async fn digests(
         &self,
-        group: Group,
-        chain: ChainVersion,
+        (group, chain): (Group, ChainVersion),
+        level: DigestLevel,
+        ranges: Vec<HashRange>,
     ) -> Result<Vec<(u64, u64)>, Refusal> {
         let replica = self.replica(group)?;
         replica.machine.lock().check_version(chain)?;
-        let (store, hashes) = (Arc::clone(&self.store), replica.hashes);
-        let digests = self.world.blocking(move || store.chunk_digests(hashes)).await;
-        let digests = digests.map_err(|error| self.refuse(&error))?;
+        let is_own = |hash| replica.hashes.contains(hash);
+        if !ranges.iter().all(|range| is_own(range.first) && is_own(range.last)) {
+            return Err(Refusal::Invalid("the hashes belong to another group".to_owned()));
+        }
+        let store = Arc::clone(&self.store);
+        let read = move || -> Result<Vec<_>, StoreError> {
+            ranges.into_iter().map(|range| store.digests(range, level)).collect()
+        };
+        let digests =
+            self.world.blocking(read).await.map_err(|error| self.refuse(&error))?.concat();
         if digests.len() > MAX_CHUNKS {
             return Err(Refusal::Invalid("the group has too many chunks for one reply".to_owned()));
         }

@@ -18,7 +18,7 @@ type Hook = Box<dyn FnOnce() + Send>;
 
 /// One-shot hooks and counters of an index.
 #[derive(Default)]
-struct Hooks {
+pub(super) struct Hooks {
     /// Runs before the first row of a scan, after the scan has taken its snapshot.
     row: Mutex<Option<Hook>>,
     /// Runs before a batch with blocks is written.
@@ -26,7 +26,7 @@ struct Hooks {
     /// Makes that write fail.
     fails: AtomicBool,
     /// The number of rows scanned.
-    rows_scanned: AtomicU64,
+    pub(super) rows_scanned: AtomicU64,
 }
 
 fn run_hook(hook: &Mutex<Option<Hook>>) {
@@ -74,7 +74,7 @@ impl Index for HookedIndex {
     }
 }
 
-fn open_hooked(world: &World, dir: &Path) -> (Arc<Engine>, Arc<Hooks>) {
+pub(super) fn open_hooked(world: &World, dir: &Path) -> (Arc<Engine>, Arc<Hooks>) {
     let hooks = Arc::new(Hooks::default());
     let index = |path: &Path| {
         let rocks = rocks::Rocks::open(&world.disk, path)?;

@@ -59,7 +59,7 @@ pub(super) fn check_extended(
     server: &dyn Service,
 ) -> Result<Option<Refusal>, Denied> {
     match request {
-        ExtendedRequest::Digests { group, chain }
+        ExtendedRequest::Digests { group, chain, .. }
         | ExtendedRequest::ListChunks { group, chain, .. } => {
             check_member(principal, (*group, *chain), server)
         }

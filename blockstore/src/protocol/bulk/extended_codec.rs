@@ -8,7 +8,10 @@ use prost::Message;
 use super::codec::{self, Malformed};
 use crate::{
     disk::Fence,
-    ids::{BlockId, ChainVersion, Group, ServerId, Volume},
+    ids::{
+        BlockId, ChainVersion, Group, ServerId, Volume,
+        hashes::{DigestLevel, HashRange},
+    },
     pb::{
         self, extended_answer::What as ReplyBody, extended_ask::What as RequestBody,
         journal_record::What as JournalBody,
@@ -24,8 +27,13 @@ pub(crate) const REPLY: u16 = 108;
 
 pub(crate) fn encode_request(request: ExtendedRequest) -> Bytes {
     let body = match request {
-        ExtendedRequest::Digests { group, chain } => {
-            RequestBody::Digests(pb::GroupVersion { group: group.0, version: chain.0 })
+        ExtendedRequest::Digests { group, chain, level, ranges } => {
+            RequestBody::Digests(pb::ListDigests {
+                group: group.0,
+                version: chain.0,
+                level: level.number().into(),
+                bounds: ranges.into_iter().flat_map(|range| [range.first, range.last]).collect(),
+            })
         }
         ExtendedRequest::ListChunks { group, chain, hashes, after } => {
             let after = after.into_iter().flat_map(|id| [id.volume.0, id.block]).collect();
@@ -44,9 +52,7 @@ pub(crate) fn encode_request(request: ExtendedRequest) -> Bytes {
 
 pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> {
     Ok(match pb::ExtendedAsk::decode(body).ok().and_then(|ask| ask.what).ok_or(Malformed)? {
-        RequestBody::Digests(x) => {
-            ExtendedRequest::Digests { group: Group(x.group), chain: ChainVersion(x.version) }
-        }
+        RequestBody::Digests(x) => from_list_digests(&x).ok_or(Malformed)?,
         RequestBody::ListChunks(x) if x.hashes.len() <= MAX_CHUNKS => {
             let after = match x.after[..] {
                 [] => None,
@@ -63,6 +69,17 @@ pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> 
             ExtendedRequest::Journal(id, op)
         }
     })
+}
+
+fn from_list_digests(x: &pb::ListDigests) -> Option<ExtendedRequest> {
+    let (level, (pairs, odd)) = (DigestLevel::from_number(x.level)?, x.bounds.as_chunks());
+    let ranges: Vec<_> = pairs.iter().map(|&[first, last]| HashRange { first, last }).collect();
+    let is_valid = odd.is_empty()
+        && ranges.len() <= MAX_CHUNKS
+        && ranges.iter().all(|range| level.divides(*range))
+        && ranges.is_sorted_by(|a, b| a.last < b.first);
+    let (group, chain) = (Group(x.group), ChainVersion(x.version));
+    is_valid.then_some(ExtendedRequest::Digests { group, chain, level, ranges })
 }
 
 /// Encodes a reply as kind, header and body.

@@ -6,7 +6,10 @@ use std::time::Duration;
 use super::{Refusal, Reply};
 use crate::{
     disk::Fence,
-    ids::{BlockId, ChainVersion, Group, ServerId, Volume},
+    ids::{
+        BlockId, ChainVersion, Group, ServerId, Volume,
+        hashes::{DigestLevel, HashRange},
+    },
     quorum::Batch,
 };
 
@@ -17,12 +20,16 @@ pub(crate) const MAX_CHUNKS: usize = 1 << 16;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ExtendedRequest {
-    /// Asks for the digests of a group's chunks. Reply: [`ExtendedReply::Digests`].
+    /// Asks for digests of a part of a group. Reply: [`ExtendedReply::Digests`].
     Digests {
         /// The group.
         group: Group,
         /// The chain version.
         chain: ChainVersion,
+        /// The level of the digests.
+        level: DigestLevel,
+        /// Sorted and disjoint ranges of whole nodes of that level.
+        ranges: Vec<HashRange>,
     },
     /// As [`super::Request::List`], for some chunks of the group.
     ListChunks {
@@ -105,7 +112,7 @@ pub enum JournalOp {
 pub enum ExtendedReply {
     /// A reply that version 4 has too: success, a block list or a refusal.
     Basic(Reply),
-    /// See [`crate::store::Store::chunk_digests`].
+    /// See [`crate::store::Store::digests`].
     Digests(Vec<(u64, u64)>),
     /// How long small syncs recently took on the server's disk.
     Latency(Duration),
