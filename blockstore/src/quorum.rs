@@ -17,6 +17,8 @@ use crate::error::Error;
 
 /// The largest batch that a replica accepts.
 pub const MAX_BATCH_BYTES: usize = 1 << 20;
+/// The fewest replicas whose quorum tolerates a failure.
+pub const MIN_REPLICAS: usize = 3;
 /// The most replicas of one journal.
 pub const MAX_REPLICAS: usize = 6;
 
@@ -75,8 +77,8 @@ impl Batch {
 /// Creates and recovers the quorum journals of one volume.
 #[async_trait]
 pub trait JournalStore: Send + Sync {
-    /// The sorted servers for a journal at byte `offset` of the volume. Empty if fewer than three
-    /// are available, because a quorum of those tolerates no failure.
+    /// The sorted servers for a journal at byte `offset` of the volume. They may be fewer than
+    /// [`MIN_REPLICAS`].
     async fn choose_servers(&self, offset: u64, quorum: Quorum) -> Result<Vec<u64>, Error>;
 
     /// Durably creates all replicas of `set`, which belongs to the disk's own session. The virtual

@@ -26,8 +26,6 @@ use crate::{
     quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
 };
 
-/// The fewest replicas of which a majority tolerates a failure.
-const MIN_REPLICAS: usize = 3;
 /// [`Quorum::FourOfSix`] uses this many failure domains, and this many servers in each.
 const ZONES: usize = 3;
 const SERVERS_PER_ZONE: usize = 2;
@@ -162,7 +160,7 @@ impl JournalStore for ClusterJournals {
         if servers.is_empty() {
             servers = self.chain_members(offset);
         }
-        if !(MIN_REPLICAS..=ZONES * SERVERS_PER_ZONE).contains(&servers.len()) {
+        if servers.len() > ZONES * SERVERS_PER_ZONE {
             servers.clear();
         }
         servers.sort_unstable();

@@ -5,7 +5,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use blockstore::quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet};
+use blockstore::quorum::{Batch, JournalStore, MIN_REPLICAS, Quorum, QuorumJournal, ReplicaSet};
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
 use world::World;
@@ -22,6 +22,9 @@ const HEDGE_DELAY: Duration = Duration::from_millis(50);
 const MAX_QUORUM_FIRST_BYTES: u64 = 256 << 10;
 /// After a set could not be opened, this many reviews skip the same servers.
 const REVIEWS_BEFORE_RETRY: u32 = 10;
+/// A set that lacks a server is kept for this many reviews, so that syncs need not use the chain while
+/// that server restarts and rejoins. Meanwhile a recovery needs all of the other servers.
+const REVIEWS_WITH_MISSING_SERVER: u32 = 10;
 
 /// Where a commit goes first.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +48,8 @@ pub(super) struct QuorumState {
     released: u64,
     /// The servers of the last failed attempt, and the reviews that still skip them.
     failed: (Vec<u64>, u32),
+    /// The consecutive reviews that have kept the set although it lacks a server.
+    short_reviews: u32,
     is_closed: bool,
 }
 
@@ -127,9 +132,7 @@ impl Journal {
         let (set, copied) = {
             let state = &mut *self.state.lock();
             state.quorum.store = Some(Arc::clone(&store));
-            if !state.quorum.review(&servers, state.copied) {
-                return Ok(());
-            }
+            let Some(servers) = state.quorum.review(servers, state.copied) else { return Ok(()) };
             state.quorum.epoch += 1;
             (
                 ReplicaSet { session: self.session.0, epoch: state.quorum.epoch, servers },
@@ -199,20 +202,78 @@ impl Journal {
 }
 
 impl QuorumState {
-    /// Releases what the ring has. Returns whether the set must change in order to use `servers`.
-    fn review(&mut self, servers: &[u64], copied: u64) -> bool {
+    /// Releases what the ring has. Returns the servers of the next set if the set must change, now
+    /// that `available` are the servers for it.
+    fn review(&mut self, available: Vec<u64>, copied: u64) -> Option<Vec<u64>> {
         self.failed.1 = self.failed.1.saturating_sub(1);
         if self.is_closed {
-            return false;
+            return None;
         }
+        let short_reviews = std::mem::take(&mut self.short_reviews);
+        let is_short = available.len() < MIN_REPLICAS;
+        let has_quorum = |set: &ReplicaSet| {
+            set.servers.iter().filter(|it| available.contains(it)).count() >= set.write_quorum()
+        };
+        let may_keep = is_short
+            && short_reviews < REVIEWS_WITH_MISSING_SERVER
+            && self.recorded.as_ref().is_some_and(has_quorum);
+        let servers = if is_short { Vec::new() } else { available };
         let (Some(set), Some(replicas)) = (&self.recorded, &self.active) else {
             let is_skipped = self.failed.1 > 0 && self.failed.0 == servers;
             let is_unfinished = self.recorded.is_some() || !self.obsolete.is_empty();
-            return is_unfinished || !(servers.is_empty() || is_skipped);
+            return (is_unfinished || !(is_short || is_skipped)).then_some(servers);
         };
         if std::mem::replace(&mut self.released, copied) < copied {
             replicas.release(copied);
         }
-        set.servers != servers || replicas.has_lost_replica()
+        if may_keep {
+            self.short_reviews = short_reviews + 1;
+            return None;
+        }
+        (set.servers != servers || replicas.has_lost_replica()).then_some(servers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Healthy;
+
+    #[async_trait::async_trait]
+    impl QuorumJournal for Healthy {
+        async fn append(&self, _: Batch, _: u64) -> Result<(), blockstore::Error> {
+            Ok(())
+        }
+
+        fn release(&self, _: u64) {}
+
+        fn has_lost_replica(&self) -> bool {
+            false
+        }
+    }
+
+    fn with_three_replicas() -> QuorumState {
+        let recorded = Some(ReplicaSet { session: 1, epoch: 1, servers: vec![1, 2, 3] });
+        QuorumState { recorded, active: Some(Arc::new(Healthy)), ..QuorumState::default() }
+    }
+
+    #[test]
+    fn set_outlasts_a_restart_but_not_a_long_outage() {
+        let mut state = with_three_replicas();
+        for servers in [vec![1, 2], vec![1, 2, 3], vec![2, 3]] {
+            for _ in 0..REVIEWS_WITH_MISSING_SERVER {
+                assert_eq!(state.review(servers.clone(), 0), None);
+            }
+        }
+        assert_eq!(state.review(vec![2, 3], 0), Some(Vec::new()));
+    }
+
+    #[test]
+    fn set_changes_at_once_without_a_quorum_or_with_a_new_server() {
+        assert_eq!(with_three_replicas().review(vec![2], 0), Some(Vec::new()));
+        assert_eq!(with_three_replicas().review(vec![2, 4], 0), Some(Vec::new()));
+        assert_eq!(with_three_replicas().review(vec![1, 2, 4], 0), Some(vec![1, 2, 4]));
+        assert_eq!(QuorumState::default().review(vec![1, 2], 0), None);
     }
 }
