@@ -36,6 +36,7 @@ mod checkpoint;
 mod commit;
 mod digests;
 mod dir;
+mod discards;
 mod files;
 mod handles;
 mod index;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::{
     EngineCore, State,
     digests::DigestChanges,
+    discards::stored_chunks,
     disk_error,
     files::{Files, ReadMode, Writer},
     index::{self, Batch},
@@ -104,22 +105,15 @@ impl Checkpointer {
 
     /// The blocks that only range discards change.
     fn discarded_blocks(&self, changes: &Layer) -> Result<BTreeMap<Key, DirtyBlock>, StoreError> {
-        let mut groups = BTreeMap::<HashRange, Vec<&RangeDiscard>>::new();
+        let mut groups = BTreeMap::<HashRange, Vec<RangeDiscard>>::new();
         for discard in &changes.range_discards {
-            groups.entry(discard.group).or_default().push(discard);
+            groups.entry(discard.group).or_default().push(*discard);
         }
-        let mut found = BTreeMap::<Key, DirtyBlock>::new();
+        let (index, mut found) = (&*self.core.index, BTreeMap::<Key, DirtyBlock>::new());
         for (group, range_discards) in groups {
-            let (mut from, to) = Key::span(group).into_inner();
-            // Skip unaffected chunks after their first row. A full disk has millions of rows, and
-            // commits wait for this scan.
-            while from <= to {
-                let mut next = None;
-                index::each_entry(&*self.core.index, (from, to), |key, entry| {
-                    if !range_discards.iter().any(|discard| discard.overlaps_chunk(key.id)) {
-                        next = Some(key.next_chunk());
-                        return false;
-                    }
+            for hash in stored_chunks(index, group, &range_discards)? {
+                let chunk = Key::span(HashRange { first: hash, last: hash }).into_inner();
+                index::each_entry(index, chunk, |key, entry| {
                     for discard in &range_discards {
                         let stored = if entry.valid == 0 { u16::MAX } else { entry.valid };
                         let mask = discard.covers(key) & stored;
@@ -131,8 +125,6 @@ impl Checkpointer {
                     }
                     true
                 })?;
-                let Some(next) = next else { break };
-                from = next;
             }
         }
         Ok(found)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     EngineCore,
+    discards::stored_chunks,
     index::{self, Batch, Index},
 };
 use crate::{
@@ -108,18 +109,9 @@ impl EngineCore {
             discards
                 .extend(layer.range_discards.iter().filter(|it| it.group.overlaps(range)).copied());
         }
-        if discards.is_empty() {
-            return Ok(changed);
-        }
-        for hash in self.stored_digests(range, DigestLevel::CHUNKS)?.into_keys() {
-            // A chunk without rows was discarded after its digest was read.
-            let mut is_discarded = true;
-            let blocks = Key::span(DigestLevel::CHUNKS.node(hash)).into_inner();
-            index::each_entry(&*self.index, blocks, |key, _| {
-                is_discarded = discards.iter().any(|discard| discard.overlaps_chunk(key.id));
-                false
-            })?;
-            changed.extend(is_discarded.then_some(hash));
+        if !discards.is_empty() {
+            // A checkpoint that has removed a chunk's rows has also updated its digest.
+            changed.extend(stored_chunks(&*self.index, range, &discards)?);
         }
         Ok(changed)
     }

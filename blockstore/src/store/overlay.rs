@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::HashRange;
 use crate::{
     disk::{BLOCK, CHUNK, PAGE, SECTOR},
-    ids::{BlockId, BlockVersion, Volume},
+    ids::{BlockId, BlockVersion, Volume, chunk_hash},
     protocol::message::{BlockContent, Change, Discard, Write, checksum},
 };
 
@@ -21,6 +21,8 @@ const ALL_SECTORS: u8 = 0xff;
 const SMALL_CHANGE_PAGES: u32 = 4;
 /// A discard of more blocks than this is stored as one [`RangeDiscard`].
 const RANGE_DISCARD_BLOCKS: u64 = 64;
+/// The chunks of a wider discard, which covers more than 4 TiB, are found by a scan of the group.
+const MAX_HASHED_CHUNKS: u64 = 1 << 16;
 
 /// The sort key of a block. The chunk hash comes first, so that a group's blocks are adjacent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,6 +114,14 @@ impl RangeDiscard {
             volume if volume == key.id.volume => covered(key.id, self.first, self.last),
             _ => 0,
         }
+    }
+
+    /// The hashes of the group's chunks in the range; `None` if there are too many to compute.
+    pub(crate) fn chunk_hashes(&self) -> Option<impl Iterator<Item = u64>> {
+        let (first, last) = (self.first / CHUNK, self.last / CHUNK);
+        let hashes = (first..=last).map(|chunk| chunk_hash(self.volume, chunk));
+        (self.volume != Volume::EVERY && last - first < MAX_HASHED_CHUNKS)
+            .then(|| hashes.filter(|hash| self.group.contains(*hash)))
     }
 
     /// Whether the range overlaps the chunk that contains `id`.

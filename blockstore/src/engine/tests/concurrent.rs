@@ -27,6 +27,8 @@ pub(super) struct Hooks {
     fails: AtomicBool,
     /// The number of rows scanned.
     pub(super) rows_scanned: AtomicU64,
+    /// The number of scans.
+    pub(super) seeks: AtomicU64,
 }
 
 fn run_hook(hook: &Mutex<Option<Hook>>) {
@@ -55,6 +57,7 @@ impl Index for HookedIndex {
         before: &[u8],
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
+        self.1.seeks.fetch_add(1, Ordering::Relaxed);
         self.0.each(from, before, &mut |key, value| {
             run_hook(&self.1.row);
             self.1.rows_scanned.fetch_add(1, Ordering::Relaxed);

@@ -23,11 +23,12 @@ fn assert_digests_match_blocks(engine: &Engine) {
 fn digests_include_changes_before_and_after_their_commit() {
     on_runtime(|world, dir| {
         let engine = Arc::new(host::Host::default()).open(world, settings(dir)).unwrap();
-        let changes: [&dyn Fn(); 4] = [
+        let changes: [&dyn Fn(); 5] = [
             &|| write_chunks(&engine, 0..300, 1),
             &|| write_chunks(&engine, 290..310, 1000),
             &|| discard(&engine, 5 * CHUNK, BLOCK, 2000),
             &|| discard(&engine, 100 * CHUNK, 150 * CHUNK, 2001),
+            &|| discard(&engine, 280 * CHUNK, 1 << 50, 2002),
         ];
         for change in changes {
             change();
@@ -50,6 +51,40 @@ fn digests_of_a_group_do_not_read_its_chunks() {
         let scanned = hooks.rows_scanned.load(Ordering::Relaxed) - before;
         assert_eq!(top.len(), 64);
         assert!(scanned < 130, "{scanned} rows were read");
+    });
+}
+
+#[test]
+fn wide_discard_reads_only_its_own_chunks() {
+    on_runtime(|world, dir| {
+        let (engine, hooks) = open_hooked(world, dir);
+        write_chunks(&engine, 0..1000, 1);
+        commit(&engine);
+        discard(&engine, 7 * CHUNK, CHUNK, 5000);
+        let rows_scanned = || hooks.rows_scanned.swap(0, Ordering::Relaxed);
+        rows_scanned();
+        engine.digests(HashRange::ALL, DigestLevel::below(HashRange::ALL)).unwrap();
+        let for_digests = rows_scanned();
+        commit(&engine);
+        let for_commit = rows_scanned();
+        assert!(for_digests < 200 && for_commit < 50, "{for_digests} and {for_commit} rows");
+        assert_eq!(engine.digests(HashRange::ALL, DigestLevel::CHUNKS).unwrap().len(), 999);
+    });
+}
+
+/// A new mount discards whole segments of 2 TiB.
+#[test]
+fn discard_of_empty_space_does_not_seek_each_chunk() {
+    on_runtime(|world, dir| {
+        let (engine, hooks) = open_hooked(world, dir);
+        write_chunks(&engine, 0..100, 1);
+        commit(&engine);
+        hooks.seeks.store(0, Ordering::Relaxed);
+        discard(&engine, 1 << 41, 1 << 41, 5000);
+        engine.digests(HashRange::ALL, DigestLevel::below(HashRange::ALL)).unwrap();
+        commit(&engine);
+        let seeks = hooks.seeks.load(Ordering::Relaxed);
+        assert!(seeks < 250, "{seeks} seeks");
     });
 }
 
