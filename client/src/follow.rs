@@ -19,7 +19,7 @@ use crate::{
 
 /// Snapshots are requested this many times within the bound on the lag, which leaves time for a slow
 /// write-back or a change of leader.
-const INTERVALS_PER_MAX_LAG: u32 = 6;
+pub(crate) const INTERVALS_PER_MAX_LAG: u32 = 6;
 /// An overdue snapshot is polled for this many times in each interval.
 const POLLS_PER_INTERVAL: u32 = 10;
 /// The leader forgets a replica after a minute.

@@ -11,6 +11,7 @@
 //! simulator runs the same code as the `plumeria` binary.
 
 mod access;
+mod change_watch;
 mod cluster;
 mod connect;
 mod error;

@@ -4,12 +4,13 @@
 use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
 
 use blockstore::{ids::Volume, map::MapServer, snapshot::Snapshot};
-use fs::layout::geometry::LOCK_UNCHANGED;
-use lockservice::{Clerk, Locks as _, Mode, Span, clerk, message::Kind};
 use tokio::sync::{mpsc, watch};
 use world::{Time, World};
 
-use crate::{connect::Connector, error::Error, snapshots::SnapshotSession, volume_ref::VolumeRef};
+use crate::{
+    change_watch::ChangeWatch, connect::Connector, error::Error, follow::INTERVALS_PER_MAX_LAG,
+    snapshots::SnapshotSession, volume_ref::VolumeRef,
+};
 
 /// The sessions of all coordinators have this owner, so that a new leader's sessions replace those of
 /// a dead one. Otherwise writers would wait for its lease.
@@ -23,8 +24,9 @@ const LAST_MAX_PAUSE: Duration = Duration::from_secs(8);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A snapshot is replaced after this time even if no mount has announced a change.
 const MAX_UNCHANGED: Duration = Duration::from_secs(600);
-/// Timeout for taking [`LOCK_UNCHANGED`], and for closing its session.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The least part of the bound on the lag that is kept for stopping the writers. It covers a slow
+/// write-back, or the recovery of a dead mount.
+const MIN_LAG_RESERVE: Duration = Duration::from_secs(20);
 
 /// Publishes for all followed volumes until `stop` completes, and then closes its sessions. `connect`
 /// is called only once a volume is followed.
@@ -62,12 +64,13 @@ pub async fn run_publisher(
 struct Publisher {
     connector: Connector,
     volume: Volume,
-    /// The session that holds [`LOCK_UNCHANGED`].
-    watcher: Option<Arc<Clerk>>,
+    watch: Option<ChangeWatch>,
     /// The session of the snapshot in progress.
     session: Option<SnapshotSession>,
     /// The newest snapshot and its time, unless an attempt has failed since.
     newest: Option<(Snapshot, Time)>,
+    /// The time up to which the replicas were last told that they have all changes.
+    announced: Option<Time>,
     max_pause: Duration,
 }
 
@@ -76,17 +79,26 @@ impl Publisher {
         OWNER.clone_into(&mut connector.config.session.owner);
         connector.config.session.replace = true;
         let max_pause = FIRST_MAX_PAUSE;
-        Self { connector, volume, watcher: None, session: None, newest: None, max_pause }
+        Self {
+            connector,
+            volume,
+            watch: None,
+            session: None,
+            newest: None,
+            announced: None,
+            max_pause,
+        }
     }
 
     /// Runs until the sender of `interval` is dropped.
     async fn run(mut self, map: Arc<MapServer>, mut interval: watch::Receiver<Duration>) {
         let (world, mut has_failed) = (self.connector.world.clone(), false);
+        let current_interval = interval.clone();
         while interval.has_changed().is_ok() {
             let outcome = tokio::select! {
                 biased;
                 () = async { while interval.changed().await.is_ok() {} } => None,
-                outcome = self.refresh() => Some(outcome.map_err(|error| describe(&error))),
+                outcome = self.refresh(&current_interval) => Some(outcome.map_err(|error| describe(&error))),
             };
             if let Some(session) = self.session.take() {
                 session.close().await;
@@ -97,6 +109,7 @@ impl Publisher {
                 tracing::warn!(volume, reason, "cannot publish for read replicas; retrying");
             }
             has_failed = outcome.is_err();
+            self.announced = outcome.as_ref().ok().map(|(_, as_of)| *as_of).or(self.announced);
             map.announce(self.volume, outcome);
             let limit = if has_failed { RETRY_INTERVAL } else { Duration::MAX };
             let finished = world.clock.now();
@@ -105,22 +118,22 @@ impl Publisher {
                 && world.clock.now().since(finished) < limit.min(*interval.borrow())
             {}
         }
-        let Some(watcher) = self.watcher else { return };
-        let closed = world.until(world.clock.now() + LOCK_TIMEOUT, watcher.close()).await;
-        if !matches!(closed, Ok(Ok(()))) {
-            watcher.abandon();
+        if let Some(watch) = self.watch {
+            watch.close().await;
         }
     }
 
     /// Returns a snapshot and the time up to which it has all changes. Takes one only if the volume may
     /// have changed.
-    async fn refresh(&mut self) -> Result<(Volume, Time), Error> {
+    async fn refresh(
+        &mut self,
+        interval: &watch::Receiver<Duration>,
+    ) -> Result<(Volume, Time), Error> {
         let (catalog, now) = (self.connector.catalog().await?, self.connector.world.clock.now());
-        let is_unchanged = |it: &Arc<Clerk>| it.held(LOCK_UNCHANGED, Mode::Exclusive).is_some();
         if let Some((snapshot, taken)) = &self.newest
             && now.since(*taken) < MAX_UNCHANGED
             && catalog.is_latest_published(self.volume, snapshot.id)
-            && self.watcher.as_ref().is_some_and(is_unchanged)
+            && self.watch.as_ref().is_some_and(ChangeWatch::is_unchanged)
         {
             return Ok((snapshot.handle, now));
         }
@@ -130,8 +143,11 @@ impl Publisher {
         volume.require_file_system()?;
         self.connector.volume = volume;
         let session = self.session.insert(self.connector.open_snapshot_session(true).await?);
-        watch_for_changes(&self.connector, &mut self.watcher).await?;
-        let published = session.publish(self.max_pause).await;
+        let watch = self.watch.get_or_insert_with(|| ChangeWatch::new(self.connector.clone()));
+        // A replica with a shorter bound may start during the wait.
+        let announced = self.announced;
+        let force_at = || announced.map_or(now, |it| it + max_waiting_lag(*interval.borrow()));
+        let published = session.publish(watch, force_at, self.max_pause).await;
         self.max_pause = match published {
             Ok(_) => (self.max_pause / 2).max(FIRST_MAX_PAUSE),
             Err(_) => (self.max_pause * 2).min(LAST_MAX_PAUSE),
@@ -141,33 +157,10 @@ impl Publisher {
     }
 }
 
-/// Takes [`LOCK_UNCHANGED`] before a snapshot. Every later change of the volume revokes it.
-async fn watch_for_changes(
-    connector: &Connector,
-    watcher: &mut Option<Arc<Clerk>>,
-) -> Result<(), Error> {
-    let (span, now) = (Span::one(LOCK_UNCHANGED), connector.world.clock.now());
-    if let Some(expired) = watcher.take_if(|watcher| watcher.valid_until() <= now) {
-        expired.abandon();
-    }
-    let watcher = match watcher {
-        Some(watcher) => watcher,
-        None => {
-            let config = clerk::Config { kind: Kind::Tool, ..connector.config.session.clone() };
-            let watcher = watcher.insert(connector.open_session(config).await?);
-            watcher.attach(Arc::new(clerk::NoopHolder), None);
-            watcher
-        }
-    };
-    if watcher.session().is_read_only() {
-        return Err(Error::Refused(
-            "the leading coordinator's certificate needs the role admin".to_owned(),
-        ));
-    }
-    // Without the lock, the next interval takes a snapshot too.
-    let acquire = watcher.acquire(span, span, Mode::Exclusive);
-    let _ = connector.world.until(now + LOCK_TIMEOUT, acquire).await;
-    Ok(())
+/// The lag up to which a publication waits for the mounts to be idle.
+fn max_waiting_lag(interval: Duration) -> Duration {
+    let max_lag = interval * INTERVALS_PER_MAX_LAG;
+    max_lag.saturating_sub(MIN_LAG_RESERVE.max(max_lag / 2))
 }
 
 fn describe(error: &Error) -> String {

@@ -13,6 +13,7 @@ use lockservice::{Clerk, Locks as _, clerk};
 use world::Time;
 
 use crate::{
+    change_watch::ChangeWatch,
     connect::Connector,
     error::{Context as _, Error},
     fences::FenceOnly,
@@ -22,6 +23,8 @@ use crate::{
 
 /// Limit on the time for which writers are stopped. Their calls fail after a minute.
 const MAX_PAUSE: Duration = Duration::from_secs(40);
+/// How often a publication checks whether all mounts are idle.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time for cleaning up after a failure.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -113,21 +116,59 @@ impl SnapshotSession {
         self.create_with(&mut freeze, name, Some(period)).await.map(Some)
     }
 
-    /// Takes a snapshot for read replicas, unless that stops the writers for more than `max_pause`.
-    /// Also returns the time up to which it has all changes.
-    pub(crate) async fn publish(&mut self, max_pause: Duration) -> Result<(Snapshot, Time), Error> {
+    /// Takes a snapshot for read replicas as soon as all mounts are idle. From `force_at` on, stops
+    /// the writers instead, for at most `max_pause`. Also returns the time up to which the snapshot
+    /// has all changes.
+    pub(crate) async fn publish(
+        &mut self,
+        watch: &mut ChangeWatch,
+        force_at: impl Fn() -> Time,
+        max_pause: Duration,
+    ) -> Result<(Snapshot, Time), Error> {
         let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
         let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
-        let written = world.until(self.pause_deadline(), freeze.write_back()).await;
-        written.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
-        self.check_chains().await?;
-        let (name, as_of) = (published_name(self.fence()), world.clock.now());
+        watch.arm().await?;
+        let idle_at = self.wait_for_idle_mounts(&mut freeze, watch, force_at).await?;
+        if idle_at.is_none() {
+            let written = world.until(self.pause_deadline(), freeze.write_back()).await;
+            written.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
+            self.check_chains().await?;
+        }
+        let (name, now) = (published_name(self.fence()), world.clock.now());
         let take = async {
-            freeze.stop_writers().await.map_err(fs_error)?;
+            if idle_at.is_none() {
+                freeze.stop_writers().await.map_err(fs_error)?;
+            }
             self.take(&freeze, &name, None).await
         };
-        let taken = world.until(as_of + max_pause, take).await;
-        Ok((taken.or_unreachable("the snapshot would stop the writers for too long")??, as_of))
+        let taken = world.until(now + max_pause, take).await;
+        let snapshot =
+            taken.or_unreachable("the snapshot would stop the writers for too long")??;
+        Ok((snapshot, idle_at.unwrap_or(now)))
+    }
+
+    /// Takes the barrier once no mount holds it. Returns that time, or `None` at the `deadline`.
+    async fn wait_for_idle_mounts(
+        &self,
+        freeze: &mut Freeze<'_>,
+        watch: &mut ChangeWatch,
+        deadline: impl Fn() -> Time,
+    ) -> Result<Option<Time>, Error> {
+        let clock = &self.connector.world.clock;
+        if clock.now() < deadline() {
+            self.check_chains().await?;
+        }
+        while let now = clock.now()
+            && now < deadline()
+        {
+            if freeze.try_stop_writers().await.map_err(fs_error)? {
+                return Ok(Some(now));
+            }
+            clock.sleep(IDLE_POLL_INTERVAL).await;
+            // A mount that has resumed writing must be asked again.
+            watch.arm().await?;
+        }
+        Ok(None)
     }
 
     async fn create_with(

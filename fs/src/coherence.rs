@@ -5,6 +5,7 @@
 mod advisory;
 mod appends;
 mod barrier;
+mod idle;
 mod invalidate;
 mod loans;
 pub(crate) mod message;

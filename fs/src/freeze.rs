@@ -37,8 +37,7 @@ impl<'a> Freeze<'a> {
     /// # Errors
     /// If the lock service fails.
     pub async fn claim_schedule(&mut self) -> Result<bool, Error> {
-        let pin = self.locks.try_acquire(Span::one(LOCK_SCHEDULE), Mode::Exclusive).await?;
-        Ok(pin.map(|pin| self.pins.push(pin)).is_some())
+        self.try_acquire(LOCK_SCHEDULE).await
     }
 
     /// Waits until every mount has flushed its changes and makes no more, and every dead one is
@@ -49,6 +48,14 @@ impl<'a> Freeze<'a> {
     pub async fn stop_writers(&mut self) -> Result<(), Error> {
         self.write_back().await?;
         self.acquire(LOCK_BARRIER).await
+    }
+
+    /// As [`Self::stop_writers`], but returns `false` at once if a mount holds the barrier.
+    ///
+    /// # Errors
+    /// If the lock service fails.
+    pub async fn try_stop_writers(&mut self) -> Result<bool, Error> {
+        self.try_acquire(LOCK_BARRIER).await
     }
 
     /// The first step of [`Self::stop_writers`]: waits until every mount has flushed most of its
@@ -92,6 +99,11 @@ impl<'a> Freeze<'a> {
     pub async fn check(&self) -> Result<(), Error> {
         check_no_version_4(self.world, self.locks).await?;
         self.locks.held(LOCK_BARRIER, Mode::Exclusive).map(drop).ok_or(Error::Expired)
+    }
+
+    async fn try_acquire(&mut self, name: Name) -> Result<bool, Error> {
+        let pin = self.locks.try_acquire(Span::one(name), Mode::Exclusive).await?;
+        Ok(pin.map(|pin| self.pins.push(pin)).is_some())
     }
 
     async fn acquire(&mut self, name: Name) -> Result<(), Error> {

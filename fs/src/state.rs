@@ -62,6 +62,8 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Counters {
     pub operations: u64,
+    /// The attempts of operations to change the volume.
+    pub changes: u64,
     pub waits: u64,
     /// The operations that waited for a read from the disk.
     pub cache_misses: u64,
@@ -75,6 +77,8 @@ pub(crate) struct State {
     pub hash_key: HashKey,
     pub status: Status,
     pub barrier: Barrier,
+    /// A task waits for a pause between changes, to release the barrier.
+    pub is_waiting_for_idle: bool,
     pub cache: Cache,
     pub journal: JournalState,
     pub writeback: Writeback,
@@ -105,6 +109,7 @@ impl State {
             hash_key: HashKey([0, 0]),
             status: Status::default(),
             barrier: Barrier::default(),
+            is_waiting_for_idle: false,
             cache: Cache::default(),
             journal: JournalState::default(),
             writeback: Writeback::default(),

@@ -457,15 +457,16 @@ impl<'a> Tx<'a> {
 
     /// Stops the attempt unless the mount is writable and the next record and the cache have space
     /// for a change.
-    pub(crate) fn prepare_change(&self) -> Result<(), Stop> {
+    pub(crate) fn prepare_change(&mut self) -> Result<(), Stop> {
         if self.fs.config.read_only {
             self.fs.check_upgraded()?;
         }
         self.need_barrier()?;
+        let can_wait = matches!(self.access, Access::Operation | Access::Io);
+        self.state.counters.changes += u64::from(can_wait);
         if self.state.journal.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES {
             return Err(Need::Commit.into());
         }
-        let can_wait = matches!(self.access, Access::Operation | Access::Io);
         if can_wait && self.state.exceeds_metadata_limit(self.fs.config.cache_bytes) {
             return Err(Need::MetadataMemory.into());
         }

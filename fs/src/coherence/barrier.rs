@@ -76,16 +76,21 @@ impl Fs {
             state.throttle.start_shrinking(started + MAX_SHRINKING);
         }
         loop {
-            let dirty = writable(&self.state.lock());
-            self.write_back(dirty).await?;
-            self.commit_journal().await?;
-            self.checkpoint(Trim::Now).await?;
+            self.flush_once().await?;
             let is_late = self.world.clock.now() >= started + MAX_PREPARATION;
             let state = self.state.lock();
             if is_late || !Throttle::can_shrink(state.dirty_cost()) || writable(&state).is_empty() {
                 return Ok(());
             }
         }
+    }
+
+    /// Writes back, commits and checkpoints the changes so far, while the writers continue.
+    pub(super) async fn flush_once(&self) -> Result<(), Error> {
+        let dirty = writable(&self.state.lock());
+        self.write_back(dirty).await?;
+        self.commit_journal().await?;
+        self.checkpoint(Trim::Now).await
     }
 
     /// Stops all changes, and flushes those that were made.

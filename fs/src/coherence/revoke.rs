@@ -50,7 +50,7 @@ impl Holder for Fs {
             return;
         }
         if span == Span::one(LOCK_UNCHANGED) {
-            return;
+            return self.release_barrier_when_idle();
         }
         if span == Span::one(LOCK_BEFORE_BARRIER) {
             // The revocation of the barrier repeats what fails here.

@@ -86,7 +86,8 @@ pub const LOCK_SCHEDULE: Name = Name::new(LOCK_JOURNALS, 2, 0);
 /// changes back while its writers continue.
 pub(crate) const LOCK_BEFORE_BARRIER: Name = Name::new(LOCK_JOURNALS, 3, 0);
 /// Held exclusively by the publisher for read replicas while the volume is unchanged. A mount
-/// requests it with [`LOCK_BARRIER`], and does not wait for it.
+/// requests it with [`LOCK_BARRIER`], and does not wait for it. A mount that loses it releases the
+/// barrier when it is next idle.
 pub const LOCK_UNCHANGED: Name = Name::new(LOCK_JOURNALS, 4, 0);
 /// The lock of all inodes below `.snapshots`. It is never held, so they cannot be changed.
 pub(crate) const LOCK_SNAPSHOT_FILES: Name = Name::new(LOCK_VOLUME, 1, 0);

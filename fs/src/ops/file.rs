@@ -318,11 +318,10 @@ impl Tx<'_> {
         let recent =
             accessed > changed && now.seconds.saturating_sub(accessed.seconds) < SECONDS_PER_DAY;
         // The next record has a size limit, and a read must not wait for a commit.
-        let has_space = self.prepare_change().is_ok();
         if recent
-            || !has_space
             || !self.fs.updates_atime()
             || !self.is_held(ino.lock(), Mode::Exclusive)
+            || self.prepare_change().is_err()
         {
             return;
         }

@@ -1,0 +1,52 @@
+//! Releases the snapshot barrier while the mount is idle, so that a snapshot for read replicas stops
+//! no writer.
+
+use std::{sync::Arc, time::Duration};
+
+use lockservice::Span;
+
+use crate::{fs::Fs, layout::geometry::LOCK_BARRIER, state::barrier::Barrier};
+
+/// A mount is idle after this time without a change.
+const IDLE_TIME: Duration = Duration::from_millis(250);
+
+impl Fs {
+    /// Starts a task that flushes and releases the barrier at the next pause between changes.
+    pub(super) fn release_barrier_when_idle(&self) {
+        let mut seen = {
+            let mut state = self.state.lock();
+            if std::mem::replace(&mut state.is_waiting_for_idle, true) {
+                return;
+            }
+            state.counters.changes
+        };
+        let (weak, clock) = (self.weak_self.clone(), Arc::clone(&self.world.clock));
+        self.world.spawn("release the barrier when idle", async move {
+            loop {
+                clock.sleep(IDLE_TIME).await;
+                let Some(fs) = weak.upgrade() else { return };
+                if !fs.holds_barrier() || fs.flush_if_idle(seen).await {
+                    fs.state.lock().is_waiting_for_idle = false;
+                    if fs.holds_barrier() {
+                        // After an error the publisher revokes the barrier instead.
+                        let _ = fs.locks.give_up(Span::one(LOCK_BARRIER)).await;
+                    }
+                    return;
+                }
+                seen = fs.state.lock().counters.changes;
+            }
+        });
+    }
+
+    fn holds_barrier(&self) -> bool {
+        let state = self.state.lock();
+        state.barrier == Barrier::Held && !state.status.is_closing() && !state.status.is_stopped()
+    }
+
+    /// Flushes if the count of changes is still `seen`. Returns whether the mount is clean and has
+    /// stayed idle. A writer that resumes during the flush does not wait.
+    async fn flush_if_idle(&self, seen: u64) -> bool {
+        let is_idle = || self.state.lock().counters.changes == seen;
+        is_idle() && self.flush_once().await.is_ok() && is_idle()
+    }
+}
