@@ -69,8 +69,14 @@ pub const INVARIANTS: [&str; 17] = [
 /// The names of the invariants of quorum journals, which need at least three block servers.
 pub const QUORUM_INVARIANTS: [&str; 2] = [check::quorum::SEALED, check::quorum::RECOVERED];
 
+/// The name of the invariant of read replicas, which a quarter of the schedules have.
+pub const READ_REPLICA_INVARIANT: &str = "F7 a read replica has every change after its lag";
+
 /// The name of the count of recoverers that were killed after they had read a quorum.
 pub const RECOVERER_CRASHES: &str = "recoverers killed halfway";
+
+/// The name of the count of quorum commits that reached only some replicas before their client died.
+pub const PARTITIONED_COMMITS: &str = "partitioned commits";
 
 /// Which components a schedule stresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

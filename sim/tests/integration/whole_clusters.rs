@@ -3,7 +3,10 @@
 
 use sim::{
     Report, Simulation,
-    targets::cluster::{Cluster, Fault, INVARIANTS, Options, QUORUM_INVARIANTS, RECOVERER_CRASHES},
+    targets::cluster::{
+        Cluster, Fault, INVARIANTS, Options, PARTITIONED_COMMITS, QUORUM_INVARIANTS,
+        READ_REPLICA_INVARIANT, RECOVERER_CRASHES,
+    },
 };
 
 #[test]
@@ -23,8 +26,10 @@ fn cluster_schedules_pass_with_full_coverage() {
         // budget.
         assert!(n >= 45, "{invariant} was checked only {n} times");
     }
+    assert!(total.judged[READ_REPLICA_INVARIANT] >= 10);
     assert!(total.of("reconnections") > 0, "no mount reconnected after losing its lease");
     assert!(total.of(RECOVERER_CRASHES) > 0, "no recoverer was killed halfway");
+    assert!(total.of(PARTITIONED_COMMITS) > 0, "no commit was partitioned");
     for fault in Fault::ALL {
         let n = total.faults.get(fault.name()).copied().unwrap_or_default();
         assert!(n >= 1, "{} was never injected", fault.name());

@@ -62,8 +62,10 @@ enum FileBug {
 impl FileBug {
     fn all() -> Vec<Self> {
         let locks = Self::Locks(lockservice::bug::Bug::RecoveredUnderLoan);
-        let quorum = Self::Blocks(blockstore::bug::Bug::RecoverFromOneReplica);
-        fs::bug::Bug::ALL.into_iter().map(Self::Fs).chain([locks, quorum]).collect()
+        let quorum =
+            [blockstore::bug::Bug::CommitOnOneReplica, blockstore::bug::Bug::RecoverFromOneReplica];
+        let others = quorum.map(Self::Blocks).into_iter().chain([locks]);
+        fs::bug::Bug::ALL.into_iter().map(Self::Fs).chain(others).collect()
     }
 
     const fn name(self) -> &'static str {

@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use blockstore::{
     Fence, SpaceRequest,
     ids::{Incarnation, ServerId, Volume},
-    map::{Change, MapError, MapServer, MapService, MapView, ServerInfo, ViewUpdate},
+    map::{Change, MapError, MapServer, MapService, MapView, Publication, ServerInfo, ViewUpdate},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
         extended::{ExtendedReply, ExtendedRequest},
@@ -466,6 +466,18 @@ impl MapService for MapConnection {
     ) -> Result<Arc<Catalog>, MapError> {
         let ask = move |map: Arc<MapServer>, until| async move {
             map.snapshot(volume, command, until).await
+        };
+        self.relay(deadline, ask).await
+    }
+
+    async fn follow(
+        &self,
+        volume: Volume,
+        interval: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        let ask = move |map: Arc<MapServer>, until| async move {
+            MapService::follow(&*map, volume, interval, until).await
         };
         self.relay(deadline, ask).await
     }

@@ -118,7 +118,7 @@ impl Mount {
 }
 
 /// Returns a connector that reaches the cluster over the simulated network from `addr`.
-fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connector {
+pub(super) fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connector {
     let net = &params.servers.net;
     let members = params.coordinators.members().iter().map(|(number, remote, service_slot)| {
         let connection = LockConnection {

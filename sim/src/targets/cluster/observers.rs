@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use world::Clock;
 
 use self::journals::ObservedStore;
-pub(super) use self::journals::RecovererTrap;
+pub(super) use self::journals::{CLIENTS, CommitTrap, RecovererTrap};
 use super::check::{clean, disk_history::DiskHistory, quorum::QuorumHistory};
 use crate::targets::locks::check::LockChecker;
 
@@ -39,6 +39,7 @@ pub(super) struct Observers {
     /// Locked before `blocks`.
     pub(super) quorums: Arc<Mutex<QuorumHistory>>,
     pub(super) trap: Arc<Mutex<RecovererTrap>>,
+    pub(super) commit_trap: Arc<Mutex<CommitTrap>>,
     /// A clock that shows the true time.
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -128,7 +129,12 @@ impl ObservedDisk {
 impl VirtualDisk for ObservedDisk {
     fn journal_store(&self) -> Option<Arc<dyn blockstore::quorum::JournalStore>> {
         let (store, observers) = (self.disk.journal_store()?, self.observers.clone());
-        Some(Arc::new(ObservedStore { store, session: self.session, observers }))
+        Some(Arc::new(ObservedStore {
+            store,
+            session: self.session,
+            owner: self.owner.clone(),
+            observers,
+        }))
     }
 
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {

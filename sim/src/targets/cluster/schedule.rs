@@ -3,6 +3,7 @@
 mod finish;
 mod nemesis;
 mod pressure;
+mod read_replica;
 mod setup;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -10,8 +11,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use fs::{Config, InodeNo};
 use lockservice::{Locks, Mode, Span};
 use parking_lot::Mutex;
-use world::Clock;
+use world::{Clock, World};
 
+use self::read_replica::ReadReplica;
 use super::{
     Options, Scope,
     check::{disk_history::DiskHistory, foreign, loans},
@@ -19,7 +21,7 @@ use super::{
     faults::{Fault, choose},
     log_capture::LogCapture,
     mount::{Mount, MountParams},
-    observers::Observers,
+    observers::{CLIENTS, Observers},
     recorder::Recorder,
     workload::Worker,
 };
@@ -40,8 +42,6 @@ use crate::{
     },
 };
 
-/// The first client address.
-const CLIENTS: NodeAddr = 1000;
 /// The time limit for each step that runs without faults.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 /// The minimum number of task polls in a valid schedule.
@@ -99,6 +99,7 @@ pub(super) struct Schedule {
     stride: u64,
     /// The clients that have not been killed.
     mounts: Vec<NumberedMount>,
+    read_replica: Option<ReadReplica>,
     /// The number of clients started so far.
     started: u64,
     dirs: Vec<InodeNo>,
@@ -158,6 +159,7 @@ impl Schedule {
             blocks: Arc::new(Mutex::new(blocks)),
             quorums: Arc::default(),
             trap: Arc::default(),
+            commit_trap: Arc::default(),
             clock: servers.true_clock(),
         };
         Self {
@@ -174,6 +176,7 @@ impl Schedule {
             writer: 0,
             stride,
             mounts: Vec::new(),
+            read_replica: None,
             started: 0,
             dirs: Vec::new(),
             faults,
@@ -231,6 +234,11 @@ impl Schedule {
         self.set_up()?;
         for _ in 0..self.rng.between(2, 5) {
             self.add_client(None);
+        }
+        if self.seed % 4 == 3 {
+            // With the longest bound, the publisher waits for idle mounts.
+            let max_lag = [3, 12, 36][self.rng.pick(3)];
+            self.start_read_replica(Duration::from_secs(max_lag));
         }
         let (rounds_factor, max_gap) = if self.has_one_writer { (3, 1200) } else { (1, 5000) };
         let min_rounds = self.rng.between(8, 24) * rounds_factor;
@@ -304,6 +312,23 @@ impl Schedule {
         Ok(())
     }
 
+    /// Runs `task` on a machine, and returns its result.
+    fn complete<T: Send + 'static>(
+        &mut self,
+        what: &str,
+        world: &World,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let result = Arc::new(Mutex::new(None));
+        let slot = Arc::clone(&result);
+        world.spawn("step of the schedule", async move {
+            let value = task.await;
+            *slot.lock() = Some(value);
+        });
+        self.until(what, |_| result.lock().is_some())?;
+        Ok(result.lock().take().expect("the wait has succeeded"))
+    }
+
     /// Advances the simulation by `time`, checking the invariants throughout.
     fn run_for(&mut self, time: Duration) -> Result<(), Error> {
         let until = self.now() + time;
@@ -349,6 +374,7 @@ impl Schedule {
     /// Acts as a supervisor: restarts servers that exited or lost power, and replaces clients that
     /// have failed permanently. Returns whether there were any.
     fn supervise(&mut self) -> bool {
+        self.start_publisher();
         let powered_off = self.servers.disks().filter(|(_, disk)| disk.is_dead());
         let powered_off: Vec<NodeAddr> = powered_off.map(|(id, _)| id).collect();
         let mut ended = self.servers.ended();
@@ -367,7 +393,7 @@ impl Schedule {
             self.log(|| format!("client {client} has failed and cannot reconnect"));
             self.kill_client(client, Duration::ZERO);
         }
-        self.kill_trapped_recoverer() || any
+        self.kill_trapped_recoverer() || self.kill_trapped_committer() || any
     }
 
     fn log(&self, line: impl FnOnce() -> String) {
@@ -413,7 +439,11 @@ impl Schedule {
 
     fn start_mount(&mut self, client: u64, replaces: Option<u64>) -> Mount {
         let skew = skew(&mut self.rng, self.drift);
-        let params = MountParams {
+        Mount::start(CLIENTS + client, skew, self.mount_params(client, replaces))
+    }
+
+    fn mount_params(&mut self, client: u64, replaces: Option<u64>) -> MountParams<'_> {
+        MountParams {
             servers: &mut self.servers,
             coordinators: &self.coordinators,
             client,
@@ -423,8 +453,7 @@ impl Schedule {
             takes_snapshots: self.seed % 4 == 1,
             observers: self.observers.clone(),
             recorder: Arc::clone(&self.recorder),
-        };
-        Mount::start(CLIENTS + client, skew, params)
+        }
     }
 
     /// Starts a new client and its workers.

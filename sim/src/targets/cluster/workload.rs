@@ -73,13 +73,13 @@ fn file(attributes: &Attributes) -> File {
 
 /// A name in one of the workload's directories.
 #[derive(Clone, Copy)]
-struct Dirent {
-    dir: InodeNo,
-    number: u64,
+pub(super) struct Dirent {
+    pub(super) dir: InodeNo,
+    pub(super) number: u64,
 }
 
 impl Dirent {
-    fn name(self) -> Vec<u8> {
+    pub(super) fn name(self) -> Vec<u8> {
         format!("file-{}", self.number).into_bytes()
     }
 

@@ -41,6 +41,11 @@ impl QuorumHistory {
         self.in_ring.extend(sectors(bytes));
     }
 
+    /// Returns whether the ring lacks a part of `batches`.
+    pub(in crate::targets::cluster) fn needs_copy(&self, batches: &[Batch]) -> bool {
+        batches.iter().flat_map(|it| sectors(&it.bytes)).any(|it| !self.in_ring.contains(&it))
+    }
+
     /// Records an acknowledged append. The acknowledgement may arrive after the seal.
     pub(in crate::targets::cluster) fn committed(
         &mut self,

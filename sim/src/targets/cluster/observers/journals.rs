@@ -1,17 +1,40 @@
-//! Wrappers around a session's quorum journals that report to the checkers, and the trap that kills a
-//! recoverer halfway.
+//! Wrappers around a session's quorum journals that report to the checkers, and the traps that time
+//! faults to a commit or a recovery.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::{
     Error,
     quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
 };
+use world::World;
 
 use super::Observers;
+use crate::targets::blocks::{
+    faults::Fault,
+    net::{Net, NodeAddr, between},
+};
 
-/// Kills the next recoverer that finds batches on a read quorum, before one of its writes.
+/// The network address of client 0.
+pub(in crate::targets::cluster) const CLIENTS: NodeAddr = 1000;
+/// How long a client with a partitioned commit waits for the acknowledgements before it is killed.
+const COMMIT_WAIT: Duration = Duration::from_millis(100);
+
+/// Lets the next commit of a quorum journal reach only some replicas.
+#[derive(Clone, Default)]
+pub(in crate::targets::cluster) enum CommitTrap {
+    #[default]
+    Off,
+    /// The commit will reach this many replicas.
+    Armed(Net, usize),
+    /// The commit is in progress.
+    Partitioned,
+    /// The client waits to be killed. The server is one that the commit has reached.
+    Caught { client: u64, server: NodeAddr },
+}
+
+/// Kills the next recoverer that must copy batches from a read quorum, before one of its writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::targets::cluster) enum RecovererTrap {
     #[default]
@@ -40,6 +63,8 @@ impl RecovererTrap {
 pub(super) struct ObservedStore {
     pub(super) store: Arc<dyn JournalStore>,
     pub(super) session: u64,
+    /// The client's number and machine.
+    pub(super) owner: Option<(u64, World)>,
     pub(super) observers: Observers,
 }
 
@@ -50,17 +75,19 @@ impl JournalStore for ObservedStore {
     }
 
     async fn open(&self, set: ReplicaSet, copied: u64) -> Result<Arc<dyn QuorumJournal>, Error> {
+        let (servers, owner) = (set.servers.clone(), self.owner.clone());
         let (journal, observers) = (self.store.open(set, copied).await?, self.observers.clone());
-        Ok(Arc::new(ObservedJournal { journal, session: self.session, observers }))
+        Ok(Arc::new(ObservedJournal { journal, servers, session: self.session, owner, observers }))
     }
 
     async fn seal(&self, set: &ReplicaSet) -> Result<Vec<Batch>, Error> {
         let batches = self.store.seal(set).await?;
         let Observers { quorums, blocks, trap, .. } = &self.observers;
         quorums.lock().sealed(&mut blocks.lock().results, set.session, &batches);
+        let needs_copy = quorums.lock().needs_copy(&batches);
         let mut trap = trap.lock();
         if let RecovererTrap::Armed(writes) = *trap
-            && !batches.is_empty()
+            && needs_copy
         {
             *trap = RecovererTrap::Counting(self.session, writes);
         }
@@ -74,13 +101,39 @@ impl JournalStore for ObservedStore {
 
 struct ObservedJournal {
     journal: Arc<dyn QuorumJournal>,
+    servers: Vec<NodeAddr>,
     session: u64,
+    owner: Option<(u64, World)>,
     observers: Observers,
+}
+
+impl ObservedJournal {
+    /// If the trap is armed, partitions the client from the first replicas.
+    fn pass_trap(&self) {
+        let (Some((client, world)), Some(&server)) = (&self.owner, self.servers.last()) else {
+            return;
+        };
+        let trap = Arc::clone(&self.observers.commit_trap);
+        let armed = trap.lock().clone();
+        let CommitTrap::Armed(net, reached) = armed else { return };
+        *trap.lock() = CommitTrap::Partitioned;
+        let unreached = &self.servers[..self.servers.len().saturating_sub(reached)];
+        net.cut(&between(CLIENTS + client, unreached), Fault::Partition);
+        let (client, clock) = (*client, Arc::clone(&world.clock));
+        world.spawn("commit trap", async move {
+            clock.sleep(COMMIT_WAIT).await;
+            let mut trap = trap.lock();
+            if matches!(*trap, CommitTrap::Partitioned) {
+                *trap = CommitTrap::Caught { client, server };
+            }
+        });
+    }
 }
 
 #[async_trait]
 impl QuorumJournal for ObservedJournal {
     async fn append(&self, batch: Batch, copied: u64) -> Result<(), Error> {
+        self.pass_trap();
         self.journal.append(batch.clone(), copied).await?;
         let Observers { quorums, blocks, .. } = &self.observers;
         quorums.lock().committed(&mut blocks.lock().results, self.session, &batch);

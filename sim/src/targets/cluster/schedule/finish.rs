@@ -35,6 +35,7 @@ const NO_SESSION: Fence = Fence(u64::MAX - 1);
 impl Schedule {
     /// Reads everything from a new client, unmounts, and runs the final checks.
     pub(super) fn finish(&mut self) -> Result<(), Error> {
+        let on_replica = self.finish_read_replica()?;
         let (client, mount) = self.start_client(None);
         let ended = Arc::new(Mutex::new(None));
         let last = self.worker(client, &mount).read_everything(Arc::clone(&ended));
@@ -45,6 +46,7 @@ impl Schedule {
         if let Some(Err(error)) = seen {
             return Err(self.stuck(format!("the final client failed: {error}")));
         }
+        on_replica.map_or(Ok(()), |tree| self.check_read_replica(&tree))?;
         // An unreplayed journal would look like damage to fsck.
         self.until("every dead session is recovered", |schedule| {
             schedule.coordinators.are_all_recovered()
@@ -162,14 +164,12 @@ impl Schedule {
 
     /// Checks F2: the volume needs no repair.
     fn check_volume(&mut self) -> Result<(), Error> {
-        let found = Arc::new(Mutex::new(None));
-        let slot = Arc::clone(&found);
         let world = self.servers.helper_machine();
         let map = self.servers.map_client(FSCK_ADDR, &world);
         let net = self.servers.net.clone();
         let dialer = Arc::new(Dialer { net, local: FSCK_ADDR, world: world.clone() });
         let observers = self.observers.clone();
-        world.clone().spawn("fsck", async move {
+        let damage = self.complete("the volume is checked", &world.clone(), async move {
             let disk = loop {
                 let config = ClientConfig::new(NO_SESSION);
                 if let Ok(disk) = Client::open(&world, map.clone(), dialer.clone(), config).await {
@@ -179,11 +179,9 @@ impl Schedule {
             };
             let disk =
                 Arc::new(ObservedDisk { disk, session: NO_SESSION.0, owner: None, observers });
-            *slot.lock() = Some(fsck::damage(disk).await);
-        });
-        self.until("the volume is checked", |_| found.lock().is_some())?;
+            fsck::damage(disk).await
+        })?;
         self.count_check(fsck::NAME);
-        let damage = found.lock().take().flatten();
         damage.map_or(Ok(()), |damage| Err(self.violated(fsck::NAME, damage)))
     }
 }

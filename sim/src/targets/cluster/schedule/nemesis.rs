@@ -11,10 +11,17 @@ use crate::{
             faults::Fault as NetFault,
             net::{COORDINATORS, Net, NodeAddr},
         },
-        cluster::{RECOVERER_CRASHES, faults::Fault, observers::RecovererTrap},
+        cluster::{
+            PARTITIONED_COMMITS, RECOVERER_CRASHES,
+            faults::Fault,
+            observers::{CommitTrap, RecovererTrap},
+        },
         raft,
     },
 };
+
+/// Long enough for a lease to expire and a journal to be sealed.
+const PAUSE_FOR_RECOVERY: Duration = Duration::from_secs(8);
 
 impl Schedule {
     /// Injects one fault, or heals the network.
@@ -27,6 +34,9 @@ impl Schedule {
             self.servers.net.heal();
             self.log(|| "network healed".to_owned());
             return;
+        }
+        if self.arm_commit_trap() {
+            return self.log(|| "the next quorum commit will be partitioned".to_owned());
         }
         let mut candidates = self.candidates();
         while !candidates.is_empty() {
@@ -214,6 +224,38 @@ impl Schedule {
         self.kill_clients(&[client])
     }
 
+    /// In a third of the schedules, sometimes times a client's crash and a server's pause to the next
+    /// quorum commit. Returns whether the trap was armed.
+    fn arm_commit_trap(&mut self) -> bool {
+        let is_armed = self.seed.is_multiple_of(3)
+            && self.is_unrestricted
+            && self.faults.iter().any(|fault| fault.takes_out_one_server())
+            && self.can_spare_a_server()
+            && self.rng.chance(50);
+        if is_armed {
+            let trap = CommitTrap::Armed(self.servers.net.clone(), 1 + self.rng.pick(2));
+            *self.observers.commit_trap.lock() = trap;
+        }
+        is_armed
+    }
+
+    /// Kills the client whose commit was partitioned, and pauses a server with that commit until
+    /// after the recovery. Returns whether there was such a client.
+    pub(super) fn kill_trapped_committer(&mut self) -> bool {
+        let CommitTrap::Caught { client, server } = *self.observers.commit_trap.lock() else {
+            return false;
+        };
+        *self.observers.commit_trap.lock() = CommitTrap::Off;
+        self.log(|| format!("client {client} dies after a partitioned commit"));
+        self.report.count(PARTITIONED_COMMITS, 1);
+        if self.down.is_empty() && self.servers.is_healthy() {
+            self.servers.freeze(server);
+            self.defer(PAUSE_FOR_RECOVERY, Deferred::ThawServer(server));
+        }
+        self.arm_trap();
+        self.kill_clients(&[client])
+    }
+
     fn kill_clients(&mut self, clients: &[u64]) -> bool {
         for client in clients {
             let downtime = self.rng.millis(0, 3000);
@@ -275,6 +317,7 @@ impl Schedule {
     /// Ends all faults and waits until all chains are healthy and all operations have ended.
     pub(super) fn heal(&mut self) -> Result<(), Error> {
         self.log(|| "all faults healed".to_owned());
+        *self.observers.commit_trap.lock() = CommitTrap::Off;
         // A recoverer that is about to be caught needs a moment.
         if !self.kill_trapped_recoverer() {
             *self.observers.trap.lock() = RecovererTrap::Off;
