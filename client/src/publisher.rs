@@ -69,7 +69,7 @@ struct Publisher {
     session: Option<SnapshotSession>,
     /// The newest snapshot and its time, unless an attempt has failed since.
     newest: Option<(Snapshot, Time)>,
-    /// The time up to which the replicas were last told that they have all changes.
+    /// The time up to which the last announced snapshot has all changes.
     announced: Option<Time>,
     max_pause: Duration,
 }

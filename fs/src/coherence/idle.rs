@@ -43,8 +43,8 @@ impl Fs {
         state.barrier == Barrier::Held && !state.status.is_closing() && !state.status.is_stopped()
     }
 
-    /// Flushes if the count of changes is still `seen`. Returns whether the mount is clean and has
-    /// stayed idle. A writer that resumes during the flush does not wait.
+    /// Flushes if the count of changes is still `seen`. Returns whether the flush succeeded and the
+    /// mount stayed idle. A writer that resumes during the flush does not wait.
     async fn flush_if_idle(&self, seen: u64) -> bool {
         let is_idle = || self.state.lock().counters.changes == seen;
         is_idle() && self.flush_once().await.is_ok() && is_idle()

@@ -72,7 +72,7 @@ fn wide_discard_reads_only_its_own_chunks() {
     });
 }
 
-/// A new mount discards whole segments of 2 TiB.
+/// A mount that takes over a dead mount's segment discards terabytes of free extents.
 #[test]
 fn discard_of_empty_space_does_not_seek_each_chunk() {
     on_runtime(|world, dir| {
