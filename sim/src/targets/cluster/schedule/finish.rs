@@ -1,6 +1,6 @@
 //! The end of a schedule: a new client reads every file, fsck runs, and the histories are checked.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use blockstore::{
     Fence, PAGE,
@@ -8,7 +8,6 @@ use blockstore::{
     map::MAIN,
 };
 use parking_lot::Mutex;
-use std::time::Duration;
 
 use super::{RECOVERY_TIMEOUT, Schedule};
 use crate::{
@@ -130,31 +129,26 @@ impl Schedule {
 
     /// Checks F6 for each snapshot that is left.
     fn check_snapshots(&mut self) -> Result<(), Error> {
-        let found = Arc::new(Mutex::new(None));
-        let (slot, world) = (Arc::clone(&found), self.servers.helper_machine());
+        let world = self.servers.helper_machine();
         let (map, net) = (self.servers.map_client(FSCK_ADDR, &world), self.servers.net.clone());
         let dialer = Arc::new(Dialer { net, local: FSCK_ADDR, world: world.clone() });
-        world.clone().spawn("fsck of snapshots", async move {
-            let Ok(catalog) = map.catalog(world.clock.now() + RECOVERY_TIMEOUT).await else {
-                return;
-            };
+        let results = self.complete("the snapshots are checked", &world.clone(), async move {
+            let catalog = map.catalog(world.clock.now() + RECOVERY_TIMEOUT).await.ok()?;
             let mut results = Vec::new();
             for snapshot in catalog.snapshots(MAIN).iter().filter(|it| it.is_complete) {
                 let config =
                     ClientConfig { volume: snapshot.handle, ..ClientConfig::new(NO_SESSION) };
                 let opened = Client::open(&world, map.clone(), dialer.clone(), config).await;
-                let Ok(disk) = opened else { return };
-                let violation = snapshots::violation(disk).await;
+                let violation = snapshots::violation(opened.ok()?).await;
                 // A client's last deletion may still have been in flight.
                 let now = map.catalog(world.clock.now() + RECOVERY_TIMEOUT).await;
                 if !now.is_ok_and(|now| now.find(MAIN, &snapshot.name).is_none()) {
                     results.push(violation);
                 }
             }
-            *slot.lock() = Some(results);
-        });
-        self.until("the snapshots are checked", |_| found.lock().is_some())?;
-        let results = found.lock().take().unwrap_or_default();
+            Some(results)
+        })?;
+        let results = results.ok_or_else(|| self.stuck("cannot open a snapshot".to_owned()))?;
         for violation in results {
             self.count_check(snapshots::NAME);
             violation.map_or(Ok(()), |what| Err(self.violated(snapshots::NAME, what)))?;

@@ -2,7 +2,10 @@
 
 use std::{path::Path, time::Duration};
 
-use super::{Deferred, NumberedMount, Schedule};
+use super::{
+    Deferred, NumberedMount, Schedule,
+    read_replica::{self, ReadReplica},
+};
 use crate::{
     Error,
     runtime::disk::DiskFault,
@@ -269,8 +272,15 @@ impl Schedule {
         self.mounts.get(at)
     }
 
+    /// Returns the read replica for a third of the client faults, if the schedule has one.
+    fn maybe_read_replica(&mut self) -> Option<&ReadReplica> {
+        self.read_replica.as_ref().filter(|_| self.rng.chance(33))
+    }
+
     fn pause_client(&mut self) -> bool {
-        let Some(machine) = self.random_client().map(|(_, mount)| mount.machine) else {
+        let replica = self.maybe_read_replica().map(ReadReplica::machine);
+        let Some(machine) = replica.or_else(|| self.random_client().map(|(_, it)| it.machine))
+        else {
             return false;
         };
         // Half of the pauses can outlast a lease.
@@ -282,8 +292,11 @@ impl Schedule {
     }
 
     fn cut_client(&mut self, from: &[NodeAddr]) -> bool {
-        let Some(addr) = self.random_client().map(|(_, mount)| mount.addr) else { return false };
-        self.cut(addr, from, NetFault::Partition)
+        let addr = match self.maybe_read_replica() {
+            Some(_) => Some(read_replica::ADDRS[self.rng.pick(read_replica::ADDRS.len())]),
+            None => self.random_client().map(|(_, mount)| mount.addr),
+        };
+        addr.is_some_and(|addr| self.cut(addr, from, NetFault::Partition))
     }
 
     /// Partitions `one` from `others`, in one or both directions.

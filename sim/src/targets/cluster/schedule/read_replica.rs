@@ -32,6 +32,8 @@ use crate::{
 
 const PUBLISHER_ADDR: NodeAddr = 800;
 const REPLICA_ADDR: NodeAddr = 801;
+/// The addresses that a partition can cut off.
+pub(super) const ADDRS: [NodeAddr; 2] = [PUBLISHER_ADDR, REPLICA_ADDR];
 /// The pause between two passes of the replica over all files.
 const READ_INTERVAL: Duration = Duration::from_millis(700);
 /// Covers the drift of the replica's clock.
@@ -48,6 +50,12 @@ pub(super) struct ReadReplica {
     fs: Arc<Mutex<Option<Arc<Fs>>>>,
     /// The map servers that have a publisher. Dropping the sender stops that publisher.
     publishers: Vec<(Weak<MapServer>, watch::Sender<()>)>,
+}
+
+impl ReadReplica {
+    pub(super) const fn machine(&self) -> MachineId {
+        self.machine
+    }
 }
 
 impl Schedule {

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use fs::{Caller, Fs, InodeNo, Node};
-use parking_lot::Mutex;
 
 use super::Schedule;
 use crate::{Error, targets::cluster::view::DIRECTORIES};
@@ -19,21 +18,17 @@ impl Schedule {
     /// Starts client 0, which formats the new volume as it connects, and creates the directories.
     fn make_directories(&mut self) -> Result<(), Error> {
         let mount = self.start_mount(0, None);
-        let made = Arc::new(Mutex::new(None));
-        let (slot, running) = (Arc::clone(&made), Arc::clone(&mount.running));
-        let world = mount.world.clone();
-        mount.world.spawn("make directories", async move {
+        let (world, running) = (mount.world.clone(), Arc::clone(&mount.running));
+        let dirs = self.complete("the directories are made", &mount.world, async move {
             let running = loop {
                 if let Some(running) = running.lock().clone() {
                     break running;
                 }
                 world.clock.sleep(Duration::from_millis(10)).await;
             };
-            *slot.lock() = Some(directories(&running.view.fs).await);
-        });
-        self.until("the directories are made", |_| made.lock().is_some())?;
+            directories(&running.view.fs).await
+        })?;
         self.servers.executor.kill(mount.machine);
-        let dirs = made.lock().take().unwrap_or_else(|| Ok(Vec::new()));
         self.dirs =
             dirs.map_err(|error| self.stuck(format!("cannot create the directories: {error}")))?;
         Ok(())
