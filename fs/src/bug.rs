@@ -184,6 +184,26 @@ world::seeded_bugs! {
             "recovery skips blocks that the dead session wrote but did not flush",
             Test("replay_flushes_before_clearing_journal")
         ),
+        KeepCacheToken(
+            "keep-cache-token",
+            "read replicas keep their caches after the recovery of a writer",
+            Test("replica_shows_uncommitted_overwrite_of_dead_writer")
+        ),
+        RetryKeepsVersion(
+            "retry-keeps-version",
+            "a write-back that is retried after a snapshot keeps the inode's version",
+            Test("replica_shows_partial_retry_of_failed_write_back")
+        ),
+        RepairKeepsCacheToken(
+            "repair-keeps-cache-token",
+            "read replicas keep their caches after a repair",
+            Test("replica_shows_interrupted_repair")
+        ),
+        SalvageKeepsCacheToken(
+            "salvage-keeps-cache-token",
+            "read replicas keep their caches after a disaster recovery",
+            Test("replica_shows_overwrite_after_disaster_recovery")
+        ),
         KeepEarlyLoads(
             "keep-early-loads",
             "a load is cached although its lock was acquired during the read",

@@ -3,7 +3,8 @@
 //! The replica has no session. It grants locks to its own file system, and a step revokes those whose
 //! inodes differ in the next snapshot. Everything else stays in both caches. No lock is granted
 //! from the first revocation until the disk is switched, so no program sees the old snapshot after
-//! any has seen the new one.
+//! any has seen the new one. After a change of the [cache token](crate::cache_token), all inodes count
+//! as different.
 
 mod current_disk;
 
@@ -21,6 +22,7 @@ use world::{Time, World};
 use self::current_disk::CurrentDisk;
 use crate::{
     cache::snapshot_locks::SnapshotLocks,
+    cache_token::{self, CacheToken},
     config::Config,
     error::Error,
     features,
@@ -47,6 +49,8 @@ pub struct Follower {
     disk: Arc<CurrentDisk>,
     /// The versions in the current snapshot of the inodes that the last step kept.
     versions: Versions,
+    /// The cache token of the current snapshot, unless it is unreadable.
+    token: Option<CacheToken>,
 }
 
 impl Follower {
@@ -68,7 +72,8 @@ impl Follower {
         fs.disable_loans();
         fs.max_lag.get_or_init(|| max_lag);
         fs.start().await?;
-        Ok(Self { fs, locks, disk, versions: Versions::new() })
+        let token = cache_token::read(&*disk).await?;
+        Ok(Self { fs, locks, disk, versions: Versions::new(), token })
     }
 
     /// The file system.
@@ -93,19 +98,24 @@ impl Follower {
     ) -> Result<(), Error> {
         let features = features::read(&snapshot).await?;
         features::check_supported(features, false)?;
-        let early = self.locks.granted();
+        let token = cache_token::read(&*snapshot).await?;
+        // With an unreadable token, the replica cannot know what has changed.
+        let may_keep = token.is_some() && token == self.token;
+        let early = if may_keep { self.locks.granted() } else { Vec::new() };
         let mut kept = self.unchanged(&early, &*snapshot).await?;
 
         let all = self.locks.stop_granting();
-        let late: Vec<Name> =
-            all.iter().filter(|name| early.binary_search(name).is_err()).copied().collect();
-        // After an error these count as changed.
-        kept.extend(self.unchanged(&late, &*snapshot).await.unwrap_or_default());
+        if may_keep {
+            let late: Vec<Name> =
+                all.iter().filter(|name| early.binary_search(name).is_err()).copied().collect();
+            // After an error these count as changed.
+            kept.extend(self.unchanged(&late, &*snapshot).await.unwrap_or_default());
+        }
         let changed: Vec<Name> = all.into_iter().filter(|name| !kept.contains_key(name)).collect();
         self.revoke(&changed).await;
 
         self.disk.switch(snapshot);
-        (*self.fs.features.lock(), self.versions) = (features, kept);
+        (*self.fs.features.lock(), self.versions, self.token) = (features, kept, token);
         self.locks.renew(expiry);
         self.locks.resume_granting();
         Ok(())

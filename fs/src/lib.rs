@@ -21,6 +21,7 @@
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`follow`] | A read replica, which steps from snapshot to snapshot |
+//! | `cache_token` | The page that makes read replicas drop their caches |
 //! | [`repair`] | The repair of a damaged volume that no client uses |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
@@ -37,6 +38,7 @@
 mod background;
 pub mod bug;
 mod cache;
+mod cache_token;
 pub mod check;
 mod coherence;
 mod compat;

@@ -32,6 +32,8 @@ use world::World;
 pub use self::{action::Action, exclusion::Exclusion, recovery::TolerantRecovery};
 use self::{apply::Stage, planner::Planner, tolerant_disk::TolerantDisk};
 use crate::{
+    bug::{self, Bug},
+    cache_token,
     check::{Finding, Report, check},
     error::Error,
     layout::inode::Timestamp,
@@ -40,6 +42,7 @@ use crate::{
 
 /// The damage of a volume, and the writes that repair it.
 pub struct Plan<'a> {
+    world: World,
     exclusion: &'a Exclusion<'a>,
     disk: Arc<TolerantDisk>,
     found: Report,
@@ -73,7 +76,7 @@ impl<'a> Plan<'a> {
         planner.repair_tree(root).await?;
         planner.check_xattrs().await?;
         let stages = planner.stages(&found).await?;
-        Ok(Self { exclusion, disk, found, actions: planner.actions, stages })
+        Ok(Self { world: world.clone(), exclusion, disk, found, actions: planner.actions, stages })
     }
 
     /// The result of the check before the repair.
@@ -94,8 +97,15 @@ impl<'a> Plan<'a> {
     /// If the disk or the lock service fails. A write may then be in flight, so the session is
     /// abandoned: its locks pass on only after it is fenced.
     pub async fn apply(&self) -> Result<(), Error> {
-        let result = apply::run(&self.disk, self.exclusion, &self.stages).await;
-        result.inspect_err(|_| self.exclusion.abandon())
+        self.write().await.inspect_err(|_| self.exclusion.abandon())
+    }
+
+    async fn write(&self) -> Result<(), Error> {
+        // A repair discards file data before it writes the inodes, and may stop in between.
+        if !self.actions.is_empty() && !bug::is_enabled(Bug::RepairKeepsCacheToken) {
+            cache_token::renew(&self.world, &*self.disk).await?;
+        }
+        apply::run(&self.disk, self.exclusion, &self.stages).await
     }
 }
 

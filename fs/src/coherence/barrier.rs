@@ -123,8 +123,9 @@ impl Fs {
                 self.checkpoint(Trim::Now).await?;
             }
             {
-                let mut state = self.state.lock();
-                if self.is_drained(&state) {
+                let state = &mut *self.state.lock();
+                if self.is_drained(state) {
+                    state.writeback.require_new_versions(&mut state.cache);
                     state.barrier = Barrier::Released;
                     return Ok(());
                 }

@@ -1,6 +1,7 @@
 //! Recovers a dead session by replaying its journal.
 //!
-//! 1. Fence the session at the block servers.
+//! 1. Fence the session at the block servers. If it had changes in progress, renew the
+//!    [cache token](crate::cache_token).
 //! 2. Find its journal through the slot locks that it held, and [complete](super::seal) the ring.
 //! 3. Apply each change that was made under a grant that the session still held, and that is newer
 //!    than the block on the disk.
@@ -23,12 +24,16 @@ use world::World;
 use super::seal::seal;
 use crate::{
     bug::{self, Bug},
+    cache_token,
     error::Error,
     features,
     layout::{
         Damaged,
         bitmap::Bitmap,
-        geometry::{Block, LOCK_JOURNALS, LOCK_SPACE, MAX_JOURNAL_SLOTS, SegmentNo, journal_start},
+        geometry::{
+            Block, LOCK_BARRIER, LOCK_JOURNALS, LOCK_SPACE, MAX_JOURNAL_SLOTS, SegmentNo,
+            journal_start,
+        },
         inline::Inline,
         journal_header::JournalHeader,
         record::{Change, Lsn, Record},
@@ -68,6 +73,10 @@ impl Recovery {
             self.disk.fence(Fence(dead.0)).await?;
         }
         self.world.fault_point("recovery: fenced").await;
+        // The session may have overwritten file data in place, and not committed the inode.
+        if was_writing(held) && !bug::is_enabled(Bug::KeepCacheToken) {
+            cache_token::renew(&self.world, &*self.disk).await?;
+        }
         let (mut records, mut blocks) = (0, 0);
         let mut slots = Vec::new();
         let count = crate::slots::count(&*self.disk).await?;
@@ -129,6 +138,11 @@ pub(crate) fn space_segments(held: &[Held]) -> impl Iterator<Item = SegmentNo> +
             .map_while(SegmentNo::new)
             .filter(move |segment| held.span.contains(segment.space_lock()))
     })
+}
+
+/// Whether the session had changed the volume since it last released the snapshot barrier.
+fn was_writing(held: &[Held]) -> bool {
+    held.iter().any(|held| held.mode == Mode::Shared && held.span.contains(LOCK_BARRIER))
 }
 
 fn exclusive(held: &[Held]) -> impl Iterator<Item = &Held> {

@@ -15,8 +15,11 @@ use blockstore::{Offset, PAGE, SECTOR, VirtualDisk};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lockservice::{Grant, Name, SessionId};
+use world::World;
 
 use crate::{
+    bug::{self, Bug},
+    cache_token,
     error::Error,
     features,
     journal::recover::{clear, mark_dirty, replay, scan},
@@ -95,8 +98,15 @@ impl Journals {
 /// # Errors
 /// If the volume has no file system or an unknown feature, or the disk fails. A damaged journal is
 /// not an error.
-pub async fn replay_all_journals(disk: &Arc<dyn VirtualDisk>) -> Result<Journals, Error> {
+pub async fn replay_all_journals(
+    world: &World,
+    disk: &Arc<dyn VirtualDisk>,
+) -> Result<Journals, Error> {
     features::check_supported(features::read(disk).await?, true)?;
+    // Uncommitted overwrites and lost blocks have changed files without their inodes.
+    if !bug::is_enabled(Bug::SalvageKeepsCacheToken) {
+        cache_token::renew(world, &**disk).await?;
+    }
     let found: Vec<_> = stream::iter(0..slots::count(&**disk).await?)
         .map(|slot| read_journal(disk, slot))
         .buffered(MAX_CONCURRENT_READS)

@@ -80,6 +80,7 @@ impl JournalState {
         self.last_change += 1;
         let Some(cached) = cache.inode_mut(ino) else { return };
         self.update_charge(cached);
+        cached.needs_new_version = false;
         if !cached.changed {
             cached.changed = true;
             self.changed_inodes.push(ino);

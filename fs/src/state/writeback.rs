@@ -142,6 +142,15 @@ impl Writeback {
         self.busy_inodes = self.busy_inodes.saturating_sub(inos.len() as u32);
     }
 
+    /// Called when the snapshot barrier is released. Only files whose write-back failed are dirty.
+    pub(crate) fn require_new_versions(&self, cache: &mut Cache) {
+        for ino in self.files() {
+            if let Some(cached) = cache.inode_mut(ino) {
+                cached.needs_new_version = true;
+            }
+        }
+    }
+
     /// Whether no inode is busy.
     pub(crate) const fn is_idle(&self) -> bool {
         self.busy_inodes == 0

@@ -7,6 +7,7 @@ use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 
 use crate::{
+    bug::{self, Bug},
     error::Error,
     layout::{
         geometry::{Extent, InodeNo, extent_class, first_class, locate},
@@ -106,6 +107,13 @@ impl Tx<'_> {
             new_bitmaps: Vec::new(),
         };
         plan.edits_map = cached.map_journal_bytes(&plan.edit()) > 0;
+        // Without extents, nothing is overwritten in place.
+        if cached.needs_new_version
+            && !existing.is_empty()
+            && !bug::is_enabled(Bug::RetryKeepsVersion)
+        {
+            self.inode_mut(ino)?;
+        }
         for (number, bytes, sequence) in dirty {
             let position = locate(plan.first_class, number * PAGE).ok_or(Error::TooLarge)?;
             let found =

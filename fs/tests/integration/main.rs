@@ -16,6 +16,7 @@ mod common;
 mod disk_full;
 mod durability;
 mod failures;
+mod follow;
 mod format;
 mod fsck;
 mod handover;

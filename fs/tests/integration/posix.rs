@@ -291,7 +291,8 @@ async fn unlinker_frees_file_of_dead_opener() {
     volume.disk.fence(Fence(a.clerk.session().0));
     volume.locks.kill(a.clerk.session()).await.unwrap();
     drop(a);
-    eventually(15, || volume.disk.used() <= used - 40_000).await;
+    // The recovery writes one new page, the cache token.
+    eventually(15, || volume.disk.used() <= used + blockstore::PAGE - 40_000).await;
     b.fs.close().await.unwrap();
     volume.check().await;
 }

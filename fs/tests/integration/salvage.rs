@@ -21,8 +21,8 @@ async fn salvage(volume: &Volume, mounts: &[&Mount]) -> (Volume, Journals) {
     }
     let disk: Arc<dyn VirtualDisk> = volume.disk.open(Fence(u64::MAX));
     // The first run is interrupted before it clears the journals.
-    replay_all_journals(&disk).await.unwrap();
-    let result = replay_all_journals(&disk).await.unwrap();
+    replay_all_journals(&volume.world, &disk).await.unwrap();
+    let result = replay_all_journals(&volume.world, &disk).await.unwrap();
     result.clear(&disk).await.unwrap();
     volume.disk.crash_to_flushed();
     copy.check().await;

@@ -165,7 +165,8 @@ impl Restore<'_> {
     ) -> Outcome {
         self.output.line(&format!("replaying the journals of volume {}", volume.name));
         let cannot = || "cannot replay the journals".to_owned();
-        let journals = salvage::replay_all_journals(disk).await.or_fail(Kind::Failed, cannot)?;
+        let journals =
+            salvage::replay_all_journals(self.world, disk).await.or_fail(Kind::Failed, cannot)?;
         record.add_journals(&volume.name, &journals);
         record.store(self.world, &self.target.coordinator().dir)?;
         journals.clear(disk).await.or_fail(Kind::Failed, cannot)

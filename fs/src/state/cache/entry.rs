@@ -47,6 +47,9 @@ pub(crate) struct CachedInode {
     pub error: Option<Error>,
     /// The last write-back failed for lack of space. Reporting the error does not reset this.
     pub hit_enospc: bool,
+    /// A failed write-back left dirty data when the snapshot barrier was released, and the inode has
+    /// not changed since. A retry must change the inode, or read replicas would miss what it writes.
+    pub needs_new_version: bool,
     /// What the mount's ledger counts for the inode now. Maintained by `JournalState`.
     pub charge: Option<Charge>,
     /// What the ledger counts for the inode as last journaled. Maintained by `JournalState`.
@@ -73,6 +76,7 @@ impl CachedInode {
             disk_epoch,
             error: None,
             hit_enospc: false,
+            needs_new_version: false,
             metadata_pages: 0,
         }
     }

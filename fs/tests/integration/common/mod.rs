@@ -136,6 +136,7 @@ impl Volume {
             writes: Semaphore::new(Semaphore::MAX_PERMITS),
             reserve,
             rejects_data: false.into(),
+            rejects_flushes: false.into(),
             full: false.into(),
             broken: false.into(),
         })
@@ -261,6 +262,8 @@ pub(crate) struct FaultyDisk {
     reserve: u64,
     /// While set, all writes of file data fail with `NoSpace`.
     pub rejects_data: AtomicBool,
+    /// While set, flushes take effect but fail with `NoSpace`.
+    pub rejects_flushes: AtomicBool,
     /// While set, the disk acts like full servers: only durable writes, which use the reserve,
     /// succeed.
     pub full: AtomicBool,
@@ -297,7 +300,7 @@ impl VirtualDisk for FaultyDisk {
     async fn flush(&self) -> Result<(), DiskError> {
         let flushed = self.disk.flush().await;
         drop(self.flush_replies.lock().await);
-        flushed
+        if self.rejects_flushes.load(Ordering::SeqCst) { Err(DiskError::NoSpace) } else { flushed }
     }
     async fn fence(&self, dead: Fence) -> Result<(), DiskError> {
         self.disk.fence(dead).await

@@ -16,7 +16,32 @@ use fs::{
 use lockservice::Locks as _;
 
 use super::fixture::{File, Files, Fixture, TIMEOUT, read_files};
-use crate::common::{ME, ROOT, Rng};
+use crate::{
+    common::{ME, ROOT, Rng},
+    follow::Replica,
+};
+
+#[tokio::test]
+async fn replica_shows_interrupted_repair() {
+    for requests in 0.. {
+        let fixture = Fixture::new().await;
+        // The repair discards this extent before it writes the inodes.
+        fixture.set_extent("/dir/b", 0, Some(fixture.extent("/a").await)).await;
+        let (start, ino) =
+            (|| Replica::start(&fixture.volume, fixture.disk.clone()), fixture.ino("/a"));
+        let mut replica = start().await;
+        replica.content(ino).await;
+        replica.step().await;
+        let is_complete = fixture.try_repair(Some(requests)).await.is_ok();
+        fixture.volume.disk.reconnect();
+        replica.step().await;
+        let is_current = replica.content(ino).await == start().await.content(ino).await;
+        assert!(is_current, "interrupted after {requests} requests");
+        if is_complete {
+            break;
+        }
+    }
+}
 
 #[tokio::test]
 async fn mounts_and_a_repair_exclude_each_other() {
@@ -80,7 +105,7 @@ async fn old_journal_cannot_undo_a_repair() {
     assert_eq!(fixture.repair().await.1, fixture.before);
 
     fixture.put(journal_start(0), &journal).await;
-    let replayed = replay_all_journals(&fixture.disk).await.unwrap();
+    let replayed = replay_all_journals(&fixture.volume.world, &fixture.disk).await.unwrap();
     assert!(replayed.journals[0].records > 0);
     replayed.clear(&fixture.disk).await.unwrap();
     fixture.volume.check().await;
