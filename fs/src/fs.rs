@@ -251,6 +251,9 @@ impl Fs {
         self.wait_until(|state| !state.reclaim.has_running_batch()).await?;
         self.state.lock().update_deleted_usage();
         self.sync().await?;
+        // After the sync, so that a discard that keeps failing loses no data.
+        self.wait_until(|state| state.reclaim.detached().is_empty()).await?;
+        self.commit_journal().await?;
         self.checkpoint(Trim::Now).await?;
         let Some(journal) = self.journal.get() else { return Ok(()) };
         loop {

@@ -5,6 +5,10 @@
 //! 3. Clear their bits.
 //!
 //! This order ensures that an extent that is free in its bitmap reads as zeros.
+//!
+//! The inode is busy throughout, and a sync of a truncated file must not wait for the chains. So the
+//! extents of such a file are *detached* after step 1: they leave the inode and the bitmap, and stay
+//! reserved until they are discarded. After a crash, the segment's next owner discards them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,13 +26,15 @@ use crate::{
         inode::{Body, Inode},
         xattrs::overflow,
     },
-    txn::{Access, Stop, Tx},
+    txn::{Access, Effect, Stop, Tx},
 };
 
 /// The most inodes that are freed together.
 const MAX_BATCH_INODES: usize = 2048;
 /// The most inodes whose bits are cleared in one transaction.
 const MAX_INODES_PER_TRANSACTION: usize = 64;
+/// The most detached extents whose reservations end in one transaction.
+const MAX_EXTENTS_PER_TRANSACTION: usize = 256;
 /// How long an orphan that is open on another mount waits for the next check.
 const ORPHAN_RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -41,6 +47,12 @@ struct Victim {
     extents: Vec<(usize, Extent)>,
     /// The inode is freed too.
     frees_inode: bool,
+}
+
+impl Victim {
+    fn extents(&self) -> impl Iterator<Item = Extent> {
+        self.extents.iter().map(|(_, extent)| *extent)
+    }
 }
 
 impl Fs {
@@ -59,6 +71,8 @@ impl Fs {
     pub(crate) async fn reclaim(&self) -> Result<(), Error> {
         let _guard = self.mutexes.reclaim.lock().await;
         loop {
+            // Revocations wait for these extents, so the discard must precede any wait for a lock.
+            self.discard_detached().await?;
             let batch: Vec<InodeNo> = {
                 let state = self.state.lock();
                 if state.status.is_closing() {
@@ -71,12 +85,13 @@ impl Fs {
             }
             self.request_orphan_open_locks(&batch).await?;
             let batch = self.lock_orphans(batch).await?;
-            let (claimed, victims) = self.claim_victims(&batch).await?;
-            let result = self.free_victims(&victims).await;
+            let mut victims = self.claim_victims(&batch).await?;
+            let is_empty = victims.is_empty();
+            let result = self.free_victims(&mut victims).await;
             self.state.lock().reclaim.end_freeing();
-            self.release_inodes(&claimed, None);
+            self.release_victims(&victims);
             result?;
-            if claimed.is_empty() {
+            if is_empty {
                 // All remaining inodes are busy. The next tick tries again.
                 return Ok(());
             }
@@ -86,7 +101,7 @@ impl Fs {
 
     /// Determines what to free, under all the locks that freeing needs. Claims the inodes and the
     /// bitmaps, so that a revocation waits until the batch is done.
-    async fn claim_victims(&self, batch: &[InodeNo]) -> Result<(Vec<InodeNo>, Vec<Victim>), Error> {
+    async fn claim_victims(&self, batch: &[InodeNo]) -> Result<Vec<Victim>, Error> {
         self.run(|tx| {
             tx.need_barrier()?;
             let mut victims = Vec::new();
@@ -95,8 +110,8 @@ impl Fs {
             }
             let locks: BTreeSet<Name> = victims
                 .iter()
-                .flat_map(|victim| &victim.extents)
-                .map(|(_, extent)| extent.segment().space_lock())
+                .flat_map(Victim::extents)
+                .map(|extent| extent.segment().space_lock())
                 .collect();
             for lock in &locks {
                 tx.hold(*lock, Mode::Exclusive)?;
@@ -104,19 +119,76 @@ impl Fs {
             let bitmap_locks = victims.iter().filter(|victim| victim.frees_inode);
             let bitmap_locks = bitmap_locks.map(|victim| victim.ino.segment().inode_map_lock());
             tx.state.reclaim.begin_freeing(locks.into_iter().chain(bitmap_locks).collect());
-            let mut claimed = Vec::new();
             for victim in &victims {
                 if let Some(cached) = tx.state.cache.inode_mut(victim.ino) {
                     tx.state.writeback.claim(cached);
-                    claimed.push(victim.ino);
                 }
             }
-            Ok((claimed, victims))
+            Ok(victims)
         })
         .await
     }
 
-    async fn free_victims(&self, victims: &[Victim]) -> Result<(), Error> {
+    fn release_victims(&self, victims: &[Victim]) {
+        self.release_inodes(&Vec::from_iter(victims.iter().map(|victim| victim.ino)), None);
+    }
+
+    /// Frees or detaches the extents of `victims`. Those that stay in the list are still claimed.
+    async fn free_victims(&self, victims: &mut Vec<Victim>) -> Result<(), Error> {
+        if !bug::is_enabled(Bug::FreeBeforeLog) {
+            self.commit_journal().await?;
+        }
+        // An allocation map has a fixed address, so its file must wait for the discard.
+        let can_detach = |victim: &mut Victim| {
+            !victim.frees_inode
+                && victim.extents().all(|extent| extent.kind() == ExtentKind::Data)
+                && self.unused_allocation_maps(std::iter::once((victim.ino, false))).is_empty()
+        };
+        let truncated: Vec<Victim> = victims.extract_if(.., can_detach).collect();
+        let detached = self.detach(&truncated).await;
+        self.release_victims(&truncated);
+        detached?;
+        self.discard_and_free(victims).await
+    }
+
+    async fn detach(&self, victims: &[Victim]) -> Result<(), Error> {
+        for batch in victims.chunks(MAX_INODES_PER_TRANSACTION) {
+            let extents = || batch.iter().flat_map(Victim::extents);
+            self.run_as(Access::Finish, |tx| {
+                tx.reservations.extend(extents().map(|extent| (extent.map(), extent.slot())));
+                batch.iter().try_for_each(|victim| tx.free_victim(victim))
+            })
+            .await?;
+            self.state.lock().reclaim.add_detached(extents());
+        }
+        Ok(())
+    }
+
+    /// Discards the detached extents and ends their reservations. After an error they stay queued.
+    async fn discard_detached(&self) -> Result<(), Error> {
+        let extents = self.state.lock().reclaim.detached().to_vec();
+        if extents.is_empty() {
+            return Ok(());
+        }
+        if !bug::is_enabled(Bug::ReuseUndiscarded) {
+            let ranges = merged_ranges(extents.clone());
+            self.superseding_inline(&ranges, self.discard_all(&ranges)).await?;
+        }
+        for batch in extents.chunks(MAX_EXTENTS_PER_TRANSACTION) {
+            self.run_as(Access::Finish, |tx| {
+                tx.effects.extend(batch.iter().copied().map(Effect::Unreserve));
+                // The bits are clear already. A changed bitmap makes a revocation of the segment wait
+                // for the record that cancels the extents' inline pages.
+                batch.iter().try_for_each(|extent| tx.free_extent(*extent))
+            })
+            .await?;
+            self.state.lock().reclaim.remove_detached(batch.len());
+        }
+        self.signals.state_changed.notify_waiters();
+        Ok(())
+    }
+
+    async fn discard_and_free(&self, victims: &[Victim]) -> Result<(), Error> {
         // Of metadata, only xattr overflow extents are discarded: they can be as large as files.
         let is_discarded = |(index, extent): &&(usize, Extent)| {
             extent.kind() == ExtentKind::Data
@@ -128,13 +200,10 @@ impl Fs {
                 victim.extents.iter().filter(is_discarded).map(|(_, extent)| *extent)
             })
             .collect();
-        if !bug::is_enabled(Bug::FreeBeforeLog) {
-            self.commit_journal().await?;
-        }
         if victims
             .iter()
-            .flat_map(|victim| &victim.extents)
-            .any(|(_, extent)| extent.kind() == ExtentKind::Metadata)
+            .flat_map(Victim::extents)
+            .any(|extent| extent.kind() == ExtentKind::Metadata)
         {
             // Once these pages have a new owner, this mount's journal must hold no change to them.
             // A replay could consider that change newer than the new owner's content.
@@ -207,7 +276,7 @@ impl Tx<'_> {
         self.state.reclaim.defer(ino, self.fs.world.clock.now() + ORPHAN_RECHECK_INTERVAL);
     }
 
-    /// Clears the bits of extents that read as zeros by now, and removes them from the inode.
+    /// Clears the bits of extents that are discarded or reserved, and removes them from the inode.
     fn free_victim(&mut self, victim: &Victim) -> Result<(), Stop> {
         for (_, extent) in &victim.extents {
             self.free_extent(*extent)?;

@@ -1,4 +1,4 @@
-//! The segments that a mount allocates from, and the extents that write-back has reserved.
+//! The segments that a mount allocates from, and the extents that are reserved.
 
 use std::collections::{BTreeMap, BTreeSet};
 

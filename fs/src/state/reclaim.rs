@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockservice::{Name, Span};
 use world::Time;
 
-use crate::layout::geometry::InodeNo;
+use crate::layout::geometry::{Extent, InodeNo};
 
 /// The work of the reaper.
 ///
@@ -21,6 +21,8 @@ pub(crate) struct Reclaim {
     deferred: BTreeMap<InodeNo, Time>,
     /// Files with extents past their end.
     truncated: BTreeSet<InodeNo>,
+    /// Extents that truncated files no longer have. They are reserved until they are discarded.
+    detached: Vec<Extent>,
     /// The locks of the bitmaps that the running batch will change. A revocation of one waits,
     /// because the batch must finish under the locks with which it began.
     freeing: BTreeSet<Name>,
@@ -73,7 +75,22 @@ impl Reclaim {
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        self.has_orphans() || !self.truncated.is_empty()
+        self.has_orphans() || !self.truncated.is_empty() || !self.detached.is_empty()
+    }
+
+    pub(crate) fn add_detached(&mut self, extents: impl Iterator<Item = Extent>) {
+        self.detached.extend(extents);
+    }
+
+    /// The detached extents, oldest first.
+    pub(crate) fn detached(&self) -> &[Extent] {
+        &self.detached
+    }
+
+    /// Records that the `count` oldest detached extents are discarded and no longer reserved.
+    pub(crate) fn remove_detached(&mut self, count: usize) {
+        // A failure of the mount empties the list.
+        self.detached.drain(..count.min(self.detached.len()));
     }
 
     /// Up to `max` queued inodes, orphans first. They stay queued. An inode in both queues is
