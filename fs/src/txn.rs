@@ -60,7 +60,7 @@ pub(crate) enum Need {
     Data(InodeNo, u64, u64),
     /// The end of the I/O that makes this inode busy.
     Idle(InodeNo),
-    /// The write-back of this file's dirty data.
+    /// This file's dirty data, on the disk or in the next record.
     WrittenBack(InodeNo),
     /// Admission by the write throttle.
     Admission,

@@ -24,10 +24,7 @@ impl Fs {
             self.acquire_shared(ino).await?;
         }
         let mut deadline = self.new_deadline();
-        let write_back = async {
-            if self.try_inline(ino).await? { Ok(()) } else { self.write_back(vec![ino]).await }
-        };
-        self.wait_for_data(&mut deadline, write_back).await?;
+        self.wait_for_data(&mut deadline, self.write_for_commit(ino)).await?;
         self.take_writeback_error(ino)?;
         if bug::is_enabled(Bug::SyncUnlogged) {
             return Ok(());

@@ -9,6 +9,7 @@ mod quota;
 
 use std::{collections::BTreeMap, future::Future};
 
+use futures_util::future::BoxFuture;
 use lockservice::{Mode, Name, Pin, Span};
 use metrics::waits::Cause;
 use world::Time;
@@ -206,7 +207,7 @@ impl Fs {
             }
             Need::Idle(ino) => self.await_idle(ino, retry).await,
             Need::WrittenBack(ino) => {
-                self.await_write_back(retry, "a write-back", self.write_back(vec![ino])).await
+                self.await_write_back(retry, "a write-back", self.write_for_commit_boxed(ino)).await
             }
             Need::Admission => {
                 // A revocation need not wait for the throttle: the admission outlasts the lock.
@@ -283,6 +284,11 @@ impl Fs {
             retry.pins.clear();
             let _ = self.world.until(deadline, self.lock_together(&files, mode)).await;
         }
+    }
+
+    /// Boxed, because [`Fs::write_for_commit`] runs a transaction of its own.
+    fn write_for_commit_boxed(&self, ino: InodeNo) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.write_for_commit(ino))
     }
 
     /// Waits until `ino` is not busy. No background job for it starts before the operation ends.

@@ -103,9 +103,7 @@ impl Fs {
         if bug::is_enabled(Bug::AppendUncommitted) {
             return Ok(true);
         }
-        if !self.try_inline(ino).await? {
-            self.write_back(vec![ino]).await?;
-        }
+        self.write_for_commit(ino).await?;
         let (stage, error) = {
             let state = self.state.lock();
             let error = state.cache.inode(ino).and_then(|cached| cached.error.clone());
