@@ -26,12 +26,22 @@ const EVERYTHING: Span = Span::new(Name(0), Name(u64::MAX)).expect("the span is 
 const MAX_PREPARATION: Duration = Duration::from_secs(5);
 /// The dirty limit recovers after this time if the snapshot does not follow.
 const MAX_SHRINKING: Duration = Duration::from_secs(15);
+/// The writers resume if the flush at the barrier makes no progress for this time.
+const STALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Up to this many dirty files may go into the journal whether they are in use or not.
+const MAX_UNUSED_INLINE_FILES: usize = 64;
 
 impl Fs {
     /// Waits until the mount holds the barrier.
     pub(crate) async fn acquire_barrier(&self) -> Result<(), Error> {
         let _guard = self.mutexes.barrier.lock().await;
-        if self.state.lock().barrier == Barrier::Held {
+        let mut is_held = false;
+        self.wait_until(|state| {
+            is_held = state.barrier == Barrier::Held;
+            state.barrier != Barrier::Draining
+        })
+        .await?;
+        if is_held {
             return Ok(());
         }
         let span = Span::one(LOCK_BARRIER);
@@ -87,32 +97,68 @@ impl Fs {
 
     /// Writes back, commits and checkpoints the changes so far, while the writers continue.
     pub(super) async fn flush_once(&self) -> Result<(), Error> {
-        let dirty = writable(&self.state.lock());
-        self.write_back(dirty).await?;
+        self.write_dirty_files().await?;
         self.commit_journal().await?;
         self.checkpoint(Trim::Now).await
     }
 
-    /// Stops all changes, and flushes those that were made.
+    /// Writes the dirty files back. Small changes that a sync may soon need go into the next record
+    /// instead, because that sync would wait for a write-back, and so for a stalled chain.
+    async fn write_dirty_files(&self) -> Result<(), Error> {
+        let (candidates, mut files): (Vec<_>, Vec<_>) = {
+            let state = self.state.lock();
+            let are_few = state.writeback.len() <= MAX_UNUSED_INLINE_FILES;
+            let is_in_use = |ino| state.open_files.is_open(ino) || state.journal.waits_for(ino);
+            writable(&state).into_iter().partition(|ino| are_few || is_in_use(*ino))
+        };
+        for ino in candidates {
+            // An error recurs in the write-back, which keeps it with the file.
+            if !self.try_inline(ino).await.unwrap_or(false) {
+                files.push(ino);
+            }
+        }
+        self.write_back(files).await
+    }
+
+    /// Stops all changes, and flushes those that were made. If the disk stalls, the writers resume
+    /// until it has recovered. That happens only once, so that a slow disk cannot prevent a snapshot.
     pub(super) async fn release_barrier(&self) {
+        let started = self.world.clock.now();
+        let mut result =
+            self.until_stalled(started, STALL_TIMEOUT, "the virtual disk", self.drain()).await;
+        if matches!(result, Err(Error::Late(_))) {
+            self.resume_writers();
+            // The drain repeats what fails here.
+            let _ = self.prepare_for_barrier().await;
+            result = self.drain().await;
+        }
+        if let Err(error) = result {
+            self.fail(error);
+        }
+        self.signals.state_changed.notify_waiters();
+    }
+
+    /// Ends a drain early. The mount still holds the barrier, because the revocation has not returned.
+    fn resume_writers(&self) {
+        let mut state = self.state.lock();
+        if state.barrier == Barrier::Draining {
+            state.barrier = Barrier::Held;
+        }
+        self.signals.state_changed.notify_waiters();
+    }
+
+    async fn drain(&self) -> Result<(), Error> {
         {
             let mut state = self.state.lock();
             if state.barrier == Barrier::Released || state.status.is_stopped() {
-                return;
+                return Ok(());
             }
             state.barrier = Barrier::Draining;
             state.throttle.stop_shrinking();
         }
-        if let Err(error) = self.drain().await {
-            self.fail(error);
-        }
-    }
-
-    async fn drain(&self) -> Result<(), Error> {
         loop {
-            let dirty = writable(&self.state.lock());
             if !bug::is_enabled(Bug::SnapshotUnwritten) {
-                self.write_back(dirty).await?;
+                self.write_dirty_files().await?;
             }
             self.wait_until(|state| state.is_idle(EVERYTHING)).await?;
             match self.commit_journal().await {

@@ -84,7 +84,7 @@ pub const LOCK_BARRIER: Name = Name::new(LOCK_JOURNALS, 1, 0);
 pub const LOCK_SCHEDULE: Name = Name::new(LOCK_JOURNALS, 2, 0);
 /// Held shared beside [`LOCK_BARRIER`], and revoked just before it. A mount then writes most of its
 /// changes back while its writers continue.
-pub(crate) const LOCK_BEFORE_BARRIER: Name = Name::new(LOCK_JOURNALS, 3, 0);
+pub const LOCK_BEFORE_BARRIER: Name = Name::new(LOCK_JOURNALS, 3, 0);
 /// Held exclusively by the publisher for read replicas while the volume is unchanged. A mount
 /// requests it with [`LOCK_BARRIER`], and does not wait for it. A mount that loses it releases the
 /// barrier when it is next idle.
