@@ -33,4 +33,5 @@ mod repair;
 mod salvage;
 mod slow_commit;
 mod snapshots;
+mod stalled_chains;
 mod timeouts;

@@ -14,7 +14,11 @@ use blockstore::{
     testing::MemoryDisk,
 };
 use bytes::Bytes;
-use fs::{Caller, Config, Entry, Error, Fs, InodeNo, KernelCache, Lookup, Node, Recovery, mkfs};
+use fs::{
+    Caller, Config, Entry, Error, Fs, InodeNo, KernelCache, Lookup, Node, Recovery,
+    layout::geometry::{JOURNAL_SLOTS, journal_start},
+    mkfs,
+};
 use lockservice::{Clerk, Holder, Locks, Mode, Span, testing::LocalLocks};
 use parking_lot::Mutex;
 use rand_xoshiro::{
@@ -134,6 +138,8 @@ impl Volume {
             read_replies: tokio::sync::Mutex::default(),
             flush_replies: tokio::sync::Mutex::default(),
             writes: Semaphore::new(Semaphore::MAX_PERMITS),
+            chains: tokio::sync::RwLock::default(),
+            stalled_requests: watch::Sender::new(0),
             reserve,
             rejects_data: false.into(),
             rejects_flushes: false.into(),
@@ -258,6 +264,10 @@ pub(crate) struct FaultyDisk {
     pub flush_replies: tokio::sync::Mutex<()>,
     /// Each permit lets one write proceed.
     pub writes: Semaphore,
+    /// While this is locked for writing, discards and all writes outside the journals wait.
+    pub chains: tokio::sync::RwLock<()>,
+    /// The number of requests that have found `chains` locked.
+    pub stalled_requests: watch::Sender<u32>,
     /// Free space that the disk hides, like the servers' reserve for journals and metadata.
     reserve: u64,
     /// While set, all writes of file data fail with `NoSpace`.
@@ -271,6 +281,16 @@ pub(crate) struct FaultyDisk {
     pub broken: AtomicBool,
 }
 
+impl FaultyDisk {
+    async fn wait_for_chain(&self, at: Offset) {
+        let is_journal = (journal_start(0)..journal_start(JOURNAL_SLOTS)).contains(&at);
+        if !is_journal && self.chains.try_read().is_err() {
+            self.stalled_requests.send_modify(|count| *count += 1);
+            drop(self.chains.read().await);
+        }
+    }
+}
+
 #[async_trait]
 impl VirtualDisk for FaultyDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, DiskError> {
@@ -281,6 +301,7 @@ impl VirtualDisk for FaultyDisk {
     }
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), DiskError> {
         self.writes.acquire().await.unwrap().forget();
+        self.wait_for_chain(at).await;
         if self.broken.load(Ordering::SeqCst) {
             return Err(DiskError::Invalid("injected"));
         }
@@ -295,6 +316,7 @@ impl VirtualDisk for FaultyDisk {
     async fn discard(&self, at: Offset, length: u64) -> Result<(), DiskError> {
         self.discards_started.send_modify(|discards_started| *discards_started += 1);
         self.discard_permits.acquire().await.unwrap().forget();
+        self.wait_for_chain(at).await;
         self.disk.discard(at, length).await
     }
     async fn flush(&self) -> Result<(), DiskError> {
