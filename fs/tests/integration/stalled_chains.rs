@@ -10,7 +10,10 @@ use blockstore::{Fence, PAGE};
 use bytes::Bytes;
 use fs::{
     InodeNo, RenameMode, SetAttributes,
-    layout::geometry::{LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE, LOCK_UNCHANGED},
+    layout::geometry::{
+        Extent, ExtentKind, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE, LOCK_UNCHANGED,
+        SegmentNo, first_class,
+    },
 };
 use lockservice::{Locks as _, Mode, Name, Span, clerk::NoopHolder};
 
@@ -46,6 +49,12 @@ async fn wait_for_count(counter: &tokio::sync::watch::Sender<u32>, least: u32) {
 async fn kill(volume: &Volume, mount: &Mount) {
     volume.disk.fence(Fence(mount.clerk.session().0));
     volume.locks.kill(mount.clerk.session()).await.unwrap();
+}
+
+/// The lock of the mount's space segment.
+fn space_lock(mount: &Mount) -> Span {
+    let mut held = mount.clerk.all_held().into_iter().filter(|it| it.mode == Mode::Exclusive);
+    held.find(|it| it.span.start().kind() == LOCK_SPACE).unwrap().span
 }
 
 /// Creates files in the size class of [`OLD`], which take the first free extents.
@@ -107,11 +116,18 @@ async fn crash_before_the_discard_of_a_truncation_leaks_nothing() {
     truncate(&mount, ino).await;
     wait_for_count(&disk.stalled_requests, 1).await;
     write_and_sync(&mount, ino, "new").await;
+    let segment = space_lock(&mount);
     kill(&volume, &mount).await;
 
     let next = volume.mount().await;
     assert_eq!(next.content(ino).await, b"new");
-    create_files(&next).await;
+    let segment = SegmentNo::new(segment.start().segment()).unwrap();
+    let old = Extent::new(ExtentKind::Data, first_class(OLD.len() as u64), segment, 0).unwrap();
+    let read_old = async || next.disk.read(old.address(), OLD.len() as u64).await.unwrap();
+    assert!(read_old().await == OLD, "the replay writes the synced pages");
+    // This file makes the mount take the segment, and has another size class.
+    next.fs.fsync(next.file(ROOT, "small", b"x").await).await.unwrap();
+    assert!(read_old().await.iter().all(|byte| *byte == 0));
     next.fs.close().await.unwrap();
     volume.check().await;
 }
@@ -124,8 +140,7 @@ async fn truncated_extents_stay_reserved_until_a_discard_succeeds() {
     truncate(&mount, ino).await;
     wait_for_count(&disk.discards_started, 1).await;
 
-    let mut held = mount.clerk.all_held().into_iter().filter(|it| it.mode == Mode::Exclusive);
-    let segment = held.find(|it| it.span.start().kind() == LOCK_SPACE).unwrap().span;
+    let segment = space_lock(&mount);
     let retried = async {
         wait_for_count(&disk.discards_started, 3).await;
         assert!(mount.clerk.all_held().iter().any(|it| it.span == segment));
