@@ -3,7 +3,7 @@
 //! The replica has no session. It grants locks to its own file system, and a step revokes those whose
 //! inodes differ in the next snapshot. Everything else stays in both caches. No lock is granted
 //! from the first revocation until the disk is switched, so no program sees the old snapshot after
-//! any has seen the new one. After a change of the [cache token](crate::cache_token), all inodes count
+//! any has seen the new one. After a change of the cache token, all inodes count
 //! as different.
 
 mod current_disk;
