@@ -174,6 +174,11 @@ world::seeded_bugs! {
             "data is written to a free extent that the write intents do not list",
             Test("recovery_clears_what_was_in_flight")
         ),
+        TruncationUnlisted(
+            "truncation-unlisted",
+            "a journal record is dropped although its truncated file still has its extents",
+            Test("recovery_lists_the_truncations_in_the_journal")
+        ),
         IntentsIgnored(
             "intents-ignored",
             "recovery ignores the write intents, so that all free extents are discarded",

@@ -23,7 +23,7 @@ use crate::{
         record::{Change, Lsn, Record},
         superblock::{self, Superblock},
         text::TextPage,
-        write_intents,
+        truncation_list, write_intents,
         xattrs::{self, Xattrs, overflow::Index},
     },
     ops::acl::Acl,
@@ -40,6 +40,11 @@ pub const DECODERS: &[Decoder] = &[
         samples: || {
             vec![write_intents::encode(SESSION, &[4096..8192, 1 << 62..1 << 63])[..56].into()]
         },
+    },
+    Decoder {
+        name: "truncation list",
+        decode: truncated_files,
+        samples: || vec![truncation_list::encode(&[InodeNo(2), InodeNo(90)])[..48].into()],
     },
     Decoder { name: "journal record", decode: record, samples: records },
     Decoder { name: "inode", decode: inode, samples: || vec![sample_inode().into()] },
@@ -220,6 +225,12 @@ fn intents(input: &[u8]) -> Option<()> {
     let mut bytes = resized(input, write_intents::BYTES);
     seal(&mut bytes, 8..write_intents::BYTES, 4);
     write_intents::decode(&bytes, SESSION).map(drop)
+}
+
+fn truncated_files(input: &[u8]) -> Option<()> {
+    let mut bytes = resized(input, truncation_list::BYTES);
+    seal(&mut bytes, 8..truncation_list::BYTES, 4);
+    truncation_list::decode(&bytes).map(drop)
 }
 
 fn append_reply(input: &[u8]) -> Option<()> {

@@ -25,8 +25,10 @@ pub(crate) const CHECKPOINT_THRESHOLD: u64 = RING_BYTES / 4;
 /// Whether a checkpoint also trims the journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Trim {
-    /// Always, because replaying the records could do harm or the journal needs the space.
+    /// Always. If the journal's chain does not answer, the next checkpoint tries again.
     Now,
+    /// Always, and the checkpoint fails otherwise, because replaying the records could do harm.
+    Required,
     /// Only if the journal is long enough to justify a write that other mounts would wait behind.
     /// This suffices for a revocation, because replay ignores changes under a released grant.
     IfWorthwhile,

@@ -27,6 +27,7 @@ pub mod record;
 mod snapshot_inodes;
 pub mod superblock;
 pub mod text;
+pub(crate) mod truncation_list;
 pub mod version;
 pub(crate) mod write_intents;
 pub mod xattrs;

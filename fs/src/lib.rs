@@ -18,6 +18,7 @@
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
 //! | [`orphans`] | Finding the deleted files that no mount will free |
+//! | [`truncations`] | Finding the truncated files whose extents no mount will free |
 //! | [`dirty_segments`] | Space segments whose free extents may hold data |
 //! | [`quota`] | Directory quotas |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
@@ -74,6 +75,7 @@ mod space;
 mod span;
 mod state;
 mod sync;
+pub mod truncations;
 mod txn;
 mod types;
 mod writeback;

@@ -1,5 +1,5 @@
-//! One round of the sweeper on one volume. It opens a session only if the volume has orphans or
-//! dirty segments, and changes the volume only if there is something to free.
+//! One round of the sweeper on one volume. It opens a session only if the volume has orphans,
+//! unfinished truncations or dirty segments, and changes the volume only if there is something to free.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
 };
-use fs::{Fs, InodeNo, dirty_segments, orphans};
+use fs::{Fs, InodeNo, dirty_segments, orphans, truncations};
 use lockservice::{Locks, clerk, message::Kind};
 use tokio::sync::watch;
 
@@ -29,6 +29,13 @@ const CACHE_BYTES: u64 = 32 << 20;
 const CANNOT_FIND: &str = "cannot look for orphans";
 const CANNOT_FREE: &str = "cannot free orphans";
 
+/// What a look at the disk has found, without locks.
+struct Leftovers {
+    orphans: Vec<InodeNo>,
+    truncated: Vec<InodeNo>,
+    has_dirty_segments: bool,
+}
+
 /// Frees the closed orphans of `task`, and returns the open ones in ascending order. Gives up if
 /// the sender of `running` is dropped before a session is needed.
 pub(super) async fn run(
@@ -38,38 +45,40 @@ pub(super) async fn run(
 ) -> Result<Vec<InodeNo>, Error> {
     OWNER.clone_into(&mut connector.config.session.owner);
     connector.config.session.replace = true;
-    let (disk, listed, is_dirty) = tokio::select! {
+    let (disk, found) = tokio::select! {
         biased;
         _ = running.changed() => return Err(Error::Refused("the sweeper has stopped".to_owned())),
-        found = read_bitmaps(&connector, &task) => found?,
+        found = find_leftovers(&connector, &task) => found?,
     };
-    let (mut open, closed) = if listed.is_empty() {
+    let (mut open, closed) = if found.orphans.is_empty() {
         Default::default()
     } else {
-        probe(&connector, &*disk, listed, task == Task::Scan).await?
+        probe(&connector, &*disk, found.orphans, task == Task::Scan).await?
     };
-    if is_dirty || !closed.is_empty() {
-        open.extend(free(&connector, &closed).await?);
+    if found.has_dirty_segments || !found.truncated.is_empty() || !closed.is_empty() {
+        open.extend(free(&connector, &closed, &found.truncated).await?);
         open.sort_unstable();
     }
     Ok(open)
 }
 
-/// Opens the disk without a session. Also returns the orphans of `task`, and whether segments need
-/// cleaning.
-async fn read_bitmaps(
+/// Opens the disk without a session, and reads what `task` covers.
+async fn find_leftovers(
     connector: &Connector,
     task: &Task,
-) -> Result<(Arc<Client>, Vec<InodeNo>, bool), Error> {
+) -> Result<(Arc<Client>, Leftovers), Error> {
     let config = ClientConfig { volume: connector.volume.handle, ..ClientConfig::new(Fence(0)) };
     let disk = connector.open_client(config).await?;
-    let listed = match task {
-        Task::Scan => orphans::list(&*disk).await,
-        Task::Recheck(open) => orphans::still_listed(&*disk, None, open).await,
+    let (orphans, truncated) = match task {
+        Task::Scan => (orphans::list(&*disk).await, truncations::list(&*disk).await),
+        Task::Recheck(open) => (orphans::still_listed(&*disk, None, open).await, Ok(Vec::new())),
     };
-    let listed = listed.or_failed(CANNOT_FIND)?;
-    let is_dirty = dirty_segments::need_cleaning(&*disk).await.or_failed(CANNOT_FIND)?;
-    Ok((disk, listed, is_dirty))
+    let found = Leftovers {
+        orphans: orphans.or_failed(CANNOT_FIND)?,
+        truncated: truncated.or_failed(CANNOT_FIND)?,
+        has_dirty_segments: dirty_segments::need_cleaning(&*disk).await.or_failed(CANNOT_FIND)?,
+    };
+    Ok((disk, found))
 }
 
 /// Divides `listed` into open and closed orphans, and drops those that their mounts have freed.
@@ -98,11 +107,15 @@ async fn probe(
     clerk.close().await.or_failed(CANNOT_FIND).and(divided)
 }
 
-/// Frees `closed` and cleans dirty segments, in a file system of its own. Returns the orphans that
-/// have been opened again.
+/// Frees `closed`, finishes the truncations of `truncated` and cleans dirty segments, in a file
+/// system of its own. Returns the orphans that have been opened again.
 ///
 /// The session has no recoverer, so a revert evicts it and a repair waits for it.
-async fn free(connector: &Connector, closed: &[InodeNo]) -> Result<Vec<InodeNo>, Error> {
+async fn free(
+    connector: &Connector,
+    closed: &[InodeNo],
+    truncated: &[InodeNo],
+) -> Result<Vec<InodeNo>, Error> {
     let (clerk, disk) = connector.open_tool_with(connector.config.session.clone()).await?;
     let disk = connector.hooks.wrap_disk(clerk.session(), disk);
     let config = fs::Config { cache_bytes: CACHE_BYTES, ..fs::Config::default() };
@@ -112,6 +125,7 @@ async fn free(connector: &Connector, closed: &[InodeNo]) -> Result<Vec<InodeNo>,
     let freed = async {
         fs.start().await?;
         let open = fs.free_orphans(closed).await?;
+        fs.finish_truncations(truncated).await?;
         fs.clean_dirty_segments().await.map(|()| open)
     };
     let freed = freed.await;

@@ -19,8 +19,8 @@ use crate::{
     fs::Fs,
     layout::{
         Damaged,
-        geometry::{INODE_BYTES, InodeNo, SegmentNo, extent_start, inode_address},
-        inode::{FileType, Inode, InodeBlock},
+        geometry::{INODE_BYTES, InodeNo, SegmentNo, inode_address},
+        inode::{Inode, InodeBlock},
         version::Version,
     },
     state::{
@@ -216,7 +216,7 @@ impl Fs {
             }
             match InodeBlock::decode(block) {
                 Ok(Some(inode)) => {
-                    if !self.config.read_only && has_extents_past_eof(&inode) {
+                    if !self.config.read_only && inode.has_extents_past_eof() {
                         state.reclaim.add_truncated(ino);
                         self.signals.reclaim.notify_one();
                     }
@@ -429,13 +429,6 @@ impl Fs {
             state.cache.put_loaded(ino, page, bytes);
         }
     }
-}
-
-/// Whether a file has extents past its end, which happens when a mount dies between truncating it
-/// and freeing them.
-fn has_extents_past_eof(inode: &Inode) -> bool {
-    let past = |index| extent_start(inode.first_class, index) >= inode.size;
-    inode.file_type() == Some(FileType::Regular) && inode.extents().any(|(index, _)| past(index))
 }
 
 /// Groups `pages` into reads, leaving out pages that are being loaded.

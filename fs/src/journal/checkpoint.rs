@@ -29,6 +29,7 @@ use crate::{
         ring::{Journal, RING_BYTES},
     },
     state::journal::CheckpointBatch,
+    truncations,
 };
 
 /// The most writes of a checkpoint that are made durable one by one instead of by a flush.
@@ -78,7 +79,11 @@ impl Fs {
         // Trim even if there was nothing to write, because the last trim may have failed.
         match trim {
             Trim::IfWorthwhile if has_batch && journal.used() < MIN_TRIM_BYTES => Ok(()),
-            Trim::Now | Trim::IfWorthwhile => self.trim(journal).await,
+            Trim::Required => self.trim(journal).await,
+            Trim::Now | Trim::IfWorthwhile => match self.trim(journal).await {
+                Err(error) if error.is_transient() => Ok(()),
+                trimmed => trimmed,
+            },
         }
     }
 
@@ -91,6 +96,11 @@ impl Fs {
         let committed = journal.committed();
         self.retry_journal(|| journal.commit(committed)).await?;
         let Some(CheckpointBatch { blocks, pages }) = batch else { return Ok(()) };
+        let mut truncated = self.state.lock().reclaim.take_unlisted();
+        for (at, image) in &blocks {
+            truncations::note_block(&mut truncated, *at, image);
+        }
+        self.state.lock().reclaim.set_unlisted(truncated);
         let writes = coalesce_blocks(blocks);
         // Durable writes save the flush request, but each is a separate sync on every server.
         // Several are worthwhile only when a flush would also wait for file data.
@@ -166,20 +176,16 @@ impl Fs {
 
     /// Drops the records whose changes are all checkpointed.
     async fn trim(&self, journal: &Journal) -> Result<(), Error> {
-        let tail = {
+        let (tail, truncated) = {
             let state = self.state.lock();
             // A failure drops the record of what is not checkpointed, which recovery must replay.
             state.status.check()?;
-            state.journal.trim_point(journal.copied())
+            (state.journal.trim_point(journal.copied()), state.reclaim.unlisted().clone())
         };
-        match journal.trim(tail).await {
-            Ok(()) => {
-                self.state.lock().journal.trimmed(tail);
-                Ok(())
-            }
-            // The next trim writes the header again.
-            Err(error) if error.is_transient() => Ok(()),
-            Err(error) => Err(error),
-        }
+        truncations::add(&*self.disk, journal.slot(), truncated).await?;
+        self.state.lock().reclaim.take_unlisted();
+        journal.trim(tail).await?;
+        self.state.lock().journal.trimmed(tail);
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@
 //!    [cache token](crate::cache_token).
 //! 2. Find its journal through the slot locks that it held, and [complete](super::seal) the ring.
 //! 3. Apply each change that was made under a grant that the session still held, and that is newer
-//!    than the block on the disk.
+//!    than the block on the disk. List the unfinished [truncations].
 //! 4. [Clear](super::stale_extents) the free extents in which it may have left data.
 //! 5. Flush the disk, and only then clear the journal's header.
 //!
@@ -39,6 +39,7 @@ use crate::{
         version::version_of,
     },
     state::cache::file_pages::ZEROS,
+    truncations,
 };
 
 /// Blocks at most this far apart are read together.
@@ -87,7 +88,9 @@ impl Recovery {
             // `None` means that the session died before it started a journal in the slot.
             let Some(found) = scan(&self.disk, dead, slot).await? else { continue };
             records += found.len();
+            let truncated = truncations::in_records(&found);
             blocks += replay(&self.disk, found, &|lock, grant| is_held(held, lock, grant)).await?;
+            truncations::add(&*self.disk, slot, truncated).await?;
             slots.push(slot);
         }
         let locked: Vec<u32> = journal_slots(held).collect();

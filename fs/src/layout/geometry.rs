@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! 0          superblock, cache token and cleaning request (one page each)
+//! 2^20       truncation lists: one page for each journal slot
 //! 2^40       journals: 64 MiB for each of up to 16,384 slots
 //! 2^44       per inode segment (8 KiB): inode bitmap page, orphan bitmap page
 //! 2^45       per space segment (256 KiB): extent bitmap pages, metadata classes then data classes
@@ -104,6 +105,8 @@ pub const SUPERBLOCK: Offset = Offset(0);
 pub(crate) const CACHE_TOKEN: Offset = Offset(PAGE);
 /// The address of the request to clean dirty space segments.
 pub(crate) const CLEANING_REQUEST: Offset = Offset(2 * PAGE);
+/// The address of the truncation list of the first journal slot.
+pub(crate) const TRUNCATION_LISTS: Offset = Offset(1 << 20);
 
 /// An allocation segment, of inodes or of space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]

@@ -13,7 +13,7 @@ use super::{
     bytes::{get_i64, get_u32, get_u64, put_i64, put_u32, put_u64},
     geometry::{
         EXTENTS_PER_INODE, Extent, ExtentKind, INODE_BYTES, InodeNo, MAX_FIRST_CLASS, MAX_SIZE,
-        extent_class,
+        extent_class, extent_start,
     },
     version::{HEADER_BYTES, Kind, Version, read_header, write_header},
 };
@@ -223,6 +223,14 @@ impl Inode {
             Body::Target(_) => &[],
         };
         extents.iter().enumerate().filter_map(|(index, extent)| Some((index, (*extent)?)))
+    }
+
+    /// Whether this is a truncated file whose extents past its end are not freed yet.
+    #[must_use]
+    pub fn has_extents_past_eof(&self) -> bool {
+        let is_past = |index| extent_start(self.first_class, index) >= self.size;
+        self.file_type() == Some(FileType::Regular)
+            && self.extents().any(|(index, _)| is_past(index))
     }
 
     /// Encodes the inode block.

@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{
-        geometry::{InodeNo, MAX_SIZE, extent_start},
+        geometry::{InodeNo, MAX_SIZE},
         inode::FileType,
     },
     state::cache::allocation::Edit,
@@ -182,10 +182,8 @@ impl Tx<'_> {
         }
         let inode = self.inode_mut(ino)?;
         inode.size = inode.size.min(size);
-        let first = inode.first_class;
-        let has_extents_past_eof =
-            inode.extents().any(|(index, _)| extent_start(first, index) >= size);
-        if shrinks && has_extents_past_eof {
+        // Also if only unwritten data goes: it may have kept the extents of an earlier truncation.
+        if inode.has_extents_past_eof() {
             self.effects.push(Effect::Truncated(ino));
         }
         let now = self.fs.world.clock.now();

@@ -82,6 +82,20 @@ impl Fs {
         }
     }
 
+    /// Frees the extents past the end of the [truncated](crate::truncations) files `inos`.
+    ///
+    /// # Errors
+    /// The general errors.
+    pub async fn finish_truncations(&self, inos: &[InodeNo]) -> Result<(), Error> {
+        for batch in inos.chunks(MAX_BATCH_INODES) {
+            for ino in batch.iter().filter(|ino| ino.is_valid()) {
+                self.state.lock().reclaim.add_truncated(*ino);
+            }
+            self.spawn_reclaim()?.await.unwrap_or(Err(Error::Closed))?;
+        }
+        Ok(())
+    }
+
     /// Runs [`Fs::reclaim`] in a separate task, so that the caller may stop waiting.
     pub(crate) fn spawn_reclaim(&self) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
         let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
@@ -113,9 +127,15 @@ impl Fs {
             let batch = self.lock_orphans(batch).await?;
             let mut victims = self.claim_victims(&batch).await?;
             let is_empty = victims.is_empty();
+            let truncated: Vec<InodeNo> =
+                victims.iter().filter(|it| !it.frees_inode).map(|it| it.ino).collect();
             let result = self.free_victims(&mut victims).await;
             self.state.lock().reclaim.end_freeing();
             self.release_victims(&victims);
+            if result.is_err() {
+                let reclaim = &mut self.state.lock().reclaim;
+                truncated.into_iter().for_each(|ino| reclaim.add_truncated(ino));
+            }
             result?;
             if self.state.lock().intents.lacks_truncated() {
                 self.write_intents(false).await?;
@@ -153,6 +173,9 @@ impl Fs {
             let bitmap_locks = bitmap_locks.map(|victim| victim.ino.segment().inode_map_lock());
             tx.state.reclaim.begin_freeing(locks.into_iter().chain(bitmap_locks).collect());
             for victim in &victims {
+                if !victim.frees_inode {
+                    tx.state.reclaim.dequeue(victim.ino);
+                }
                 if let Some(cached) = tx.state.cache.inode_mut(victim.ino) {
                     tx.state.writeback.claim(cached);
                 }
@@ -261,7 +284,7 @@ impl Fs {
         {
             // Once these pages have a new owner, this mount's journal must hold no change to them.
             // A replay could consider that change newer than the new owner's content.
-            self.checkpoint(Trim::Now).await?;
+            self.checkpoint(Trim::Required).await?;
         }
         if !data.is_empty() && !bug::is_enabled(Bug::ReuseUndiscarded) {
             let mut ranges = merged_ranges(data);
@@ -314,14 +337,17 @@ impl Tx<'_> {
             self.hold(lock, Mode::Exclusive)?;
             return Ok(Some(Victim { ino, extents, frees_inode }));
         }
-        self.state.reclaim.dequeue(ino);
         let cached = &self.state.cache[ino];
         let end = cached.size.max(cached.inode.size);
         let past_eof: Vec<(usize, Extent)> = extents
             .into_iter()
             .filter(|(index, _)| *index != XATTRS && extent_start(first, *index) >= end)
             .collect();
-        Ok((!past_eof.is_empty()).then_some(Victim { ino, extents: past_eof, frees_inode }))
+        if past_eof.is_empty() {
+            self.state.reclaim.dequeue(ino);
+            return Ok(None);
+        }
+        Ok(Some(Victim { ino, extents: past_eof, frees_inode }))
     }
 
     /// Whether `ino` is an orphan that is closed here, and that another mount may have open.

@@ -21,6 +21,9 @@ pub(crate) struct Reclaim {
     deferred: BTreeMap<InodeNo, Time>,
     /// Files with extents past their end.
     truncated: BTreeSet<InodeNo>,
+    /// Files that were checkpointed with extents past their end since the last trim, which adds them
+    /// to the [truncation list](crate::truncations). Only the running checkpoint changes this.
+    unlisted: BTreeSet<InodeNo>,
     /// Extents that truncated files no longer have. They are reserved until they are discarded.
     detached: Vec<Extent>,
     /// The locks of the bitmaps that the running batch will change. A revocation of one waits,
@@ -37,6 +40,18 @@ impl Reclaim {
 
     pub(crate) fn add_truncated(&mut self, ino: InodeNo) {
         self.truncated.insert(ino);
+    }
+
+    pub(crate) const fn unlisted(&self) -> &BTreeSet<InodeNo> {
+        &self.unlisted
+    }
+
+    pub(crate) fn take_unlisted(&mut self) -> BTreeSet<InodeNo> {
+        std::mem::take(&mut self.unlisted)
+    }
+
+    pub(crate) fn set_unlisted(&mut self, files: BTreeSet<InodeNo>) {
+        self.unlisted = files;
     }
 
     /// Records that an unnamed file got a name.

@@ -38,4 +38,5 @@ mod snapshot_names;
 mod snapshots;
 mod stalled_chains;
 mod timeouts;
+mod truncations;
 mod write_intents;

@@ -1,6 +1,9 @@
 //! Finding and freeing the orphans that their mounts have left behind.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use blockstore::{Fence, VirtualDisk, testing::MemoryDisk};
 use fs::{Config, InodeNo, layout::geometry::LOCK_BARRIER, orphans};
@@ -128,5 +131,29 @@ fn open_orphan_does_not_count_as_a_change() {
         deleter.clerk.give_up(Span::one(LOCK_BARRIER)).await.unwrap();
         world.clock.sleep(Duration::from_secs(70)).await;
         assert!(deleter.clerk.held(LOCK_BARRIER, Mode::Shared).is_none());
+    });
+}
+
+/// A replay of the directory's records would overwrite the next owner of its pages.
+#[test]
+fn directory_is_not_freed_while_the_journal_has_its_pages() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let data_push_after = Duration::from_secs(1);
+        let (mount, disk) =
+            volume.mount_faulty_with(Config { data_push_after, ..Config::default() }).await;
+        disk.rejects_trims.store(true, Ordering::SeqCst);
+        let dir = mount.dir(ROOT, "dir").await;
+        mount.file(dir, "file", b"").await;
+        mount.fs.unlink(dir, b"file").await.unwrap();
+        mount.fs.rmdir(ROOT, b"dir").await.unwrap();
+        world.clock.sleep(Duration::from_secs(20)).await;
+        assert!(orphans::list(&*mount.disk).await.unwrap().contains(&dir));
+
+        disk.rejects_trims.store(false, Ordering::SeqCst);
+        world.clock.sleep(Duration::from_secs(20)).await;
+        assert_eq!(orphans::list(&*mount.disk).await.unwrap(), []);
+        mount.fs.close().await.unwrap();
+        volume.check().await;
     });
 }

@@ -146,6 +146,7 @@ impl Volume {
             rejected_flushes: watch::Sender::new(0),
             full: false.into(),
             broken: false.into(),
+            rejects_trims: false.into(),
         })
     }
 
@@ -289,6 +290,8 @@ pub(crate) struct FaultyDisk {
     pub full: AtomicBool,
     /// While set, all writes fail with an error that is not retried.
     pub broken: AtomicBool,
+    /// While set, writes of the first journal's header time out without effect.
+    pub rejects_trims: AtomicBool,
 }
 
 impl FaultyDisk {
@@ -314,6 +317,9 @@ impl VirtualDisk for FaultyDisk {
         self.wait_for_chain(at).await;
         if self.broken.load(Ordering::SeqCst) {
             return Err(DiskError::Invalid("injected"));
+        }
+        if self.rejects_trims.load(Ordering::SeqCst) && at == journal_start(0) {
+            return Err(DiskError::Unreachable);
         }
         if self.rejects_data.load(Ordering::SeqCst) && (32..64).contains(&(at.0 >> 57)) {
             return Err(DiskError::NoSpace);

@@ -9,11 +9,14 @@ use blockstore::{
     map::{MAIN, MapView},
     store::{HashRange, Store as _},
 };
+use bytes::Bytes;
 use fs::{
+    InodeNo,
     check::Report,
     layout::{
         bitmap::Bitmap,
-        geometry::{Extent, ExtentKind, MAX_CLASS, SegmentNo},
+        geometry::{Extent, ExtentKind, INODE_BYTES, MAX_CLASS, SegmentNo},
+        inode::InodeBlock,
     },
 };
 
@@ -46,6 +49,19 @@ impl Stores {
         (0..SEGMENTS).filter_map(SegmentNo::new).find_map(|segment| {
             let index = self.bitmap(segment.orphan_map())?.ones().next()?;
             Some(format!("inode {index} of segment {} is deleted but not freed", segment.get()))
+        })
+    }
+
+    /// Describes a truncated file that still has extents past its end.
+    pub(in crate::targets::cluster) fn truncated(&self) -> Option<String> {
+        (0..SEGMENTS).filter_map(SegmentNo::new).find_map(|segment| {
+            let used = self.bitmap(segment.inode_map())?;
+            let is_unfinished = |ino: &InodeNo| {
+                let image = self.read(ino.address(), INODE_BYTES).unwrap_or_default();
+                matches!(InodeBlock::decode(&image), Ok(Some(it)) if it.has_extents_past_eof())
+            };
+            let ino = used.ones().filter_map(|it| InodeNo::new(segment, it)).find(is_unfinished)?;
+            Some(format!("inode {ino} is truncated, but has extents past its end"))
         })
     }
 
@@ -86,10 +102,15 @@ impl Stores {
 
     /// Returns `None` for a bitmap that was never written.
     fn bitmap(&self, at: Offset) -> Option<Bitmap> {
+        Bitmap::decode(&self.read(at, PAGE)?).ok()
+    }
+
+    /// Returns `None` for bytes that were never written.
+    fn read(&self, at: Offset, length: u64) -> Option<Bytes> {
         let mut members = self.servers.iter().filter(|(id, _)| self.is_member(*id, at));
-        let page =
-            members.find_map(|(_, it)| it.server.read_stored(MAIN, at.0, PAGE as u32).ok())?;
-        Some(page.body).filter(|body| !body.is_empty()).and_then(|body| Bitmap::decode(&body).ok())
+        let stored =
+            members.find_map(|(_, it)| it.server.read_stored(MAIN, at.0, length as u32).ok())?;
+        Some(stored.body).filter(|body| !body.is_empty())
     }
 }
 

@@ -72,7 +72,10 @@ impl Schedule {
 
     fn wait_for_reclaim(&mut self) -> Result<(), Error> {
         let timeout = CLEANUP_TIMEOUT + self.config.log_push_after + self.config.data_push_after;
-        self.eventually(space::NAME, timeout, |it| Stores::of(&it.servers).orphan())
+        self.eventually(space::NAME, timeout, |it| {
+            let stores = Stores::of(&it.servers);
+            stores.orphan().or_else(|| stores.truncated())
+        })
     }
 
     /// Checks that `violation` returns `None` within `timeout`.
