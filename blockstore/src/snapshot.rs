@@ -21,10 +21,10 @@ mod tests;
 pub(crate) mod visibility;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 pub use commands::{Command, MAX_SNAPSHOTS, check_name};
-pub(crate) use family::Family;
+pub(crate) use family::{Family, SPARE_EPOCHS_VERSION};
 pub(crate) use lineage::Lineage;
 pub use published::published_name;
 pub use schedule::{Period, Schedule};
@@ -63,6 +63,8 @@ pub(crate) struct History {
     schedule: Schedule,
     /// The session of the last revert, to recognize a retry.
     reverted_by: Fence,
+    /// Whole ranges of epochs that are reserved for this volume, and follow its current range.
+    spare_epochs: Range<u32>,
 }
 
 /// A read-only image of a volume.

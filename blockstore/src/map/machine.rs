@@ -98,6 +98,8 @@ pub(crate) enum Command {
     MarkFormatted,
     /// Changes the snapshots of a volume. Needs version 5.
     Snapshot(Volume, snapshot::Command),
+    /// Reserves spare epochs for a volume, if it needs them. Needs version 6 on all servers.
+    ReserveEpochs(Volume),
     /// Lets a recovery continue without a read quorum, and records that. Needs version 6.
     AcceptLoss(JournalLoss),
     /// Deletes the record of a session's loss. Needs version 6.
@@ -216,6 +218,9 @@ impl Map {
             Command::Split(bits) => self.split(bits),
             Command::MarkFormatted => Ok(self.mark_formatted()),
             Command::Snapshot(volume, command) => self.change_catalog(volume, &command),
+            Command::ReserveEpochs(volume) => {
+                self.edit_catalog(|catalog| Ok(catalog.reserve_spare_epochs(volume)))
+            }
             Command::AcceptLoss(loss) => {
                 self.losses.entry(loss.session).or_insert(loss);
                 Ok(self.version)
@@ -235,8 +240,16 @@ impl Map {
         if command.session().is_some_and(|session| self.fences.contains(session)) {
             return Err(MapError::Refused("the session has lost its lease; try again".to_owned()));
         }
+        self.edit_catalog(|catalog| catalog.apply(volume, command))
+    }
+
+    /// `edit` returns whether it has changed the catalog.
+    fn edit_catalog(
+        &mut self,
+        edit: impl FnOnce(&mut snapshot::Catalog) -> Result<bool, String>,
+    ) -> Result<u64, MapError> {
         let catalog = Arc::make_mut(&mut self.catalog);
-        if catalog.apply(volume, command).map_err(MapError::Refused)? {
+        if edit(catalog).map_err(MapError::Refused)? {
             self.version += 1;
             catalog.changed = self.version;
         }

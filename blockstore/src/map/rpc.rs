@@ -37,7 +37,7 @@ use crate::{
             Verdict,
         },
     },
-    snapshot::{self, Catalog, shared_bounds},
+    snapshot::{self, Catalog, SPARE_EPOCHS_VERSION, shared_bounds},
 };
 
 pub use access::{RecoveringNode, rules};
@@ -106,8 +106,39 @@ impl MapRpc {
         Ok(ReplyBody::Servers(pb::Servers { servers }))
     }
 
-    /// `version_4`: the caller is too old to send a claim.
-    async fn execute(&self, ask: pb::Ask, version_4: bool) -> Result<Option<ReplyBody>, Failed> {
+    async fn checked(
+        &self,
+        ask: pb::CheckedAsk,
+        version: Option<wire::Version>,
+        deadline: Time,
+    ) -> Result<ReplyBody, Failed> {
+        let (claim, call) = checked::from_ask(ask)?;
+        if let Call::Heartbeat(heartbeat) = &call
+            && version.is_some_and(|version| version < SPARE_EPOCHS_VERSION)
+        {
+            let sender = (heartbeat.server, heartbeat.incarnation);
+            // The heartbeat itself reports every other failure, in the form that the server expects.
+            if let Ok(Verdict::Declined) =
+                self.service.notify(sender, Notice::RunsEarlierRelease, deadline).await
+            {
+                return Err(Failed(MapError::Refused(format!(
+                    "the cluster's snapshots use a format that block server {} does not support; \
+                     upgrade it",
+                    heartbeat.server
+                ))));
+            }
+        }
+        Ok(ReplyBody::Checked(checked::answer(self.service.checked(claim, call, deadline).await?)))
+    }
+
+    /// `version` is the newest that the caller supports.
+    async fn execute(
+        &self,
+        ask: pb::Ask,
+        version: Option<wire::Version>,
+    ) -> Result<Option<ReplyBody>, Failed> {
+        // Such a caller sends no claim.
+        let version_4 = version == Some(wire::Version(4));
         let wait = Duration::from_nanos(ask.wait).min(MAX_WAIT);
         let deadline = self.world.clock.now() + wait;
         let map = &self.service;
@@ -146,10 +177,7 @@ impl MapRpc {
                 map.change(codec::from_change(x)?, deadline).await.map(|()| None)?
             }
             RequestBody::Servers(_) => Some(self.servers(deadline).await?),
-            RequestBody::Checked(x) => {
-                let (claim, call) = checked::from_ask(x)?;
-                Some(ReplyBody::Checked(checked::answer(map.checked(claim, call, deadline).await?)))
-            }
+            RequestBody::Checked(x) => Some(self.checked(x, version, deadline).await?),
             RequestBody::Status(_) => {
                 Some(ReplyBody::Status(codec::identity::status(map.status(deadline).await?)))
             }
@@ -198,9 +226,8 @@ impl Rpc for MapRpc {
             let state = (&*self.service, &self.recovering_node);
             access::check(&self.world, &principal, request.get_ref(), state).await?;
         }
-        let version_4 = wire::peer(&request).is_some_and(|peer| peer.versions.newest.0 == 4);
         let version = wire::peer(&request).map(|peer| peer.versions.newest);
-        let mut body = match self.execute(request.into_inner(), version_4).await {
+        let mut body = match self.execute(request.into_inner(), version).await {
             Ok(body) => body,
             Err(Failed(error)) => Some(ReplyBody::Failure(codec::failure(&error))),
         };

@@ -496,6 +496,7 @@ impl MapService for MapServer {
             Notice::SlowPeer(peer) => self.note_slow_peer(sender, peer),
             Notice::Fenced(session) => self.confirm_one_fence(sender, session),
             Notice::AbandonedJournal(session) => Ok(self.judge_abandoned_journal(session)),
+            Notice::RunsEarlierRelease => self.note_earlier_release(sender),
         }
     }
 

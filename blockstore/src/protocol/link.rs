@@ -200,6 +200,9 @@ pub enum Notice {
     /// [`Verdict::Accepted`] means that no recovery needs the replica. The watermark alone does not
     /// prove that, because a disaster recovery raises it before it replays the journals.
     AbandonedJournal(Fence),
+    /// The server does not support the newest catalogs. The map's RPC service sends this for it,
+    /// before each of its heartbeats.
+    RunsEarlierRelease,
 }
 
 /// The map's answer to a [`Notice`].

@@ -52,6 +52,8 @@ impl Catalog {
             reverted_by: x.reverted_by.0,
             reserved_epochs: self.reserved_epochs.get(volume).copied().unwrap_or(0),
             named: self.named.get(volume).map(named),
+            first_spare_epoch: x.spare_epochs.start,
+            spare_epochs: x.spare_epochs.len() as u32,
         };
         let volumes = self.volumes.iter().map(history).collect();
         let Self { revision, changed, removals, .. } = *self;
@@ -77,7 +79,8 @@ impl Catalog {
         }
         let is_reserved = |(volume, history): (&Volume, &History)| {
             let end = catalog.reserved_epochs.get(&volume.base());
-            history.live.last() < end.copied().unwrap_or(1)
+            let end = end.copied().unwrap_or(1);
+            history.live.last() < end && history.spare_epochs.end <= end
         };
         catalog.volumes.iter().all(is_reserved).then_some(catalog)
     }
@@ -142,7 +145,10 @@ fn from_history(x: pb::VolumeSnapshots) -> Option<History> {
     };
     let snapshots = x.snapshots.into_iter().map(snapshot).collect::<Option<_>>()?;
     let schedule = from_schedule(x.schedule.unwrap_or_default());
-    Some(History { live, snapshots, schedule, reverted_by: Fence(x.reverted_by) })
+    let spare_epochs = x.first_spare_epoch..x.first_spare_epoch.checked_add(x.spare_epochs)?;
+    let reverted_by = Fence(x.reverted_by);
+    let history = History { live, snapshots, schedule, reverted_by, spare_epochs };
+    history.has_valid_spare_epochs().then_some(history)
 }
 
 impl Command {

@@ -1,8 +1,7 @@
 //! The changes of the catalog. Each can be repeated, because a client retries after a lost reply.
 
 use super::{
-    Catalog, History, Period, Schedule, Snapshot, VolumeCommand, family::next_epoch,
-    published::is_published_name,
+    Catalog, History, Period, Schedule, Snapshot, VolumeCommand, published::is_published_name,
 };
 use crate::{
     disk::Fence,
@@ -127,7 +126,6 @@ impl Catalog {
         let before = self.volumes.get(&volume).cloned().unwrap_or_default();
         let mut history = before.clone();
         let mut end = self.reserved_epochs.get(&volume.base()).copied().unwrap_or(0);
-        let mut next = || next_epoch(&mut end, Some(before.live.last()));
         match *command {
             Command::Begin { session, ref name, period, created } => {
                 let is_retry = |it: &Snapshot| it.session == session && it.name == *name;
@@ -147,7 +145,8 @@ impl Catalog {
                     session,
                     lineage: before.live.clone(),
                 };
-                history.add(snapshot, next()?)?;
+                let next_epoch = history.take_epoch(&mut end)?;
+                history.add(snapshot, next_epoch)?;
             }
             Command::Complete { session, id } => history.complete(session, id)?,
             Command::Abort { session } => history.abort(session),
@@ -156,7 +155,10 @@ impl Catalog {
             Command::Revert { revision, .. } if revision != self.revision => {
                 return Err("the snapshots have changed meanwhile; try again".to_owned());
             }
-            Command::Revert { session, id, .. } => history.revert(session, id, next()?)?,
+            Command::Revert { session, id, .. } => {
+                let next_epoch = history.take_epoch(&mut end)?;
+                history.revert(session, id, next_epoch)?;
+            }
             Command::Schedule(schedule) => history.set_schedule(schedule)?,
             Command::Volume(_) => {}
         }

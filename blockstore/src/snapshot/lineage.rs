@@ -36,6 +36,16 @@ impl Lineage {
         self.ranges.last().map_or(0, |(_, last)| *last)
     }
 
+    /// The number of ranges.
+    pub(super) const fn ranges(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// The number of epochs in the newest range.
+    pub(super) fn last_range_len(&self) -> u32 {
+        self.ranges.last().map_or(0, |(first, last)| (last - first).saturating_add(1))
+    }
+
     /// The epoch before the newest.
     pub(super) fn parent(&self) -> Option<u32> {
         match self.ranges[..] {

@@ -5,7 +5,7 @@
 
 use wire::{auth::check_volume_name, rights::MAIN_VOLUME};
 
-use super::{Catalog, History, Lineage, family::next_epoch};
+use super::{Catalog, History, Lineage, family::take_range};
 use crate::{
     disk::Fence,
     ids::{Target, Volume},
@@ -167,7 +167,7 @@ impl Catalog {
     fn add_branch(&mut self, named: NamedVolume, parent: &Lineage) -> Result<bool, String> {
         let base = named.handle.base();
         let mut end = self.reserved_epochs.get(&base).copied().unwrap_or(0);
-        let live = parent.followed_by(next_epoch(&mut end, None)?);
+        let live = parent.followed_by(take_range(&mut end)?);
         self.reserved_epochs.insert(base, end);
         self.volumes.entry(base).or_default();
         self.volumes.insert(named.handle, History { live, ..History::default() });

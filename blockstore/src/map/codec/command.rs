@@ -62,6 +62,7 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
         Command::Fence(session) => What::Fence(session.0),
         Command::PruneFences(x) => What::Forget(watermark(x)),
         Command::EndSessions(x) => What::EndSessions(watermark(x)),
+        Command::ReserveEpochs(volume) => What::ReserveEpochs(volume.0),
         Command::Grant { session, request, available } => What::Grant(pb::Grant {
             session: session.0,
             holds: request.holds,
@@ -123,6 +124,7 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
         What::Fence(session) => Command::Fence(Fence(session)),
         What::Forget(x) => Command::PruneFences(from_watermark(x)),
         What::EndSessions(x) => Command::EndSessions(from_watermark(x)),
+        What::ReserveEpochs(volume) => Command::ReserveEpochs(crate::ids::Volume(volume)),
         What::Grant(x) => Command::Grant {
             session: Fence(x.session),
             request: SpaceRequest { spent: 0, holds: x.holds, least: x.least, most: x.most },

@@ -18,6 +18,7 @@ pub(super) const fn ask(
         Notice::SlowPeer(peer) => What::SlowPeer(peer.0),
         Notice::Fenced(session) => What::Fenced(session.0),
         Notice::AbandonedJournal(session) => What::AbandonedJournal(session.0),
+        Notice::RunsEarlierRelease => What::RunsEarlierRelease(true),
     };
     pb::NoticeAsk { server: server.0, incarnation: incarnation.0, what: Some(what) }
 }
@@ -29,6 +30,7 @@ pub(super) fn from_ask(x: pb::NoticeAsk) -> Result<((ServerId, Incarnation), Not
         What::SlowPeer(peer) => Notice::SlowPeer(ServerId(peer)),
         What::Fenced(session) => Notice::Fenced(Fence(session)),
         What::AbandonedJournal(session) => Notice::AbandonedJournal(Fence(session)),
+        What::RunsEarlierRelease(_) => Notice::RunsEarlierRelease,
     };
     Ok(((ServerId(x.server), Incarnation(x.incarnation)), notice))
 }

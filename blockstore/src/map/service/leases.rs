@@ -75,6 +75,8 @@ pub(super) struct Lease {
     pub(super) contacted: bool,
     /// A heartbeat has said that the incarnation supports snapshots.
     pub(super) knows_epochs: bool,
+    /// The incarnation does not support spare epochs.
+    pub(super) runs_earlier_release: bool,
     /// The incarnation is being expired, and must not get another lease.
     pub(super) revoked: bool,
     pub(super) stop: Option<Stop>,

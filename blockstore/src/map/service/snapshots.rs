@@ -7,13 +7,13 @@ use world::Time;
 
 use super::MapServer;
 use crate::{
-    ids::{ServerId, Volume},
+    ids::{Incarnation, ServerId, Volume},
     map::{
         api::{MapError, MapService as _},
         machine::{self, Map},
     },
-    protocol::link::{Answer, KnownVersions},
-    snapshot::{Catalog, Command},
+    protocol::link::{Answer, KnownVersions, Verdict},
+    snapshot::{Catalog, Command, SPARE_EPOCHS_VERSION},
 };
 
 impl MapServer {
@@ -38,6 +38,9 @@ impl MapServer {
         self.local_catalog().check_limits(&command).map_err(MapError::Refused)?;
         if let Command::Begin { created, .. } = &mut command {
             *created = self.world.clock.wall().seconds;
+            if self.local_catalog().needs_spare_epochs(volume) && self.all_know_spare_epochs() {
+                self.propose(&machine::Command::ReserveEpochs(volume), deadline).await?;
+            }
         }
         let is_first = command.begins_epoch() && !self.with_map(|map| map.catalog.is_in_use());
         if is_first {
@@ -70,6 +73,31 @@ impl MapServer {
             }
         }
         Ok(())
+    }
+
+    fn all_know_spare_epochs(&self) -> bool {
+        let (active, version) = (self.active_servers(), self.log.version());
+        let leader = self.leader.lock();
+        let knows = |(server, incarnation): (ServerId, Incarnation)| {
+            let lease = leader.servers.get(&server).filter(|it| it.incarnation == incarnation);
+            lease.is_some_and(|it| it.knows_epochs && !it.runs_earlier_release)
+        };
+        version >= SPARE_EPOCHS_VERSION && active.into_iter().all(knows)
+    }
+
+    /// Keeps the catalog free of spare epochs while this incarnation runs. Declines if it has some:
+    /// the server would take their blocks for garbage.
+    pub(super) fn note_earlier_release(
+        &self,
+        (server, incarnation): (ServerId, Incarnation),
+    ) -> Result<Verdict, MapError> {
+        if self.local_catalog().has_spare_epochs() {
+            return Ok(Verdict::Declined);
+        }
+        self.check(server, incarnation)?;
+        let until = self.world.clock.now() + self.lease();
+        self.leader.lock().lease_mut(server, incarnation, until).runs_earlier_release = true;
+        Ok(Verdict::Accepted)
     }
 
     /// Refuses a block server of version 4 once any volume has had a snapshot.

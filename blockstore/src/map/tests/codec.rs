@@ -51,6 +51,7 @@ fn commands() -> impl Strategy<Value = Command> {
             .prop_map(|(below, but)| Command::PruneFences(FenceWatermark { below, but })),
         (0..9_u64, prop::collection::btree_set((0..9_u64).prop_map(Fence), 0..4))
             .prop_map(|(below, but)| Command::EndSessions(FenceWatermark { below, but })),
+        (0..9_u64).prop_map(|volume| Command::ReserveEpochs(crate::ids::Volume(volume))),
         (0..9_u8).prop_map(|bits| Command::Split(GroupBits(bits))),
         (0..9_u64, 0..99_u64, 0..999_u64, 0..9999_u64).prop_map(
             |(session, least, more, available)| {
@@ -93,6 +94,19 @@ proptest! {
         let _ = decode_map(&bytes);
         let _ = decode_outcome(&bytes);
     }
+}
+
+#[test]
+fn incarnations_continue_beyond_32_bits() {
+    let mut map = super::running();
+    let last = Incarnation(20 * 3600 * 24 * 3653);
+    map.servers.get_mut(&ServerId(1)).unwrap().incarnation = last;
+    let mut map = decode_map(&encode_map(&map)).unwrap();
+    apply(&mut map, &encode_command(&Command::Register(registration(1, 2, false)), None));
+    let incarnation = Incarnation(last.0 + 1);
+    assert_eq!(map.servers[&ServerId(1)].incarnation, incarnation);
+    apply(&mut map, &encode_command(&Command::Expire(vec![(ServerId(1), incarnation)]), None));
+    assert!(!map.servers[&ServerId(1)].up);
 }
 
 #[test]

@@ -10,12 +10,13 @@ use super::{
 };
 use crate::{
     disk::Fence,
+    ids::{Incarnation, ServerId},
     map::{MAIN, MapError, MapServer, MapService, ReplicaReport},
     protocol::{
         identity::Claim,
-        link::{Call, KnownVersions},
+        link::{Call, KnownVersions, Notice, Verdict},
     },
-    snapshot::{Command, published_name},
+    snapshot::{Command, VolumeCommand, published_name},
 };
 
 async fn report_upgrade(map: &MapServer, server: u64) {
@@ -42,6 +43,49 @@ async fn snapshots_and_version_4_servers_exclude_each_other() {
     let _ = map.register(registration(1, 2, true), Time::NEVER).await;
     let lease = map.heartbeat(heartbeat(1, 2, KnownVersions::default(), 0), Time::NEVER).await;
     assert!(matches!(&lease, Err(MapError::Refused(it)) if it.contains("upgrade")), "{lease:?}");
+}
+
+#[tokio::test]
+async fn spare_epochs_and_earlier_block_servers_exclude_each_other() {
+    let (clock, map) = solo();
+    clock.advance(Duration::from_millis(1));
+    register_three(&map).await;
+    for server in 1..=3 {
+        report_upgrade(&map, server).await;
+    }
+    let change = async |command| map.snapshot(MAIN, command, Time::NEVER).await.unwrap();
+    let begin =
+        |id| Command::Begin { session: Fence(id), name: id.to_string(), period: None, created: 0 };
+    let snapshot = change(begin(1)).await.revision();
+    change(Command::Complete { session: Fence(1), id: snapshot }).await;
+    // Each clone takes a range of epochs, and so leaves a gap in the lineage of its source.
+    let add_gap = async |request: u64| {
+        let name = format!("clone{request}");
+        change(Command::Volume(VolumeCommand::Clone { request, name, snapshot })).await;
+        for session in 0..1024 {
+            change(begin(request * 1024 + session)).await;
+        }
+        map.local_catalog().has_spare_epochs()
+    };
+    let report_earlier_release = async |start| {
+        let sender = (ServerId(1), Incarnation(start));
+        map.notify(sender, Notice::RunsEarlierRelease, Time::NEVER).await.unwrap()
+    };
+    assert_eq!(report_earlier_release(1).await, Verdict::Accepted);
+    for request in 1..20 {
+        assert!(!add_gap(request).await);
+    }
+
+    map.register(registration(1, 2, false), Time::NEVER).await.unwrap();
+    let claim = Claim {
+        directory: registration(1, 2, false).directory,
+        knows_epochs: true,
+        ..Claim::default()
+    };
+    let call = Call::Heartbeat(heartbeat(1, 2, KnownVersions::default(), 0));
+    map.checked(claim, call, Time::NEVER).await.unwrap();
+    assert!(add_gap(20).await);
+    assert_eq!(report_earlier_release(2).await, Verdict::Declined);
 }
 
 #[tokio::test]

@@ -4,7 +4,8 @@ use prost::Message as _;
 
 use super::*;
 
-/// The ranges of a volume that has published every 10 s for ten years, in turns with a clone.
+/// The ranges of a volume that has published every 10 s for ten years, in turns with a clone, under
+/// a release without spare epochs.
 const TEN_YEARS_OF_RANGES: u32 = 30_800;
 
 fn with_long_lineage() -> Catalog {
@@ -57,6 +58,33 @@ fn last_epochs_are_used_and_then_refused() {
         assert!(catalog.apply(volume, &command).unwrap_err().contains("used up"));
     }
     assert_eq!(Catalog::from_text(&catalog.to_text()), Some(before));
+}
+
+#[test]
+fn relatives_that_publish_in_turns_for_ten_years_have_short_lineages() {
+    let mut catalog = Catalog::default();
+    let id = take(&mut catalog, "first");
+    let clone = clone_of(&mut catalog, id, "clone");
+    // Each takes two snapshots a second. Only the last one of each range is a command.
+    let ranges: u32 = 2 * 3600 * 24 * 3653 / 1024;
+    for (session, volume) in (0..2 * u64::from(ranges)).zip([VOLUME, clone].into_iter().cycle()) {
+        let live = &mut catalog.volumes.get_mut(&volume).unwrap().live;
+        let mut bounds = live.bounds();
+        *bounds.last_mut().unwrap() |= 1023;
+        *live = Lineage::from_bounds(&bounds).unwrap();
+        let before = catalog.reserve_spare_epochs(volume).then(|| catalog.clone());
+        assert_eq!(catalog.apply(volume, &begin(session, "next", None, 0)), Ok(true));
+        if let Some(before) = before {
+            // A server with the earlier catalog must not take the blocks of spare epochs for garbage.
+            let last = catalog.volumes[&volume].spare_epochs.end - 1;
+            assert_eq!(before.family(volume).unwrap().unreferenced(&[last]), []);
+            assert_eq!(Catalog::from_text(&catalog.to_text()).as_ref(), Some(&catalog));
+        }
+        assert!(catalog.volumes[&volume].live.ranges() < 250);
+    }
+    let [one, other] = [VOLUME, clone].map(|volume| &catalog.volumes[&volume].live);
+    assert!(other.bounds()[2..].iter().all(|epoch| !one.contains(*epoch)));
+    assert!(catalog.reserved_epochs[&VOLUME] < 2 * ranges * 1024 + (1 << 24));
 }
 
 #[test]
