@@ -155,6 +155,8 @@ define! {
         "1 for the current verdict, and 0 for the other two.";
     COORDINATOR_UP: Gauge "plumeria_coordinator_up" {node}
         "1 if the coordinator answers, otherwise 0.";
+    COORDINATOR_DISK_MISSING: Gauge "plumeria_coordinator_disk_missing" {node}
+        "1 if the coordinator waits for its disk, otherwise 0.";
     WORKER_UP: Gauge "plumeria_worker_up" {node}
         "1 if the worker is registered, otherwise 0.";
     BLOCK_SERVER_UP: Gauge "plumeria_block_server_up" {node}

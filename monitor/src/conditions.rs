@@ -1,5 +1,7 @@
 //! What needs an operator's attention, in addition to the state of the servers and the volume.
 
+use std::collections::BTreeMap;
+
 use metrics::{Snapshot, catalog};
 
 use crate::{cluster::ClusterState, report::Role};
@@ -12,6 +14,8 @@ pub struct Conditions {
     pub cluster_argument: Option<String>,
     /// The block servers that wait for their disks.
     pub missing_disks: Vec<MissingDisk>,
+    /// The coordinators that wait for their disks, each with the reason and the remedy that it reports.
+    pub waiting_coordinators: BTreeMap<u64, String>,
     /// The recoveries that wait for a consent, and the accepted losses that are not acknowledged.
     pub journal_losses: Vec<JournalLoss>,
 }
@@ -74,6 +78,11 @@ impl Conditions {
     }
 
     pub(crate) fn collect_metrics(&self, cluster: &ClusterState, into: &mut Snapshot) {
+        for server in cluster.servers_of(Role::Coordinator) {
+            let is_missing = self.waiting_coordinators.contains_key(&server.node);
+            let node = server.node.to_string();
+            into.set_labeled(&catalog::COORDINATOR_DISK_MISSING, &node, is_missing.into());
+        }
         if cluster.is_leaderless {
             return;
         }

@@ -82,8 +82,7 @@ impl Health {
         problems.extend(losses::problems(cluster, conditions));
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         for server in &cluster.servers {
-            let disk = conditions.missing_disk(server.node).filter(|_| server.role == Role::Block);
-            let problem = disk.map(|disk| disk_problem(disk, conditions.cluster()));
+            let problem = missing_disk_problem(server, conditions);
             problems.extend(problem.or_else(|| server_problem(cluster, server)));
         }
         problems.extend(cluster.volume.and_then(redundancy_problem));
@@ -167,6 +166,19 @@ fn outage(cluster: &ClusterState) -> Option<Problem> {
         ),
     };
     Some(Problem { code, severity: Verdict::Unavailable, summary, remedy: remedy.to_owned() })
+}
+
+fn missing_disk_problem(server: &Server, conditions: &Conditions) -> Option<Problem> {
+    match server.role {
+        Role::Block => {
+            Some(disk_problem(conditions.missing_disk(server.node)?, conditions.cluster()))
+        }
+        Role::Coordinator => {
+            let remedy = conditions.waiting_coordinators.get(&server.node)?;
+            Some(degraded("disk_missing", format!("{server} waits for its disk"), remedy))
+        }
+        Role::Worker | Role::Mount => None,
+    }
 }
 
 fn disk_problem(disk: &MissingDisk, cluster: &str) -> Problem {

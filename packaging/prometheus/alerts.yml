@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: "Block server {{ $labels.node }} waits for its disk"
           description: "Mount the disk. If it is lost, `plumeria health` says how to replace it."
+      - alert: PlumeriaCoordinatorDiskMissing
+        expr: plumeria_coordinator_disk_missing == 1
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Coordinator {{ $labels.node }} waits for its disk"
+          description: "Mount the disk. If it is lost, `plumeria health` says how to replace it."
       - alert: PlumeriaWorkerDown
         expr: plumeria_worker_up == 0
         for: 5m

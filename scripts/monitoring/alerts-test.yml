@@ -51,6 +51,18 @@ tests:
               description: "Mount the disk. If it is lost, `plumeria health` says how to replace it."
   - interval: 1m
     input_series:
+      - {series: 'plumeria_coordinator_disk_missing{node="2"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaCoordinatorDiskMissing}
+      - eval_time: 60m
+        alertname: PlumeriaCoordinatorDiskMissing
+        exp_alerts:
+          - exp_labels: {"node": "2", "severity": "warning"}
+            exp_annotations:
+              summary: "Coordinator 2 waits for its disk"
+              description: "Mount the disk. If it is lost, `plumeria health` says how to replace it."
+  - interval: 1m
+    input_series:
       - {series: 'plumeria_block_server_up{node="2"}', values: 1x10 0x120}
     alert_rule_test:
       - {eval_time: 10m, alertname: PlumeriaBlockServerDown}

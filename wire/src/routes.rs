@@ -48,6 +48,8 @@ pub(crate) struct Routes {
     me: Identity,
     services: Arc<BTreeMap<&'static str, Route>>,
     rules: Arc<Rules>,
+    /// Why the other services are unavailable for now. `None` if the process has no others.
+    unavailable: Option<Arc<str>>,
 }
 
 /// Collects the services of [`Routes`].
@@ -72,8 +74,8 @@ impl RoutesBuilder {
         assert!(before.is_none(), "service {} was added twice", S::NAME);
     }
 
-    pub(crate) fn build(self, me: Identity, rules: Rules) -> Routes {
-        Routes { me, services: Arc::new(self.0), rules: Arc::new(rules) }
+    pub(crate) fn build(self, me: Identity, rules: Rules, unavailable: Option<Arc<str>>) -> Routes {
+        Routes { me, services: Arc::new(self.0), rules: Arc::new(rules), unavailable }
     }
 }
 
@@ -131,9 +133,10 @@ impl Service<Request<Body>> for Routes {
             return error_response(&status);
         }
         let (name, _) = service_and_method(&request);
-        match self.services.get(name) {
-            Some(service) => Box::pin(service.clone().oneshot(request)),
-            None => {
+        match (self.services.get(name), &self.unavailable) {
+            (Some(service), _) => Box::pin(service.clone().oneshot(request)),
+            (None, Some(reason)) => error_response(&Status::unavailable(&**reason)),
+            (None, None) => {
                 let text = format!("{} does not serve {name}", self.me);
                 error_response(&Status::unimplemented(text))
             }

@@ -1,6 +1,6 @@
 //! The gRPC server, the handle that stops a server, and the check on listen addresses.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use http::{Request, Response};
@@ -55,13 +55,20 @@ pub struct Server {
     me: Identity,
     routes: RoutesBuilder,
     rules: Rules,
+    unavailable: Option<Arc<str>>,
 }
 
 impl Server {
     /// Creates a server with no services.
     #[must_use]
     pub fn new(world: &World, me: Identity) -> Self {
-        Self { world: world.clone(), me, routes: RoutesBuilder::new(), rules: Rules::new() }
+        Self {
+            world: world.clone(),
+            me,
+            routes: RoutesBuilder::new(),
+            rules: Rules::new(),
+            unavailable: None,
+        }
     }
 
     /// Adds a generated server (`wire::limits!(LocksServer::new(...))`).
@@ -89,6 +96,13 @@ impl Server {
         Self { rules: self.rules.merge(rules), ..self }
     }
 
+    /// Answers calls of all other services as a server that is temporarily unavailable, so that their
+    /// callers try another one.
+    #[must_use]
+    pub fn others_unavailable(self, reason: &str) -> Self {
+        Self { unavailable: Some(reason.into()), ..self }
+    }
+
     /// Listens on `address` and serves.
     ///
     /// # Errors
@@ -101,7 +115,7 @@ impl Server {
     /// Serves on an already bound listener.
     pub fn serve_on(self, listener: Box<dyn Listener>) -> ServerHandle {
         let (handle, stopping, done) = ServerHandle::new(&self.world, listener.address());
-        let routes = self.routes.build(self.me, self.rules);
+        let routes = self.routes.build(self.me, self.rules, self.unavailable);
         let world = self.world.clone();
         self.world.spawn("grpc server", async move {
             accept_all(world, routes, listener, stopping).await;

@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Outcome {
-    let (config, node) = disk::load_coordinator(world, &role.config).await?;
+    let (config, node) = disk::load_coordinator(world, &role.config, exposed).await?;
     let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
     let coordinator = Coordinator::start_serving(world, &config, exposed).await?;
     node.iter().for_each(NodeServer::record_formatted);

@@ -6,13 +6,17 @@
 use std::{path::Path, time::Duration};
 
 use blockstore::{ids::ServerId, protocol::empty_disk::EmptyDiskPolicy, server::DiskCheck};
+use metrics::catalog::COORDINATOR_DISK_MISSING;
 use nodes::NodeDir;
 use wire::{NodeId, Role, auth::Grant};
 use world::World;
 
 use super::{
-    access::Remote, endpoint::Endpoint, generation::UNFINISHED_RECOVERY,
-    members_file::known_coordinators,
+    access::Remote,
+    endpoint::Endpoint,
+    generation::UNFINISHED_RECOVERY,
+    members_file::{self, known_coordinators},
+    reporting,
 };
 use crate::{
     config::{self, Client},
@@ -48,7 +52,8 @@ impl NodeServer {
     }
 
     /// Whether the coordinator has had state. The nodes of earlier releases have no record, but a
-    /// joining coordinator runs before it is admitted, and the first one before any disk is used.
+    /// joining coordinator runs before it is admitted. The first one runs before any disk is used, and
+    /// before a command of the node can store the list of coordinators.
     fn coordinator_has_run(&self, world: &World, config: &config::Coordinator) -> Outcome<bool> {
         if self.dir.is_formatted(&self.grant) {
             return Ok(true);
@@ -56,6 +61,10 @@ impl NodeServer {
         let Some(settings) = self.dir.settings()? else { return Ok(false) };
         if config.joining {
             return Ok(!settings.pending.contains(&self.grant));
+        }
+        let client = Client::find(self.dir.path());
+        if client.is_ok_and(|client| members_file::load(world, &client).is_some()) {
+            return Ok(true);
         }
         Ok(settings.disks.iter().enumerate().any(|(index, disk)| {
             let id = nodes::block_id(settings.node, index);
@@ -130,6 +139,7 @@ pub(crate) fn is_coordinator_formatted(dir: &Path) -> bool {
 pub(crate) async fn load_coordinator(
     world: &World,
     file: &Path,
+    exposed: bool,
 ) -> Outcome<(config::Coordinator, Option<NodeServer>)> {
     let config: config::Coordinator = config::load(file)?;
     let node = NodeServer::of(world, file, Grant::Coordinator(NodeId(config.node)));
@@ -139,19 +149,49 @@ pub(crate) async fn load_coordinator(
     if !server.coordinator_has_run(world, &config)? {
         return Ok((config, node));
     }
-    let message = format!(
-        "coordinator {} waits for its disk: {} holds no state; mount the disk, and the coordinator \
-         starts by itself; if the disk is lost for good, run `plumeria disk replace {} {}`",
-        config.node,
+    let remedy = format!(
+        "{} holds no state; mount the disk, and the coordinator starts by itself; if the disk is \
+         lost for good, run `plumeria disk replace {} {}` on its machine",
         config.dir.display(),
         quoted(server.dir.path()),
         quoted(&config.dir)
     );
+    let message = format!("coordinator {} waits for its disk: {remedy}", config.node);
     tracing::warn!("{message}");
+    let reporting = report_waiting(world, &config, exposed, remedy).await;
+    let reporting = reporting.inspect_err(|failure| {
+        tracing::warn!(error = %failure.error, "`health` cannot learn why the coordinator waits");
+    });
     launch::report_started_but_waiting(&message);
     while !is_coordinator_formatted(&config.dir) {
         world.clock.sleep(POLL_INTERVAL).await;
     }
+    if let Ok(reporting) = reporting {
+        reporting.stop(world.clock.now()).await;
+    }
     // A replacement changes the file.
     Ok((config::load(file)?, node))
+}
+
+/// Serves only a report with `remedy` at the address of a coordinator that waits for its disk.
+async fn report_waiting(
+    world: &World,
+    config: &config::Coordinator,
+    exposed: bool,
+    remedy: String,
+) -> Outcome<wire::ServerHandle> {
+    let endpoint = Endpoint::of_coordinator(config).await?;
+    crate::tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
+    endpoint.check_exposure(world, "coordinator", exposed)?;
+    let me = super::identity(&config.client, NodeId(config.node), Role::Coordinator);
+    let server = wire::Server::new(world, me)
+        .others_unavailable(&format!("coordinator {} waits for its disk", config.node));
+    let (context, node) = (world.clone(), config.node.to_string());
+    let reporter = reporting::reporter(move || {
+        reporting::report(&context, Some(remedy.clone()), |metrics| {
+            metrics.set_labeled(&COORDINATOR_DISK_MISSING, &node, 1);
+        })
+    });
+    let serving = monitor::rpc::add_to(server, reporter).serve(&endpoint.listen).await;
+    serving.or_fail(Kind::Failed, || "cannot serve the coordinator's report".to_owned())
 }

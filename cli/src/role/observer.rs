@@ -16,6 +16,7 @@ use blockstore::{
     protocol::identity::MapStatus,
 };
 use futures_util::future::join_all;
+use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Source, rpc};
 use nodes::{Catalog, NodeRecord};
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ use crate::{
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of a request to one server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for a coordinator that has already failed to answer the survey.
+const WAITING_COORDINATOR_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What only a majority of the coordinators can tell.
 pub(crate) struct Contents {
@@ -110,6 +113,8 @@ impl Observer {
         }
         let coordinators = admin::coordinators(&self.client, &survey);
         let mut state = model::cluster(&self.client, &coordinators, contents.as_ref().ok());
+        let mut conditions = contents.as_ref().map(model::conditions).unwrap_or_default();
+        conditions.waiting_coordinators = self.waiting_coordinators(&state).await;
         if contents.is_err() {
             let others = self.probe_peers(&state.servers).await;
             state.servers.extend(others);
@@ -117,7 +122,6 @@ impl Observer {
         self.connections.lock().retain(|(role, address), _| {
             state.servers_of(*role).any(|server| server.address == *address)
         });
-        let conditions = contents.as_ref().map(model::conditions).unwrap_or_default();
         Observation { state, conditions, survey, coordinators, contents }
     }
 
@@ -160,6 +164,22 @@ impl Observer {
         let (mut nodes, revoked) = tokio::try_join!(catalog.nodes(), catalog.revoked()).ok()?;
         nodes.retain(|record| !record.removed && !revoked.contains(&record.node));
         Some(nodes)
+    }
+
+    /// Asks the coordinators that are down whether they wait for their disks.
+    async fn waiting_coordinators(&self, cluster: &ClusterState) -> BTreeMap<u64, String> {
+        let deadline = self.world.clock.now() + WAITING_COORDINATOR_TIMEOUT;
+        let ask = |server: &Server| {
+            let (node, address) = (server.node, server.address.clone());
+            async move {
+                let report = self.fetch_report(Role::Coordinator, &address);
+                let report = self.world.until(deadline, report).await.ok()?.ok()??;
+                report.metrics.number(&COORDINATOR_DISK_MISSING, &node.to_string())?;
+                Some((node, report.not_ready?))
+            }
+        };
+        let down = cluster.servers_of(Role::Coordinator).filter(|server| !server.up);
+        join_all(down.map(ask).collect::<Vec<_>>()).await.into_iter().flatten().collect()
     }
 
     /// Calls each block server and worker that a running coordinator or the client's file knows.

@@ -24,8 +24,8 @@ fn await_healthy(cluster: &Machines) {
 /// Returns the arguments of the command in the remedy for the missing disk.
 fn await_remedy(cluster: &Machines, summary: &str) -> Vec<String> {
     await_health(cluster, |problems| {
-        let problem = problems.iter().find(|problem| problem["code"] == "disk_missing")?;
-        assert!(problem["summary"].as_str()?.contains(summary), "{problem}");
+        let mut missing = problems.iter().filter(|problem| problem["code"] == "disk_missing");
+        let problem = missing.find(|it| it["summary"].as_str().unwrap().contains(summary))?;
         let command = problem["remedy"].as_str()?.split('`').nth(1)?;
         Some(command.split(' ').skip(1).map(str::to_owned).collect())
     })
@@ -69,15 +69,19 @@ fn servers_wait_for_their_disks_until_they_appear_or_are_replaced() {
     await_healthy(&cluster);
     assert!(cluster.path("c/block-301.formatted").exists());
 
-    // The first machine has only itself as a seed, and loses both directories.
+    // The first machine has only itself as a seed, and loses both directories and their records.
     cluster.stop("a");
+    for server in ["block-101", "coordinator-1"] {
+        fs::remove_file(cluster.path(&format!("a/{server}.formatted"))).unwrap();
+    }
     rename(&cluster, "a/block", "block");
     rename(&cluster, "a/coordinator", "coordinator");
     cluster.start("a");
     let remedy = await_remedy(&cluster, "a/block does not exist");
     assert!(!cluster.path("a/block").exists() && !cluster.path("a/coordinator").exists());
-    cluster.run(&remedy.iter().map(String::as_str).collect::<Vec<_>>());
-    cluster.run(&["disk", "replace", &a, &cluster.text("a/coordinator")]);
+    for remedy in [remedy, await_remedy(&cluster, "coordinator 1 waits for its disk")] {
+        cluster.run(&remedy.iter().map(String::as_str).collect::<Vec<_>>());
+    }
     await_healthy(&cluster);
     cluster.wait_for_states("a", &["up", "up", "up"]);
 
