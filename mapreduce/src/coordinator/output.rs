@@ -3,7 +3,7 @@
 //! The directory is prepared under a hidden staging name that contains the job ID, and is then
 //! renamed into place. If the job fails, the directory is renamed back before it is deleted. Users
 //! therefore never see a partly created or deleted directory, and a successor coordinator can
-//! identify the owner. While the job runs, the directory contains `_temporary` for attempt output
+//! identify the owner. A directory in which someone else has put files stays, with those files. While the job runs, the directory contains `_temporary` for attempt output
 //! and `_journal`. Other jobs ignore both as hidden names.
 //!
 //! A user may remove or move the directory of a running job and start another job at the same path.
@@ -16,10 +16,10 @@ use bytes::Bytes;
 
 use super::journal;
 use crate::{
-    data::files::Files,
+    data::{codec::Codec, files::Files},
     error::Error,
     protocol::{
-        markers::{TEMPORARY, is_owned_by, job_dir},
+        markers::{TEMPORARY, is_owned_by, job_dir, side_file_names_dir},
         spec::{JobSpec, Program},
         task::Task,
     },
@@ -212,14 +212,50 @@ async fn remove(files: &dyn Files, path: &str) -> Result<(), fs::Error> {
 pub(crate) async fn clean_up(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
     let cleaned = async {
         if is_owned_by(files, output, job).await? && is_complete(files, output).await? {
-            remove(files, &journal::directory(output)).await?;
-            // Rename first: a crash during a recursive delete could remove the marker but not its
-            // parent.
-            files.rename(&format!("{output}/{TEMPORARY}"), &staging(output, job)).await?;
+            release(files, output, job).await?;
         }
         remove_staging(files, output, job).await
     };
     cleaned.await.map_err(|error| Error::files(format!("cleaning up the output {output}"), error))
+}
+
+/// Removes the journal, and moves the temporary files with the marker to the staging name.
+async fn release(files: &dyn Files, output: &str, job: u64) -> Result<(), fs::Error> {
+    remove(files, &journal::directory(output)).await?;
+    // Rename first: a crash during a recursive delete could remove the marker but not its parent.
+    files.rename(&format!("{output}/{TEMPORARY}"), &staging(output, job)).await
+}
+
+/// The paths of the job's parts and side files, if the output directory also has other files.
+async fn results_among_other_files(
+    files: &dyn Files,
+    output: &str,
+    job: u64,
+) -> Result<Option<Vec<String>>, fs::Error> {
+    let Some(dir) = files.stat(output).await? else { return Ok(None) };
+    let (mut results, mut has_others) = (Vec::new(), false);
+    for entry in files.list(dir.ino).await? {
+        let name = fs::path::escape(&entry.name);
+        let path = format!("{output}/{name}");
+        if name == TEMPORARY || path == journal::directory(output) {
+            continue;
+        }
+        let marker = format!("{}/{name}", side_file_names_dir(output, job));
+        if is_part_name(&name) || files.stat(&marker).await?.is_some() {
+            results.push(path);
+        } else {
+            has_others = true;
+        }
+    }
+    Ok(has_others.then_some(results))
+}
+
+/// Whether [`part`] can give `name`, with any codec.
+fn is_part_name(name: &str) -> bool {
+    let Some(rest) = name.strip_prefix("part-") else { return false };
+    let extension = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+    rest.len() - extension.len() >= 5
+        && (extension.is_empty() || Codec::ALL.iter().any(|codec| codec.extension() == extension))
 }
 
 /// Durably removes the staging directory.
@@ -238,6 +274,12 @@ pub(crate) async fn discard(files: &dyn Files, output: &str, job: u64) -> Result
     let moved = async {
         if !is_owned_by(files, output, job).await? || is_complete(files, output).await? {
             return Ok(());
+        }
+        if let Some(results) = results_among_other_files(files, output, job).await? {
+            for path in results {
+                remove(files, &path).await?;
+            }
+            return release(files, output, job).await;
         }
         match files.rename(output, &staging(output, job)).await {
             Err(fs::Error::NotFound) => Ok(()),

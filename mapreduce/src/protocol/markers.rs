@@ -16,6 +16,11 @@ pub(crate) fn side_files_dir(output: &str, job: u64) -> String {
     format!("{}/side", job_dir(output, job))
 }
 
+/// The directory that has an entry for each name that side files have taken in the output directory.
+pub(crate) fn side_file_names_dir(output: &str, job: u64) -> String {
+    format!("{}/side-names", job_dir(output, job))
+}
+
 /// Whether the output directory still belongs to the job.
 pub(crate) async fn is_owned_by(
     files: &dyn Files,

@@ -82,13 +82,14 @@ async fn backed_up_task_is_counted_once() {
     assert_eq!((baseline.backups, &baseline.counters), ((0, 0), &backed_up.counters));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_job_removes_its_output() {
+/// Kills a job with the output `/out`, after adding the files `added` to that directory.
+async fn kill_job(added: &[&str]) -> Arc<MemoryFiles> {
     let files = Arc::new(MemoryFiles::new());
     harness::small_input(&files, 2, 20_000);
     let (workers, stuck) = stopped_workers(&files).await;
     let killed = async {
         until(&workers.world, || stuck.reads.load(Ordering::SeqCst) > 0).await;
+        added.iter().for_each(|name| files.put(&format!("/out/{name}"), b"text"));
         let (peers, places) = (&workers.peers, workers.places());
         let known = mapreduce::jobs(peers, &places).await.unwrap();
         let name = format!("{:016x}", known[0].id);
@@ -103,8 +104,27 @@ async fn killed_job_removes_its_output() {
         assert!(matches!(done, Err(Error::Killed)), "{done:?}");
     };
     tokio::join!(ends, killed);
-    assert!(files.lookup("/out").is_none());
     // The running attempts take a moment to stop.
     stuck.gate.add_permits(1000);
     until(&workers.world, || workers.leftover_files() == 0).await;
+    files
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_job_removes_its_output() {
+    assert!(kill_job(&["part-00002"]).await.lookup("/out").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_job_keeps_the_files_of_others() {
+    let files = kill_job(&["part-00002", "part-00002.notes", "README"]).await;
+    for (name, stays) in [
+        ("README", true),
+        ("part-00002.notes", true),
+        ("part-00002", false),
+        ("_temporary", false),
+        ("_journal", false),
+    ] {
+        assert_eq!(files.lookup(&format!("/out/{name}")).is_some(), stays, "{name}");
+    }
 }

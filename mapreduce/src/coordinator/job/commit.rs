@@ -76,7 +76,7 @@ impl JobDriver {
         for entry in files.list(stat.ino).await.map_err(failed)? {
             let label = fs::path::escape(&entry.name);
             if accepted.contains(label.as_ref()) {
-                merge(files, format!("{dir}/{label}"), self.spec.output.clone()).await?;
+                merge(files, format!("{dir}/{label}"), &self.spec.output, self.id).await?;
             }
         }
         // The moves must be durable before `_SUCCESS` is.
@@ -85,10 +85,10 @@ impl JobDriver {
 }
 
 /// Moves the contents of the directory `from` into the output directory, without replacing a file.
-async fn merge(files: &dyn Files, from: String, output: String) -> Result<(), Error> {
-    let success = output::success(&output);
-    let internal = [format!("{output}/{}", markers::TEMPORARY), journal::directory(&output)];
-    let mut pending = vec![(from, output)];
+async fn merge(files: &dyn Files, from: String, output: &str, job: u64) -> Result<(), Error> {
+    let success = output::success(output);
+    let internal = [format!("{output}/{}", markers::TEMPORARY), journal::directory(output)];
+    let mut pending = vec![(from, output.to_owned())];
     while let Some((from, to)) = pending.pop() {
         let failed = |error| Error::files(format!("moving the side files in {from}"), error);
         let Some(stat) = files.stat(&from).await.map_err(failed)? else { continue };
@@ -98,7 +98,14 @@ async fn merge(files: &dyn Files, from: String, output: String) -> Result<(), Er
             let is_free = target != success && !internal.contains(&target);
             let existing = files.stat(&target).await.map_err(failed)?.map(|stat| stat.kind);
             match (entry.stat.kind, existing) {
-                (_, None) if is_free => files.rename(&source, &target).await.map_err(failed)?,
+                (_, None) if is_free => {
+                    if to == output {
+                        let marker =
+                            format!("{}/{name}", markers::side_file_names_dir(output, job));
+                        files.make_directories(&marker).await.map_err(failed)?;
+                    }
+                    files.rename(&source, &target).await.map_err(failed)?;
+                }
                 (Kind::Directory, Some(Kind::Directory)) if is_free => {
                     pending.push((source, target));
                 }
