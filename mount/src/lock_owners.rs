@@ -19,6 +19,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::Time;
 
+/// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
+/// because `fcntl` can change them.
+pub(crate) const DIRECT: u64 = 1 << 63;
+/// Set in the handle of a file that was opened for writing.
+pub(crate) const WRITABLE: u64 = 1 << 62;
+
 /// A lock owner's use of one open file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Key {
@@ -174,12 +180,20 @@ mod tests {
     use fs::LockOwner;
     use fuse::Ino;
 
-    use super::{Key, LockOwners};
+    use super::{DIRECT, Key, LockOwners, WRITABLE};
 
     const FILE: Ino = Ino(7);
 
     fn key(by: u64, handle: u64) -> Key {
         Key { ino: FILE, by: LockOwner(by), handle }
+    }
+
+    #[test]
+    fn handles_of_ten_years_leave_the_flags_alone() {
+        let last = 1_000_000 * 3600 * 24 * 3653;
+        let owners = LockOwners { handles: last.into(), ..LockOwners::default() };
+        let handle = owners.next_handle();
+        assert!(handle > last && handle & (DIRECT | WRITABLE) == 0);
     }
 
     #[test]

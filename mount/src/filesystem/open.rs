@@ -13,14 +13,8 @@ use super::MountedFs;
 use crate::{
     convert::{creator_in, error_out, ino_in, ino_out},
     in_flight::ALL,
+    lock_owners::{DIRECT, WRITABLE},
 };
-
-/// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
-/// because `fcntl` can change them.
-const DIRECT: u64 = 1 << 63;
-
-/// Set in the handle of a file that was opened for writing.
-const WRITABLE: u64 = 1 << 62;
 
 /// How long the kernel may take to retry after `ESTALE`.
 const ESTALE_RETRY_WINDOW: Duration = Duration::from_secs(1);
