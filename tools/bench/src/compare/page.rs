@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn the_benchmarks_page_has_every_block() {
         for name in BLOCKS {
-            replace_block(include_str!("../../../docs/benchmarks.md"), name, "").unwrap();
+            replace_block(include_str!("../../../../docs/benchmarks.md"), name, "").unwrap();
         }
     }
 }

@@ -61,7 +61,12 @@ impl Allowed {
     }
 }
 
-/// Returns the folder names of the workspace members.
+/// The name of the crate in folder `member`.
+pub(super) fn crate_name(member: &str) -> &str {
+    member.rsplit('/').next().unwrap_or(member)
+}
+
+/// Returns the folders of the workspace members.
 pub(super) fn members(root: &Path) -> Result<Vec<String>> {
     let manifest = read_manifest(&root.join("Cargo.toml"))?;
     let members = manifest.get("workspace").and_then(|workspace| workspace.get("members"));
@@ -72,27 +77,28 @@ pub(super) fn members(root: &Path) -> Result<Vec<String>> {
 /// Reports forbidden dependencies, members without a rule, and rules without a member.
 pub(super) fn check(root: &Path, members: &[String]) -> Result<Vec<String>> {
     let mut findings = Vec::new();
+    let names: Vec<String> = members.iter().map(|member| crate_name(member).to_owned()).collect();
     for member in members {
         let manifest = read_manifest(&root.join(member).join("Cargo.toml"))?;
-        findings.extend(check_manifest(member, &manifest, members));
+        findings.extend(check_manifest(member, &manifest, &names));
     }
     for (name, _) in ALLOWED {
-        if !members.iter().any(|member| member == name) {
+        if !names.iter().any(|member| member == name) {
             findings.push(format!("{THIS_FILE}: `{name}` is not a workspace member"));
         }
     }
     Ok(findings)
 }
 
-fn check_manifest(member: &str, manifest: &toml::Table, members: &[String]) -> Vec<String> {
-    let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == member) else {
+fn check_manifest(member: &str, manifest: &toml::Table, names: &[String]) -> Vec<String> {
+    let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == crate_name(member)) else {
         return vec![format!("{member}: no dependency rule in {THIS_FILE}")];
     };
     ["dependencies", "build-dependencies"]
         .into_iter()
         .filter_map(|section| manifest.get(section)?.as_table())
         .flat_map(toml::Table::keys)
-        .filter(|name| members.contains(name) && !allowed.permits(name))
+        .filter(|name| names.contains(name) && !allowed.permits(name))
         .map(|name| format!("{member}/Cargo.toml: must not depend on `{name}`; see {THIS_FILE}"))
         .collect()
 }

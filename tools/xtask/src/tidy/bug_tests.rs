@@ -3,7 +3,10 @@
 //! The test must be in that crate, or in `sim`, which has the tests that need a simulated disk.
 //! `cargo xtask bugs` would notice a renamed test too, but only after a full seeded build.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use anyhow::Result;
 use proc_macro2::TokenTree;
@@ -15,7 +18,8 @@ pub(super) fn check(member: &str, sources: &Sources) -> Result<Vec<String>> {
     let catalog = Path::new(member).join("src/bug.rs");
     let mut missing = BTreeSet::new();
     collect_references(&tokens::parse(&catalog, sources)?.unwrap_or_default(), &mut missing);
-    for file in sources.keys().filter(|file| file.starts_with(member) || file.starts_with("sim")) {
+    let may_have_test = |file: &&PathBuf| file.starts_with(member) || file.starts_with("tools/sim");
+    for file in sources.keys().filter(may_have_test) {
         if missing.is_empty() {
             break;
         }
@@ -80,7 +84,7 @@ mod tests {
 
     #[test]
     fn test_in_the_simulator_passes() {
-        assert_eq!(findings("sim/tests/all.rs", "#[test] fn catches_a() {}"), [""; 0]);
+        assert_eq!(findings("tools/sim/tests/all.rs", "#[test] fn catches_a() {}"), [""; 0]);
     }
 
     #[test]

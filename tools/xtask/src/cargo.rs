@@ -10,8 +10,8 @@ use anyhow::{Context as _, Result, bail};
 /// The workspace root. Read at run time, because checkouts that share a target directory may share
 /// this binary.
 pub(crate) fn root() -> PathBuf {
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| "xtask".into(), PathBuf::from);
-    here.parent().map(Path::to_path_buf).unwrap_or(here)
+    let here = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from).unwrap_or_default();
+    here.ancestors().nth(2).unwrap_or(Path::new(".")).to_owned()
 }
 
 pub(crate) fn cargo(arguments: &[&str]) -> Command {

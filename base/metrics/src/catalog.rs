@@ -190,7 +190,7 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the reference is a file of the repository")]
     fn reference_describes_every_metric() {
-        let reference = std::fs::read("../docs/reference/metrics.md").unwrap();
+        let reference = std::fs::read("../../docs/reference/metrics.md").unwrap();
         let reference = String::from_utf8(reference).unwrap();
         for metric in ALL {
             let start = format!("| `{}` |", metric.name);

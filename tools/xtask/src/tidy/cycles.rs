@@ -12,6 +12,7 @@ use std::{
 use anyhow::Result;
 use proc_macro2::{Delimiter, TokenTree};
 
+use super::dependencies::crate_name;
 use super::tokens::{self, Sources, is_ident, is_punct};
 
 /// Groups of modules that may import each other, because they hold one type's `impl` split by role.
@@ -48,7 +49,7 @@ pub(super) fn check(member: &str, sources: &Sources) -> Result<Vec<String>> {
     let mut findings = Vec::new();
     for root in ["src/lib.rs", "src/main.rs"] {
         for (parent, graph) in import_graphs(&Path::new(member).join(root), sources)? {
-            let parent = [&[member.to_owned()], &parent[..]].concat().join("::");
+            let parent = [&[crate_name(member).to_owned()], &parent[..]].concat().join("::");
             for cycle in cycles(&graph) {
                 if !is_allowed(ALLOWED_CYCLES, &parent, &cycle) {
                     let imports = describe(&graph, &cycle);
