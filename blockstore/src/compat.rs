@@ -49,11 +49,9 @@ pub(crate) mod root {
         #[deprecated(note = "renamed to `MapUpdate`")]
         pub type News = MapUpdate;
 
-        #[deprecated(note = "renamed to `RestartState`")]
-        pub type Past = RestartState;
+        pub use crate::protocol::link::RestartState as Past;
 
-        #[deprecated(note = "renamed to `ReplicaState`")]
-        pub type Standing = ReplicaState;
+        pub use crate::protocol::link::ReplicaState as Standing;
     }
 
     pub mod memory {
@@ -83,8 +81,7 @@ pub(crate) mod bug {
 }
 
 pub(crate) mod engine {
-    #[deprecated(note = "renamed to `CommitterMode`")]
-    pub type Drive = crate::engine::CommitterMode;
+    pub use crate::engine::CommitterMode as Drive;
 }
 
 pub(crate) mod map {

@@ -15,15 +15,14 @@ use crate::{
 #[doc(hidden)]
 pub mod log {
     pub use crate::journal::Purpose;
-    use crate::journal::{AppendError, Journal, RING_BYTES};
+    use crate::journal::{Journal, RING_BYTES};
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `Journal`")]
     pub type Log = Journal;
 
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `AppendError`")]
-    pub type Refused = AppendError;
+    pub use crate::journal::AppendError as Refused;
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `RING_BYTES`")]
@@ -47,12 +46,10 @@ pub const HELD_BACK: Duration = MAX_IO_PAUSE;
 pub type Claim = LockRequest;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `LockOutcome`")]
-pub type Claimed = LockOutcome;
+pub use crate::LockOutcome as Claimed;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `WaitMode`")]
-pub type Patience = WaitMode;
+pub use crate::WaitMode as Patience;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `ByteRange`")]

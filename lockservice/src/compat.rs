@@ -12,10 +12,9 @@ pub(crate) mod advisory {
     #[deprecated(note = "renamed to `LockRequest`")]
     pub type Claim = crate::advisory::LockRequest;
     #[doc(hidden)]
-    pub use crate::advisory::LockOwner as Claimant;
+    pub use crate::advisory::LockOutcome as Claimed;
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `LockOutcome`")]
-    pub type Claimed = crate::advisory::LockOutcome;
+    pub use crate::advisory::LockOwner as Claimant;
     #[doc(hidden)]
     #[deprecated(note = "renamed to `Conflict`")]
     pub type InTheWay = crate::advisory::Conflict;
@@ -26,8 +25,7 @@ pub(crate) mod advisory {
     #[deprecated(note = "renamed to `ByteRange`")]
     pub type Stretch = crate::advisory::ByteRange;
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `WaitMode`")]
-    pub type Patience = crate::advisory::WaitMode;
+    pub use crate::advisory::WaitMode as Patience;
     #[doc(hidden)]
     #[deprecated(note = "renamed to `FileLocks`")]
     pub type Holdings<W> = crate::advisory::FileLocks<W>;
@@ -35,8 +33,7 @@ pub(crate) mod advisory {
 
 pub(crate) mod message {
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `LockOp`")]
-    pub type Ask = crate::message::LockOp;
+    pub use crate::message::LockOp as Ask;
     #[doc(hidden)]
     #[deprecated(note = "renamed to `LocksToRecover`")]
     pub type Estate = crate::message::LocksToRecover;
@@ -59,8 +56,7 @@ pub(crate) mod registry {
     #[deprecated(note = "renamed to `WatchBatches`")]
     pub type TidingsStream = crate::registry::WatchBatches;
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `ChangeKind`")]
-    pub type Happened = crate::registry::ChangeKind;
+    pub use crate::registry::ChangeKind as Happened;
     #[doc(hidden)]
     #[deprecated(note = "renamed to `CreateOptions`")]
     pub type Make = crate::registry::CreateOptions;
@@ -68,8 +64,7 @@ pub(crate) mod registry {
     #[deprecated(note = "renamed to `Query`")]
     pub type Question = crate::registry::Query;
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `QueryKind`")]
-    pub type What = crate::registry::QueryKind;
+    pub use crate::registry::QueryKind as What;
     #[doc(hidden)]
     #[deprecated(note = "renamed to `QueryResults`")]
     pub type Answers = crate::registry::QueryResults;
@@ -83,8 +78,7 @@ pub(crate) mod registry {
     #[deprecated(note = "renamed to `WatchSpec`")]
     pub type Watching = crate::registry::WatchSpec;
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `NodeError`")]
-    pub type Refusal = crate::registry::NodeError;
+    pub use crate::registry::NodeError as Refusal;
 }
 
 pub(crate) mod recipes {
@@ -106,11 +100,9 @@ pub(crate) mod clerk {
 
 pub(crate) mod machine {
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `AcquireStatus`")]
-    pub type Want = crate::clerk::machine::AcquireStatus;
+    pub use crate::clerk::machine::AcquireStatus as Want;
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `Completion`")]
-    pub type Answer = crate::clerk::machine::Completion;
+    pub use crate::clerk::machine::Completion as Answer;
 }
 
 pub(crate) mod engine {

@@ -13,8 +13,7 @@ pub use crate::Endpoint as Door;
 pub type Look = GroupReport;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `AdminCommand`")]
-pub type Order = AdminCommand;
+pub use crate::AdminCommand as Order;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `fetch_status`")]

@@ -13,8 +13,7 @@ pub use crate::rng::Rng as Dice;
 pub type Look = crate::Metadata;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `FileKind`")]
-pub type What = crate::FileKind;
+pub use crate::FileKind as What;
 
 #[doc(hidden)]
 pub mod dice {

@@ -7,9 +7,7 @@ use std::{
 
 #[doc(hidden)]
 pub use crate::InvalidationTimeout as Stuck;
-use crate::{
-    Ino, Invalidation, InvalidationTimeout, Notifier, Restriction, SizeHint, WriteOptions,
-};
+use crate::{Ino, Invalidation, InvalidationTimeout, Notifier, SizeHint, WriteOptions};
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `SizeHint`")]
@@ -20,8 +18,7 @@ pub type Size = SizeHint;
 pub type Stale = Invalidation;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `Restriction`")]
-pub type Without = Restriction;
+pub use crate::Restriction as Without;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `WriteOptions`")]
@@ -86,15 +83,14 @@ impl Notifier {
 pub(crate) mod watchdog {
     use std::{io, time::Duration};
 
-    use crate::watchdog::{HeartbeatSender, WatchOutcome};
+    use crate::watchdog::HeartbeatSender;
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `HeartbeatSender`")]
     pub type Pulse = HeartbeatSender;
 
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `WatchOutcome`")]
-    pub type Watched = WatchOutcome;
+    pub use crate::watchdog::WatchOutcome as Watched;
 
     impl HeartbeatSender {
         #[doc(hidden)]

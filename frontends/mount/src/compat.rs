@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use fs::Fs;
 
-use crate::{Mount, Restriction, Stats};
+use crate::{Mount, Stats};
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `Stats`")]
 pub type Numbers = Stats;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `Restriction`")]
-pub type Without = Restriction;
+pub use crate::Restriction as Without;
 
 impl Mount {
     #[doc(hidden)]

@@ -56,8 +56,7 @@ pub(super) mod geometry {
     pub type Run = Extent;
 
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `ExtentKind`")]
-    pub type Use = ExtentKind;
+    pub use crate::layout::geometry::ExtentKind as Use;
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `ExtentPosition`")]
