@@ -246,7 +246,7 @@ impl Map {
     /// `edit` returns whether it has changed the catalog.
     fn edit_catalog(
         &mut self,
-        edit: impl FnOnce(&mut snapshot::Catalog) -> Result<bool, String>,
+        edit: impl FnOnce(&mut Catalog) -> Result<bool, String>,
     ) -> Result<u64, MapError> {
         let catalog = Arc::make_mut(&mut self.catalog);
         if edit(catalog).map_err(MapError::Refused)? {

@@ -77,7 +77,7 @@ fn relatives_that_publish_in_turns_for_ten_years_have_short_lineages() {
         if let Some(before) = before {
             // A server with the earlier catalog must not take the blocks of spare epochs for garbage.
             let last = catalog.volumes[&volume].spare_epochs.end - 1;
-            assert_eq!(before.family(volume).unwrap().unreferenced(&[last]), []);
+            assert_eq!(before.family(volume).unwrap().unreferenced(&[last]), Vec::<u32>::new());
             assert_eq!(Catalog::from_text(&catalog.to_text()).as_ref(), Some(&catalog));
         }
         assert!(catalog.volumes[&volume].live.ranges() < 250);
