@@ -174,6 +174,16 @@ world::seeded_bugs! {
             "data is written to a free extent that the write intents do not list",
             Test("recovery_clears_what_was_in_flight")
         ),
+        AbandonedWritesContinue(
+            "abandoned-writes-continue",
+            "a failed write-back ends while some of its writes are in flight",
+            Test("failed_write_back_waits_for_its_other_writes")
+        ),
+        SnapshotSkipsFailedFiles(
+            "snapshot-skips-failed-files",
+            "a file whose write-back has failed is not written again for a snapshot",
+            Test("replica_shows_a_write_once_the_disk_has_space")
+        ),
         TruncationUnlisted(
             "truncation-unlisted",
             "a journal record is dropped although its truncated file still has its extents",

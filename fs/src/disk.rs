@@ -8,7 +8,11 @@ use std::time::Duration;
 use blockstore::Offset;
 use futures_util::{TryStreamExt, stream};
 
-use crate::{error::Error, fs::Fs};
+use crate::{
+    bug::{self, Bug},
+    error::Error,
+    fs::Fs,
+};
 
 /// The delay before a failed request is retried.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -87,6 +91,20 @@ impl Fs {
             self.state.lock().status.check()?;
             self.world.clock.sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Runs `work`, and after an error waits for the writes and discards that it has abandoned. They
+    /// stay in flight, and could overtake a retry, a discard or the next holder of their lock.
+    pub(crate) async fn settling_writes<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send,
+    ) -> Result<T, Error> {
+        let result = work.await;
+        if result.is_err() && !bug::is_enabled(Bug::AbandonedWritesContinue) {
+            // A flush that fails has waited for them too, unless the mount has stopped.
+            let _ = self.retry_io(|| self.disk.flush()).await;
+        }
+        result
     }
 
     /// Discards `ranges` and flushes the disk.

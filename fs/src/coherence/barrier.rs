@@ -156,6 +156,11 @@ impl Fs {
             state.barrier = Barrier::Draining;
             state.throttle.stop_shrinking();
         }
+        // The disk may have space again.
+        let failed = failed_files(&self.state.lock());
+        if !failed.is_empty() && !bug::is_enabled(Bug::SnapshotSkipsFailedFiles) {
+            self.write_back(failed).await?;
+        }
         loop {
             if !bug::is_enabled(Bug::SnapshotUnwritten) {
                 self.write_dirty_files().await?;
@@ -218,10 +223,18 @@ impl Fs {
     }
 }
 
-/// The files that need write-back, except those whose last write-back failed. Such a file reports
-/// its error, and a snapshot has the content that is on the disk.
+/// The files that need write-back, except the [failed ones](failed_files).
 fn writable(state: &State) -> Vec<InodeNo> {
-    let has_failed =
-        |ino| state.cache.inode(ino).is_none_or(|it| it.error.is_some() || it.hit_enospc);
-    state.writeback.files().filter(|ino| !has_failed(*ino)).collect()
+    state.writeback.files().filter(|ino| !has_failed(state, *ino)).collect()
+}
+
+/// The dirty files whose write-back has failed. A drain retries them once. If that fails too, the
+/// snapshot has the content that is on the disk, because waiting would also stop the deletions that
+/// free space.
+fn failed_files(state: &State) -> Vec<InodeNo> {
+    state.writeback.files().filter(|ino| has_failed(state, *ino)).collect()
+}
+
+fn has_failed(state: &State, ino: InodeNo) -> bool {
+    state.cache.inode(ino).is_none_or(|it| it.error.is_some() || it.hit_enospc)
 }

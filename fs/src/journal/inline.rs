@@ -65,7 +65,7 @@ impl Fs {
         work: impl Future<Output = Result<T, Error>> + Send,
     ) -> Result<T, Error> {
         self.wait_until(|state| state.journal.begin_overwrite(ranges)).await?;
-        let result = work.await;
+        let result = self.settling_writes(work).await;
         self.state.lock().journal.end_overwrite(ranges, result.is_ok());
         self.signals.state_changed.notify_waiters();
         result

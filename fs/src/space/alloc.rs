@@ -303,7 +303,7 @@ impl Fs {
                 free.push((extent.address(), u64::from(to - from) * extent.bytes()));
             }
         }
-        self.discard_all(&free).await?;
+        self.settling_writes(self.discard_all(&free)).await?;
         let state = &mut *self.state.lock();
         if let Some(page) = state.cache.page_mut(head)
             && self.locks.held(lock, Mode::Exclusive).is_some()

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 
 use crate::{
-    disk::coalesce::coalesce_pages,
+    disk::{WhenFull, coalesce::coalesce_pages},
     error::Error,
     fs::Fs,
     layout::geometry::{Extent, InodeNo},
@@ -166,8 +166,9 @@ impl Fs {
         let Some(fs) = self.weak_self.upgrade() else { return };
         self.world.spawn("discard after a failed write-back", async move {
             for extent in extents {
-                let discarded =
-                    fs.retry_io(|| fs.disk.discard(extent.address(), extent.bytes())).await;
+                // With snapshots a discard can need space, and nothing else would repeat it.
+                let discard = || fs.disk.discard(extent.address(), extent.bytes());
+                let discarded = fs.retry_io_with(WhenFull::Wait, discard).await;
                 if discarded.is_ok() && fs.retry_io(|| fs.disk.flush()).await.is_ok() {
                     fs.state.lock().unreserve(extent);
                     fs.signals.state_changed.notify_waiters();

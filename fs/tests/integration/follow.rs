@@ -128,6 +128,21 @@ async fn death_of_idle_writer_keeps_the_replica_cache() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replica_shows_a_write_once_the_disk_has_space() {
+    let volume = Volume::new().await;
+    let (writer, disk) = volume.mount_faulty(0, 1000).await;
+    let ino = writer.file(ROOT, "file", &[1; FILE_BYTES]).await;
+    let mut replica = replica_of(&volume, ino).await;
+
+    disk.rejects_data.store(true, Ordering::SeqCst);
+    writer.fs.write(ino, 0, Bytes::from(vec![2; FILE_BYTES])).await.unwrap();
+    writer.fs.fsync(ino).await.unwrap_err();
+    disk.rejects_data.store(false, Ordering::SeqCst);
+    replica.step().await;
+    assert_eq!(replica.content(ino).await, [2; FILE_BYTES]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replica_shows_partial_retry_of_failed_write_back() {
     let volume = Volume::new().await;
     let (writer, disk) = volume.mount_faulty(0, 1000).await;

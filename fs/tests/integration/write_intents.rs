@@ -1,6 +1,6 @@
 //! What a crash leaves in free extents, and what it costs to clear.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use blockstore::{Fence, testing::MemoryDisk};
 use bytes::Bytes;
@@ -129,6 +129,22 @@ fn recovery_discards_the_extents_of_an_old_truncated_file() {
         assert_eq!(count_bytes(&next, 9).await, 0);
         next.fs.close().await.unwrap();
         volume.check().await;
+    });
+}
+
+#[test]
+fn failed_write_back_waits_for_its_other_writes() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let (mount, disk) = volume.mount_faulty_with(Config::default()).await;
+        // Two size classes, and so two writes. The first is slow, and the second finds its server full.
+        mount.file(ROOT, "small", &[9; 40_000]).await;
+        mount.file(ROOT, "large", &[9; 90_000]).await;
+        *disk.delays_next_data.lock() = Some(world.clone());
+        disk.rejects_data.store(true, Ordering::SeqCst);
+        mount.fs.sync().await.unwrap_err();
+        world.clock.sleep(Duration::from_secs(2)).await;
+        assert_eq!(count_bytes(&mount, 9).await, 0, "a free extent has data");
     });
 }
 

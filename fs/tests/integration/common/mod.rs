@@ -147,6 +147,8 @@ impl Volume {
             full: false.into(),
             broken: false.into(),
             rejects_trims: false.into(),
+            delays_next_data: Mutex::default(),
+            in_flight: Arc::default(),
         })
     }
 
@@ -292,6 +294,10 @@ pub(crate) struct FaultyDisk {
     pub broken: AtomicBool,
     /// While set, writes of the first journal's header time out without effect.
     pub rejects_trims: AtomicBool,
+    /// The next write of file data takes a second in this world, and continues if its caller is gone.
+    pub delays_next_data: Mutex<Option<World>>,
+    /// Held by that write.
+    in_flight: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl FaultyDisk {
@@ -321,7 +327,20 @@ impl VirtualDisk for FaultyDisk {
         if self.rejects_trims.load(Ordering::SeqCst) && at == journal_start(0) {
             return Err(DiskError::Unreachable);
         }
-        if self.rejects_data.load(Ordering::SeqCst) && (32..64).contains(&(at.0 >> 57)) {
+        let is_data = (32..64).contains(&(at.0 >> 57));
+        let delayed = self.delays_next_data.lock().take_if(|_| is_data);
+        if let Some(world) = delayed {
+            let (disk, guard) = (self.disk.clone(), self.in_flight.clone().lock_owned().await);
+            let clock = world.clock.clone();
+            world.spawn("delayed write", async move {
+                clock.sleep(Duration::from_secs(1)).await;
+                disk.write(at, data, when).await.unwrap();
+                drop(guard);
+            });
+            drop(self.in_flight.lock().await);
+            return Ok(());
+        }
+        if self.rejects_data.load(Ordering::SeqCst) && is_data {
             return Err(DiskError::NoSpace);
         }
         if self.full.load(Ordering::SeqCst) && when != Durability::Now {
@@ -336,6 +355,7 @@ impl VirtualDisk for FaultyDisk {
         self.disk.discard(at, length).await
     }
     async fn flush(&self) -> Result<(), DiskError> {
+        drop(self.in_flight.lock().await);
         let flushed = self.disk.flush().await;
         drop(self.flush_replies.lock().await);
         if self.rejects_flushes.load(Ordering::SeqCst) {

@@ -6,7 +6,7 @@ mod journals;
 use client::Hooks;
 use lockservice::{Clerk, Locks as _, clerk};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -17,7 +17,7 @@ use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic,
 use bytes::Bytes;
 use fs::{
     Fs, Recovery,
-    layout::geometry::{MAX_JOURNAL_SLOTS, journal_start},
+    layout::geometry::{MAX_JOURNAL_SLOTS, is_data_page, journal_start},
 };
 use lockservice::{Held, Holder, Mode, RecoverError, Recoverer, SessionId, Span};
 use parking_lot::Mutex;
@@ -48,6 +48,8 @@ pub(super) struct Observers {
     pub(super) is_on_main: Arc<dyn Fn(SessionId) -> bool + Send + Sync>,
     /// The sessions that replay journals.
     pub(super) recoverers: Arc<Mutex<BTreeSet<SessionId>>>,
+    /// When a full disk first refused file data of each client, in nanoseconds.
+    pub(super) refusals: Arc<Mutex<BTreeMap<u64, u64>>>,
     /// A clock that shows the true time.
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -66,6 +68,7 @@ impl Observers {
             commit_trap: Arc::default(),
             is_on_main: coordinators.is_on_main(),
             recoverers: Arc::default(),
+            refusals: Arc::default(),
             clock,
         }
     }
@@ -137,6 +140,15 @@ pub(super) struct ObservedDisk {
 }
 
 impl ObservedDisk {
+    fn note_refusal(&self, at: Offset, error: &Error) {
+        if let Some((client, _)) = &self.owner
+            && *error == Error::NoSpace
+            && is_data_page(at)
+        {
+            self.observers.refusals.lock().entry(*client).or_insert(self.observers.clock.now().0);
+        }
+    }
+
     /// Never returns if this session is a recoverer that must die before its next write.
     async fn pass_trap(&self) {
         let Some((client, world)) = &self.owner else { return };
@@ -174,7 +186,7 @@ impl VirtualDisk for ObservedDisk {
         }
         let (by, bytes) = ((self.session, self.observers.now()), data.concat());
         let change = self.observers.blocks.lock().write(by, at.0, &bytes, when == Durability::Now);
-        self.disk.write(at, data, when).await?;
+        self.disk.write(at, data, when).await.inspect_err(|error| self.note_refusal(at, error))?;
         if is_journal {
             self.observers.quorums.lock().ring_written(&bytes);
         }
@@ -188,7 +200,7 @@ impl VirtualDisk for ObservedDisk {
             at.0,
             length,
         );
-        self.disk.discard(at, length).await?;
+        self.disk.discard(at, length).await.inspect_err(|error| self.note_refusal(at, error))?;
         self.observers.blocks.lock().done(change, self.observers.now());
         Ok(())
     }

@@ -54,9 +54,12 @@ pub(in crate::targets::cluster) struct Timeline {
 }
 
 impl Timeline {
+    /// `refusals` has the time at which a full disk first refused file data of a client. From then
+    /// on a snapshot may lack that client's writes.
     pub(in crate::targets::cluster) fn new(
         history: &[Operation<RegisterOp, ()>],
         reverted: Vec<Range<u64>>,
+        refusals: &BTreeMap<u64, u64>,
     ) -> Self {
         // By client and register: the start of the last sync, and the earliest time of the death.
         let (mut syncs, mut deaths) = (BTreeMap::new(), BTreeMap::new());
@@ -80,7 +83,12 @@ impl Timeline {
                 Outcome::Returned { at, .. } => {
                     let is_synced = syncs.get(&key).is_some_and(|sync| *sync > at);
                     let death = deaths.get(&key).filter(|_| !is_synced);
-                    (at, at + 1..death.copied().unwrap_or(u64::MAX))
+                    let is_data = matches!(input.register, Register::Sector(..));
+                    let refusal = refusals.get(&input.client).filter(|_| is_data);
+                    (
+                        at,
+                        at + 1..death.into_iter().chain(refusal).copied().min().unwrap_or(u64::MAX),
+                    )
                 }
                 Outcome::Unknown { until } => (until.unwrap_or(u64::MAX), 0..0),
             };
@@ -157,7 +165,7 @@ mod tests {
             returned: at,
         };
         let reads: Vec<Read> = reads.iter().map(read).collect();
-        Timeline::new(&history, Vec::new()).violation(&reads, max_lag).is_none()
+        Timeline::new(&history, Vec::new(), &BTreeMap::new()).violation(&reads, max_lag).is_none()
     }
 
     #[test]

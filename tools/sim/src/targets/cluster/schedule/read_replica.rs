@@ -138,7 +138,8 @@ impl Schedule {
         let nanos = |time: Duration| time.as_nanos() as u64;
         let reverted = self.observers.blocks.lock().reverted.clone();
         let reverted = reverted.iter().map(|it| nanos(it.start)..nanos(it.end)).collect();
-        let timeline = Timeline::new(&self.recorder.lock().history(), reverted);
+        let refusals = self.observers.refusals.lock().clone();
+        let timeline = Timeline::new(&self.recorder.lock().history(), reverted, &refusals);
         self.report.count(events::REPLICA_READS, shown.reads.len() as u64);
         self.judge(replica_reads::STEP, timeline.violation(&shown.reads, u64::MAX))?;
         // No clock is more than 1% slow.
