@@ -38,7 +38,7 @@ impl UsageService {
         let ask = pb::UsageAsk::decode(&*request.head).ok()?;
         let deadline = self.world.clock.now() + Duration::from_millis(ask.wait_ms).min(MAX_WAIT);
         let _permit = self.world.until(deadline, self.scans.acquire()).await.ok()?;
-        let measured = self.server.measure_snapshots((Volume(ask.volume), ask.revision), deadline);
+        let measured = self.server.measure_snapshots(Volume(ask.volume), ask.revision, deadline);
         let (groups, exclusive) = measured.await?;
         let (ids, bytes) = exclusive.into_iter().unzip();
         Some(pb::Usage { groups, ids, bytes })

@@ -17,7 +17,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use world::Time;
 
-use super::{ChainReplica, ServerCore};
+use super::{
+    context::Context,
+    members::{Failed, Members},
+    replica::ChainReplica,
+    reports::Reports,
+};
 use crate::{
     chain::{
         Phase,
@@ -46,8 +51,13 @@ const MAX_ROUNDS: u32 = 8;
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The limits that all backfills of one head share.
-pub(super) struct Backfill {
+/// The backfills of one head, and the limits that they share.
+pub(super) struct Backfills {
+    context: Arc<Context>,
+    members: Arc<Members>,
+    reports: Arc<Reports>,
+    /// See [`super::ServerConfig::few`].
+    few: usize,
     /// Permits to count a joiner's missing blocks.
     count_permits: Semaphore,
     /// Permits to copy blocks to a joiner.
@@ -60,26 +70,40 @@ pub(super) struct Backfill {
     next_send: Mutex<Time>,
 }
 
-impl Backfill {
-    pub(super) fn new() -> Self {
-        Self {
+impl Backfills {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        members: &Arc<Members>,
+        reports: &Arc<Reports>,
+        few: usize,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            members: Arc::clone(members),
+            reports: Arc::clone(reports),
+            few,
             count_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
             copy_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
             window_permits: Semaphore::new(MAX_WINDOWS),
             rate: AtomicU64::new(0),
             next_send: Mutex::default(),
-        }
+        })
     }
 
     pub(super) fn set_rate(&self, bytes_per_second: u64) {
         self.rate.store(bytes_per_second, SeqCst);
     }
-}
 
-impl ServerCore {
+    /// Makes the next [`Self::start`] of each chain begin its backfill again.
+    pub(super) fn restart_at_next_update(&self) {
+        for replica in self.context.replicas.read().values() {
+            *replica.backfill_target.lock() = None;
+        }
+    }
+
     /// Starts a backfill if this server heads a chain with a joiner, unless that backfill is
     /// already running.
-    pub(super) fn start_backfill(self: &Arc<Self>, replica: &Arc<ChainReplica>) {
+    pub(super) fn start(self: &Arc<Self>, replica: &Arc<ChainReplica>) {
         let target = self.joiner(replica);
         let mut backfill_target = replica.backfill_target.lock();
         if *backfill_target == target {
@@ -89,10 +113,9 @@ impl ServerCore {
         replica.backlog.store(0, SeqCst);
         drop(backfill_target);
         if let Some(target) = target {
-            self.world.spawn(
-                "block-backfill",
-                Arc::clone(self).run_backfill(Arc::clone(replica), target),
-            );
+            self.context
+                .world
+                .spawn("block-backfill", Arc::clone(self).run(Arc::clone(replica), target));
         }
     }
 
@@ -107,13 +130,10 @@ impl ServerCore {
     }
 
     /// Retries the backfill until the joiner is ready or the chain changes.
-    async fn run_backfill(
-        self: Arc<Self>,
-        replica: Arc<ChainReplica>,
-        target: (ChainVersion, Member),
-    ) {
+    async fn run(self: Arc<Self>, replica: Arc<ChainReplica>, target: (ChainVersion, Member)) {
         let mut backoff = MIN_BACKOFF;
-        let wanted = || self.joiner(&replica).as_ref() == Some(&target) && !self.lease.is_stopped();
+        let wanted =
+            || self.joiner(&replica).as_ref() == Some(&target) && !self.context.lease.is_stopped();
         while wanted() {
             match self.backfill_rounds(&replica, &target).await {
                 Ok(()) => {
@@ -121,8 +141,7 @@ impl ServerCore {
                     // backfill.
                     if wanted() {
                         let (version, joiner) = target;
-                        self.reports.ready.lock().insert(replica.group, (version, joiner.server));
-                        self.reports.wake.notify_one();
+                        self.reports.add_ready(replica.group, version, joiner.server);
                     }
                     return;
                 }
@@ -134,7 +153,7 @@ impl ServerCore {
                     }
                 }
             }
-            self.world.clock.sleep(backoff).await;
+            self.context.world.clock.sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
         let mut backfill_target = replica.backfill_target.lock();
@@ -149,7 +168,7 @@ impl ServerCore {
         &self,
         replica: &ChainReplica,
         target: &(ChainVersion, Member),
-    ) -> Result<(), (Member, Refusal)> {
+    ) -> Result<(), Failed> {
         let (version, joiner) = target;
         let members: Vec<Member> = {
             let machine = replica.machine.lock();
@@ -162,12 +181,14 @@ impl ServerCore {
         let states = [ReplicaState::Serving, ReplicaState::Syncing];
         // Counting has its own permits, so that the reported backlog covers all chains, and a
         // joiner that lacks nothing joins immediately.
-        let mut permit = self.acquire_permit(&self.backfill.count_permits, replica, target).await?;
+        let mut permit = self.acquire_permit(&self.count_permits, replica, target).await?;
         for round in 1..=MAX_ROUNDS {
             // The lists are read twice, to count the blocks without keeping the lists in memory.
-            let (mut merger, mut blocks) =
-                (self.begin_comparison((replica, *version), &both).await?, 0);
-            while let Some(batch) = self.compare((replica, *version), &both, &mut merger).await? {
+            let mut merger = self.members.begin_comparison(replica, *version, &both).await?;
+            let mut blocks = 0;
+            while let Some(batch) =
+                self.members.compare(replica, *version, &both, &mut merger).await?
+            {
                 blocks += plan(&states, &batch).len();
             }
             tracing::debug!(
@@ -179,16 +200,18 @@ impl ServerCore {
             replica.backlog.store(blocks as u64 * BLOCK, SeqCst);
             // The final resync copies the last changes, and cannot be refused for lack of space.
             // The first round must therefore copy even a few blocks.
-            if blocks == 0 || round > 1 && blocks <= self.config.few {
+            if blocks == 0 || round > 1 && blocks <= self.few {
                 break;
             }
             if round == 1 {
                 drop(permit);
-                permit = self.acquire_permit(&self.backfill.copy_permits, replica, target).await?;
+                permit = self.acquire_permit(&self.copy_permits, replica, target).await?;
             }
-            let mut merger = self.begin_comparison((replica, *version), &both).await?;
-            while let Some(batch) = self.compare((replica, *version), &both, &mut merger).await? {
-                self.send_blocks(replica, (*version, joiner), &members, &plan(&states, &batch))
+            let mut merger = self.members.begin_comparison(replica, *version, &both).await?;
+            while let Some(batch) =
+                self.members.compare(replica, *version, &both, &mut merger).await?
+            {
+                self.send_blocks(replica, *version, joiner, &members, &plan(&states, &batch))
                     .await?;
             }
         }
@@ -199,20 +222,21 @@ impl ServerCore {
     async fn send_blocks(
         &self,
         replica: &ChainReplica,
-        target: (ChainVersion, &Member),
+        version: ChainVersion,
+        joiner: &Member,
         members: &[Member],
         plan: &[Transfer],
-    ) -> Result<(), (Member, Refusal)> {
+    ) -> Result<(), Failed> {
         let windows = stream::unfold(0, |from| async move {
             let rest = Some(&plan[from..]).filter(|rest| !rest.is_empty())?;
-            let permit = self.backfill.window_permits.acquire().await;
+            let permit = self.window_permits.acquire().await;
             let local = self.read_window(rest).await;
             let next = from + local.len();
             Some((Ok((permit, from, local)), next))
         });
         let sent = windows.try_for_each_concurrent(None, |(permit, from, local)| async move {
             let send_block =
-                |(at, local)| self.send_block(replica, target, members, &plan[at], local);
+                |(at, local)| self.send_block(replica, version, joiner, members, &plan[at], local);
             try_join_all((from..).zip(local).map(send_block)).await?;
             drop(permit);
             Ok(())
@@ -226,7 +250,7 @@ impl ServerCore {
         permits: &'a Semaphore,
         replica: &ChainReplica,
         target: &(ChainVersion, Member),
-    ) -> Result<SemaphorePermit<'a>, (Member, Refusal)> {
+    ) -> Result<SemaphorePermit<'a>, Failed> {
         match permits.acquire().await {
             Ok(permit) if self.joiner(replica).as_ref() == Some(target) => Ok(permit),
             _ => Err((target.1.clone(), Refusal::Misplaced)),
@@ -236,7 +260,7 @@ impl ServerCore {
     /// Reads the local copies of one window from the start of `blocks`, sequentially. Missing and
     /// damaged blocks are `None`.
     async fn read_window(&self, blocks: &[Transfer]) -> Vec<Option<BlockContent>> {
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.context.store);
         let blocks: Vec<BlockId> = blocks
             .iter()
             .take(WINDOW_BYTES / MIN_BLOCK_COST)
@@ -253,18 +277,19 @@ impl ServerCore {
                 local
             })
         };
-        self.world.blocking(move || blocks.into_iter().map_while(fetch).collect()).await
+        self.context.world.blocking(move || blocks.into_iter().map_while(fetch).collect()).await
     }
 
     /// Sends one block. `local` is the copy of this server, if that is undamaged.
     async fn send_block(
         &self,
         replica: &ChainReplica,
-        (version, joiner): (ChainVersion, &Member),
+        version: ChainVersion,
+        joiner: &Member,
         members: &[Member],
         transfer: &Transfer,
         local: Option<BlockContent>,
-    ) -> Result<(), (Member, Refusal)> {
+    ) -> Result<(), Failed> {
         // Data read under another chain version must not be sent under this one.
         replica
             .machine
@@ -275,7 +300,9 @@ impl ServerCore {
             Some(content) => content,
             // The head's copy may be damaged, and the leaving member may have the last good one.
             None => {
-                self.fetch_best_copy(replica, version, &Vec::from_iter(members), transfer).await?
+                self.members
+                    .fetch_best_copy(replica, version, &Vec::from_iter(members), transfer)
+                    .await?
             }
         };
         if content.lost != 0 {
@@ -284,9 +311,13 @@ impl ServerCore {
             return Ok(());
         }
         self.throttle(content.body.len() as u64 + PAGE).await;
-        let (group, block) = (replica.group, transfer.block);
-        let request = Request::Install { group, chain: version, block, content };
-        match self.call_member(joiner, request).await? {
+        let request = Request::Install {
+            group: replica.group,
+            chain: version,
+            block: transfer.block,
+            content,
+        };
+        match self.members.call(joiner, request).await? {
             Reply::Done { .. } => {}
             _ => return Err((joiner.clone(), Refusal::NotReady)),
         }
@@ -297,23 +328,23 @@ impl ServerCore {
 
     /// Waits until the rate limit allows `bytes` more.
     async fn throttle(&self, bytes: u64) {
-        let rate = self.backfill.rate.load(SeqCst);
+        let rate = self.rate.load(SeqCst);
         if rate == 0 {
             return;
         }
         let until = {
-            let mut next = self.backfill.next_send.lock();
-            let from = (*next).max(self.world.clock.now());
+            let mut next = self.next_send.lock();
+            let from = (*next).max(self.context.world.clock.now());
             *next = from + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
             from
         };
-        self.world.clock.sleep_until(until).await;
+        self.context.world.clock.sleep_until(until).await;
     }
 
     /// The backlog in bytes of each joiner of the chains that this server heads.
     pub(super) fn backlog(&self) -> Vec<(ServerId, u64)> {
         let mut backlog = std::collections::BTreeMap::<ServerId, u64>::new();
-        for replica in self.replicas.read().values() {
+        for replica in self.context.replicas.read().values() {
             if let Some((_, joiner)) = &*replica.backfill_target.lock() {
                 *backlog.entry(joiner.server).or_default() += replica.backlog.load(SeqCst);
             }

@@ -19,13 +19,13 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{ChainReplica, ServerCore, admit::Origin, prepare::Prepared};
+use super::{context::Context, replica::ChainReplica, replication::Replication};
 use crate::{
     bug::{self, Bug},
-    chain::{Admission, Phase},
-    disk::{BLOCK, Fence, SECTOR},
-    ids::{ChainVersion, Order, Sequence, Target, Volume},
-    protocol::message::{Change, Refusal, Ticket, Write, Writer, page_sums},
+    chain::Phase,
+    disk::{BLOCK, SECTOR},
+    ids::{ChainVersion, Target, Volume},
+    protocol::message::{Change, Refusal, Write, page_sums},
     snapshot::{Catalog, Family},
     store::{
         HashRange, Store, StoreError,
@@ -40,38 +40,48 @@ const CHUNK_PAUSE: Duration = Duration::from_millis(20);
 /// Timeout of one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The state of a server's collection task.
-#[derive(Default)]
-pub(super) struct Collector {
-    is_running: AtomicBool,
-}
-
 /// The blocks of one chunk to delete, by epoch.
 type Purges = BTreeMap<u32, Vec<u64>>;
 
-impl ServerCore {
+/// Collects the garbage of the chains that this server heads, one round at a time.
+pub(super) struct Collector {
+    context: Arc<Context>,
+    replication: Arc<Replication>,
+    is_running: AtomicBool,
+}
+
+impl Collector {
+    pub(super) fn new(context: &Arc<Context>, replication: &Arc<Replication>) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            replication: Arc::clone(replication),
+            is_running: AtomicBool::new(false),
+        })
+    }
+
     /// Starts a round of collection, unless one is running. Every update from the map calls this,
     /// so a round that failed or missed something is repeated within a heartbeat.
-    pub(super) fn start_collection(self: &Arc<Self>) {
-        if self.collector.is_running.swap(true, SeqCst) {
+    pub(super) fn start_round(self: &Arc<Self>) {
+        if self.is_running.swap(true, SeqCst) {
             return;
         }
-        let (core, delay) = (Arc::downgrade(self), self.world.clock.sleep(BATCH_DELAY));
-        self.world.spawn("block-collect", async move {
+        let collector = Arc::downgrade(self);
+        let delay = self.context.world.clock.sleep(BATCH_DELAY);
+        self.context.world.spawn("block-collect", async move {
             delay.await;
-            let Some(core) = Weak::upgrade(&core) else { return };
-            let replicas: Vec<_> = core.replicas.read().values().cloned().collect();
+            let Some(collector) = Weak::upgrade(&collector) else { return };
+            let replicas = collector.context.replicas.all();
             for replica in replicas {
-                if let Err(refusal) = core.collect_group(&replica).await {
+                if let Err(refusal) = collector.collect_group(&replica).await {
                     let group = replica.group.0;
                     tracing::debug!(group, %refusal, "garbage collection failed; retrying");
                 }
             }
-            core.collector.is_running.store(false, SeqCst);
+            collector.is_running.store(false, SeqCst);
         });
     }
 
-    async fn collect_group(self: &Arc<Self>, replica: &Arc<ChainReplica>) -> Result<(), Refusal> {
+    async fn collect_group(&self, replica: &Arc<ChainReplica>) -> Result<(), Refusal> {
         let (chain, catalog) = {
             let machine = replica.machine.lock();
             if machine.phase() != Phase::Serving || !machine.is_head() {
@@ -81,32 +91,35 @@ impl ServerCore {
         };
         let ranges = replica.garbage.lock().take(replica.hashes, &catalog);
         for (index, range) in ranges.iter().enumerate() {
-            let collected = self.collect_range((replica, chain), &catalog, *range).await;
+            let collected = self.collect_range(replica, chain, &catalog, *range).await;
             collected.inspect_err(|_| replica.garbage.lock().put_back(&ranges[index..]))?;
         }
         self.send_summary(replica, chain).await
     }
 
     async fn collect_range(
-        self: &Arc<Self>,
-        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
+        &self,
+        replica: &Arc<ChainReplica>,
+        chain: ChainVersion,
         catalog: &Arc<Catalog>,
         range: HashRange,
     ) -> Result<(), Refusal> {
         let mut rest = Some(range);
         while rest.is_some() {
-            self.check_lease()?;
-            let (store, known) = (Arc::clone(&self.store), Arc::clone(catalog));
-            let found = self.world.blocking(move || next_garbage(&*store, &known, rest)).await;
+            self.context.lease.check()?;
+            let store = Arc::clone(&self.context.store);
+            let known = Arc::clone(catalog);
+            let found =
+                self.context.world.blocking(move || next_garbage(&*store, &known, rest)).await;
             let examined;
-            (examined, rest) = found.map_err(|error| self.refuse(&error))?;
+            (examined, rest) = found.map_err(|error| self.context.refuse(&error))?;
             let Some((chunk, found)) = examined else { continue };
             for epoch in found.deferred {
                 replica.garbage.lock().defer(chunk.volume.in_epoch(epoch), [chunk.hash()]);
             }
             if !found.unreferenced.is_empty() || !found.whiteouts.is_empty() {
-                self.collect_chunk((replica, chain), catalog, chunk, found.unreferenced).await?;
-                self.world.clock.sleep(CHUNK_PAUSE).await;
+                self.collect_chunk(replica, chain, catalog, chunk, found.unreferenced).await?;
+                self.context.world.clock.sleep(CHUNK_PAUSE).await;
             }
         }
         Ok(())
@@ -115,56 +128,62 @@ impl ServerCore {
     /// Tells the other members where garbage may remain. Does not wait for them: a summary is lost
     /// only with a change of the chain, which causes another one.
     async fn send_summary(
-        self: &Arc<Self>,
+        &self,
         replica: &Arc<ChainReplica>,
         chain: ChainVersion,
     ) -> Result<(), Refusal> {
-        let now = self.world.clock.now();
+        let now = self.context.world.clock.now();
         if !replica.garbage.lock().is_summary_due(chain, now) {
             return Ok(());
         }
         let _turn = replica.ordering.lock().await;
         let Some(summary) = replica.garbage.lock().summarize(chain, now) else { return Ok(()) };
         let change = as_write(Volume(0).with(Target::Sync(0)), 0, summary, false);
-        let is_stored = bug::is_enabled(Bug::StoreSummary);
-        let prepared = if is_stored { Prepared::default() } else { Prepared::unchanged() };
-        self.order((replica, chain), (change, prepared)).map(drop)
+        self.replication.submit_summary(replica, chain, change).map(drop)
     }
 
     async fn collect_chunk(
-        self: &Arc<Self>,
-        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
+        &self,
+        replica: &Arc<ChainReplica>,
+        chain: ChainVersion,
         catalog: &Arc<Catalog>,
         chunk: Blocks,
         unreferenced: Purges,
     ) -> Result<(), Refusal> {
         let sync = (Target::Sync(catalog.revision()), Vec::new());
         let sync = (!bug::is_enabled(Bug::PurgeBeforeSync)).then_some(sync);
-        self.run_step((replica, chain), chunk, async || Ok(Vec::from_iter(sync))).await?;
-        self.run_step((replica, chain), chunk, async || Ok(as_mutations(unreferenced))).await?;
-        let (store, catalog) = (Arc::clone(&self.store), Arc::clone(catalog));
+        self.run_step(replica, chain, chunk, async || Ok(Vec::from_iter(sync))).await?;
+        self.run_step(replica, chain, chunk, async || Ok(as_mutations(unreferenced))).await?;
+        let store = Arc::clone(&self.context.store);
+        let catalog = Arc::clone(catalog);
         let find = move || match catalog.family(chunk.volume) {
             Some(family) => find_garbage(&*store, family, chunk).map(|found| found.whiteouts),
             None => Ok(Purges::new()),
         };
         // A client may write to a whiteout, so they are listed while no mutation is ordered.
         let whiteouts = async || {
-            self.world.blocking(find).await.map(as_mutations).map_err(|error| self.refuse(&error))
+            self.context
+                .world
+                .blocking(find)
+                .await
+                .map(as_mutations)
+                .map_err(|error| self.context.refuse(&error))
         };
-        self.run_step((replica, chain), chunk, whiteouts).await
+        self.run_step(replica, chain, chunk, whiteouts).await
     }
 
     /// Orders the mutations that `plan` returns, and waits until they are durable on all members.
     async fn run_step<F>(
-        self: &Arc<Self>,
-        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
+        &self,
+        replica: &Arc<ChainReplica>,
+        chain: ChainVersion,
         chunk: Blocks,
         plan: impl FnOnce() -> F,
     ) -> Result<(), Refusal>
     where
         F: Future<Output = Result<Vec<(Target, Vec<u64>)>, Refusal>>,
     {
-        let deadline = self.world.clock.now() + STEP_TIMEOUT;
+        let deadline = self.context.world.clock.now() + STEP_TIMEOUT;
         let turn = replica.ordering.lock().await;
         let catalog = {
             let machine = replica.machine.lock();
@@ -175,35 +194,14 @@ impl ServerCore {
         let mut last = None;
         for (index, (target, blocks)) in mutations.iter().enumerate() {
             let change = encode(chunk, *target, blocks, index + 1 == mutations.len());
-            let prepared = self.prepare(replica, &catalog, &change).await?;
-            last = Some(self.order((replica, chain), (change, prepared))?);
+            last = Some(self.replication.submit(replica, chain, &catalog, change).await?);
         }
         drop(turn);
         match last {
-            Some(order) => self.wait_for_ack(replica, chain, order, deadline).await.map(drop),
-            None => Ok(()),
-        }
-    }
-
-    /// Admits a mutation, and starts to replicate it. The caller holds the replica's `ordering`.
-    fn order(
-        self: &Arc<Self>,
-        (replica, chain): (&Arc<ChainReplica>, ChainVersion),
-        (change, prepared): (Change, Prepared),
-    ) -> Result<Order, Refusal> {
-        if self.draining.load(SeqCst) {
-            return Err(Refusal::NotReady);
-        }
-        // Syncs and purges are not deduplicated, so they need no sequence numbers.
-        let writer = Writer { session: Fence(0), client: self.config.server.0 };
-        let ticket = Ticket { writer, sequence: Sequence(0), floor: Sequence(0) };
-        match self.admit((replica, chain), Origin::Collector, &ticket, (&change, prepared))? {
-            Some(Admission::New(order)) => {
-                self.start_replication(replica, (chain, order), ticket, change);
-                Ok(order)
+            Some(order) => {
+                self.replication.wait_for_ack(replica, chain, order, deadline).await.map(drop)
             }
-            Some(Admission::Refused(refusal)) => Err(refusal),
-            _ => Err(Refusal::NotReady),
+            None => Ok(()),
         }
     }
 }
@@ -235,7 +233,8 @@ fn next_garbage(
 
 /// Examines one chunk. Blocks.
 fn find_garbage(store: &dyn Store, family: Family<'_>, chunk: Blocks) -> Result<Found, StoreError> {
-    let (mut unreferenced, mut whiteouts) = (Purges::new(), Purges::new());
+    let mut unreferenced = Purges::new();
+    let mut whiteouts = Purges::new();
     // Most blocks of a chunk were written in the same epochs.
     let mut verdicts = BTreeMap::new();
     for (block, epochs) in chunk.versions(store)? {

@@ -16,8 +16,11 @@ use futures_util::{
 use world::Time;
 
 use super::{
-    ChainReplica, ServerCore,
-    heartbeat::{MAP_TIMEOUT, RETRY_INTERVAL},
+    context::Context,
+    fences::FenceState,
+    map_session::{MAP_TIMEOUT, MapSession, RETRY_INTERVAL},
+    members::Members,
+    replica::ChainReplica,
 };
 use crate::{
     bug::{self, Bug},
@@ -77,13 +80,37 @@ impl Progress {
     }
 }
 
-impl ServerCore {
+/// The task that confirms fences.
+pub(super) struct FenceConfirmer {
+    context: Arc<Context>,
+    fences: Arc<FenceState>,
+    members: Arc<Members>,
+    map: Arc<MapSession>,
+}
+
+impl FenceConfirmer {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        fences: &Arc<FenceState>,
+        members: &Arc<Members>,
+        map: &Arc<MapSession>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            fences: Arc::clone(fences),
+            members: Arc::clone(members),
+            map: Arc::clone(map),
+        }
+    }
+
     /// Confirms fences once no chain that this server heads has a mutation of their sessions in
     /// flight or unflushed. Other sessions will see those mutations, and no client can replay them.
-    pub(super) async fn confirm_fences(self: Arc<Self>) {
+    pub(super) async fn run(self) {
         let mut versions = self.fences.versions();
-        let (mut progress, mut draining) = (Progress::default(), FuturesUnordered::new());
-        let (mut reported, mut next_notice) = (0, Time::NEVER);
+        let mut progress = Progress::default();
+        let mut draining = FuturesUnordered::new();
+        let mut reported = 0;
+        let mut next_notice = Time::NEVER;
         loop {
             // Read the version first, so that the list includes at least that version's sessions.
             let version = *versions.borrow_and_update();
@@ -92,9 +119,10 @@ impl ServerCore {
             while let Some(Some(session)) = draining.next().now_or_never() {
                 progress.finish(session);
             }
-            let (complete, now) = (progress.complete(), self.world.clock.now());
+            let complete = progress.complete();
+            let now = self.context.world.clock.now();
             // A stopped server ends its flushes early.
-            if self.lease.is_stopped() {
+            if self.context.lease.is_stopped() {
                 return;
             }
             if complete > reported {
@@ -122,43 +150,39 @@ impl ServerCore {
             tokio::select! {
                 biased;
                 Some(session) = draining.next() => progress.finish(session),
-                _ = self.world.until(next_notice, versions.changed()) => {}
+                _ = self.context.world.until(next_notice, versions.changed()) => {}
             }
         }
     }
 
     /// Confirms all fences up to `version` to the map.
     async fn report_fences(&self, version: u64) {
-        while !self.lease.is_stopped() {
-            let deadline = self.world.clock.now() + MAP_TIMEOUT;
-            let (server, incarnation) = (self.config.server, self.incarnation());
-            match self.link.confirm_fences(server, incarnation, version, deadline).await {
+        while !self.context.lease.is_stopped() {
+            let deadline = self.context.world.clock.now() + MAP_TIMEOUT;
+            match self.map.confirm_fences(version, deadline).await {
                 Ok(()) => return,
                 Err(
                     LinkError::Unreachable(_) | LinkError::Expired(_) | LinkError::Superseded(_),
                 ) => {
-                    self.world.clock.sleep(RETRY_INTERVAL).await;
+                    self.context.world.clock.sleep(RETRY_INTERVAL).await;
                 }
-                Err(fatal) => return self.fail(&fatal.to_string()),
+                Err(fatal) => return self.context.fail(&fatal.to_string()),
             }
         }
     }
 
     /// Confirms the fences of `sessions` one by one, in the background. The next round repeats that.
     fn send_notices(&self, sessions: Vec<Fence>) {
-        let (link, sender) = (Arc::clone(&self.link), (self.config.server, self.incarnation()));
-        let deadline = self.world.clock.now() + NOTICE_INTERVAL;
-        self.world.spawn("block-confirm", async move {
-            let notify = |session| link.notify(sender, Notice::Fenced(session), deadline);
-            join_all(sessions.into_iter().map(notify)).await;
-        });
+        let notices = sessions.into_iter().map(Notice::Fenced).collect();
+        let deadline = self.context.world.clock.now() + NOTICE_INTERVAL;
+        self.context.world.spawn("block-confirm", self.map.notify_all(notices, deadline));
     }
 
     /// Waits until the chains of this head have no mutation of `session` in flight or unflushed.
     async fn drain_session(&self, session: Fence) -> Fence {
         let written = self.chains_written_by(session);
         while !self.can_confirm(session) {
-            self.world.clock.sleep(FENCE_CHECK_INTERVAL).await;
+            self.context.world.clock.sleep(FENCE_CHECK_INTERVAL).await;
         }
         join_all(written.iter().map(|(replica, chain)| self.flush_chain(replica, *chain))).await;
         session
@@ -170,23 +194,26 @@ impl ServerCore {
             let machine = replica.machine.lock();
             machine.may_have_unflushed(session).then(|| (Arc::clone(replica), machine.version()))
         };
-        self.replicas.read().values().filter_map(written).collect()
+        self.context.replicas.read().values().filter_map(written).collect()
     }
 
     /// Flushes the members until that succeeds, or a new chain version makes it unnecessary.
     async fn flush_chain(&self, replica: &ChainReplica, chain: ChainVersion) {
         let is_current = || replica.machine.lock().check_serving(chain).is_ok();
-        while is_current() && !self.lease.is_stopped() && !bug::is_enabled(Bug::ConfirmUnflushed) {
-            let deadline = self.world.clock.now() + FLUSH_TIMEOUT;
-            if self.flush_members(replica, chain, deadline).await.is_ok() {
+        while is_current()
+            && !self.context.lease.is_stopped()
+            && !bug::is_enabled(Bug::ConfirmUnflushed)
+        {
+            let deadline = self.context.world.clock.now() + FLUSH_TIMEOUT;
+            if self.members.flush(replica, chain, deadline).await.is_ok() {
                 return;
             }
-            self.world.clock.sleep(RETRY_INTERVAL).await;
+            self.context.world.clock.sleep(RETRY_INTERVAL).await;
         }
     }
 
     fn can_confirm(&self, session: Fence) -> bool {
-        let replicas: Vec<_> = self.replicas.read().values().cloned().collect();
+        let replicas = self.context.replicas.all();
         replicas.iter().all(|replica| replica.machine.lock().can_confirm_fence(session))
     }
 }

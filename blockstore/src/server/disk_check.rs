@@ -4,10 +4,7 @@ use std::{io::ErrorKind, path::PathBuf, time::Duration};
 
 use world::World;
 
-use super::{
-    heartbeat::MAP_TIMEOUT,
-    registration::{WARN_AFTER, warn_unregistered},
-};
+use super::map_session::{MAP_TIMEOUT, WARN_AFTER, warn_unregistered};
 use crate::{
     engine::Contents,
     ids::ServerId,
@@ -57,9 +54,11 @@ impl DiskCheck {
         link: &dyn MapLink,
         mut on_wait: impl FnMut(&str) + Send,
     ) -> Result<(), LinkError> {
-        let (server, mut id) = (self.server, [0; 16]);
+        let server = self.server;
+        let mut id = [0; 16];
         world.rng().fill(&mut id);
-        let (mut warn_at, mut last) = (Some(world.clock.now() + WARN_AFTER), None);
+        let mut warn_at = Some(world.clock.now() + WARN_AFTER);
+        let mut last = None;
         while let Some(report) = self.examine(world, u128::from_le_bytes(id)).await {
             let found = format!("block server {server} waits for its disk: {}", report.found);
             let message = format!("{found}; mount the disk, and the server starts by itself");

@@ -3,9 +3,15 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use world::Time;
 
-use super::{Server, ServerCore, heartbeat::MAP_TIMEOUT};
+use super::{
+    context::Context,
+    fences::FenceState,
+    journals::Journals,
+    map_session::{MAP_TIMEOUT, MapSession},
+};
 use crate::{
     disk::Fence,
     protocol::{
@@ -20,13 +26,13 @@ use crate::{
 /// covered sessions. A head that did not yet could resync from a member without their records, and
 /// then apply a delayed retry twice.
 #[derive(Default)]
-pub(super) struct EndedSessions {
+struct DelayedWatermark {
     watermark: FenceWatermark,
     /// When all servers with a lease know `watermark`.
     known_everywhere: Time,
 }
 
-impl EndedSessions {
+impl DelayedWatermark {
     /// At most once in a lease, returns a watermark that all servers with a lease know.
     fn advance(
         &mut self,
@@ -42,41 +48,57 @@ impl EndedSessions {
     }
 }
 
-impl Server {
-    /// The sessions for which this server has a deduplication record, a fence or a journal replica.
-    /// A session that was closed or recovered disappears from the result within a few leases.
-    #[must_use]
-    pub fn sessions_with_state(&self) -> BTreeSet<Fence> {
-        let core = &self.core;
-        let mut sessions = core.fences.listed();
-        for replica in core.replicas.read().values() {
-            sessions.extend(replica.machine.lock().sessions());
-        }
-        sessions.extend(core.journal_ids().map(|id| id.session));
-        sessions
-    }
+/// Finds and drops the state of ended sessions.
+pub(super) struct EndedSessions {
+    context: Arc<Context>,
+    fences: Arc<FenceState>,
+    journals: Arc<Journals>,
+    map: Arc<MapSession>,
+    watermark: Mutex<DelayedWatermark>,
 }
 
-impl ServerCore {
+impl EndedSessions {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        fences: &Arc<FenceState>,
+        journals: &Arc<Journals>,
+        map: &Arc<MapSession>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            fences: Arc::clone(fences),
+            journals: Arc::clone(journals),
+            map: Arc::clone(map),
+            watermark: Mutex::default(),
+        })
+    }
+
+    /// See [`super::Server::sessions_with_state`].
+    pub(super) fn sessions_with_state(&self) -> BTreeSet<Fence> {
+        let mut sessions = self.fences.listed();
+        for replica in self.context.replicas.read().values() {
+            sessions.extend(replica.machine.lock().sessions());
+        }
+        sessions.extend(self.journals.ids().into_iter().map(|id| id.session));
+        sessions
+    }
+
     /// Called after each renewal of the lease. Examines all state each time, because a resync or a
     /// delayed mutation can bring a record back.
-    pub(super) fn drop_ended_sessions(self: &Arc<Self>, lease: Duration) {
-        let now = self.world.clock.now();
-        let ended = self.ended.lock().advance(|| self.fences.watermark(), now, lease);
+    pub(super) fn drop_state(self: &Arc<Self>, lease: Duration) {
+        let now = self.context.world.clock.now();
+        let ended = self.watermark.lock().advance(|| self.fences.watermark(), now, lease);
         let Some(ended) = ended else { return };
-        let replicas: Vec<_> = self.replicas.read().values().cloned().collect();
+        let replicas = self.context.replicas.all();
         for replica in replicas {
             replica.machine.lock().drop_sessions(&ended);
         }
-        let journals: Vec<_> = self.journal_ids().filter(|id| ended.covers(id.session)).collect();
+        let mut journals = self.journals.ids();
+        journals.retain(|id| ended.covers(id.session));
         if !journals.is_empty() {
             let remove = Arc::clone(self).remove_abandoned_journals(journals, now + lease);
-            self.world.spawn("block-journal-removal", remove);
+            self.context.world.spawn("block-journal-removal", remove);
         }
-    }
-
-    fn journal_ids(&self) -> impl Iterator<Item = JournalId> {
-        self.journals.iter().flat_map(super::Journals::ids)
     }
 
     /// Removes those of `journals` that the map calls unneeded. The next round, which starts at
@@ -87,14 +109,14 @@ impl ServerCore {
         until: Time,
     ) {
         for id in journals {
-            let (now, sender) = (self.world.clock.now(), (self.config.server, self.incarnation()));
-            if now >= until || self.lease.is_stopped() {
+            let now = self.context.world.clock.now();
+            if now >= until || self.context.lease.is_stopped() {
                 return;
             }
             let notice = Notice::AbandonedJournal(id.session);
-            let verdict = self.link.notify(sender, notice, now + MAP_TIMEOUT).await;
+            let verdict = self.map.notify(notice, now + MAP_TIMEOUT).await;
             if matches!(verdict, Ok(Verdict::Accepted))
-                && let Err(refusal) = self.handle_journal(id, JournalOp::Remove).await
+                && let Err(refusal) = self.journals.handle(id, JournalOp::Remove).await
             {
                 tracing::debug!(session = id.session.0, %refusal, "cannot remove a journal replica");
             }
@@ -108,7 +130,7 @@ mod tests {
 
     #[test]
     fn watermark_is_used_one_lease_after_it_arrived() {
-        let (mut ended, lease) = (EndedSessions::default(), Duration::from_secs(5));
+        let (mut ended, lease) = (DelayedWatermark::default(), Duration::from_secs(5));
         let mut advance = |below, seconds| {
             let current = || FenceWatermark { below, but: BTreeSet::new() };
             ended.advance(current, Time::ZERO + Duration::from_secs(seconds), lease)

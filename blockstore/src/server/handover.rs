@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use world::{Time, World};
+use world::{Task, Time, World};
 
-use super::{Server, UNREGISTERED};
+use super::{context::Context, lease::UNREGISTERED};
 use crate::{
     ids::{Incarnation, ServerId},
     protocol::link::{LinkError, MapLink, Notice, Verdict},
@@ -18,27 +18,27 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(25);
 /// How long the map may take to remove a server that has stopped.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Server {
-    /// Stops serving and has the map remove the server from its chains, if they can continue without
-    /// it. Call [`Server::stop`] afterwards. Returns whether the chains were handed over.
-    ///
-    /// The server serves for up to `timeout` more while a chain is short of members that are about
-    /// to return. Servers that stop together stay in their chains, so that each remains a full copy.
-    pub async fn hand_over(&self, timeout: Duration) -> bool {
-        let (core, sender) = (&self.core, (self.id(), self.incarnation()));
-        let deadline = core.world.clock.now() + timeout;
-        if sender.1 == UNREGISTERED
-            || !send_notice(&core.world, &*core.link, sender, Notice::Stopping, deadline).await
-        {
-            return false;
-        }
-        core.stop_serving("the server handed over its chains");
-        for task in &self.tasks {
-            task.abort();
-        }
-        // The server may have registered again in the meantime.
-        report_exit(&core.world, &*core.link, (self.id(), self.incarnation())).await
+/// See [`super::Server::hand_over`]. `tasks` are the server's background tasks.
+pub(super) async fn hand_over(
+    context: &Context,
+    link: &dyn MapLink,
+    tasks: &[Task],
+    timeout: Duration,
+) -> bool {
+    let incarnation = context.lease.incarnation();
+    let sender = (context.server, incarnation);
+    let deadline = context.world.clock.now() + timeout;
+    if incarnation == UNREGISTERED
+        || !send_notice(&context.world, link, sender, Notice::Stopping, deadline).await
+    {
+        return false;
     }
+    context.stop_serving("the server handed over its chains");
+    for task in tasks {
+        task.abort();
+    }
+    // The server may have registered again in the meantime.
+    report_exit(&context.world, link, (context.server, context.lease.incarnation())).await
 }
 
 /// Tells the map that an incarnation will never serve again, so that its chains continue at once.

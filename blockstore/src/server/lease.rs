@@ -3,21 +3,21 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use parking_lot::Mutex;
-use world::Time;
+use world::{Time, World};
 
-use super::ServerCore;
 use crate::{
     bug::{self, Bug},
-    ids::Incarnation,
+    ids::{Incarnation, ServerId},
     protocol::message::{Freshness, Refusal},
 };
 
 /// The incarnation of a server that has refused the map since its start.
 pub(super) const UNREGISTERED: Incarnation = Incarnation(0);
 
-/// The server's lease from the volume map. The default is [`UNREGISTERED`] and not valid.
-#[derive(Default)]
+/// The server's lease from the volume map.
 pub(super) struct Lease {
+    world: World,
+    server: ServerId,
     incarnation: AtomicU64,
     state: Mutex<LeaseState>,
 }
@@ -31,6 +31,16 @@ struct LeaseState {
 }
 
 impl Lease {
+    /// A lease that is [`UNREGISTERED`] and not valid.
+    pub(super) fn new(world: &World, server: ServerId) -> Self {
+        Self {
+            world: world.clone(),
+            server,
+            incarnation: AtomicU64::new(UNREGISTERED.0),
+            state: Mutex::default(),
+        }
+    }
+
     pub(super) fn incarnation(&self) -> Incarnation {
         Incarnation(self.incarnation.load(SeqCst))
     }
@@ -62,20 +72,18 @@ impl Lease {
     pub(super) fn is_stopped(&self) -> bool {
         self.state.lock().stopped.is_some()
     }
-}
 
-impl ServerCore {
     /// Checks that the server has a valid lease and has not stopped.
-    pub(super) fn check_lease(&self) -> Result<(), Refusal> {
+    pub(super) fn check(&self) -> Result<(), Refusal> {
         self.check_fresh(Freshness::Strong)
     }
 
     /// Checks that the server's data is fresh enough for a read. A server with a lease has every
     /// complete write, so its data is at most as old as the end of its lease.
     pub(super) fn check_fresh(&self, freshness: Freshness) -> Result<(), Refusal> {
-        let state = self.lease.state.lock();
+        let state = self.state.lock();
         if state.stopped.is_some() {
-            return Err(Refusal::Stopped(self.config.server));
+            return Err(Refusal::Stopped(self.server));
         }
         let now = self.world.clock.now();
         let fresh = match freshness {

@@ -2,7 +2,6 @@
 
 use metrics::{Counter, Histogram, Snapshot, catalog};
 
-use super::Server;
 use crate::protocol::message::{Change, Request};
 
 /// The instruments of one server. The histograms count only the requests that succeed.
@@ -46,34 +45,24 @@ impl ServerMetrics {
             Request::Applied { .. } | Request::Status => None,
         }
     }
-}
 
-impl Server {
-    /// Adds the server's metrics, without those of its store.
-    pub fn collect_metrics(&self, into: &mut Snapshot) {
-        let metrics = &self.core.metrics;
+    /// Adds the current values to `into`.
+    pub(super) fn collect(&self, into: &mut Snapshot) {
         for (request, histogram) in [
-            ("read", &metrics.reads),
-            ("write", &metrics.writes),
-            ("replicate", &metrics.forwarded_writes),
-            ("flush", &metrics.flushes),
-            ("repair", &metrics.repair_requests),
+            ("read", &self.reads),
+            ("write", &self.writes),
+            ("replicate", &self.forwarded_writes),
+            ("flush", &self.flushes),
+            ("repair", &self.repair_requests),
         ] {
             into.set_histogram(&catalog::BLOCK_REQUEST_DURATION, request, histogram);
         }
-        into.set_labeled(&catalog::BLOCK_BYTES, "read", metrics.read_bytes.get());
-        into.set_labeled(&catalog::BLOCK_BYTES, "write", metrics.written_bytes.get());
-        into.set_labeled(&catalog::BLOCK_REPAIRS, "repaired", metrics.repaired_blocks.get());
-        into.set_labeled(&catalog::BLOCK_REPAIRS, "failed", metrics.failed_repairs.get());
-        into.set(&catalog::CHECKSUM_ERRORS, metrics.checksum_errors.get());
-        into.set(&catalog::LISTED_BLOCKS, metrics.listed_blocks.get());
-        into.set(&catalog::JOURNAL_REPAIRS, metrics.journal_repairs.get());
-        into.set(&catalog::BLOCK_DIRTY, self.core.store.usage().dirty);
-    }
-
-    /// Whether the server has a valid lease, without which it refuses all reads and writes.
-    #[must_use]
-    pub fn has_lease(&self) -> bool {
-        self.core.check_lease().is_ok()
+        into.set_labeled(&catalog::BLOCK_BYTES, "read", self.read_bytes.get());
+        into.set_labeled(&catalog::BLOCK_BYTES, "write", self.written_bytes.get());
+        into.set_labeled(&catalog::BLOCK_REPAIRS, "repaired", self.repaired_blocks.get());
+        into.set_labeled(&catalog::BLOCK_REPAIRS, "failed", self.failed_repairs.get());
+        into.set(&catalog::CHECKSUM_ERRORS, self.checksum_errors.get());
+        into.set(&catalog::LISTED_BLOCKS, self.listed_blocks.get());
+        into.set(&catalog::JOURNAL_REPAIRS, self.journal_repairs.get());
     }
 }

@@ -39,20 +39,16 @@ pub(super) struct ChainReplica {
 impl ChainReplica {
     pub(super) fn new(group: Group, bits: GroupBits, machine: Machine) -> Self {
         let (first, last) = bits.hashes(group);
-        let (waiters, blocked_by) = (std::array::from_fn(|_| Notify::new()), Mutex::new(None));
-        let (backfill_target, backlog) = (Mutex::new(None), AtomicU64::new(0));
-        let (hashes, machine) = (HashRange { first, last }, Mutex::new(machine));
-        let (ordering, garbage) = (tokio::sync::Mutex::new(()), Mutex::default());
         Self {
             group,
-            hashes,
-            machine,
-            ordering,
-            garbage,
-            waiters,
-            blocked_by,
-            backfill_target,
-            backlog,
+            hashes: HashRange { first, last },
+            machine: Mutex::new(machine),
+            ordering: tokio::sync::Mutex::new(()),
+            garbage: Mutex::default(),
+            waiters: std::array::from_fn(|_| Notify::new()),
+            blocked_by: Mutex::new(None),
+            backfill_target: Mutex::new(None),
+            backlog: AtomicU64::new(0),
         }
     }
 

@@ -3,17 +3,16 @@
 //! Each second, a server probes a few of the servers that share a chain with it. The latency of a
 //! peer is the round trip plus the recent time of small syncs on its disk.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
-use world::Time;
 
-use super::{ServerCore, heartbeat::MAP_TIMEOUT};
+use super::{
+    context::Context,
+    map_session::{MAP_TIMEOUT, MapSession},
+    peers::Peers,
+    sync_latency::SyncLatency,
+};
 use crate::{
     ids::ServerId,
     protocol::{
@@ -34,34 +33,6 @@ const SLOW_FACTOR: u32 = 8;
 /// A slow probe adds one to a peer's score, and a fast one subtracts one. A peer is reported from
 /// this score on.
 const REPORT_SCORE: u32 = 20;
-/// Larger syncs are not timed, because their time depends on the load.
-const MAX_TIMED_BYTES: usize = 64 << 10;
-/// The number of timed syncs that are kept, and for how long.
-const MAX_SAMPLES: usize = 15;
-const SAMPLE_LIFETIME: Duration = Duration::from_secs(5);
-
-/// The end and the duration of the last small syncs of this server.
-#[derive(Default)]
-pub(super) struct SyncLatency(Mutex<VecDeque<(Time, Duration)>>);
-
-impl SyncLatency {
-    fn record(&self, started: Time, now: Time) {
-        let mut samples = self.0.lock();
-        if samples.len() == MAX_SAMPLES {
-            samples.pop_front();
-        }
-        samples.push_back((now, now.since(started)));
-    }
-
-    /// The median of the recent syncs; zero if the disk is idle.
-    pub(super) fn current(&self, now: Time) -> Duration {
-        let samples = self.0.lock();
-        let recent = samples.iter().filter(|(at, took)| now.since(*at) < SAMPLE_LIFETIME + *took);
-        let mut durations: Vec<Duration> = recent.map(|(_, took)| *took).collect();
-        durations.sort_unstable();
-        durations.get(durations.len() / 2).copied().unwrap_or_default()
-    }
-}
 
 /// The scores of the peers whose probes were recently slow.
 #[derive(Default)]
@@ -85,41 +56,37 @@ impl Suspects {
     }
 }
 
-impl ServerCore {
-    /// Awaits a sync of `bytes`, and records its duration if the sync is small.
-    pub(super) async fn timed_sync<T>(&self, bytes: usize, sync: impl Future<Output = T>) -> T {
-        let started = self.world.clock.now();
-        let result = sync.await;
-        if bytes <= MAX_TIMED_BYTES {
-            self.sync_latency.record(started, self.world.clock.now());
-        }
-        result
-    }
+/// The task that probes the peers.
+pub(super) struct PeerProber {
+    context: Arc<Context>,
+    peers: Arc<Peers>,
+    map: Arc<MapSession>,
+    sync_latency: Arc<SyncLatency>,
+}
 
-    /// The other members of this server's chains, sorted by number.
-    pub(super) fn partners(&self) -> Vec<Member> {
-        let mut partners = BTreeMap::<ServerId, Member>::new();
-        for replica in self.replicas.read().values() {
-            let machine = replica.machine.lock();
-            let chain = machine.chain().filter(|_| machine.position().is_some());
-            for member in chain.into_iter().flat_map(|chain| &chain.members) {
-                if partners.get(&member.server).is_none_or(|it| it.incarnation < member.incarnation)
-                {
-                    partners.insert(member.server, member.clone());
-                }
-            }
+impl PeerProber {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        peers: &Arc<Peers>,
+        map: &Arc<MapSession>,
+        sync_latency: &Arc<SyncLatency>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            peers: Arc::clone(peers),
+            map: Arc::clone(map),
+            sync_latency: Arc::clone(sync_latency),
         }
-        partners.remove(&self.config.server);
-        partners.into_values().collect()
     }
 
     /// Probes the peers in turn until the server stops.
-    pub(super) async fn probe_peers(self: Arc<Self>) {
-        let (mut suspects, mut turn) = (Suspects::default(), self.config.server.0 as usize);
-        while !self.lease.is_stopped() {
-            self.world.clock.sleep(PROBE_INTERVAL).await;
+    pub(super) async fn run(self) {
+        let mut suspects = Suspects::default();
+        let mut turn = self.context.server.0 as usize;
+        while !self.context.lease.is_stopped() {
+            self.context.world.clock.sleep(PROBE_INTERVAL).await;
             let mut partners =
-                if self.check_lease().is_ok() { self.partners() } else { Vec::new() };
+                if self.context.lease.check().is_ok() { self.peers.partners() } else { Vec::new() };
             let count = partners.len().max(1);
             turn = (turn % count + PEERS_PER_ROUND) % count;
             partners.rotate_left(turn);
@@ -128,21 +95,20 @@ impl ServerCore {
             let peers = slow.into_iter().chain(others.into_iter().take(PEERS_PER_ROUND));
             let round = join_all(peers.map(|peer| self.probe(peer))).await;
             let round: Vec<_> = round.into_iter().flatten().collect();
-            let now = self.world.clock.now();
+            let now = self.context.world.clock.now();
             for peer in suspects.judge(self.sync_latency.current(now), &round) {
-                let sender = (self.config.server, self.incarnation());
                 // The next round repeats the report.
-                let _ = self.link.notify(sender, Notice::SlowPeer(peer), now + MAP_TIMEOUT).await;
+                let _ = self.map.notify(Notice::SlowPeer(peer), now + MAP_TIMEOUT).await;
             }
         }
     }
 
     /// Returns the latency of a peer; `None` if it refuses the probe.
     async fn probe(&self, peer: &Member) -> Option<(ServerId, Duration)> {
-        let started = self.world.clock.now();
-        let service = self.peer_at_hop(peer, crate::protocol::bulk::PRIORITY_HOP);
+        let started = self.context.world.clock.now();
+        let service = self.peers.at_hop(peer, crate::protocol::bulk::PRIORITY_HOP);
         let reply = service.call_extended(ExtendedRequest::Ping, started + PROBE_INTERVAL).await;
-        let round_trip = self.world.clock.now().since(started);
+        let round_trip = self.context.world.clock.now().since(started);
         match reply {
             Ok(ExtendedReply::Latency(sync)) => {
                 Some((peer.server, round_trip.saturating_add(sync)))

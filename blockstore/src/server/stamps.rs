@@ -6,12 +6,14 @@
 //!
 //! The stamp is followed by the server's chains and the catalog of snapshots, so that the map can be rebuilt if it is lost.
 
+mod scan;
+
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use world::{Address, Time, World};
 
-use super::scan::InventoryScan;
+use self::scan::InventoryScan;
 use crate::{
     protocol::{
         chain_record::ChainRecord,

@@ -309,13 +309,22 @@ async fn late_update_keeps_the_joiner() {
     let cluster = Cluster::start().await;
     let (config, head) = (cluster.chain_config(0), cluster.server(cluster.member(0, 0)));
     let core = &head.core;
-    let known = core.known.lock().map;
+    let known = core.updates.with_known(|known| known.map);
     let deliver = |later: u64, incarnation: Incarnation, joiner: Option<Member>| {
         deliver(head, known + later, incarnation, Chain { joiner, ..config.clone() });
-        core.replica(config.group).unwrap().machine.lock().chain().unwrap().joiner.clone()
+        core.context
+            .replicas
+            .get(config.group)
+            .unwrap()
+            .machine
+            .lock()
+            .chain()
+            .unwrap()
+            .joiner
+            .clone()
     };
     let joiner = Member { server: ServerId(9), ..config.members[2].clone() };
-    let (now, old) = (core.incarnation(), Incarnation(0));
+    let (now, old) = (core.context.lease.incarnation(), Incarnation(0));
     assert_eq!(deliver(5, now, Some(joiner.clone())), Some(joiner.clone()));
     assert_eq!(deliver(4, now, None), Some(joiner.clone()), "an older update arrived second");
     assert_eq!(deliver(6, old, None), Some(joiner), "an update for an earlier incarnation");
@@ -323,13 +332,13 @@ async fn late_update_keeps_the_joiner() {
 }
 
 fn update_of(server: &Server, map: u64, chain: Chain) -> MapUpdate {
-    let (known, bits) = (KnownVersions { map, fences: 0 }, *server.core.bits.read());
+    let (known, bits) = (KnownVersions { map, fences: 0 }, server.core.context.replicas.bits());
     MapUpdate { known, bits, chains: vec![chain], fenced: Vec::new(), bygone: None }
 }
 
 /// Delivers a chain configuration to a server.
 fn deliver(server: &Server, map: u64, incarnation: Incarnation, chain: Chain) {
-    server.core.apply_update(incarnation, &update_of(server, map, chain), None);
+    server.core.updates.apply(incarnation, &update_of(server, map, chain), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -337,8 +346,10 @@ async fn dropped_blocks_match_no_real_version() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, tail) = (cluster.chain_config(0), cluster.server(cluster.member(2, 0)));
-    let (incarnation, known) = (tail.core.incarnation(), tail.core.known.lock().map);
-    let listed = async || match tail.core.list(config.group, config.version, None).await {
+    let (incarnation, known) =
+        (tail.core.context.lease.incarnation(), tail.core.updates.with_known(|known| known.map));
+    let listed = async || match tail.core.local.list(config.group, config.version, None, None).await
+    {
         Ok(Reply::Blocks { blocks, .. }) => blocks,
         other => panic!("{other:?}"),
     };
@@ -346,8 +357,8 @@ async fn dropped_blocks_match_no_real_version() {
     let me = config.members[2].clone();
     let without = Chain { members: config.members[..2].to_vec(), ..config.clone() };
     // With the chain on disk already, the server drops the blocks at once.
-    tail.core.stamps.note_chains(&update_of(tail, known + 1, without.clone()));
-    tail.core.stamps.record().await;
+    tail.core.updates.stamps().note_chains(&update_of(tail, known + 1, without.clone()));
+    tail.core.updates.stamps().record().await;
     deliver(tail, known + 1, incarnation, without.clone());
     deliver(tail, known + 2, incarnation, Chain { joiner: Some(me), ..without });
     let left = listed().await;
@@ -360,7 +371,8 @@ async fn joiner_commits_before_replying() {
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, id) = (cluster.chain_config(0), cluster.member(2, 0));
     let (tail, store) = (cluster.server(id), cluster.store(id));
-    let (incarnation, known) = (tail.core.incarnation(), tail.core.known.lock().map);
+    let (incarnation, known) =
+        (tail.core.context.lease.incarnation(), tail.core.updates.with_known(|known| known.map));
     let (members, joiner) = (config.members[..2].to_vec(), Some(config.members[2].clone()));
     deliver(
         tail,
@@ -369,9 +381,9 @@ async fn joiner_commits_before_replying() {
         Chain { members, joiner, spare: vec![ServerId(id)], ..config },
     );
     let block = store.list(HashRange::ALL, None, 1).unwrap().0[0].0;
-    let deadline = tail.core.world.clock.now() + Duration::from_secs(10);
+    let deadline = tail.core.context.world.clock.now() + Duration::from_secs(10);
     let (content, before) = (store.fetch(block).unwrap(), store.commits());
-    tail.core.install(config.group, config.version, block, content, deadline).await.unwrap();
+    tail.core.local.install(config.group, config.version, block, content, deadline).await.unwrap();
     assert_eq!((store.usage().dirty, store.commits()), (0, before + 1));
 }
 
@@ -381,13 +393,14 @@ async fn dismissed_spare_drops_its_blocks() {
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, id) = (cluster.chain_config(0), cluster.member(2, 0));
     let tail = cluster.server(id);
-    let (incarnation, known) = (tail.core.incarnation(), tail.core.known.lock().map);
+    let (incarnation, known) =
+        (tail.core.context.lease.incarnation(), tail.core.updates.with_known(|known| known.map));
     let members = config.members[..2].to_vec();
     // The server first waits for a backfill behind another spare, and is then dismissed.
     let waits = Chain { members, spare: vec![ServerId(9), ServerId(id)], ..config };
     deliver(tail, known + 1, incarnation, waits.clone());
     deliver(tail, known + 2, incarnation, Chain { spare: vec![ServerId(9)], ..waits });
-    let clock = &tail.core.world.clock;
+    let clock = &tail.core.context.world.clock;
     let deadline = clock.now() + Duration::from_secs(10);
     while !cluster.store(id).list(HashRange::ALL, None, 1).unwrap().0.is_empty() {
         assert!(clock.now() < deadline, "the blocks were not dropped");
@@ -403,7 +416,7 @@ async fn replicas_repair_each_other() {
     for position in 0..3 {
         assert!(cluster.store(cluster.member(position, 0)).damage(VOLUME, at(position)));
     }
-    let clock = &cluster.server(1).core.world.clock;
+    let clock = &cluster.server(1).core.context.world.clock;
     let deadline = clock.now() + Duration::from_secs(10);
     for position in 0..3 {
         while !matches!(cluster.read_reply(position, at(position), 4096).await, Reply::Data { .. })
@@ -426,8 +439,8 @@ async fn weak_reads_outlast_the_lease() {
         let (group, chain, volume) = (config.group, config.version, VOLUME);
         let request = Request::Read { group, chain, volume, offset: 0, length: 512, freshness };
         // The lease ended ten seconds ago.
-        let now = tail.core.world.clock.now();
-        tail.core.lease.set_until(now - Duration::from_secs(10));
+        let now = tail.core.context.world.clock.now();
+        tail.core.context.lease.set_until(now - Duration::from_secs(10));
         tail.core
             .handle(request, crate::store::Verify::AllPages, now + Duration::from_secs(5))
             .await

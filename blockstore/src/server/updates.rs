@@ -2,16 +2,26 @@
 
 use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
+
 use super::{
-    ChainReplica, ServerCore, UNREGISTERED,
-    heartbeat::{RETRY_INTERVAL, unexpected_answer},
+    backfill::Backfills,
+    collect::Collector,
+    context::Context,
+    fences::FenceState,
+    lease::UNREGISTERED,
+    map_session::{MapSession, RETRY_INTERVAL, unexpected_answer},
+    replica::ChainReplica,
+    reports::Reports,
+    resync::Resyncs,
+    stamps::Stamps,
 };
 use crate::{
     chain::{Machine, Phase},
     disk::PAGE,
-    ids::{BlockVersion, ChainVersion, Incarnation, Order, Volume},
+    ids::{BlockVersion, ChainVersion, GroupBits, Incarnation, Order, Volume},
     protocol::{
-        link::{Answer, Call, Chain, LinkError, MapUpdate},
+        link::{Answer, Call, Chain, KnownVersions, LinkError, MapUpdate},
         message::{Change, Discard},
     },
     snapshot::Catalog,
@@ -20,44 +30,78 @@ use crate::{
 /// Duration of one long poll for updates.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl ServerCore {
+/// Keeps the replicas and fences in step with the map, and starts the work that a change requires.
+pub(super) struct MapUpdates {
+    context: Arc<Context>,
+    stamps: Arc<Stamps>,
+    fences: Arc<FenceState>,
+    reports: Arc<Reports>,
+    resyncs: Arc<Resyncs>,
+    backfills: Arc<Backfills>,
+    collector: Arc<Collector>,
+    /// The versions applied from the map. Held while an update is applied, and locked first.
+    known: Mutex<KnownVersions>,
+}
+
+impl MapUpdates {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        stamps: &Arc<Stamps>,
+        fences: &Arc<FenceState>,
+        reports: &Arc<Reports>,
+        resyncs: &Arc<Resyncs>,
+        backfills: &Arc<Backfills>,
+        collector: &Arc<Collector>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            stamps: Arc::clone(stamps),
+            fences: Arc::clone(fences),
+            reports: Arc::clone(reports),
+            resyncs: Arc::clone(resyncs),
+            backfills: Arc::clone(backfills),
+            collector: Arc::clone(collector),
+            known: Mutex::default(),
+        })
+    }
+
     /// Long-polls the map for new chains and fences.
-    pub(super) async fn poll_updates(self: Arc<Self>) {
+    pub(super) async fn poll(self: Arc<Self>, map: Arc<MapSession>) {
         loop {
             // Read both under one lock, because a new incarnation must receive everything again.
             let (known, incarnation) = {
                 let known = self.known.lock();
-                (*known, self.incarnation())
+                (*known, self.context.lease.incarnation())
             };
             if incarnation == UNREGISTERED {
-                self.world.clock.sleep(RETRY_INTERVAL).await;
+                self.context.world.clock.sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            let deadline = self.world.clock.now() + POLL_TIMEOUT;
-            let call = Call::News(self.config.server, incarnation, known);
-            match self.stamps.call(&*self.link, call, deadline).await {
+            let deadline = self.context.world.clock.now() + POLL_TIMEOUT;
+            let call = Call::News(self.context.server, incarnation, known);
+            match map.call(call, deadline).await {
                 Ok((Answer::News(update), catalog)) => {
                     if let Some(update) = update {
-                        self.apply_update(incarnation, &update, catalog);
+                        self.apply(incarnation, &update, catalog);
                     }
                     // The map ends a poll early when it wants to know the free space. An update can
                     // mean that another server has started on this disk.
-                    self.reports.wake.notify_one();
+                    self.reports.request_heartbeat();
                 }
-                Ok(_) => return self.fail(&unexpected_answer().to_string()),
+                Ok(_) => return self.context.fail(&unexpected_answer().to_string()),
                 // The heartbeat task handles expiry and supersession, and this error may refer to
                 // an earlier incarnation.
                 Err(
                     LinkError::Unreachable(_) | LinkError::Expired(_) | LinkError::Superseded(_),
                 ) => {
-                    self.world.clock.sleep(RETRY_INTERVAL).await;
+                    self.context.world.clock.sleep(RETRY_INTERVAL).await;
                 }
                 Err(fatal) => {
-                    self.fail(&fatal.to_string());
+                    self.context.fail(&fatal.to_string());
                     return;
                 }
             }
-            if self.lease.is_stopped() {
+            if self.context.lease.is_stopped() {
                 return;
             }
         }
@@ -65,7 +109,7 @@ impl ServerCore {
 
     /// Applies an update that was requested by `incarnation`. Ignores outdated chains, and updates
     /// for an earlier incarnation.
-    pub(super) fn apply_update(
+    pub(super) fn apply(
         self: &Arc<Self>,
         incarnation: Incarnation,
         update: &MapUpdate,
@@ -74,7 +118,7 @@ impl ServerCore {
         // Held throughout: a heartbeat and a poll can return concurrently, and the older update
         // must not overwrite the newer one.
         let mut known = self.known.lock();
-        if incarnation != self.incarnation() {
+        if incarnation != self.context.lease.incarnation() {
             return;
         }
         self.fences.apply(update);
@@ -90,11 +134,11 @@ impl ServerCore {
             for chain in &update.chains {
                 self.apply_chain(chain, &catalog);
             }
-            for replica in self.replicas.read().values().filter(|_| has_catalog) {
+            for replica in self.context.replicas.read().values().filter(|_| has_catalog) {
                 replica.machine.lock().set_catalog(&catalog);
             }
             if catalog.is_in_use() {
-                self.start_collection();
+                self.collector.start_round();
             }
             known.map = update.known.map;
         }
@@ -103,57 +147,71 @@ impl ServerCore {
         // A server that already serves has no later occasion: in a new cluster, after an upgrade,
         // or after a failed write.
         let serves = |replica: &Arc<ChainReplica>| replica.machine.lock().phase() == Phase::Serving;
-        if self.stamps.is_stale() && self.replicas.read().values().any(serves) {
+        if self.stamps.is_stale() && self.context.replicas.read().values().any(serves) {
             let stamps = Arc::clone(&self.stamps);
-            self.world.spawn("block-stamp", async move { stamps.record().await });
+            self.context.world.spawn("block-stamp", async move { stamps.record().await });
+        }
+    }
+
+    /// Calls `read` with the versions that are applied. No update is applied until it returns.
+    pub(super) fn with_known<T>(&self, read: impl FnOnce(KnownVersions) -> T) -> T {
+        let known = self.known.lock();
+        read(*known)
+    }
+
+    /// Switches the server to a new incarnation, which must receive all chains again. Updates in
+    /// flight to the old one are ignored.
+    pub(super) fn switch_incarnation(&self, incarnation: Incarnation) {
+        let mut known = self.known.lock();
+        known.map = 0;
+        for replica in self.context.replicas.all() {
+            replica.machine.lock().set_incarnation(incarnation);
+            replica.wake_all();
+        }
+        self.context.lease.set_incarnation(incarnation);
+    }
+
+    #[cfg(test)]
+    pub(super) const fn stamps(&self) -> &Arc<Stamps> {
+        &self.stamps
+    }
+
+    fn apply_split(&self, bits: GroupBits) {
+        if self.context.replicas.bits() != bits {
+            let parts = self.context.replicas.split(bits);
+            self.reports.clear_chains();
+            self.context.replicas.replace(bits, parts);
         }
     }
 
     /// Whether the configuration makes this server serve a new chain version, receive blocks or
     /// drop blocks. The end of a resync does not.
     fn must_record(&self, chain: &Chain) -> bool {
-        !chain.equal || chain.serving().all(|member| member.server != self.config.server)
+        !chain.equal || chain.serving().all(|member| member.server != self.context.server)
     }
 
     /// Installs one chain's configuration, and starts the resync, backfill or drop that it requires.
     fn apply_chain(self: &Arc<Self>, chain: &Chain, catalog: &Arc<Catalog>) {
-        let replica = {
-            let (bits, mut replicas) = (*self.bits.read(), self.replicas.write());
-            let machine = || Machine::new(self.config.server, self.incarnation());
-            let replica = replicas
-                .entry(chain.group)
-                .or_insert_with(|| Arc::new(ChainReplica::new(chain.group, bits, machine())));
-            Arc::clone(replica)
-        };
+        let new_machine = || Machine::new(self.context.server, self.context.lease.incarnation());
+        let replica = self.context.replicas.get_or_insert(chain.group, new_machine);
         let mut machine = replica.machine.lock();
         let could_drop = machine.can_drop_blocks();
         machine.set_catalog(catalog);
         let new = machine.install(chain.clone());
         let resync = new && machine.phase() == Phase::Resyncing && machine.is_head();
-        let (version, can_drop) = (machine.version(), machine.can_drop_blocks());
+        let version = machine.version();
+        let can_drop = machine.can_drop_blocks();
         drop(machine);
         if new {
             replica.wake_all();
         }
-        {
-            let mut resynced = self.reports.resynced.lock();
-            // The map has recorded the resync, or the reported version is obsolete.
-            let is_recorded = |at: &ChainVersion| *at < version || (*at == version && chain.equal);
-            if resynced.get(&chain.group).is_some_and(is_recorded) {
-                resynced.remove(&chain.group);
-            }
-        }
-        self.reports.ready.lock().retain(|group, (at, joiner)| {
-            let same = chain.joiner.as_ref().is_some_and(|member| member.server == *joiner);
-            *group != chain.group || (*at == version && same)
-        });
+        self.reports.prune(chain, version);
         if resync {
-            self.world
-                .spawn("block-resync", Arc::clone(self).resync(Arc::clone(&replica), version));
+            self.resyncs.start(&replica, version);
         }
-        self.start_backfill(&replica);
+        self.backfills.start(&replica);
         if !can_drop {
-            self.reports.dropped.lock().remove(&chain.group);
+            self.reports.withdraw_dropped(chain.group);
         } else if new || !could_drop {
             self.record_and_drop_blocks(replica, version);
         }
@@ -165,42 +223,47 @@ impl ServerCore {
         if !self.stamps.is_stale() {
             return self.drop_blocks(&replica);
         }
-        let core = Arc::clone(self);
-        self.world.spawn("block-drop-group", async move {
-            core.stamps.record().await;
+        let updates = Arc::clone(self);
+        self.context.world.spawn("block-drop-group", async move {
+            updates.stamps.record().await;
             // Holding `known` excludes updates. A split replaces the replica.
-            let _known = core.known.lock();
-            let current = core.replica(replica.group).is_ok_and(|now| Arc::ptr_eq(&now, &replica));
+            let _known = updates.known.lock();
+            let current = updates
+                .context
+                .replicas
+                .get(replica.group)
+                .is_ok_and(|now| Arc::ptr_eq(&now, &replica));
             let machine = replica.machine.lock();
             let can_drop = machine.can_drop_blocks() && machine.version() == chain;
             drop(machine);
-            if current && can_drop && !core.lease.is_stopped() {
-                core.drop_blocks(&replica);
+            if current && can_drop && !updates.context.lease.is_stopped() {
+                updates.drop_blocks(&replica);
             }
         });
     }
 
     /// Drops the blocks of a group that other servers serve without this one.
-    fn drop_blocks(self: &Arc<Self>, replica: &Arc<ChainReplica>) {
+    fn drop_blocks(&self, replica: &Arc<ChainReplica>) {
         let all =
             Discard { volume: Volume::EVERY, offset: 0, length: u64::MAX - (u64::MAX % PAGE) };
         // Use a version that no chain assigns. If the server rejoins before the commit, blocks that
         // are still listed must not match any real version.
         let chain = replica.machine.lock().version();
         let unassigned = BlockVersion { chain, order: Order(u64::MAX) };
-        let discarded = self.store.apply(replica.hashes, &Change::Discard(all), unassigned);
+        let discarded = self.context.store.apply(replica.hashes, &Change::Discard(all), unassigned);
         if let Err(error) = discarded {
-            self.refuse(&error);
+            self.context.refuse(&error);
             return;
         }
         // Report the drop only after the commit, because a crash could bring the blocks back.
-        let commit = self.store.commit(vec![replica.hashes]);
-        let (core, replica) = (Arc::clone(self), Arc::clone(replica));
-        self.world.spawn("block-drop-group", async move {
+        let commit = self.context.store.commit(vec![replica.hashes]);
+        let reports = Arc::clone(&self.reports);
+        let replica = Arc::clone(replica);
+        self.context.world.spawn("block-drop-group", async move {
             if commit.await.is_ok() {
                 let machine = replica.machine.lock();
                 if machine.can_drop_blocks() && machine.version() == chain {
-                    core.reports.dropped.lock().insert(replica.group, chain);
+                    reports.add_dropped(replica.group, chain);
                 }
             }
         });

@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::try_join_all;
 
-use super::{ChainReplica, Server, ServerCore};
+use super::{context::Context, members::Members, replica::ChainReplica};
 use crate::{
     chain::{
         Phase,
@@ -53,10 +53,12 @@ pub(crate) struct Batch {
 
 /// The verification of one group. A change of the chain's version fails it.
 pub(crate) struct GroupVerifier {
-    core: Arc<ServerCore>,
+    context: Arc<Context>,
+    members: Arc<Members>,
     replica: Arc<ChainReplica>,
     chain: ChainVersion,
-    members: Vec<Member>,
+    /// The members of `chain` that serve.
+    serving: Vec<Member>,
     merger: ListMerger,
     /// Chunks with a lower hash are already verified.
     from: u64,
@@ -64,30 +66,29 @@ pub(crate) struct GroupVerifier {
     queue: VecDeque<(BlockId, bool)>,
 }
 
-impl Server {
+impl GroupVerifier {
     /// Begins to verify the first group of this server that has hashes at or above `from`.
-    pub(crate) fn verifier(&self, from: u64) -> Option<GroupVerifier> {
-        let replicas = self.core.replicas.read();
+    pub(super) fn first(context: &Arc<Context>, members: &Arc<Members>, from: u64) -> Option<Self> {
+        let replicas = context.replicas.read();
         let mut later = replicas.values().filter(|replica| replica.hashes.last >= from);
         later.find_map(|replica| {
             let machine = replica.machine.lock();
             let is_member = matches!(machine.phase(), Phase::Serving | Phase::Resyncing);
             let chain = machine.chain().filter(|_| is_member)?;
-            let members: Vec<Member> = chain.serving().cloned().collect();
-            Some(GroupVerifier {
-                core: Arc::clone(&self.core),
+            let serving: Vec<Member> = chain.serving().cloned().collect();
+            Some(Self {
+                context: Arc::clone(context),
+                members: Arc::clone(members),
                 replica: Arc::clone(replica),
                 chain: chain.version,
-                merger: ListMerger::new(members.len()),
-                members,
+                merger: ListMerger::new(serving.len()),
+                serving,
                 from,
                 queue: VecDeque::new(),
             })
         })
     }
-}
 
-impl GroupVerifier {
     pub(crate) fn hashes(&self) -> HashRange {
         self.replica.hashes
     }
@@ -97,7 +98,7 @@ impl GroupVerifier {
         self.check_in_sync()?;
         while self.queue.is_empty() {
             let compared =
-                self.core.compare((&self.replica, self.chain), &self.members, &mut self.merger);
+                self.members.compare(&self.replica, self.chain, &self.serving, &mut self.merger);
             let Some(inventories) = compared.await.map_err(|(_, refusal)| refusal)? else {
                 return Ok(None);
             };
@@ -110,7 +111,7 @@ impl GroupVerifier {
             batch.hash = block.hash();
             batch.blocks += 1;
             batch.bytes += content.body.len() as u64;
-            self.core.metrics.checksum_errors.add((content.lost != 0).into());
+            self.context.metrics.checksum_errors.add((content.lost != 0).into());
             if differs || content.lost != 0 {
                 batch.defects.extend(self.repair(block).await?.map(|defect| (block, defect)));
             }
@@ -120,7 +121,7 @@ impl GroupVerifier {
 
     /// Until the resync has ended on all members, some may still have blocks that it deletes.
     fn check_in_sync(&self) -> Result<(), Refusal> {
-        self.core.check_lease()?;
+        self.context.lease.check()?;
         let machine = self.replica.machine.lock();
         machine.check_serving(self.chain)?;
         let is_in_sync = machine.chain().is_some_and(|chain| chain.equal);
@@ -138,8 +139,8 @@ impl GroupVerifier {
     }
 
     async fn read_from_disk(&self, blocks: Vec<BlockId>) -> Result<Vec<BlockContent>, Refusal> {
-        let store = Arc::clone(&self.core.store);
-        let read = self.core.world.blocking(move || {
+        let store = Arc::clone(&self.context.store);
+        let read = self.context.world.blocking(move || {
             // A cached page would hide damage on the disk, and caching all would evict useful ones.
             store.uncache(&blocks);
             let read: Result<Vec<_>, StoreError> =
@@ -147,7 +148,7 @@ impl GroupVerifier {
             store.uncache(&blocks);
             read
         });
-        read.await.map_err(|error| self.core.refuse(&error))
+        read.await.map_err(|error| self.context.refuse(&error))
     }
 
     /// Compares the block with the other members' copies, and repairs this server's.
@@ -163,9 +164,9 @@ impl GroupVerifier {
                 Judgement::Lost(pages) => return Ok(Some(Defect::Lost(pages))),
                 Judgement::Conflict => return Ok(Some(Defect::Conflict)),
                 Judgement::Replace(content) if self.install(block, &own, &content, settled)? => {
-                    let committed = self.core.store.commit(vec![self.replica.hashes]).await;
-                    committed.map_err(|error| self.core.refuse(&error))?;
-                    self.core.metrics.repaired_blocks.add(1);
+                    let committed = self.context.store.commit(vec![self.replica.hashes]).await;
+                    committed.map_err(|error| self.context.refuse(&error))?;
+                    self.context.metrics.repaired_blocks.add(1);
                     let is_whole = content.lost == 0;
                     return Ok(Some(if is_whole {
                         Defect::Repaired
@@ -175,7 +176,7 @@ impl GroupVerifier {
                 }
                 Judgement::Replace(_) | Judgement::Changing => {}
             }
-            self.core.world.clock.sleep(RETRY_INTERVAL).await;
+            self.context.world.clock.sleep(RETRY_INTERVAL).await;
         }
         // Copies that differ while the chain is never idle are left to the next scrub.
         Ok((lost != 0).then_some(Defect::Lost(lost)))
@@ -193,15 +194,15 @@ impl GroupVerifier {
         block: BlockId,
     ) -> Result<(BlockContent, Vec<BlockContent>), Refusal> {
         let request = Request::Fetch { group: self.replica.group, chain: self.chain, block };
-        let copies = self.members.iter().map(|member| async {
-            match self.core.call_member(member, request.clone()).await {
+        let copies = self.serving.iter().map(|member| async {
+            match self.members.call(member, request.clone()).await {
                 Ok(Reply::Block { content, .. }) if content.check() => Ok(content),
                 Ok(_) => Err(Refusal::Garbled),
                 Err((_, refusal)) => Err(refusal),
             }
         });
         let mut copies = try_join_all(copies).await?;
-        let own = self.members.iter().position(|member| member.server == self.core.config.server);
+        let own = self.serving.iter().position(|member| member.server == self.context.server);
         Ok((copies.remove(own.ok_or(Refusal::Misplaced)?), copies))
     }
 
@@ -214,7 +215,8 @@ impl GroupVerifier {
         content: &BlockContent,
         settled: Option<BlockVersion>,
     ) -> Result<bool, Refusal> {
-        let (store, machine) = (&self.core.store, self.replica.machine.lock());
+        let store = &self.context.store;
+        let machine = self.replica.machine.lock();
         machine.check_serving(self.chain)?;
         // A discard leaves no version, so another version needs the whole chain to be unchanged.
         let is_unchanged = content.version == own.version

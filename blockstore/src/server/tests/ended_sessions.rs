@@ -82,9 +82,9 @@ async fn journal_outlives_a_watermark_without_a_source() {
     let core = &cluster.server(1).core;
     // The map of a disaster recovery starts with such a watermark.
     let bygone = Some(FenceWatermark::up_to_except(SESSION, std::iter::empty()));
-    let (known, bits) = (KnownVersions::default(), *core.bits.read());
+    let (known, bits) = (KnownVersions::default(), core.context.replicas.bits());
     core.fences.apply(&MapUpdate { known, bits, chains: Vec::new(), fenced: Vec::new(), bygone });
-    let journals = core.journals.as_ref().unwrap().ids();
-    Arc::clone(core).remove_abandoned_journals(journals, Time::NEVER).await;
+    let journals = core.journals.ids();
+    Arc::clone(&core.ended).remove_abandoned_journals(journals, Time::NEVER).await;
     assert_eq!(sessions(&cluster)[0], [Fence(SESSION)].into());
 }

@@ -163,7 +163,7 @@ async fn resync_lists_only_the_chunks_that_changed() {
     let copied = it.cluster.server(1).read_stored(VOLUME, 7 * CHUNK + 9 * BLOCK, PAGE as u32);
     assert_eq!(copied.unwrap().body, pattern(PAGE, 1));
     let listed: u64 =
-        (1..=3).map(|id| it.cluster.server(id).core.metrics.listed_blocks.get()).sum();
+        (1..=3).map(|id| it.cluster.server(id).core.context.metrics.listed_blocks.get()).sum();
     assert!((1..50).contains(&listed), "{listed} blocks were listed");
 }
 

@@ -10,7 +10,7 @@ use crate::{
     disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, BlockVersion, Volume},
     protocol::message::{Change, Discard, Freshness, Reply, Request},
-    server::ChainReplica,
+    server::replica::ChainReplica,
     snapshot::{Command, Snapshot, published_name},
     store::Store,
 };
@@ -28,7 +28,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 /// The replica at `position` in the chain of offset 0.
 fn replica(cluster: &Cluster, position: usize) -> Arc<ChainReplica> {
     let server = cluster.server(cluster.member(position, 0));
-    Arc::clone(&server.core.replicas.read()[&cluster.group(0)])
+    Arc::clone(&server.core.context.replicas.read()[&cluster.group(0)])
 }
 
 /// Changes the catalog, and waits until the chain of offset 0 has the change.

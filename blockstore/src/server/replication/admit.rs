@@ -1,12 +1,13 @@
 //! The head's admission of a mutation: it stamps the mutation with the volume's current epoch, gives
 //! it the next position in the chain's order, and applies it.
 
-use super::{ChainReplica, ServerCore, prepare::Prepared};
+use super::{Replication, prepare::Prepared};
 use crate::{
     bug::{self, Bug},
     chain::Admission,
     ids::{BlockId, BlockVersion, ChainVersion, Target, Volume},
     protocol::message::{Change, Refusal, Ticket},
+    server::replica::ChainReplica,
     snapshot::Catalog,
     store::{StoreError, epochs},
 };
@@ -19,18 +20,19 @@ pub(super) enum Origin {
     Collector,
 }
 
-impl ServerCore {
+impl Replication {
     /// Admits a client's mutation, and replaces its volume number with the stamped one.
     pub(super) async fn admit_from_client(
         &self,
-        (replica, chain): (&ChainReplica, ChainVersion),
+        replica: &ChainReplica,
+        chain: ChainVersion,
         ticket: &Ticket,
         change: &mut Change,
     ) -> Result<Admission, Refusal> {
         let volume = change.volume();
         if volume.target() == Target::Base
             && let Some(admission) =
-                self.admit((replica, chain), Origin::Client, ticket, (change, Prepared::default()))?
+                self.admit(replica, chain, Origin::Client, ticket, change, Prepared::default())?
         {
             return Ok(admission);
         }
@@ -46,12 +48,12 @@ impl ServerCore {
                 true => Prepared::default(),
                 false => self.prepare(replica, &catalog, change).await?,
             };
-            if !self.has_space_to_copy(prepared.copied_bytes()) {
-                return Err(Refusal::NoSpace(self.config.server));
+            if !self.space.has_space_to_copy(prepared.copied_bytes()) {
+                return Err(Refusal::NoSpace(self.context.server));
             }
             let changed = changed_chunks(change, &prepared);
             if let Some(admission) =
-                self.admit((replica, chain), Origin::Client, ticket, (change, prepared))?
+                self.admit(replica, chain, Origin::Client, ticket, change, prepared)?
             {
                 note_garbage(replica, &catalog, change, changed);
                 return Ok(admission);
@@ -63,10 +65,12 @@ impl ServerCore {
     /// Returns `None` if the mutation's epoch is not the current one.
     pub(super) fn admit(
         &self,
-        (replica, chain): (&ChainReplica, ChainVersion),
+        replica: &ChainReplica,
+        chain: ChainVersion,
         origin: Origin,
         ticket: &Ticket,
-        (change, prepared): (&Change, Prepared),
+        change: &Change,
+        prepared: Prepared,
     ) -> Result<Option<Admission>, Refusal> {
         // Store errors are handled after the lock is released, because they stop the server and
         // wake the machine's waiters.
@@ -74,7 +78,7 @@ impl ServerCore {
         let (admission, applied) = {
             let mut machine = replica.machine.lock();
             // Checked under the lock, which the confirmation of a fence takes afterwards.
-            self.check_lease()?;
+            self.context.lease.check()?;
             let catalog = machine.catalog();
             if is_outdated(&catalog, change.volume()) {
                 return Ok(None);
@@ -85,25 +89,28 @@ impl ServerCore {
             let version = |block| {
                 self.current_version(&catalog, block).map_err(|error| {
                     lookup_error = Some(error);
-                    Refusal::Stopped(self.config.server)
+                    Refusal::Stopped(self.context.server)
                 })
             };
             let admission = machine.admit(chain, ticket, change, fenced, version);
             let applied = match admission {
                 Admission::New(order) => {
-                    self.apply(replica, (change, &prepared), BlockVersion { chain, order })
+                    self.apply(replica, change, &prepared, BlockVersion { chain, order })
                 }
                 _ => Ok(()),
             };
             (admission, applied)
         };
         if let Some(error) = lookup_error.or(applied.err()) {
-            return Err(self.refuse(&error));
+            return Err(self.context.refuse(&error));
         }
         self.finish_apply(replica, prepared);
         if let Admission::Refused(Refusal::Fenced(session)) = admission {
-            let (session, group) = (session.0, replica.group.0);
-            tracing::warn!(session, group, "refused a write from a fenced session");
+            tracing::warn!(
+                session = session.0,
+                group = replica.group.0,
+                "refused a write from a fenced session"
+            );
         }
         Ok(Some(admission))
     }
@@ -116,11 +123,11 @@ impl ServerCore {
     ) -> Result<BlockVersion, StoreError> {
         let family = catalog.family(block.volume);
         let stored = match family.and_then(|family| family.writer_of(block.volume.epoch())) {
-            Some(view) => epochs::resolve(&*self.store, view, block)?,
+            Some(view) => epochs::resolve(&*self.context.store, view, block)?,
             None => block,
         };
-        let is_whiteout = stored.volume.is_epoch() && !self.store.has_pages(stored)?;
-        if is_whiteout { Ok(BlockVersion::default()) } else { self.store.version(stored) }
+        let is_whiteout = stored.volume.is_epoch() && !self.context.store.has_pages(stored)?;
+        if is_whiteout { Ok(BlockVersion::default()) } else { self.context.store.version(stored) }
     }
 }
 

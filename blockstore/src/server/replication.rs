@@ -1,21 +1,36 @@
 //! The write path of a chain. The head admits and orders a mutation. Each member applies it, and
 //! forwards it while committing. The head retries until all members have the mutation.
 
+mod admit;
+mod prepare;
+
 use std::{
-    sync::{Arc, atomic::Ordering::SeqCst},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
 use futures_util::{FutureExt, future::join};
+use tokio::sync::Semaphore;
 use world::Time;
 
-use super::{ChainReplica, ServerCore, admit::note_forwarded, prepare::Prepared};
+use self::{
+    admit::{Origin, note_forwarded},
+    prepare::{MAX_LARGE_DISCARDS, Prepared},
+};
+use super::{
+    context::Context, fences::FenceState, members::Members, peers::Peers, replica::ChainReplica,
+    space::SpaceAdmission, stamps::Stamps, sync_latency::SyncLatency,
+};
 use crate::{
     bug::{self, Bug},
     chain::{Admission, Delivery},
-    disk::CHUNK,
-    ids::{BlockVersion, ChainVersion, Group, Order, Target, chunk_hash},
-    protocol::message::{Change, Refusal, Reply, Request, Ticket},
+    disk::{CHUNK, Fence},
+    ids::{BlockVersion, ChainVersion, Group, Order, Sequence, Target, chunk_hash},
+    protocol::message::{Change, Refusal, Reply, Request, Ticket, Writer},
+    snapshot::Catalog,
     store::{HashRange, StoreError},
 };
 
@@ -53,11 +68,54 @@ fn chunk_to_commit(change: &Change) -> Option<HashRange> {
     }
 }
 
-impl ServerCore {
+/// Orders, applies and forwards the mutations of all chains of a server.
+pub(super) struct Replication {
+    context: Arc<Context>,
+    peers: Arc<Peers>,
+    members: Arc<Members>,
+    fences: Arc<FenceState>,
+    stamps: Arc<Stamps>,
+    space: Arc<SpaceAdmission>,
+    sync_latency: Arc<SyncLatency>,
+    /// See [`MAX_LARGE_DISCARDS`].
+    large_discards: Arc<Semaphore>,
+    /// The server is shutting down, and refuses new writes.
+    draining: AtomicBool,
+}
+
+impl Replication {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        peers: &Arc<Peers>,
+        members: &Arc<Members>,
+        fences: &Arc<FenceState>,
+        stamps: &Arc<Stamps>,
+        space: &Arc<SpaceAdmission>,
+        sync_latency: &Arc<SyncLatency>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            peers: Arc::clone(peers),
+            members: Arc::clone(members),
+            fences: Arc::clone(fences),
+            stamps: Arc::clone(stamps),
+            space: Arc::clone(space),
+            sync_latency: Arc::clone(sync_latency),
+            large_discards: Arc::new(Semaphore::new(MAX_LARGE_DISCARDS)),
+            draining: AtomicBool::new(false),
+        })
+    }
+
+    /// Refuses new mutations from now on. Those in flight continue.
+    pub(super) fn start_draining(&self) {
+        self.draining.store(true, SeqCst);
+    }
+
     /// Handles a client's mutation at the head.
     pub(super) async fn mutate(
         self: &Arc<Self>,
-        (group, chain): (Group, ChainVersion),
+        group: Group,
+        chain: ChainVersion,
         ticket: Ticket,
         mut change: Change,
         deadline: Time,
@@ -70,7 +128,7 @@ impl ServerCore {
         ) {
             return Err(Refusal::Invalid("a snapshot cannot be changed".to_owned()));
         }
-        let replica = self.replica(group)?;
+        let replica = self.context.replicas.get(group)?;
         if let Change::Write(write) = &change {
             replica.check(chain, chunk_hash(write.volume, write.offset / CHUNK))?;
         }
@@ -78,11 +136,11 @@ impl ServerCore {
             return Err(Refusal::NotReady);
         }
         // A mutation that is already ordered will be applied, so its retry must not be refused.
-        if self.is_full(&change) && !replica.machine.lock().is_duplicate(&ticket) {
-            return Err(Refusal::NoSpace(self.config.server));
+        if self.space.is_full(&change) && !replica.machine.lock().is_duplicate(&ticket) {
+            return Err(Refusal::NoSpace(self.context.server));
         }
-        self.wait_for_memory(deadline).await?;
-        let admission = self.admit_from_client((&replica, chain), &ticket, &mut change).await?;
+        self.space.wait_for_memory(deadline).await?;
+        let admission = self.admit_from_client(&replica, chain, &ticket, &mut change).await?;
         let order = match admission {
             Admission::Refused(Refusal::Changed(now)) => {
                 // The client may next read this version from any member, so wait until all have it.
@@ -94,39 +152,75 @@ impl ServerCore {
             Admission::Refused(refusal) => return Err(replica.explain(refusal)),
             Admission::Done => {
                 if chunk_to_commit(&change).is_some() {
-                    self.flush_members(&replica, chain, deadline).await?;
+                    self.members.flush(&replica, chain, deadline).await?;
                 }
                 return Ok(Reply::Done { chain });
             }
             Admission::Wait(order) => order,
             Admission::New(order) => {
-                self.start_replication(&replica, (chain, order), ticket, change);
+                self.start(&replica, OrderedMutation { chain, order, ticket, change });
                 order
             }
         };
         self.wait_for_ack(&replica, chain, order, deadline).await
     }
 
-    /// Waits until the store has memory for more changes (backpressure).
-    pub(super) async fn wait_for_memory(&self, deadline: Time) -> Result<(), Refusal> {
-        let ready = self.world.until(deadline, self.store.room()).await;
-        ready.map_err(|_| Refusal::Waiting(self.config.server))
+    /// Orders a mutation of the garbage collection, and starts to replicate it. The caller holds the
+    /// replica's `ordering`.
+    pub(super) async fn submit(
+        self: &Arc<Self>,
+        replica: &Arc<ChainReplica>,
+        chain: ChainVersion,
+        catalog: &Catalog,
+        change: Change,
+    ) -> Result<Order, Refusal> {
+        let prepared = self.prepare(replica, catalog, &change).await?;
+        self.order(replica, chain, change, prepared)
+    }
+
+    /// As [`Self::submit`], for a summary of the garbage, which leaves the store as it is.
+    pub(super) fn submit_summary(
+        self: &Arc<Self>,
+        replica: &Arc<ChainReplica>,
+        chain: ChainVersion,
+        summary: Change,
+    ) -> Result<Order, Refusal> {
+        let is_stored = bug::is_enabled(Bug::StoreSummary);
+        let prepared = if is_stored { Prepared::default() } else { Prepared::unchanged() };
+        self.order(replica, chain, summary, prepared)
+    }
+
+    /// Admits a mutation that has no client, and starts to replicate it.
+    fn order(
+        self: &Arc<Self>,
+        replica: &Arc<ChainReplica>,
+        chain: ChainVersion,
+        change: Change,
+        prepared: Prepared,
+    ) -> Result<Order, Refusal> {
+        if self.draining.load(SeqCst) {
+            return Err(Refusal::NotReady);
+        }
+        // Syncs and purges are not deduplicated, so they need no sequence numbers.
+        let writer = Writer { session: Fence(0), client: self.context.server.0 };
+        let ticket = Ticket { writer, sequence: Sequence(0), floor: Sequence(0) };
+        match self.admit(replica, chain, Origin::Collector, &ticket, &change, prepared)? {
+            Some(Admission::New(order)) => {
+                self.start(replica, OrderedMutation { chain, order, ticket, change });
+                Ok(order)
+            }
+            Some(Admission::Refused(refusal)) => Err(refusal),
+            _ => Err(Refusal::NotReady),
+        }
     }
 
     /// Starts to replicate a mutation that the head has ordered.
-    pub(super) fn start_replication(
-        self: &Arc<Self>,
-        replica: &Arc<ChainReplica>,
-        (chain, order): (ChainVersion, Order),
-        ticket: Ticket,
-        change: Change,
-    ) {
-        let mutation = OrderedMutation { chain, order, ticket, change };
+    fn start(self: &Arc<Self>, replica: &Arc<ChainReplica>, mutation: OrderedMutation) {
         let mut work = Arc::clone(self).replicate(Arc::clone(replica), mutation).boxed();
         // Often completes inline if all members are in this process. Otherwise spawn a task,
         // because replication must continue if the caller is cancelled.
         if (&mut work).now_or_never().is_none() {
-            self.world.spawn("block-chain", work);
+            self.context.world.spawn("block-chain", work);
         }
     }
 
@@ -136,12 +230,12 @@ impl ServerCore {
             replica.machine.lock().acknowledge(mutation.chain, mutation.order);
             replica.waiters_for(mutation.order).notify_waiters();
         }
-        self.world.fault_point("chain: ordered").await;
+        self.context.world.fault_point("chain: ordered").await;
         let forwarded = self.forward_until_done(&replica, &mutation);
         let (forwarded, committed) = join(forwarded, self.commit(&mutation.change)).await;
-        self.world.fault_point("chain: on all members").await;
+        self.context.world.fault_point("chain: on all members").await;
         if let Err(error) = committed {
-            self.refuse(&error);
+            self.context.refuse(&error);
             return;
         }
         if forwarded {
@@ -155,7 +249,9 @@ impl ServerCore {
     async fn commit(&self, change: &Change) -> Result<(), StoreError> {
         let Some(chunk) = chunk_to_commit(change) else { return Ok(()) };
         let bytes = if let Change::Write(write) = change { write.body.len() } else { 0 };
-        self.timed_sync(bytes, self.store.commit(vec![chunk])).await
+        self.sync_latency
+            .measure(&self.context.world, bytes, self.context.store.commit(vec![chunk]))
+            .await
     }
 
     /// Retries until all successors have the mutation. Returns `false` if the chain changed or the
@@ -164,11 +260,11 @@ impl ServerCore {
         let mut backoff = MIN_BACKOFF;
         loop {
             if replica.machine.lock().check_version(mutation.chain).is_err()
-                || self.lease.is_stopped()
+                || self.context.lease.is_stopped()
             {
                 return false;
             }
-            let deadline = self.world.clock.now() + ATTEMPT_TIMEOUT;
+            let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
             match self.forward_once(replica, mutation, deadline).await {
                 Ok(()) => {
                     *replica.blocked_by.lock() = None;
@@ -181,7 +277,7 @@ impl ServerCore {
                     tracing::debug!(group = replica.group.0, %refusal, "cannot forward a mutation; retrying");
                 }
             }
-            self.world.clock.sleep(backoff).await;
+            self.context.world.clock.sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
@@ -208,7 +304,7 @@ impl ServerCore {
             ticket: mutation.ticket,
             change: mutation.change.clone(),
         };
-        match self.peer_at_hop(&next, hops).call(request, deadline).await {
+        match self.peers.at_hop(&next, hops).call(request, deadline).await {
             Ok(Reply::Done { .. }) => Ok(()),
             Ok(Reply::Refused(waiting @ Refusal::Waiting(_))) => Err(waiting),
             Ok(other) => {
@@ -234,7 +330,7 @@ impl ServerCore {
             let machine = replica.machine.lock();
             machine.check_version(chain).is_err()
                 || !machine.is_unacknowledged(chain, order)
-                || self.lease.is_stopped()
+                || self.context.lease.is_stopped()
         };
         let wait = async {
             loop {
@@ -245,26 +341,26 @@ impl ServerCore {
                 notified.await;
             }
         };
-        if self.world.until(deadline, wait).await.is_err() {
-            return Err(Refusal::Waiting(replica.blocked_by.lock().unwrap_or(self.config.server)));
+        if self.context.world.until(deadline, wait).await.is_err() {
+            return Err(Refusal::Waiting(replica.blocked_by.lock().unwrap_or(self.context.server)));
         }
         replica.machine.lock().check_version(chain)?;
-        if self.lease.is_stopped() {
-            return Err(Refusal::Stopped(self.config.server));
+        if self.context.lease.is_stopped() {
+            return Err(Refusal::Stopped(self.context.server));
         }
         Ok(Reply::Done { chain })
     }
 
     /// Handles a mutation from the predecessor.
     pub(super) async fn forward(
-        self: &Arc<Self>,
+        &self,
         group: Group,
         mutation: OrderedMutation,
         deadline: Time,
     ) -> Result<Reply, Refusal> {
         mutation.change.check()?;
-        let replica = self.replica(group)?;
-        self.wait_for_memory(deadline).await?;
+        let replica = self.context.replicas.get(group)?;
+        self.space.wait_for_memory(deadline).await?;
         let is_duplicate = self.receive(&replica, &mutation, deadline).await?;
         if is_duplicate
             && chunk_to_commit(&mutation.change).is_none()
@@ -274,7 +370,7 @@ impl ServerCore {
         }
         let forwarded = self.forward_once(&replica, &mutation, deadline);
         let (forwarded, committed) = join(forwarded, self.commit(&mutation.change)).await;
-        committed.map_err(|error| self.refuse(&error))?;
+        committed.map_err(|error| self.context.refuse(&error))?;
         forwarded?;
         let mut machine = replica.machine.lock();
         machine.check_version(mutation.chain)?;
@@ -295,7 +391,7 @@ impl ServerCore {
             let prepared = self.prepare_if_next(replica, mutation).await?;
             let (delivery, applied) = {
                 let mut machine = replica.machine.lock();
-                self.check_lease()?;
+                self.context.lease.check()?;
                 if prepared.is_none() && machine.is_next(mutation.chain, mutation.order) {
                     continue;
                 }
@@ -308,13 +404,13 @@ impl ServerCore {
                 let applied = match (&delivery, &prepared) {
                     (Delivery::Apply, Some(prepared)) => {
                         note_forwarded(replica, &mutation.change, prepared);
-                        self.apply(replica, (&mutation.change, prepared), mutation.version())
+                        self.apply(replica, &mutation.change, prepared, mutation.version())
                     }
                     _ => Ok(()),
                 };
                 (delivery, applied)
             };
-            applied.map_err(|error| self.refuse(&error))?;
+            applied.map_err(|error| self.context.refuse(&error))?;
             self.finish_apply(replica, prepared.unwrap_or_default());
             match delivery {
                 Delivery::Refused(refusal) => return Err(refusal),
@@ -324,8 +420,8 @@ impl ServerCore {
                     return Ok(false);
                 }
                 Delivery::Early => {
-                    let limit = deadline.min(self.world.clock.now() + REORDER_TIMEOUT);
-                    if self.world.until(limit, notified).await.is_err() {
+                    let limit = deadline.min(self.context.world.clock.now() + REORDER_TIMEOUT);
+                    if self.context.world.until(limit, notified).await.is_err() {
                         return Err(Refusal::NotReady);
                     }
                 }

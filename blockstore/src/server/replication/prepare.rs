@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{ChainReplica, ServerCore};
+use super::Replication;
 use crate::{
     disk::{BLOCK, CHUNK},
     ids::{BlockVersion, Target},
     protocol::message::{Change, Refusal},
+    server::replica::ChainReplica,
     snapshot::{Catalog, Lineage},
     store::{StoreError, copy_on_write::Edit},
 };
@@ -43,7 +44,7 @@ impl Prepared {
     }
 }
 
-impl ServerCore {
+impl Replication {
     /// Prepares a stamped mutation. Refuses with [`Refusal::NotReady`] if `catalog` is too old.
     pub(super) async fn prepare(
         &self,
@@ -79,12 +80,17 @@ impl ServerCore {
     ) -> Result<Prepared, Refusal> {
         // A rebuilt map finds the blocks of an epoch only through the servers' copies of the catalog.
         self.stamps.record().await;
-        let (store, group, mut permit) = (Arc::clone(&self.store), replica.hashes, None);
+        let store = Arc::clone(&self.context.store);
+        let group = replica.hashes;
+        let mut permit = None;
         let edit = match change.clone() {
             Change::Write(write) => match Edit::sources(&*store, &view, &write) {
                 Ok(sources) if sources.is_empty() => Edit::write(&*store, &write, &sources),
                 Ok(sources) => {
-                    self.world.blocking(move || Edit::write(&*store, &write, &sources)).await
+                    self.context
+                        .world
+                        .blocking(move || Edit::write(&*store, &write, &sources))
+                        .await
                 }
                 Err(error) => Err(error),
             },
@@ -92,10 +98,13 @@ impl ServerCore {
                 if discard.length > CHUNK {
                     permit = Arc::clone(&self.large_discards).acquire_owned().await.ok();
                 }
-                self.world.blocking(move || Edit::discard(&*store, &view, group, discard)).await
+                self.context
+                    .world
+                    .blocking(move || Edit::discard(&*store, &view, group, discard))
+                    .await
             }
         };
-        let edit = edit.map_err(|error| self.refuse(&error))?;
+        let edit = edit.map_err(|error| self.context.refuse(&error))?;
         let is_large = edit.chunks().count() as u64 > CHUNK / BLOCK;
         Ok(Prepared { edit: Some(edit), permit: permit.filter(|_| is_large) })
     }
@@ -104,20 +113,21 @@ impl ServerCore {
     pub(super) fn apply(
         &self,
         replica: &ChainReplica,
-        (change, prepared): (&Change, &Prepared),
+        change: &Change,
+        prepared: &Prepared,
         version: BlockVersion,
     ) -> Result<(), StoreError> {
         match &prepared.edit {
-            None => self.store.apply(replica.hashes, change, version),
-            Some(edit) => edit.apply(&*self.store, replica.hashes, version),
+            None => self.context.store.apply(replica.hashes, change, version),
+            Some(edit) => edit.apply(&*self.context.store, replica.hashes, version),
         }
     }
 
     /// Commits the whiteouts of a large discard in the background, to free their memory.
     pub(super) fn finish_apply(&self, replica: &ChainReplica, prepared: Prepared) {
         let Some(permit) = prepared.permit else { return };
-        let commit = self.store.commit(vec![replica.hashes]);
-        self.world.spawn("block-commit-discard", async move {
+        let commit = self.context.store.commit(vec![replica.hashes]);
+        self.context.world.spawn("block-commit-discard", async move {
             // A failure stops the store, which the next request reports.
             let _ = commit.await;
             drop(permit);

@@ -1,0 +1,273 @@
+//! Assembles the parts of a block server, starts and stops them, and dispatches requests to them.
+
+use std::{sync::Arc, time::Duration};
+
+use world::{Task, Time, World};
+
+use super::{
+    backfill::Backfills,
+    collect::Collector,
+    config::ServerConfig,
+    confirm::FenceConfirmer,
+    context::Context,
+    ended_sessions::EndedSessions,
+    fences::FenceState,
+    heartbeat::Heartbeats,
+    journals::{JournalFiles, Journals},
+    lease::UNREGISTERED,
+    local_member::LocalMember,
+    map_session::MapSession,
+    members::Members,
+    peers::Peers,
+    reads::{Read, Reads},
+    replication::{OrderedMutation, Replication},
+    reports::Reports,
+    resync::Resyncs,
+    slow_peers::PeerProber,
+    space::SpaceAdmission,
+    stamps::Stamps,
+    sync_latency::SyncLatency,
+    updates::MapUpdates,
+};
+use crate::{
+    bug::{self, Bug},
+    chain::Phase,
+    protocol::{
+        extended::{ExtendedReply, ExtendedRequest},
+        link::{LinkError, MapLink, RestartState},
+        message::{Dial, Refusal, Reply, Request, ServerStatus},
+    },
+    store::{HashRange, Store, StoreError, Verify},
+};
+
+/// The parts of a block server. No part refers to this type.
+pub(super) struct ServerCore {
+    pub(super) context: Arc<Context>,
+    pub(super) link: Arc<dyn MapLink>,
+    pub(super) fences: Arc<FenceState>,
+    pub(super) local: Arc<LocalMember>,
+    pub(super) members: Arc<Members>,
+    pub(super) reads: Reads,
+    pub(super) journals: Arc<Journals>,
+    pub(super) ended: Arc<EndedSessions>,
+    pub(super) updates: Arc<MapUpdates>,
+    replication: Arc<Replication>,
+    backfills: Arc<Backfills>,
+    map: Arc<MapSession>,
+    peers: Arc<Peers>,
+    reports: Arc<Reports>,
+    space: Arc<SpaceAdmission>,
+    sync_latency: Arc<SyncLatency>,
+}
+
+/// What the last stop has left in `store`.
+pub(super) fn restart_state(store: &dyn Store) -> RestartState {
+    let has_all_writes = store.was_clean() || bug::is_enabled(Bug::RestartAsInSync);
+    if has_all_writes && !store.was_clean() {
+        RestartState::Unbroken
+    } else if store.list(HashRange::ALL, None, 1).is_ok_and(|(blocks, _)| blocks.is_empty()) {
+        RestartState::Nothing
+    } else if has_all_writes {
+        RestartState::Clean
+    } else {
+        RestartState::Lost
+    }
+}
+
+impl ServerCore {
+    /// Reads the stamp and the journal replicas of `store`, and builds each part from those below it.
+    pub(super) async fn load(
+        world: &World,
+        config: ServerConfig,
+        store: Arc<dyn Store>,
+        link: Arc<dyn MapLink>,
+        dial: Arc<dyn Dial>,
+    ) -> Result<Self, LinkError> {
+        let load_stamps = {
+            let world = world.clone();
+            let store = Arc::clone(&store);
+            let address = config.address.clone();
+            move || Stamps::load(world, store, address)
+        };
+        let stamps = world.blocking(load_stamps).await;
+        let stamps = stamps.map_err(|error| LinkError::Refused(error.to_string()))?;
+        let journal_files = JournalFiles::load(world, &*store).await?;
+
+        let context = Context::new(world, config.server, store);
+        let fences = Arc::new(FenceState::default());
+        let reports = Arc::new(Reports::default());
+        let sync_latency = Arc::new(SyncLatency::default());
+        let space = SpaceAdmission::new(&context, config.reserve);
+
+        let map = MapSession::new(&context, &link, &stamps, &space, config.address);
+        let peers = Peers::new(&context, &dial);
+        let local = LocalMember::new(&context, &stamps, &space, config.page);
+        let members = Members::new(&context, &peers, &local);
+
+        let reads = Reads::new(&context, &peers, &stamps, &local, &members);
+        let replication =
+            Replication::new(&context, &peers, &members, &fences, &stamps, &space, &sync_latency);
+        let journals =
+            Journals::new(&context, &fences, &space, &peers, &sync_latency, journal_files);
+
+        let resyncs = Resyncs::new(&context, &members, &reports);
+        let backfills = Backfills::new(&context, &members, &reports, config.few);
+        let collector = Collector::new(&context, &replication);
+        let ended = EndedSessions::new(&context, &fences, &journals, &map);
+
+        let updates =
+            MapUpdates::new(&context, &stamps, &fences, &reports, &resyncs, &backfills, &collector);
+        Ok(Self {
+            context,
+            link,
+            fences,
+            local,
+            members,
+            reads,
+            journals,
+            ended,
+            updates,
+            replication,
+            backfills,
+            map,
+            peers,
+            reports,
+            space,
+            sync_latency,
+        })
+    }
+
+    /// Registers with the map, and spawns the tasks that run until the server stops.
+    pub(super) async fn start(&self, restart_state: RestartState) -> Result<Vec<Task>, LinkError> {
+        self.map.register_start(restart_state).await?;
+        let heartbeats = Heartbeats {
+            context: Arc::clone(&self.context),
+            map: Arc::clone(&self.map),
+            updates: Arc::clone(&self.updates),
+            reports: Arc::clone(&self.reports),
+            space: Arc::clone(&self.space),
+            fences: Arc::clone(&self.fences),
+            backfills: Arc::clone(&self.backfills),
+            ended: Arc::clone(&self.ended),
+        };
+        let confirmer = FenceConfirmer::new(&self.context, &self.fences, &self.members, &self.map);
+        let prober = PeerProber::new(&self.context, &self.peers, &self.map, &self.sync_latency);
+        let world = &self.context.world;
+        Ok(vec![
+            world.spawn("block-lease", heartbeats.run(restart_state)),
+            world.spawn("block-updates", Arc::clone(&self.updates).poll(Arc::clone(&self.map))),
+            world.spawn("block-fence", confirmer.run()),
+            world.spawn("block-probe", prober.run()),
+        ])
+    }
+
+    /// See [`super::Server::stop`]. `tasks` are those from [`Self::start`].
+    pub(super) async fn stop(&self, tasks: &[Task], timeout: Duration) -> Result<bool, StoreError> {
+        let Context { world, store, lease, replicas, .. } = &*self.context;
+        self.replication.start_draining();
+        let deadline = world.clock.now() + timeout;
+        while !replicas.are_idle() && !lease.is_stopped() && world.clock.now() < deadline {
+            world.clock.sleep(Duration::from_millis(5)).await;
+        }
+        self.context.stop_serving("the server was stopped");
+        for task in tasks {
+            task.abort();
+        }
+        // Until the server has registered, the map does not know what the last crash lost.
+        let clean =
+            replicas.are_idle() && (lease.incarnation() != UNREGISTERED || store.was_clean());
+        self.journals.close().await;
+        let store = Arc::clone(store);
+        world.blocking(move || store.close(clean)).await?;
+        Ok(clean)
+    }
+
+    pub(super) fn status(&self) -> ServerStatus {
+        let usage = self.context.store.usage();
+        let mut chains = 0;
+        let mut serving = 0;
+        for replica in self.context.replicas.read().values() {
+            let phase = replica.machine.lock().phase();
+            chains += u32::from(phase != Phase::Out);
+            serving += u32::from(phase == Phase::Serving);
+        }
+        let left = self.context.lease.until().since(self.context.world.clock.now());
+        ServerStatus {
+            server: self.context.server,
+            incarnation: self.context.lease.incarnation(),
+            chains,
+            serving,
+            space: usage.space,
+            used_slots: usage.slots,
+            dirty_bytes: usage.dirty,
+            lease_left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Handles a request and records its metrics. `verify` applies to reads.
+    pub(super) async fn answer(&self, request: Request, verify: Verify, deadline: Time) -> Reply {
+        let histogram = self.context.metrics.count(&request);
+        let started = self.context.world.clock.now();
+        let answer = self.handle(request, verify, deadline).await;
+        if let Some(histogram) = histogram.filter(|_| answer.is_ok()) {
+            histogram.record(self.context.world.clock.now().since(started));
+        }
+        answer.unwrap_or_else(Reply::Refused)
+    }
+
+    pub(super) async fn handle_extended(
+        &self,
+        request: ExtendedRequest,
+    ) -> Result<ExtendedReply, Refusal> {
+        self.context.lease.check()?;
+        match request {
+            ExtendedRequest::Digests { group, chain, level, ranges } => {
+                self.local.digests(group, chain, level, ranges).await.map(ExtendedReply::Digests)
+            }
+            ExtendedRequest::ListChunks { group, chain, hashes, after } => {
+                self.local.list(group, chain, Some(hashes), after).await.map(ExtendedReply::Basic)
+            }
+            ExtendedRequest::Ping => Ok(ExtendedReply::Latency(
+                self.sync_latency.current(self.context.world.clock.now()),
+            )),
+            ExtendedRequest::Journal(id, op) => self.journals.handle(id, op).await,
+        }
+    }
+
+    pub(super) async fn handle(
+        &self,
+        request: Request,
+        verify: Verify,
+        deadline: Time,
+    ) -> Result<Reply, Refusal> {
+        match &request {
+            Request::Status => return Ok(Reply::Status(self.status())),
+            Request::Read { freshness, .. } => self.context.lease.check_fresh(*freshness)?,
+            _ => self.context.lease.check()?,
+        }
+        match request {
+            Request::Read { group, chain, volume, offset, length, freshness } => {
+                let read = Read { group, chain, volume, offset, length, freshness };
+                self.reads.read(read, verify, deadline).await
+            }
+            Request::Mutate { group, chain, ticket, change } => {
+                self.replication.mutate(group, chain, ticket, change, deadline).await
+            }
+            Request::Forward { group, chain, order, ticket, change } => {
+                let mutation = OrderedMutation { chain, order, ticket, change };
+                self.replication.forward(group, mutation, deadline).await
+            }
+            Request::Flush { groups } => self.local.flush(&groups).await,
+            Request::Applied { group, chain } => self.reads.applied(group, chain),
+            Request::List { group, chain, after } => {
+                self.local.list(group, chain, None, after).await
+            }
+            Request::Fetch { group, chain, block } => self.local.fetch(group, chain, block).await,
+            Request::Install { group, chain, block, content } => {
+                self.local.install(group, chain, block, content, deadline).await
+            }
+            Request::Serve { group, chain, seen } => self.local.serve(group, chain, &seen).await,
+            Request::Status => Ok(Reply::Status(self.status())),
+        }
+    }
+}
