@@ -24,10 +24,12 @@ use dedup::DedupTable;
 use crate::{
     bug::{self, Bug},
     disk::{BLOCK, Fence},
-    ids::{BlockId, BlockVersion, ChainVersion, Incarnation, Order, ServerId, Target, Volume},
+    ids::{BlockId, BlockVersion, ChainVersion, Incarnation, Order, ServerId, Volume},
     protocol::{
+        codec,
         link::{Chain, FenceWatermark, Member, ReplicaState},
         message::{BlockContent, Change, DedupRecord, Refusal, Ticket, Tombstone, Write},
+        mutation::Mutation,
     },
     snapshot::Catalog,
 };
@@ -289,7 +291,7 @@ impl Machine {
         &mut self,
         chain: ChainVersion,
         ticket: &Ticket,
-        change: &Change,
+        mutation: &Mutation,
         fenced: bool,
         version: impl FnOnce(BlockId) -> Result<BlockVersion, Refusal>,
     ) -> Admission {
@@ -302,15 +304,22 @@ impl Machine {
         if fenced {
             return Admission::Refused(Refusal::Fenced(ticket.writer.session));
         }
-        let status =
-            if dedup::needs_record(change) { self.dedup.lookup(ticket) } else { DedupStatus::New };
+        let status = if dedup::needs_record(mutation) {
+            self.dedup.lookup(ticket)
+        } else {
+            DedupStatus::New
+        };
         match status {
             DedupStatus::BelowFloor => Admission::Refused(Refusal::Answered),
             DedupStatus::Done => Admission::Done,
             DedupStatus::Ordered(order) => Admission::Wait(order),
             DedupStatus::New => {
-                if let Change::Write(Write { condition: Some(expected), volume, offset, .. }) =
-                    change
+                if let Some(Change::Write(Write {
+                    condition: Some(expected),
+                    volume,
+                    offset,
+                    ..
+                })) = mutation.data()
                 {
                     match version(BlockId::containing(*volume, *offset)) {
                         Ok(version) if version == *expected => {}
@@ -319,7 +328,7 @@ impl Machine {
                     }
                 }
                 let order = Order(self.applied.0 + 1);
-                self.record_applied(order, ticket, change);
+                self.record_applied(order, ticket, mutation);
                 self.unacknowledged.insert(order, *ticket);
                 Admission::New(order)
             }
@@ -342,7 +351,7 @@ impl Machine {
         chain: ChainVersion,
         order: Order,
         ticket: &Ticket,
-        change: &Change,
+        mutation: &Mutation,
     ) -> Delivery {
         if let Err(refusal) = self.check_serving(chain) {
             return Delivery::Refused(refusal);
@@ -356,35 +365,29 @@ impl Machine {
         if order.0 != self.applied.0 + 1 {
             return Delivery::Early;
         }
-        self.record_applied(order, ticket, change);
+        self.record_applied(order, ticket, mutation);
         if self.is_tail() {
             self.reached_tail(order);
         }
         Delivery::Apply
     }
 
-    fn record_applied(&mut self, order: Order, ticket: &Ticket, change: &Change) {
+    fn record_applied(&mut self, order: Order, ticket: &Ticket, mutation: &Mutation) {
         assert_eq!(self.phase, Phase::Serving, "a member that does not serve applied a mutation");
         assert_eq!(order.0, self.applied.0 + 1, "a mutation was applied out of order");
         // The head is the last to start serving, so a mutation proves that the resync has ended
         // everywhere.
         self.tombstones.clear();
-        if dedup::needs_record(change) {
+        if dedup::needs_record(mutation) {
             self.dedup.mark_ordered(ticket, order);
         }
         self.applied = order;
-        self.purges += u64::from(matches!(change.volume().target(), Target::Purge(_)));
-        let (volume, span, discard) = match change {
-            Change::Write(write) => {
-                let last = write.offset.saturating_add((write.body.len() as u64).saturating_sub(1));
-                (write.volume, (write.offset, last), false)
-            }
-            Change::Discard(discard) => {
-                let last = discard.offset.saturating_add(discard.length.saturating_sub(1));
-                // After a snapshot, a discard leaves whiteouts, which have versions.
-                (discard.volume, (discard.offset, last), discard.volume.target() == Target::Base)
-            }
-        };
+        self.purges += u64::from(matches!(mutation, Mutation::Purge(_)));
+        let (volume, first, last) = codec::span(mutation);
+        let span = (first, last);
+        // After a snapshot, a discard leaves whiteouts, which have versions.
+        let discard =
+            matches!(mutation.data(), Some(Change::Discard(_))) && mutation.changes_base();
         self.pending.insert(order, Pending { ticket: *ticket, volume, span, discard });
         self.assert_invariants();
     }

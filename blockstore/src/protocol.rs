@@ -2,7 +2,9 @@
 //!
 //! - [`message`]: requests from clients to block servers, and between the members of a chain.
 //! - [`extended`]: the requests to block servers that version 5 added.
-//! - [`bulk`]: the transport for those requests, over `wire::bulk` or within one process.
+//! - `request` and `mutation`: the typed form of both, which block servers use internally.
+//! - `codec`: the translation between the typed form and those messages.
+//! - [`bulk`]: the transport for the messages, over `wire::bulk` or within one process.
 //! - [`link`]: requests from block servers to the volume map.
 //! - [`identity`]: the evidence that ties a block server's data to one volume map.
 //! - [`empty_disk`]: how a block server learns whether it may format an empty directory.
@@ -12,11 +14,14 @@
 pub mod bulk;
 pub(crate) mod chain_record;
 mod chains;
+pub(crate) mod codec;
 pub mod empty_disk;
 pub mod identity;
 pub mod inventory;
 pub(crate) mod journal_loss;
 pub mod link;
 pub mod message;
+pub(crate) mod mutation;
+pub(crate) mod request;
 
 pub use message::extended;

@@ -25,6 +25,7 @@ use crate::{
     disk::Fence,
     ids::{ChainVersion, Group, Incarnation, ServerId, Volume},
     protocol::{
+        codec,
         extended::{ExtendedReply, ExtendedRequest},
         link::{LinkError, MapLink},
         message::{Dial, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
@@ -225,19 +226,23 @@ impl Drop for Server {
 #[async_trait]
 impl Service for Server {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        Ok(self.core.answer(request, Verify::AllPages, deadline).await)
+        let request = codec::decode_request(request);
+        Ok(codec::encode_reply(self.core.answer(request, Verify::AllPages, deadline).await))
     }
 
     async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        Ok(self.core.answer(read, Verify::ChangedPages, deadline).await)
+        let read = codec::decode_request(read);
+        Ok(codec::encode_reply(self.core.answer(read, Verify::ChangedPages, deadline).await))
     }
 
     async fn call_extended(
         &self,
         request: ExtendedRequest,
-        _: Time,
+        deadline: Time,
     ) -> Result<ExtendedReply, Unanswered> {
-        Ok(self.core.handle_extended(request).await.unwrap_or_else(ExtendedReply::from))
+        let request = codec::decode_extended_request(request);
+        let reply = self.core.answer(request, Verify::AllPages, deadline).await;
+        Ok(codec::encode_extended_reply(reply))
     }
 
     fn is_fenced(&self, session: Fence) -> bool {

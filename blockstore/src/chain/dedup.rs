@@ -5,19 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     bug::{self, Bug},
     disk::Fence,
-    ids::{Order, Sequence, Target},
-    protocol::message::{Change, DedupRecord, Ticket, Writer},
+    ids::{Order, Sequence},
+    protocol::{
+        message::{DedupRecord, Ticket, Writer},
+        mutation::Mutation,
+    },
 };
 
 /// Limit on tracked writers, far above the number of mounts. Beyond it, the least recently active
 /// writers without a mutation in flight are evicted.
 const MAX_WRITERS: usize = 4096;
 
-/// Whether `change` needs a record. A sync of the catalog changes nothing, so it may be applied twice,
-/// and a purge is never retried.
-pub(super) fn needs_record(change: &Change) -> bool {
-    !matches!(change.volume().target(), Target::Sync(_) | Target::Purge(_))
-        || bug::is_enabled(Bug::RecordSyncs)
+/// Whether `mutation` needs a record. A barrier changes nothing, so it may be applied twice, and a
+/// purge or a summary is never retried.
+pub(super) fn needs_record(mutation: &Mutation) -> bool {
+    mutation.data().is_some() || bug::is_enabled(Bug::RecordSyncs)
 }
 
 #[derive(Clone, Default)]

@@ -46,16 +46,16 @@ fn ticket(sequence: u64, floor: u64) -> Ticket {
     Ticket { writer, sequence: Sequence(sequence), floor: Sequence(floor) }
 }
 
-fn write(offset: u64) -> Change {
+fn write(offset: u64) -> Mutation {
     let body = vec![1; 4096];
-    Change::Write(Write {
+    Mutation::Data(Change::Write(Write {
         volume: Volume(1),
         offset,
         durable: false,
         condition: None,
         sums: page_sums(offset, &body),
         body: body.into(),
-    })
+    }))
 }
 
 #[test]
@@ -156,7 +156,8 @@ fn fence_waits_for_mutations_in_flight() {
 fn new_version_resyncs_and_keeps_dedup() {
     let mut head = member(1);
     head.admit(V1, &ticket(1, 1), &write(0), false, no_condition);
-    let discard = Change::Discard(Discard { volume: Volume(1), offset: 0, length: 4096 });
+    let discard =
+        Mutation::Data(Change::Discard(Discard { volume: Volume(1), offset: 0, length: 4096 }));
     head.admit(V1, &ticket(2, 1), &discard, false, no_condition);
     assert!(head.install(chain(2, false)));
     assert!(!head.install(chain(1, true)), "an old configuration is ignored");
@@ -182,8 +183,8 @@ fn new_version_resyncs_and_keeps_dedup() {
 #[test]
 fn conditional_write_checks_version_once() {
     let version = |order| BlockVersion { chain: V1, order: Order(order) };
-    let Change::Write(write) = write(4096) else { panic!("a write") };
-    let change = Change::Write(Write { condition: Some(version(4)), ..write });
+    let Mutation::Data(Change::Write(write)) = write(4096) else { panic!("a write") };
+    let change = Mutation::Data(Change::Write(Write { condition: Some(version(4)), ..write }));
     let mut head = member(1);
     let other = head.admit(V1, &ticket(1, 1), &change, false, |_| Ok(version(5)));
     assert_eq!(other, Admission::Refused(Refusal::Changed(version(5))));

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::{Client, ClientConfig};
 use crate::{
-    disk::{Offset, PAGE, VirtualDisk as _},
+    disk::{Offset, VirtualDisk as _},
     error::Error,
-    ids::Target,
+    protocol::codec,
     snapshot::Catalog,
 };
 
 impl Client {
-    /// Sends a mutation that changes nothing through every chain, and flushes it.
+    /// Sends a barrier, which changes nothing, through every chain, and flushes it.
     ///
     /// Afterwards every member has `catalog` or a later one, and all mutations of the epochs that
     /// `catalog` has ended are durable. The content of its snapshots is therefore final.
@@ -23,11 +23,11 @@ impl Client {
     /// As for a write.
     pub async fn sync_catalog(&self, catalog: &Catalog) -> Result<(), Error> {
         let core = &self.core;
-        let volume = core.config.volume.with(Target::Sync(catalog.revision()));
-        let config = ClientConfig { volume, ..core.config.clone() };
+        let barrier = codec::encode_barrier(core.config.volume, catalog.revision());
+        let config = ClientConfig { volume: barrier.volume, ..core.config.clone() };
         let sync =
             Self::open(&core.world, core.map.clone(), Arc::clone(&core.dial), config).await?;
-        sync.discard(Offset(0), u64::MAX - (PAGE - 1)).await?;
+        sync.discard(Offset(barrier.offset), barrier.length).await?;
         sync.flush().await
     }
 }

@@ -1,4 +1,5 @@
-//! Volume numbers. Numbers with one of six reserved prefixes address snapshots and branches.
+//! Volume numbers. Numbers with one of six reserved prefixes address snapshots and branches, or
+//! encode operations.
 //!
 //! A reserved number is a 16-bit prefix, the 16-bit number of the *base* volume, and a 32-bit
 //! argument. Placement uses only the base, so all versions of a block are on one chain.
@@ -9,9 +10,8 @@ pub struct Volume(pub u64);
 
 const EPOCH: u64 = 0xe9c1;
 const SNAPSHOT: u64 = 0xe9c2;
-const SYNC: u64 = 0xe9c3;
-const PURGE: u64 = 0xe9c4;
-const EVERY: u64 = 0xe9c5;
+const FIRST_OPERATION: u64 = 0xe9c3;
+const LAST_OPERATION: u64 = 0xe9c5;
 const BRANCH: u64 = 0xe9c6;
 
 /// What a volume number addresses.
@@ -23,13 +23,8 @@ pub(crate) enum Target {
     Epoch(u32),
     /// The snapshot with this id, for reads.
     Snapshot(u32),
-    /// A mutation that changes nothing. Each member accepts it only once it has this revision of the
-    /// catalog.
-    Sync(u32),
-    /// A write whose body is a bitmap of the blocks to delete from this epoch of one chunk.
-    Purge(u32),
-    /// A discard of all volumes in a store.
-    Every,
+    /// No data: the number encodes an operation, which only `protocol::codec` interprets.
+    Operation { code: u16, argument: u32 },
     /// The current content of the named volume with this id, which shares the base's placement.
     Branch(u32),
 }
@@ -39,17 +34,15 @@ impl Volume {
     pub const MAX_WITH_SNAPSHOTS: Self = Self(0xffff);
     /// From here to [`Self::MAX_WITH_SNAPSHOTS`], volumes stay empty, and new volumes branch off them.
     pub(crate) const FIRST_EMPTY_BASE: Self = Self(0xf000);
-    /// See [`Target::Every`].
-    pub(crate) const EVERY: Self = Self(EVERY << 48);
 
     pub(crate) const fn target(self) -> Target {
         let argument = self.0 as u32;
         match self.0 >> 48 {
             EPOCH => Target::Epoch(argument),
             SNAPSHOT => Target::Snapshot(argument),
-            SYNC => Target::Sync(argument),
-            PURGE => Target::Purge(argument),
-            EVERY => Target::Every,
+            code @ FIRST_OPERATION..=LAST_OPERATION => {
+                Target::Operation { code: code as u16, argument }
+            }
             BRANCH => Target::Branch(argument),
             _ => Target::Base,
         }
@@ -59,11 +52,9 @@ impl Volume {
     pub(crate) const fn with(self, target: Target) -> Self {
         let (prefix, argument) = match target {
             Target::Base => return self.base(),
-            Target::Every => return Self::EVERY,
             Target::Epoch(epoch) => (EPOCH, epoch),
             Target::Snapshot(id) => (SNAPSHOT, id),
-            Target::Sync(revision) => (SYNC, revision),
-            Target::Purge(epoch) => (PURGE, epoch),
+            Target::Operation { code, argument } => (code as u64, argument),
             Target::Branch(id) => (BRANCH, id),
         };
         Self(prefix << 48 | self.base().0 << 32 | argument as u64)

@@ -32,7 +32,8 @@ use crate::{
     ids::{BlockId, ChainVersion, ServerId},
     protocol::{
         link::{Member, ReplicaState},
-        message::{BlockContent, Refusal, Reply, Request},
+        message::{BlockContent, Refusal},
+        request::{MemberRequest, ServerReply},
     },
 };
 
@@ -311,14 +312,14 @@ impl Backfills {
             return Ok(());
         }
         self.throttle(content.body.len() as u64 + PAGE).await;
-        let request = Request::Install {
+        let request = MemberRequest::Install {
             group: replica.group,
             chain: version,
             block: transfer.block,
             content,
         };
         match self.members.call(joiner, request).await? {
-            Reply::Done { .. } => {}
+            ServerReply::Done { .. } => {}
             _ => return Err((joiner.clone(), Refusal::NotReady)),
         }
         let decrement = |backlog: u64| Some(backlog.saturating_sub(BLOCK));

@@ -3,7 +3,7 @@
 //! The deletions are mutations of the chain, so all members stay equal. Each chunk takes three
 //! steps, and each step is durable on all members before the next one starts:
 //!
-//! 1. A sync. The versions that hide the garbage must survive a power loss, and every member must
+//! 1. A barrier. The versions that hide the garbage must survive a power loss, and every member must
 //!    refuse to read the snapshots that were deleted.
 //! 2. A purge of the unreferenced versions.
 //! 3. A purge of the whiteouts that have nothing left to hide.
@@ -17,15 +17,15 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
 use super::{context::Context, replica::ChainReplica, replication::Replication};
 use crate::{
     bug::{self, Bug},
     chain::Phase,
-    disk::{BLOCK, SECTOR},
-    ids::{ChainVersion, Target, Volume},
-    protocol::message::{Change, Refusal, Write, page_sums},
+    ids::ChainVersion,
+    protocol::{
+        message::Refusal,
+        mutation::{Barrier, Mutation, Purge},
+    },
     snapshot::{Catalog, Family},
     store::{
         HashRange, Store, StoreError,
@@ -138,8 +138,7 @@ impl Collector {
         }
         let _turn = replica.ordering.lock().await;
         let Some(summary) = replica.garbage.lock().summarize(chain, now) else { return Ok(()) };
-        let change = as_write(Volume(0).with(Target::Sync(0)), 0, summary, false);
-        self.replication.submit_summary(replica, chain, change).map(drop)
+        self.replication.submit_summary(replica, chain, summary).map(drop)
     }
 
     async fn collect_chunk(
@@ -150,10 +149,14 @@ impl Collector {
         chunk: Blocks,
         unreferenced: Purges,
     ) -> Result<(), Refusal> {
-        let sync = (Target::Sync(catalog.revision()), Vec::new());
-        let sync = (!bug::is_enabled(Bug::PurgeBeforeSync)).then_some(sync);
-        self.run_step(replica, chain, chunk, async || Ok(Vec::from_iter(sync))).await?;
-        self.run_step(replica, chain, chunk, async || Ok(as_mutations(unreferenced))).await?;
+        let barrier = Mutation::Barrier(Barrier {
+            volume: chunk.volume,
+            revision: catalog.revision(),
+            chunk: Some(chunk.number()),
+        });
+        let barrier = (!bug::is_enabled(Bug::PurgeBeforeSync)).then_some(barrier);
+        self.run_step(replica, chain, async || Ok(Vec::from_iter(barrier))).await?;
+        self.run_step(replica, chain, async || Ok(as_mutations(chunk, unreferenced))).await?;
         let store = Arc::clone(&self.context.store);
         let catalog = Arc::clone(catalog);
         let find = move || match catalog.family(chunk.volume) {
@@ -162,14 +165,10 @@ impl Collector {
         };
         // A client may write to a whiteout, so they are listed while no mutation is ordered.
         let whiteouts = async || {
-            self.context
-                .world
-                .blocking(find)
-                .await
-                .map(as_mutations)
-                .map_err(|error| self.context.refuse(&error))
+            let found = self.context.world.blocking(find).await;
+            found.map(|it| as_mutations(chunk, it)).map_err(|error| self.context.refuse(&error))
         };
-        self.run_step(replica, chain, chunk, whiteouts).await
+        self.run_step(replica, chain, whiteouts).await
     }
 
     /// Orders the mutations that `plan` returns, and waits until they are durable on all members.
@@ -177,11 +176,10 @@ impl Collector {
         &self,
         replica: &Arc<ChainReplica>,
         chain: ChainVersion,
-        chunk: Blocks,
         plan: impl FnOnce() -> F,
     ) -> Result<(), Refusal>
     where
-        F: Future<Output = Result<Vec<(Target, Vec<u64>)>, Refusal>>,
+        F: Future<Output = Result<Vec<Mutation>, Refusal>>,
     {
         let deadline = self.context.world.clock.now() + STEP_TIMEOUT;
         let turn = replica.ordering.lock().await;
@@ -192,9 +190,8 @@ impl Collector {
         };
         let mutations = plan().await?;
         let mut last = None;
-        for (index, (target, blocks)) in mutations.iter().enumerate() {
-            let change = encode(chunk, *target, blocks, index + 1 == mutations.len());
-            last = Some(self.replication.submit(replica, chain, &catalog, change).await?);
+        for mutation in mutations {
+            last = Some(self.replication.submit(replica, chain, &catalog, mutation).await?);
         }
         drop(turn);
         match last {
@@ -255,20 +252,18 @@ fn find_garbage(store: &dyn Store, family: Family<'_>, chunk: Blocks) -> Result<
     Ok(Found { unreferenced, whiteouts, deferred })
 }
 
-fn as_mutations(purges: Purges) -> Vec<(Target, Vec<u64>)> {
-    purges.into_iter().map(|(epoch, blocks)| (Target::Purge(epoch), blocks)).collect()
-}
-
-/// A write to `target` whose body is the bitmap of `blocks`.
-fn encode(chunk: Blocks, target: Target, blocks: &[u64], durable: bool) -> Change {
-    let mut bitmap = vec![0_u8; SECTOR as usize];
-    for bit in blocks.iter().map(|block| (block - chunk.first) as usize) {
-        bitmap[bit / 8] |= 1 << (bit % 8);
-    }
-    as_write(chunk.volume.with(target), chunk.first * BLOCK, bitmap, durable)
-}
-
-fn as_write(volume: Volume, offset: u64, body: Vec<u8>, durable: bool) -> Change {
-    let (sums, body) = (page_sums(offset, &body), Bytes::from(body));
-    Change::Write(Write { volume, offset, durable, condition: None, sums, body })
+/// The mutations that delete `purges` from `chunk`. The last one makes all of them durable.
+fn as_mutations(chunk: Blocks, purges: Purges) -> Vec<Mutation> {
+    let last = purges.keys().next_back().copied();
+    let purge = |(epoch, blocks)| {
+        let durable = Some(epoch) == last;
+        Mutation::Purge(Purge {
+            volume: chunk.volume,
+            epoch,
+            chunk: chunk.number(),
+            blocks,
+            durable,
+        })
+    };
+    purges.into_iter().map(purge).collect()
 }

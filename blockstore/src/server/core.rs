@@ -19,8 +19,8 @@ use super::{
     map_session::MapSession,
     members::Members,
     peers::Peers,
-    reads::{Read, Reads},
-    replication::{OrderedMutation, Replication},
+    reads::Reads,
+    replication::Replication,
     reports::Reports,
     resync::Resyncs,
     slow_peers::PeerProber,
@@ -33,9 +33,9 @@ use crate::{
     bug::{self, Bug},
     chain::Phase,
     protocol::{
-        extended::{ExtendedReply, ExtendedRequest},
         link::{LinkError, MapLink, RestartState},
-        message::{Dial, Refusal, Reply, Request, ServerStatus},
+        message::{Dial, Refusal, ServerStatus},
+        request::{ServerReply, ServerRequest},
     },
     store::{HashRange, Store, StoreError, Verify},
 };
@@ -45,7 +45,7 @@ pub(super) struct ServerCore {
     pub(super) context: Arc<Context>,
     pub(super) link: Arc<dyn MapLink>,
     pub(super) fences: Arc<FenceState>,
-    pub(super) local: Arc<LocalMember>,
+    local: Arc<LocalMember>,
     pub(super) members: Arc<Members>,
     pub(super) reads: Reads,
     pub(super) journals: Arc<Journals>,
@@ -205,69 +205,47 @@ impl ServerCore {
     }
 
     /// Handles a request and records its metrics. `verify` applies to reads.
-    pub(super) async fn answer(&self, request: Request, verify: Verify, deadline: Time) -> Reply {
+    pub(super) async fn answer(
+        &self,
+        request: ServerRequest,
+        verify: Verify,
+        deadline: Time,
+    ) -> ServerReply {
         let histogram = self.context.metrics.count(&request);
         let started = self.context.world.clock.now();
-        let answer = self.handle(request, verify, deadline).await;
+        let answer = self.dispatch(request, verify, deadline).await;
         if let Some(histogram) = histogram.filter(|_| answer.is_ok()) {
             histogram.record(self.context.world.clock.now().since(started));
         }
-        answer.unwrap_or_else(Reply::Refused)
+        answer.unwrap_or_else(ServerReply::Refused)
     }
 
-    pub(super) async fn handle_extended(
+    async fn dispatch(
         &self,
-        request: ExtendedRequest,
-    ) -> Result<ExtendedReply, Refusal> {
-        self.context.lease.check()?;
-        match request {
-            ExtendedRequest::Digests { group, chain, level, ranges } => {
-                self.local.digests(group, chain, level, ranges).await.map(ExtendedReply::Digests)
-            }
-            ExtendedRequest::ListChunks { group, chain, hashes, after } => {
-                self.local.list(group, chain, Some(hashes), after).await.map(ExtendedReply::Basic)
-            }
-            ExtendedRequest::Ping => Ok(ExtendedReply::Latency(
-                self.sync_latency.current(self.context.world.clock.now()),
-            )),
-            ExtendedRequest::Journal(id, op) => self.journals.handle(id, op).await,
-        }
-    }
-
-    pub(super) async fn handle(
-        &self,
-        request: Request,
+        request: ServerRequest,
         verify: Verify,
         deadline: Time,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<ServerReply, Refusal> {
         match &request {
-            Request::Status => return Ok(Reply::Status(self.status())),
-            Request::Read { freshness, .. } => self.context.lease.check_fresh(*freshness)?,
+            ServerRequest::Status => {}
+            ServerRequest::Read(read) => self.context.lease.check_fresh(read.freshness)?,
             _ => self.context.lease.check()?,
         }
         match request {
-            Request::Read { group, chain, volume, offset, length, freshness } => {
-                let read = Read { group, chain, volume, offset, length, freshness };
-                self.reads.read(read, verify, deadline).await
+            ServerRequest::Read(read) => self.reads.read(read, verify, deadline).await,
+            ServerRequest::Applied { group, chain } => self.reads.applied(group, chain),
+            ServerRequest::Mutate { group, chain, ticket, mutation } => {
+                self.replication.mutate(group, chain, ticket, mutation, deadline).await
             }
-            Request::Mutate { group, chain, ticket, change } => {
-                self.replication.mutate(group, chain, ticket, change, deadline).await
+            ServerRequest::Forward(group, ordered) => {
+                self.replication.forward(group, ordered, deadline).await
             }
-            Request::Forward { group, chain, order, ticket, change } => {
-                let mutation = OrderedMutation { chain, order, ticket, change };
-                self.replication.forward(group, mutation, deadline).await
+            ServerRequest::Member(request) => self.local.handle(request, deadline).await,
+            ServerRequest::Journal(id, op) => self.journals.handle(id, op).await,
+            ServerRequest::Ping => {
+                Ok(ServerReply::Latency(self.sync_latency.current(self.context.world.clock.now())))
             }
-            Request::Flush { groups } => self.local.flush(&groups).await,
-            Request::Applied { group, chain } => self.reads.applied(group, chain),
-            Request::List { group, chain, after } => {
-                self.local.list(group, chain, None, after).await
-            }
-            Request::Fetch { group, chain, block } => self.local.fetch(group, chain, block).await,
-            Request::Install { group, chain, block, content } => {
-                self.local.install(group, chain, block, content, deadline).await
-            }
-            Request::Serve { group, chain, seen } => self.local.serve(group, chain, &seen).await,
-            Request::Status => Ok(Reply::Status(self.status())),
+            ServerRequest::Status => Ok(ServerReply::Status(self.status())),
         }
     }
 }

@@ -90,8 +90,10 @@ impl DiskCheck {
 
     /// The report for the map, unless the engine can be opened at once.
     async fn examine(&self, world: &World, process: u128) -> Option<DiskReport> {
-        let (server, policy, shown) = (self.server, self.policy, self.dir.display());
-        let (files, dir) = (world.clone(), self.dir.clone());
+        let Self { server, policy, .. } = *self;
+        let shown = self.dir.display();
+        let files = world.clone();
+        let dir = self.dir.clone();
         let (directory, found) = match world.blocking(move || Contents::of(&files, &dir)).await {
             Contents::Used => return None,
             Contents::Empty => (None, format!("{shown} is empty")),

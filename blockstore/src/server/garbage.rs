@@ -13,17 +13,14 @@ use std::{
 use world::Time;
 
 use crate::{
-    disk::{BLOCK, SECTOR},
     ids::{ChainVersion, Volume},
+    protocol::{codec::MAX_SUMMARY_CHUNKS, mutation::GarbageSummary},
     snapshot::Catalog,
     store::HashRange,
 };
 
 /// The shortest time between two summaries that differ only in their chunks.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(30);
-/// A summary consists of 64-bit words: this tag, the catalog's removals, the number of chunks, and
-/// their hashes. Zeros fill the last sector.
-const SUMMARY_TAG: u64 = 1;
 
 /// One member's record of where its group may have garbage.
 #[derive(Default)]
@@ -89,37 +86,31 @@ impl Garbage {
         })
     }
 
-    /// Encodes a summary, and counts it as sent. Returns `None` if it would not fit in a block; the
-    /// members then keep their own lists.
-    pub(super) fn summarize(&mut self, chain: ChainVersion, now: Time) -> Option<Vec<u8>> {
+    /// Makes a summary, and counts it as sent. Returns `None` if it would be too large; the members
+    /// then keep their own lists.
+    pub(super) fn summarize(&mut self, chain: ChainVersion, now: Time) -> Option<GarbageSummary> {
         let scanned = self.scanned?;
         let chunks: BTreeSet<u64> =
             self.deferred.values().flatten().chain(&self.chunks).copied().collect();
-        let words = [SUMMARY_TAG, scanned, chunks.len() as u64].into_iter().chain(chunks);
-        let mut summary: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
-        if summary.len() as u64 > BLOCK {
+        if chunks.len() > MAX_SUMMARY_CHUNKS {
             return None;
         }
-        summary.resize(summary.len().next_multiple_of(SECTOR as usize), 0);
-        (self.sent, self.is_summary_outdated) = (Some((chain, scanned, now)), false);
-        Some(summary)
+        self.sent = Some((chain, scanned, now));
+        self.is_summary_outdated = false;
+        Some(GarbageSummary { scanned, chunks: chunks.into_iter().collect() })
     }
 
-    /// Replaces this record with the head's, if `body` is a summary.
-    pub(super) fn adopt(&mut self, group: HashRange, body: &[u8]) {
-        let mut words = body.as_chunks().0.iter().copied().map(u64::from_le_bytes);
-        if let (Some(SUMMARY_TAG), scanned @ Some(_), Some(count)) =
-            (words.next(), words.next(), words.next())
-        {
-            let chunks = words.take(count as usize).filter(|hash| group.contains(*hash)).collect();
-            *self = Self { scanned, chunks, ..Self::default() };
-        }
+    /// Replaces this record with the head's.
+    pub(super) fn adopt(&mut self, group: HashRange, summary: &GarbageSummary) {
+        let chunks = summary.chunks.iter().copied().filter(|hash| group.contains(*hash)).collect();
+        *self = Self { scanned: Some(summary.scanned), chunks, ..Self::default() };
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::BLOCK;
 
     const GROUP: HashRange = HashRange { first: 0, last: 1 << 20 };
     const CHAIN: ChainVersion = ChainVersion(3);
@@ -137,7 +128,6 @@ mod tests {
         member.add_chunks([1]);
         member.adopt(GROUP, &head.summarize(CHAIN, Time::ZERO).unwrap());
         member.add_chunks([9]);
-        member.adopt(GROUP, &[0; 512]);
         assert_eq!(take(&mut member), [(5, 5), (7, 7), (9, 9)]);
         member.put_back(&[HashRange { first: 7, last: 7 }]);
         assert_eq!(take(&mut member), [(7, 7)]);

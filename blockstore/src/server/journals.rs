@@ -15,16 +15,20 @@ use world::World;
 
 use self::{segments::Segments, table::Table};
 use super::{
-    context::Context, fences::FenceState, peers::Peers, space::SpaceAdmission,
+    context::Context,
+    fences::FenceState,
+    peers::{ATTEMPT_TIMEOUT, Peers},
+    space::SpaceAdmission,
     sync_latency::SyncLatency,
 };
 use crate::{
     bug::{self, Bug},
     ids::ServerId,
     protocol::{
-        extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp},
+        extended::{JournalId, JournalOp},
         link::LinkError,
         message::Refusal,
+        request::{ServerReply, ServerRequest},
     },
     store::{Store, StoreError},
 };
@@ -105,12 +109,12 @@ impl Journals {
         self.files.as_ref().map_or_else(Vec::new, |files| files.table.lock().ids().collect())
     }
 
-    /// Handles [`ExtendedRequest::Journal`].
+    /// Handles [`ServerRequest::Journal`].
     pub(super) async fn handle(
         self: &Arc<Self>,
         id: JournalId,
         op: JournalOp,
-    ) -> Result<ExtendedReply, Refusal> {
+    ) -> Result<ServerReply, Refusal> {
         let unsupported = || Refusal::Invalid("this server stores no journal replicas".to_owned());
         let files = self.files.as_ref().ok_or_else(unsupported)?;
         let bytes = if let JournalOp::Append { batch, .. } = &op { batch.bytes.len() } else { 0 };
@@ -128,7 +132,7 @@ impl Journals {
                     return Err(Refusal::Fenced(id.session));
                 }
                 JournalOp::Open { .. } => {}
-                _ if !table.contains(id) => return Ok(ExtendedReply::UnknownJournal),
+                _ if !table.contains(id) => return Ok(ServerReply::UnknownJournal),
                 _ => {}
             }
             if !has_space || !table.has_room_for(id, &op) {
@@ -138,7 +142,7 @@ impl Journals {
             let is_release = matches!(op, JournalOp::Release { .. });
             let number = table.execute(id, op);
             if is_release {
-                return Ok(ExtendedReply::DONE);
+                return Ok(ServerReply::DONE);
             }
             (number, table.begin_repair(id))
         };
@@ -148,7 +152,7 @@ impl Journals {
                 .spawn("block-journal-repair", Arc::clone(self).fill_gap(id, from, peers));
         }
         self.sync_latency.measure(&self.context.world, bytes, self.sync(files, number)).await?;
-        Ok(ExtendedReply::DONE)
+        Ok(ServerReply::DONE)
     }
 
     /// As [`JournalFiles::sync`]. Any error but a full disk stops the server.
@@ -166,9 +170,10 @@ impl Journals {
         let mut known = self.peers.partners();
         known.retain(|member| peers.contains(&member.server));
         for peer in &known {
-            let request = ExtendedRequest::Journal(id, JournalOp::Read { from, by });
-            let Ok(ExtendedReply::Batches { batches, copied, .. }) =
-                self.peers.call_extended(peer, request).await
+            let request = ServerRequest::Journal(id, JournalOp::Read { from, by });
+            let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
+            let Ok(ServerReply::Batches { batches, copied, .. }) =
+                self.peers.call(peer, request, deadline).await
             else {
                 continue;
             };

@@ -12,7 +12,10 @@ use crate::{
     bug::{self, Bug},
     chain::Phase,
     ids::{BlockId, ChainVersion, Group},
-    protocol::message::{BlockContent, DedupRecord, Refusal, Reply},
+    protocol::{
+        message::{BlockContent, DedupRecord, Refusal},
+        request::{MemberRequest, ServerReply},
+    },
 };
 
 /// Lists, copies and commits the blocks of this server.
@@ -39,8 +42,29 @@ impl LocalMember {
         })
     }
 
+    pub(super) async fn handle(
+        &self,
+        request: MemberRequest,
+        deadline: Time,
+    ) -> Result<ServerReply, Refusal> {
+        match request {
+            MemberRequest::Flush { groups } => self.flush(&groups).await,
+            MemberRequest::Digests { group, chain, level, ranges } => {
+                self.digests(group, chain, level, ranges).await.map(ServerReply::Digests)
+            }
+            MemberRequest::List { group, chain, chunks, after } => {
+                self.list(group, chain, chunks, after).await
+            }
+            MemberRequest::Fetch { group, chain, block } => self.fetch(group, chain, block).await,
+            MemberRequest::Install { group, chain, block, content } => {
+                self.install(group, chain, block, content, deadline).await
+            }
+            MemberRequest::Serve { group, chain, seen } => self.serve(group, chain, &seen).await,
+        }
+    }
+
     /// Commits `groups`, each of which must be serving the given chain version.
-    pub(super) async fn flush(&self, groups: &[(Group, ChainVersion)]) -> Result<Reply, Refusal> {
+    async fn flush(&self, groups: &[(Group, ChainVersion)]) -> Result<ServerReply, Refusal> {
         let mut scope = Vec::with_capacity(groups.len());
         let mut last = ChainVersion(0);
         for (group, chain) in groups {
@@ -59,7 +83,7 @@ impl LocalMember {
         for (group, chain) in groups {
             self.context.replicas.get(*group)?.machine.lock().check_serving(*chain)?;
         }
-        Ok(Reply::Done { chain: last })
+        Ok(ServerReply::Done { chain: last })
     }
 
     /// Reads a whole block, for another replica.
@@ -68,7 +92,7 @@ impl LocalMember {
         group: Group,
         chain: ChainVersion,
         block: BlockId,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<ServerReply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         // The sender's rights were checked only for `group`.
         replica.check(chain, block.hash())?;
@@ -76,18 +100,18 @@ impl LocalMember {
         let store = Arc::clone(&self.context.store);
         let fetched = self.context.world.blocking(move || store.fetch(block)).await;
         let content = fetched.map_err(|error| self.context.refuse(&error))?;
-        Ok(Reply::Block { chain, content })
+        Ok(ServerReply::Block { chain, content })
     }
 
     /// Replaces a whole block with the head's copy.
-    pub(super) async fn install(
+    async fn install(
         &self,
         group: Group,
         chain: ChainVersion,
         block: BlockId,
         content: BlockContent,
         deadline: Time,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<ServerReply, Refusal> {
         if !content.check() {
             return Err(Refusal::Garbled);
         }
@@ -106,7 +130,7 @@ impl LocalMember {
                 Phase::Joining if full => return Err(Refusal::NoSpace(self.context.server)),
                 Phase::Joining => {}
                 // A retry after the resync has ended: the block is already installed.
-                Phase::Serving => return Ok(Reply::Done { chain }),
+                Phase::Serving => return Ok(ServerReply::Done { chain }),
                 Phase::Out | Phase::Leaving => return Err(Refusal::Misplaced),
             }
             if machine.catalog().is_in_use() {
@@ -129,16 +153,16 @@ impl LocalMember {
                 .await
                 .map_err(|error| self.context.refuse(&error))?;
         }
-        Ok(Reply::Done { chain })
+        Ok(ServerReply::Done { chain })
     }
 
     /// Ends a resync, and starts serving once its result is durable.
-    pub(super) async fn serve(
+    async fn serve(
         &self,
         group: Group,
         chain: ChainVersion,
         seen: &[DedupRecord],
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<ServerReply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         replica.machine.lock().check_version(chain)?;
         self.stamps.record().await;
@@ -154,6 +178,6 @@ impl LocalMember {
         commit.await.map_err(|error| self.context.refuse(&error))?;
         replica.machine.lock().serve(chain)?;
         replica.wake_all();
-        Ok(Reply::Done { chain })
+        Ok(ServerReply::Done { chain })
     }
 }

@@ -18,7 +18,8 @@ use crate::{
     ids::{BlockVersion, ChainVersion},
     protocol::{
         link::Member,
-        message::{BlockContent, Refusal, Reply, Request},
+        message::{BlockContent, Refusal},
+        request::{MemberRequest, ServerReply, ServerRequest},
     },
 };
 
@@ -49,33 +50,18 @@ impl Members {
     }
 
     /// Sends a request to a member, which may be this server.
-    pub(super) async fn call(&self, member: &Member, request: Request) -> Result<Reply, Failed> {
+    pub(super) async fn call(
+        &self,
+        member: &Member,
+        request: MemberRequest,
+    ) -> Result<ServerReply, Failed> {
         let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
-        let refused = |refusal| (member.clone(), refusal);
-        if member.server == self.context.server {
-            return match request {
-                Request::List { group, chain, after } => {
-                    self.local.list(group, chain, None, after).await
-                }
-                Request::Fetch { group, chain, block } => {
-                    self.local.fetch(group, chain, block).await
-                }
-                Request::Install { group, chain, block, content } => {
-                    self.local.install(group, chain, block, content, deadline).await
-                }
-                Request::Serve { group, chain, seen: dedup } => {
-                    self.local.serve(group, chain, &dedup).await
-                }
-                Request::Flush { groups } => self.local.flush(&groups).await,
-                _ => Err(Refusal::Invalid("not a request between chain members".to_owned())),
-            }
-            .map_err(refused);
-        }
-        match self.peers.get(member).call(request, deadline).await {
-            Ok(Reply::Refused(refusal)) => Err(refused(refusal)),
-            Ok(reply) => Ok(reply),
-            Err(_) => Err(refused(Refusal::Waiting(member.server))),
-        }
+        let reply = if member.server == self.context.server {
+            self.local.handle(request, deadline).await
+        } else {
+            self.peers.call(member, ServerRequest::Member(request), deadline).await
+        };
+        reply.map_err(|refusal| (member.clone(), refusal))
     }
 
     /// Checks that the incarnation of `member` is reachable.
@@ -84,8 +70,8 @@ impl Members {
             return Ok(());
         }
         let deadline = self.context.world.clock.now() + PING_TIMEOUT;
-        match self.peers.get(member).call(Request::Status, deadline).await {
-            Ok(Reply::Status(status)) if status.incarnation == member.incarnation => Ok(()),
+        match self.peers.call(member, ServerRequest::Status, deadline).await {
+            Ok(ServerReply::Status(status)) if status.incarnation == member.incarnation => Ok(()),
             _ => Err((member.clone(), Refusal::Waiting(member.server))),
         }
     }
@@ -105,9 +91,10 @@ impl Members {
         let mut best = BlockContent { version: transfer.version, ..all_lost };
         let mut found = false;
         for source in sources {
-            let request = Request::Fetch { group: replica.group, chain, block: transfer.block };
+            let request =
+                MemberRequest::Fetch { group: replica.group, chain, block: transfer.block };
             match self.call(source, request).await {
-                Ok(Reply::Block { content, .. }) if content.check() => {
+                Ok(ServerReply::Block { content, .. }) if content.check() => {
                     if found {
                         best.repair_from(&content);
                     } else {
@@ -140,7 +127,7 @@ impl Members {
             None => return Err(Refusal::Stale(ChainVersion(0))),
         };
         let flush = members.iter().map(|member| {
-            self.call(member, Request::Flush { groups: vec![(replica.group, chain)] })
+            self.call(member, MemberRequest::Flush { groups: vec![(replica.group, chain)] })
         });
         let done = self.context.world.until(deadline, join_all(flush)).await;
         let done = done.map_err(|_| Refusal::Waiting(self.context.server))?;

@@ -2,7 +2,10 @@
 
 use metrics::{Counter, Histogram, Snapshot, catalog};
 
-use crate::protocol::message::{Change, Request};
+use crate::protocol::{
+    codec,
+    request::{MemberRequest, ServerRequest},
+};
 
 /// The instruments of one server. The histograms count only the requests that succeed.
 #[derive(Default)]
@@ -24,25 +27,32 @@ pub(super) struct ServerMetrics {
 
 impl ServerMetrics {
     /// Counts the data of `request`, and returns the histogram for its duration.
-    pub(super) fn count(&self, request: &Request) -> Option<&Histogram> {
-        if let Request::Mutate { change, .. } | Request::Forward { change, .. } = request
-            && let Change::Write(write) = change
-        {
-            self.written_bytes.add(write.body.len() as u64);
-        }
+    pub(super) fn count(&self, request: &ServerRequest) -> Option<&Histogram> {
         match request {
-            Request::Read { length, .. } => {
-                self.read_bytes.add(u64::from(*length));
+            ServerRequest::Read(read) => {
+                self.read_bytes.add(u64::from(read.length));
                 Some(&self.reads)
             }
-            Request::Mutate { .. } => Some(&self.writes),
-            Request::Forward { .. } => Some(&self.forwarded_writes),
-            Request::Flush { .. } => Some(&self.flushes),
-            Request::List { .. }
-            | Request::Fetch { .. }
-            | Request::Install { .. }
-            | Request::Serve { .. } => Some(&self.repair_requests),
-            Request::Applied { .. } | Request::Status => None,
+            ServerRequest::Mutate { mutation, .. } => {
+                self.written_bytes.add(codec::body_len(mutation) as u64);
+                Some(&self.writes)
+            }
+            ServerRequest::Forward(_, ordered) => {
+                self.written_bytes.add(codec::body_len(&ordered.mutation) as u64);
+                Some(&self.forwarded_writes)
+            }
+            ServerRequest::Member(request) => match request {
+                MemberRequest::Flush { .. } => Some(&self.flushes),
+                MemberRequest::List { chunks: None, .. }
+                | MemberRequest::Fetch { .. }
+                | MemberRequest::Install { .. }
+                | MemberRequest::Serve { .. } => Some(&self.repair_requests),
+                MemberRequest::List { chunks: Some(_), .. } | MemberRequest::Digests { .. } => None,
+            },
+            ServerRequest::Applied { .. }
+            | ServerRequest::Journal(..)
+            | ServerRequest::Ping
+            | ServerRequest::Status => None,
         }
     }
 

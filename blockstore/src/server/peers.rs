@@ -3,15 +3,16 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use world::Address;
+use world::{Address, Time};
 
 use super::context::Context;
 use crate::{
     ids::ServerId,
     protocol::{
-        extended::{ExtendedReply, ExtendedRequest},
+        codec,
         link::Member,
-        message::{Dial, Refusal, Service},
+        message::{Dial, Refusal, Service, Unanswered},
+        request::{ServerReply, ServerRequest},
     },
 };
 
@@ -38,12 +39,33 @@ impl Peers {
         })
     }
 
-    pub(super) fn get(&self, member: &Member) -> Arc<dyn Service> {
-        self.at_hop(member, 0)
+    /// Sends a request to another server. A missing reply becomes [`Refusal::Waiting`].
+    pub(super) async fn call(
+        &self,
+        peer: &Member,
+        request: ServerRequest,
+        deadline: Time,
+    ) -> Result<ServerReply, Refusal> {
+        match self.call_at_hop(peer, 0, request, deadline).await {
+            Ok(ServerReply::Refused(refusal)) => Err(refusal),
+            Ok(reply) => Ok(reply),
+            Err(_) => Err(Refusal::Waiting(peer.server)),
+        }
     }
 
-    /// Like [`Self::get`], for a mutation that has travelled `hops` hops.
-    pub(super) fn at_hop(&self, member: &Member, hops: usize) -> Arc<dyn Service> {
+    /// Sends a request on the connection for `hops`; see [`Dial::dial_hop`].
+    pub(super) async fn call_at_hop(
+        &self,
+        peer: &Member,
+        hops: usize,
+        request: ServerRequest,
+        deadline: Time,
+    ) -> Result<ServerReply, Unanswered> {
+        let service = self.service(peer, hops);
+        codec::call(&*service, request, deadline).await
+    }
+
+    fn service(&self, member: &Member, hops: usize) -> Arc<dyn Service> {
         let mut handles = self.handles.lock();
         match handles.get(&(member.server, hops)) {
             Some((address, peer)) if *address == member.address => Arc::clone(peer),
@@ -53,17 +75,6 @@ impl Peers {
                 peer
             }
         }
-    }
-
-    /// Sends an extended request to another server.
-    pub(super) async fn call_extended(
-        &self,
-        peer: &Member,
-        request: ExtendedRequest,
-    ) -> Result<ExtendedReply, Refusal> {
-        let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
-        let reply = self.get(peer).call_extended(request, deadline).await;
-        reply.map_err(|_| Refusal::Waiting(peer.server))?.into_result()
     }
 
     /// The other members of this server's chains, sorted by number.

@@ -16,7 +16,10 @@ use crate::{
     bug::{self, Bug},
     disk::{CHUNK, SECTOR},
     ids::{BlockId, ChainVersion, Group, Volume, chunk_hash},
-    protocol::message::{Freshness, MAX_BODY, Refusal, Reply, Request},
+    protocol::{
+        message::{Freshness, MAX_BODY, Refusal},
+        request::{Read, ServerReply, ServerRequest},
+    },
     snapshot::NoView,
     store::{
         ReadResult, StoreError, Verify,
@@ -26,45 +29,6 @@ use crate::{
 
 /// How often a read is repeated because garbage was collected while it ran.
 const MAX_ATTEMPTS: u32 = 4;
-
-/// The fields of a [`Request::Read`].
-#[derive(Clone, Copy)]
-pub(super) struct Read {
-    pub(super) group: Group,
-    pub(super) chain: ChainVersion,
-    pub(super) volume: Volume,
-    pub(super) offset: u64,
-    pub(super) length: u32,
-    pub(super) freshness: Freshness,
-}
-
-impl Read {
-    fn check(&self) -> Result<(), Refusal> {
-        let length = u64::from(self.length);
-        let aligned = self.offset.is_multiple_of(SECTOR) && length.is_multiple_of(SECTOR);
-        if !aligned || length == 0 || length > MAX_BODY as u64 {
-            return Err(Refusal::Invalid(
-                "a read must cover whole sectors, at most 4 MiB".to_owned(),
-            ));
-        }
-        let last = self.offset.checked_add(length - 1);
-        if last.is_none_or(|last| self.offset / CHUNK != last / CHUNK) {
-            return Err(Refusal::Invalid("a read must stay within one chunk".to_owned()));
-        }
-        Ok(())
-    }
-
-    fn request(self) -> Request {
-        Request::Read {
-            group: self.group,
-            chain: self.chain,
-            volume: self.volume,
-            offset: self.offset,
-            length: self.length,
-            freshness: self.freshness,
-        }
-    }
-}
 
 /// Serves reads, and repairs the damage that they find.
 pub(super) struct Reads {
@@ -92,15 +56,15 @@ impl Reads {
         }
     }
 
-    /// Handles [`Request::Read`]. If a strong read overlaps an incomplete mutation, the member asks
+    /// Handles [`ServerRequest::Read`]. If a strong read overlaps an incomplete mutation, the member asks
     /// the tail, and relays the read there unless the tail has that mutation (as in CRAQ).
     pub(super) async fn read(
         &self,
         read: Read,
         verify: Verify,
         deadline: Time,
-    ) -> Result<Reply, Refusal> {
-        read.check()?;
+    ) -> Result<ServerReply, Refusal> {
+        check_range(&read)?;
         let replica = self.context.replicas.get(read.group)?;
         replica.check(read.chain, chunk_hash(read.volume, read.offset / CHUNK))?;
         let piece = Piece { volume: read.volume, offset: read.offset, length: read.length };
@@ -124,33 +88,33 @@ impl Reads {
         let (Some(order), Some(tail)) = (dirty, tail) else {
             return Ok(data(read.chain, found));
         };
-        let peer = self.peers.get(&tail);
-        let request = Request::Applied { group: read.group, chain: read.chain };
-        match peer.call(request, deadline).await {
-            Ok(Reply::Applied { chain, order: applied })
+        let request = ServerRequest::Applied { group: read.group, chain: read.chain };
+        match self.peers.call(&tail, request, deadline).await? {
+            ServerReply::Applied { chain, order: applied }
                 if chain == read.chain && applied >= order =>
             {
                 Ok(data(read.chain, found))
             }
-            Ok(Reply::Applied { .. }) => match peer.call(read.request(), deadline).await {
-                Ok(Reply::Refused(refusal)) => Err(refusal),
-                Ok(reply) => Ok(reply),
-                Err(_) => Err(Refusal::Waiting(tail.server)),
-            },
-            Ok(Reply::Refused(refusal)) => Err(refusal),
-            Ok(_) | Err(_) => Err(Refusal::Waiting(tail.server)),
+            ServerReply::Applied { .. } => {
+                self.peers.call(&tail, ServerRequest::Read(read), deadline).await
+            }
+            _ => Err(Refusal::Waiting(tail.server)),
         }
     }
 
-    /// Handles [`Request::Applied`].
-    pub(super) fn applied(&self, group: Group, chain: ChainVersion) -> Result<Reply, Refusal> {
+    /// Handles [`ServerRequest::Applied`].
+    pub(super) fn applied(
+        &self,
+        group: Group,
+        chain: ChainVersion,
+    ) -> Result<ServerReply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         let machine = replica.machine.lock();
         machine.check_serving(chain)?;
         if !machine.is_tail() {
             return Err(Refusal::Misplaced);
         }
-        Ok(Reply::Applied { chain, order: machine.applied() })
+        Ok(ServerReply::Applied { chain, order: machine.applied() })
     }
 
     /// See [`crate::protocol::message::Service::volume_name`].
@@ -243,6 +207,20 @@ impl Reads {
     }
 }
 
-fn data(chain: ChainVersion, found: ReadResult) -> Reply {
-    Reply::Data { chain, sums: found.sums, body: found.body }
+/// Validates the alignment and the bounds of a read.
+fn check_range(read: &Read) -> Result<(), Refusal> {
+    let length = u64::from(read.length);
+    let aligned = read.offset.is_multiple_of(SECTOR) && length.is_multiple_of(SECTOR);
+    if !aligned || length == 0 || length > MAX_BODY as u64 {
+        return Err(Refusal::Invalid("a read must cover whole sectors, at most 4 MiB".to_owned()));
+    }
+    let last = read.offset.checked_add(length - 1);
+    if last.is_none_or(|last| read.offset / CHUNK != last / CHUNK) {
+        return Err(Refusal::Invalid("a read must stay within one chunk".to_owned()));
+    }
+    Ok(())
+}
+
+fn data(chain: ChainVersion, found: ReadResult) -> ServerReply {
+    ServerReply::Data { chain, sums: found.sums, body: found.body }
 }

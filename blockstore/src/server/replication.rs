@@ -28,8 +28,13 @@ use crate::{
     bug::{self, Bug},
     chain::{Admission, Delivery},
     disk::{CHUNK, Fence},
-    ids::{BlockVersion, ChainVersion, Group, Order, Sequence, Target, chunk_hash},
-    protocol::message::{Change, Refusal, Reply, Request, Ticket, Writer},
+    ids::{ChainVersion, Group, Order, Sequence, Target, chunk_hash},
+    protocol::{
+        codec,
+        message::{Change, Refusal, Ticket, Writer},
+        mutation::{GarbageSummary, Mutation},
+        request::{OrderedMutation, ServerReply, ServerRequest},
+    },
     snapshot::Catalog,
     store::{HashRange, StoreError},
 };
@@ -41,32 +46,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const REORDER_TIMEOUT: Duration = Duration::from_millis(250);
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
-
-/// A mutation with its position in the chain's order.
-#[derive(Clone)]
-pub(super) struct OrderedMutation {
-    pub(super) chain: ChainVersion,
-    pub(super) order: Order,
-    pub(super) ticket: Ticket,
-    pub(super) change: Change,
-}
-
-impl OrderedMutation {
-    fn version(&self) -> BlockVersion {
-        BlockVersion { chain: self.chain, order: self.order }
-    }
-}
-
-/// The chunk to commit before the reply, if the change is a durable write.
-fn chunk_to_commit(change: &Change) -> Option<HashRange> {
-    match change {
-        Change::Write(write) if write.durable => {
-            let hash = chunk_hash(write.volume, write.offset / CHUNK);
-            Some(HashRange { first: hash, last: hash })
-        }
-        _ => None,
-    }
-}
 
 /// Orders, applies and forwards the mutations of all chains of a server.
 pub(super) struct Replication {
@@ -117,30 +96,34 @@ impl Replication {
         group: Group,
         chain: ChainVersion,
         ticket: Ticket,
-        mut change: Change,
+        mut mutation: Mutation,
         deadline: Time,
-    ) -> Result<Reply, Refusal> {
-        change.check()?;
-        // Only the head sends a sync with a body, which is a summary of the garbage.
-        if !matches!(
-            (change.volume().target(), &change),
-            (Target::Base | Target::Branch(_), _) | (Target::Sync(_), Change::Discard(_))
-        ) {
+    ) -> Result<ServerReply, Refusal> {
+        let is_allowed = match &mutation {
+            Mutation::Data(change) => {
+                change.check()?;
+                matches!(change.volume().target(), Target::Base | Target::Branch(_))
+            }
+            Mutation::Barrier(barrier) => barrier.chunk.is_none(),
+            Mutation::Purge(_) | Mutation::GarbageSummary(_) => false,
+        };
+        if !is_allowed {
             return Err(Refusal::Invalid("a snapshot cannot be changed".to_owned()));
         }
         let replica = self.context.replicas.get(group)?;
-        if let Change::Write(write) = &change {
+        if let Some(Change::Write(write)) = mutation.data() {
             replica.check(chain, chunk_hash(write.volume, write.offset / CHUNK))?;
         }
         if self.draining.load(SeqCst) {
             return Err(Refusal::NotReady);
         }
         // A mutation that is already ordered will be applied, so its retry must not be refused.
-        if self.space.is_full(&change) && !replica.machine.lock().is_duplicate(&ticket) {
+        let is_full = mutation.data().is_some_and(|change| self.space.is_full(change));
+        if is_full && !replica.machine.lock().is_duplicate(&ticket) {
             return Err(Refusal::NoSpace(self.context.server));
         }
         self.space.wait_for_memory(deadline).await?;
-        let admission = self.admit_from_client(&replica, chain, &ticket, &mut change).await?;
+        let admission = self.admit_from_client(&replica, chain, &ticket, &mut mutation).await?;
         let order = match admission {
             Admission::Refused(Refusal::Changed(now)) => {
                 // The client may next read this version from any member, so wait until all have it.
@@ -151,14 +134,14 @@ impl Replication {
             }
             Admission::Refused(refusal) => return Err(replica.explain(refusal)),
             Admission::Done => {
-                if chunk_to_commit(&change).is_some() {
+                if mutation.durable_chunk().is_some() {
                     self.members.flush(&replica, chain, deadline).await?;
                 }
-                return Ok(Reply::Done { chain });
+                return Ok(ServerReply::Done { chain });
             }
             Admission::Wait(order) => order,
             Admission::New(order) => {
-                self.start(&replica, OrderedMutation { chain, order, ticket, change });
+                self.start(&replica, OrderedMutation { chain, order, ticket, mutation });
                 order
             }
         };
@@ -172,10 +155,10 @@ impl Replication {
         replica: &Arc<ChainReplica>,
         chain: ChainVersion,
         catalog: &Catalog,
-        change: Change,
+        mutation: Mutation,
     ) -> Result<Order, Refusal> {
-        let prepared = self.prepare(replica, catalog, &change).await?;
-        self.order(replica, chain, change, prepared)
+        let prepared = self.prepare(replica, catalog, &mutation).await?;
+        self.order(replica, chain, mutation, prepared)
     }
 
     /// As [`Self::submit`], for a summary of the garbage, which leaves the store as it is.
@@ -183,11 +166,11 @@ impl Replication {
         self: &Arc<Self>,
         replica: &Arc<ChainReplica>,
         chain: ChainVersion,
-        summary: Change,
+        summary: GarbageSummary,
     ) -> Result<Order, Refusal> {
         let is_stored = bug::is_enabled(Bug::StoreSummary);
         let prepared = if is_stored { Prepared::default() } else { Prepared::unchanged() };
-        self.order(replica, chain, summary, prepared)
+        self.order(replica, chain, Mutation::GarbageSummary(summary), prepared)
     }
 
     /// Admits a mutation that has no client, and starts to replicate it.
@@ -195,18 +178,18 @@ impl Replication {
         self: &Arc<Self>,
         replica: &Arc<ChainReplica>,
         chain: ChainVersion,
-        change: Change,
+        mutation: Mutation,
         prepared: Prepared,
     ) -> Result<Order, Refusal> {
         if self.draining.load(SeqCst) {
             return Err(Refusal::NotReady);
         }
-        // Syncs and purges are not deduplicated, so they need no sequence numbers.
+        // These mutations are not deduplicated, so they need no sequence numbers.
         let writer = Writer { session: Fence(0), client: self.context.server.0 };
         let ticket = Ticket { writer, sequence: Sequence(0), floor: Sequence(0) };
-        match self.admit(replica, chain, Origin::Collector, &ticket, &change, prepared)? {
+        match self.admit(replica, chain, Origin::Collector, &ticket, &mutation, prepared)? {
             Some(Admission::New(order)) => {
-                self.start(replica, OrderedMutation { chain, order, ticket, change });
+                self.start(replica, OrderedMutation { chain, order, ticket, mutation });
                 Ok(order)
             }
             Some(Admission::Refused(refusal)) => Err(refusal),
@@ -215,8 +198,8 @@ impl Replication {
     }
 
     /// Starts to replicate a mutation that the head has ordered.
-    fn start(self: &Arc<Self>, replica: &Arc<ChainReplica>, mutation: OrderedMutation) {
-        let mut work = Arc::clone(self).replicate(Arc::clone(replica), mutation).boxed();
+    fn start(self: &Arc<Self>, replica: &Arc<ChainReplica>, ordered: OrderedMutation) {
+        let mut work = Arc::clone(self).replicate(Arc::clone(replica), ordered).boxed();
         // Often completes inline if all members are in this process. Otherwise spawn a task,
         // because replication must continue if the caller is cancelled.
         if (&mut work).now_or_never().is_none() {
@@ -225,47 +208,45 @@ impl Replication {
     }
 
     /// Replicates an ordered mutation to all members, and commits it locally if it is durable.
-    async fn replicate(self: Arc<Self>, replica: Arc<ChainReplica>, mutation: OrderedMutation) {
+    async fn replicate(self: Arc<Self>, replica: Arc<ChainReplica>, ordered: OrderedMutation) {
         if bug::is_enabled(Bug::AnswerBeforeTail) {
-            replica.machine.lock().acknowledge(mutation.chain, mutation.order);
-            replica.waiters_for(mutation.order).notify_waiters();
+            replica.machine.lock().acknowledge(ordered.chain, ordered.order);
+            replica.waiters_for(ordered.order).notify_waiters();
         }
         self.context.world.fault_point("chain: ordered").await;
-        let forwarded = self.forward_until_done(&replica, &mutation);
-        let (forwarded, committed) = join(forwarded, self.commit(&mutation.change)).await;
+        let forwarded = self.forward_until_done(&replica, &ordered);
+        let (forwarded, committed) = join(forwarded, self.commit(&ordered.mutation)).await;
         self.context.world.fault_point("chain: on all members").await;
         if let Err(error) = committed {
             self.context.refuse(&error);
             return;
         }
         if forwarded {
-            replica.machine.lock().acknowledge(mutation.chain, mutation.order);
-            replica.waiters_for(mutation.order).notify_waiters();
+            replica.machine.lock().acknowledge(ordered.chain, ordered.order);
+            replica.waiters_for(ordered.order).notify_waiters();
         }
     }
 
     /// The commit starts when first polled, which is after the forward: the tail commits last and
     /// determines the latency.
-    async fn commit(&self, change: &Change) -> Result<(), StoreError> {
-        let Some(chunk) = chunk_to_commit(change) else { return Ok(()) };
-        let bytes = if let Change::Write(write) = change { write.body.len() } else { 0 };
-        self.sync_latency
-            .measure(&self.context.world, bytes, self.context.store.commit(vec![chunk]))
-            .await
+    async fn commit(&self, mutation: &Mutation) -> Result<(), StoreError> {
+        let Some(hash) = mutation.durable_chunk() else { return Ok(()) };
+        let commit = self.context.store.commit(vec![HashRange { first: hash, last: hash }]);
+        self.sync_latency.measure(&self.context.world, codec::body_len(mutation), commit).await
     }
 
     /// Retries until all successors have the mutation. Returns `false` if the chain changed or the
     /// server stopped.
-    async fn forward_until_done(&self, replica: &ChainReplica, mutation: &OrderedMutation) -> bool {
+    async fn forward_until_done(&self, replica: &ChainReplica, ordered: &OrderedMutation) -> bool {
         let mut backoff = MIN_BACKOFF;
         loop {
-            if replica.machine.lock().check_version(mutation.chain).is_err()
+            if replica.machine.lock().check_version(ordered.chain).is_err()
                 || self.context.lease.is_stopped()
             {
                 return false;
             }
             let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
-            match self.forward_once(replica, mutation, deadline).await {
+            match self.forward_once(replica, ordered, deadline).await {
                 Ok(()) => {
                     *replica.blocked_by.lock() = None;
                     return true;
@@ -286,27 +267,21 @@ impl Replication {
     async fn forward_once(
         &self,
         replica: &ChainReplica,
-        mutation: &OrderedMutation,
+        ordered: &OrderedMutation,
         deadline: Time,
     ) -> Result<(), Refusal> {
         let (next, hops) = {
             let machine = replica.machine.lock();
-            machine.check_version(mutation.chain)?;
+            machine.check_version(ordered.chain)?;
             match machine.successor() {
                 None => return Ok(()),
                 Some(next) => (next.clone(), machine.position().unwrap_or_default()),
             }
         };
-        let request = Request::Forward {
-            group: replica.group,
-            chain: mutation.chain,
-            order: mutation.order,
-            ticket: mutation.ticket,
-            change: mutation.change.clone(),
-        };
-        match self.peers.at_hop(&next, hops).call(request, deadline).await {
-            Ok(Reply::Done { .. }) => Ok(()),
-            Ok(Reply::Refused(waiting @ Refusal::Waiting(_))) => Err(waiting),
+        let request = ServerRequest::Forward(replica.group, ordered.clone());
+        match self.peers.call_at_hop(&next, hops, request, deadline).await {
+            Ok(ServerReply::Done { .. }) => Ok(()),
+            Ok(ServerReply::Refused(waiting @ Refusal::Waiting(_))) => Err(waiting),
             Ok(other) => {
                 tracing::debug!(server = next.server.0, ?other, "successor refused a mutation");
                 Err(Refusal::Waiting(next.server))
@@ -325,7 +300,7 @@ impl Replication {
         chain: ChainVersion,
         order: Order,
         deadline: Time,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<ServerReply, Refusal> {
         let is_finished = || {
             let machine = replica.machine.lock();
             machine.check_version(chain).is_err()
@@ -348,34 +323,34 @@ impl Replication {
         if self.context.lease.is_stopped() {
             return Err(Refusal::Stopped(self.context.server));
         }
-        Ok(Reply::Done { chain })
+        Ok(ServerReply::Done { chain })
     }
 
     /// Handles a mutation from the predecessor.
     pub(super) async fn forward(
         &self,
         group: Group,
-        mutation: OrderedMutation,
+        ordered: OrderedMutation,
         deadline: Time,
-    ) -> Result<Reply, Refusal> {
-        mutation.change.check()?;
+    ) -> Result<ServerReply, Refusal> {
+        ordered.mutation.data().map_or(Ok(()), Change::check)?;
         let replica = self.context.replicas.get(group)?;
         self.space.wait_for_memory(deadline).await?;
-        let is_duplicate = self.receive(&replica, &mutation, deadline).await?;
+        let is_duplicate = self.receive(&replica, &ordered, deadline).await?;
         if is_duplicate
-            && chunk_to_commit(&mutation.change).is_none()
-            && replica.machine.lock().is_complete(mutation.chain, mutation.order)
+            && ordered.mutation.durable_chunk().is_none()
+            && replica.machine.lock().is_complete(ordered.chain, ordered.order)
         {
-            return Ok(Reply::Done { chain: mutation.chain });
+            return Ok(ServerReply::Done { chain: ordered.chain });
         }
-        let forwarded = self.forward_once(&replica, &mutation, deadline);
-        let (forwarded, committed) = join(forwarded, self.commit(&mutation.change)).await;
+        let forwarded = self.forward_once(&replica, &ordered, deadline);
+        let (forwarded, committed) = join(forwarded, self.commit(&ordered.mutation)).await;
         committed.map_err(|error| self.context.refuse(&error))?;
         forwarded?;
         let mut machine = replica.machine.lock();
-        machine.check_version(mutation.chain)?;
-        machine.reached_tail(mutation.order);
-        Ok(Reply::Done { chain: mutation.chain })
+        machine.check_version(ordered.chain)?;
+        machine.reached_tail(ordered.order);
+        Ok(ServerReply::Done { chain: ordered.chain })
     }
 
     /// Applies a forwarded mutation once all earlier ones are applied. Returns whether it is a
@@ -383,28 +358,28 @@ impl Replication {
     async fn receive(
         &self,
         replica: &ChainReplica,
-        mutation: &OrderedMutation,
+        ordered: &OrderedMutation,
         deadline: Time,
     ) -> Result<bool, Refusal> {
         loop {
-            let notified = replica.waiters_for(mutation.order).notified();
-            let prepared = self.prepare_if_next(replica, mutation).await?;
+            let notified = replica.waiters_for(ordered.order).notified();
+            let prepared = self.prepare_if_next(replica, ordered).await?;
             let (delivery, applied) = {
                 let mut machine = replica.machine.lock();
                 self.context.lease.check()?;
-                if prepared.is_none() && machine.is_next(mutation.chain, mutation.order) {
+                if prepared.is_none() && machine.is_next(ordered.chain, ordered.order) {
                     continue;
                 }
                 let delivery = machine.receive(
-                    mutation.chain,
-                    mutation.order,
-                    &mutation.ticket,
-                    &mutation.change,
+                    ordered.chain,
+                    ordered.order,
+                    &ordered.ticket,
+                    &ordered.mutation,
                 );
                 let applied = match (&delivery, &prepared) {
                     (Delivery::Apply, Some(prepared)) => {
-                        note_forwarded(replica, &mutation.change, prepared);
-                        self.apply(replica, &mutation.change, prepared, mutation.version())
+                        note_forwarded(replica, &ordered.mutation, prepared);
+                        self.apply(replica, &ordered.mutation, prepared, ordered.version())
                     }
                     _ => Ok(()),
                 };
@@ -416,7 +391,7 @@ impl Replication {
                 Delivery::Refused(refusal) => return Err(refusal),
                 Delivery::Duplicate => return Ok(true),
                 Delivery::Apply => {
-                    replica.waiters_for(Order(mutation.order.0 + 1)).notify_waiters();
+                    replica.waiters_for(Order(ordered.order.0 + 1)).notify_waiters();
                     return Ok(false);
                 }
                 Delivery::Early => {
@@ -433,16 +408,16 @@ impl Replication {
     async fn prepare_if_next(
         &self,
         replica: &ChainReplica,
-        mutation: &OrderedMutation,
+        ordered: &OrderedMutation,
     ) -> Result<Option<Prepared>, Refusal> {
-        if mutation.change.volume().target() == Target::Base {
+        if ordered.mutation.changes_base() {
             return Ok(Some(Prepared::default()));
         }
         let catalog = {
             let machine = replica.machine.lock();
-            machine.is_next(mutation.chain, mutation.order).then(|| machine.catalog())
+            machine.is_next(ordered.chain, ordered.order).then(|| machine.catalog())
         };
         let Some(catalog) = catalog else { return Ok(None) };
-        self.prepare(replica, &catalog, &mutation.change).await.map(Some)
+        self.prepare(replica, &catalog, &ordered.mutation).await.map(Some)
     }
 }

@@ -20,7 +20,8 @@ use crate::{
     ids::{BlockVersion, ChainVersion},
     protocol::{
         link::{Member, ReplicaState},
-        message::{DedupRecord, Refusal, Reply, Request},
+        message::{DedupRecord, Refusal},
+        request::{MemberRequest, ServerReply},
     },
 };
 
@@ -142,7 +143,7 @@ impl Resyncs {
             .collect();
         let serve = |member: &Member| {
             let member = member.clone();
-            let request = Request::Serve { group: replica.group, chain, seen: dedup.clone() };
+            let request = MemberRequest::Serve { group: replica.group, chain, seen: dedup.clone() };
             async move { self.members.call(&member, request).await.map(drop) }
         };
         let serving = members.iter().filter(|member| member.standing != ReplicaState::Leaving);
@@ -166,8 +167,9 @@ impl Resyncs {
         let mut content = self.members.fetch_best_copy(replica, chain, &sources, transfer).await?;
         if content.lost != 0 {
             for position in fallbacks() {
-                let request = Request::Fetch { group: replica.group, chain, block: transfer.block };
-                if let Reply::Block { content: other, .. } =
+                let request =
+                    MemberRequest::Fetch { group: replica.group, chain, block: transfer.block };
+                if let ServerReply::Block { content: other, .. } =
                     self.members.call(&members[position], request).await?
                     && other.check()
                     // A member without the block reads an older epoch, not zeros.
@@ -184,7 +186,7 @@ impl Resyncs {
             tracing::error!(block, pages, "pages of a block are damaged on all replicas");
         }
         let installs = transfer.to.iter().map(|position| {
-            let request = Request::Install {
+            let request = MemberRequest::Install {
                 group: replica.group,
                 chain,
                 block: transfer.block,

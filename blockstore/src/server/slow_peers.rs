@@ -16,8 +16,9 @@ use super::{
 use crate::{
     ids::ServerId,
     protocol::{
-        extended::{ExtendedReply, ExtendedRequest},
+        bulk::PRIORITY_HOP,
         link::{Member, Notice},
+        request::{ServerReply, ServerRequest},
     },
 };
 
@@ -106,13 +107,11 @@ impl PeerProber {
     /// Returns the latency of a peer; `None` if it refuses the probe.
     async fn probe(&self, peer: &Member) -> Option<(ServerId, Duration)> {
         let started = self.context.world.clock.now();
-        let service = self.peers.at_hop(peer, crate::protocol::bulk::PRIORITY_HOP);
-        let reply = service.call_extended(ExtendedRequest::Ping, started + PROBE_INTERVAL).await;
+        let deadline = started + PROBE_INTERVAL;
+        let reply = self.peers.call_at_hop(peer, PRIORITY_HOP, ServerRequest::Ping, deadline).await;
         let round_trip = self.context.world.clock.now().since(started);
         match reply {
-            Ok(ExtendedReply::Latency(sync)) => {
-                Some((peer.server, round_trip.saturating_add(sync)))
-            }
+            Ok(ServerReply::Latency(sync)) => Some((peer.server, round_trip.saturating_add(sync))),
             Ok(_) => None,
             Err(_) => Some((peer.server, Duration::MAX)),
         }

@@ -20,7 +20,7 @@ use crate::{
     ids::{BlockId, ChainVersion, Incarnation, ServerId},
     protocol::{
         link::{Chain, KnownVersions, MapUpdate, Member},
-        message::{BlockContent, Change, Discard, Freshness, Refusal, Reply, Request},
+        message::{BlockContent, Change, Discard, Freshness, Refusal, Reply, Request, Service},
     },
     server::Server,
     store::{HashRange, Store},
@@ -348,8 +348,8 @@ async fn dropped_blocks_match_no_real_version() {
     let (config, tail) = (cluster.chain_config(0), cluster.server(cluster.member(2, 0)));
     let (incarnation, known) =
         (tail.core.context.lease.incarnation(), tail.core.updates.with_known(|known| known.map));
-    let listed = async || match tail.core.local.list(config.group, config.version, None, None).await
-    {
+    let list = Request::List { group: config.group, chain: config.version, after: None };
+    let listed = async || match tail.call(list.clone(), world::Time::NEVER).await {
         Ok(Reply::Blocks { blocks, .. }) => blocks,
         other => panic!("{other:?}"),
     };
@@ -383,7 +383,8 @@ async fn joiner_commits_before_replying() {
     let block = store.list(HashRange::ALL, None, 1).unwrap().0[0].0;
     let deadline = tail.core.context.world.clock.now() + Duration::from_secs(10);
     let (content, before) = (store.fetch(block).unwrap(), store.commits());
-    tail.core.local.install(config.group, config.version, block, content, deadline).await.unwrap();
+    let install = Request::Install { group: config.group, chain: config.version, block, content };
+    assert_eq!(tail.call(install, deadline).await, Ok(Reply::Done { chain: config.version }));
     assert_eq!((store.usage().dirty, store.commits()), (0, before + 1));
 }
 
@@ -441,16 +442,14 @@ async fn weak_reads_outlast_the_lease() {
         // The lease ended ten seconds ago.
         let now = tail.core.context.world.clock.now();
         tail.core.context.lease.set_until(now - Duration::from_secs(10));
-        tail.core
-            .handle(request, crate::store::Verify::AllPages, now + Duration::from_secs(5))
-            .await
+        tail.call(request, now + Duration::from_secs(5)).await.unwrap()
     };
     let bounded = |seconds| Freshness::Bounded(Duration::from_secs(seconds));
     for refused in [Freshness::Strong, bounded(5)] {
-        assert_eq!(read(refused).await, Err(Refusal::NotReady), "{refused:?}");
+        assert_eq!(read(refused).await, Reply::Refused(Refusal::NotReady), "{refused:?}");
     }
     for shown in [bounded(20), Freshness::Any] {
-        let Ok(Reply::Data { body, .. }) = read(shown).await else { panic!("{shown:?}") };
+        let Reply::Data { body, .. } = read(shown).await else { panic!("{shown:?}") };
         assert_eq!(body, pattern(PAGE, 1)[..512]);
     }
 }

@@ -18,11 +18,11 @@ use super::{
 };
 use crate::{
     chain::{Machine, Phase},
-    disk::PAGE,
-    ids::{BlockVersion, ChainVersion, GroupBits, Incarnation, Order, Volume},
+    ids::{BlockVersion, ChainVersion, GroupBits, Incarnation, Order},
     protocol::{
+        codec::DISCARD_ALL_VOLUMES,
         link::{Answer, Call, Chain, KnownVersions, LinkError, MapUpdate},
-        message::{Change, Discard},
+        message::Change,
     },
     snapshot::Catalog,
 };
@@ -244,13 +244,15 @@ impl MapUpdates {
 
     /// Drops the blocks of a group that other servers serve without this one.
     fn drop_blocks(&self, replica: &Arc<ChainReplica>) {
-        let all =
-            Discard { volume: Volume::EVERY, offset: 0, length: u64::MAX - (u64::MAX % PAGE) };
         // Use a version that no chain assigns. If the server rejoins before the commit, blocks that
         // are still listed must not match any real version.
         let chain = replica.machine.lock().version();
         let unassigned = BlockVersion { chain, order: Order(u64::MAX) };
-        let discarded = self.context.store.apply(replica.hashes, &Change::Discard(all), unassigned);
+        let discarded = self.context.store.apply(
+            replica.hashes,
+            &Change::Discard(DISCARD_ALL_VOLUMES),
+            unassigned,
+        );
         if let Err(error) = discarded {
             self.context.refuse(&error);
             return;

@@ -20,7 +20,8 @@ use crate::{
     ids::{BlockId, BlockVersion, ChainVersion},
     protocol::{
         link::Member,
-        message::{BlockContent, Refusal, Reply, Request},
+        message::{BlockContent, Refusal},
+        request::{MemberRequest, ServerReply},
     },
     store::{HashRange, StoreError, overlay::Key},
 };
@@ -193,10 +194,10 @@ impl GroupVerifier {
         &self,
         block: BlockId,
     ) -> Result<(BlockContent, Vec<BlockContent>), Refusal> {
-        let request = Request::Fetch { group: self.replica.group, chain: self.chain, block };
+        let request = MemberRequest::Fetch { group: self.replica.group, chain: self.chain, block };
         let copies = self.serving.iter().map(|member| async {
             match self.members.call(member, request.clone()).await {
-                Ok(Reply::Block { content, .. }) if content.check() => Ok(content),
+                Ok(ServerReply::Block { content, .. }) if content.check() => Ok(content),
                 Ok(_) => Err(Refusal::Garbled),
                 Err((_, refusal)) => Err(refusal),
             }

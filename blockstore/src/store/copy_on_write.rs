@@ -15,7 +15,10 @@ use crate::{
     bug::{self, Bug},
     disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, BlockVersion},
-    protocol::message::{BlockContent, Change, Discard, Write},
+    protocol::{
+        message::{BlockContent, Change, Discard, Write},
+        mutation::Purge,
+    },
     snapshot::{Lineage, visibility::visible},
 };
 
@@ -33,14 +36,10 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
-    /// The edit that deletes the blocks that the body of a purge lists.
-    pub(crate) fn purge(purge: &Write, epoch: u32) -> Self {
-        let chunk = Blocks::chunk_of(BlockId::containing(purge.volume, purge.offset));
-        let is_listed = |bit: &u64| {
-            purge.body.get(*bit as usize / 8).is_some_and(|byte| byte >> (bit % 8) & 1 == 1)
-        };
-        let listed = (0..CHUNK_BLOCKS).filter(is_listed);
-        let deleted = listed.map(|bit| chunk.version(chunk.first + bit, epoch)).collect();
+    /// The edit that deletes the blocks of `purge`.
+    pub(crate) fn purge(purge: &Purge) -> Self {
+        let volume = purge.volume.in_epoch(purge.epoch);
+        let deleted = purge.blocks.iter().map(|block| BlockId { volume, block: *block }).collect();
         Self { deleted, ..Self::default() }
     }
 

@@ -36,6 +36,11 @@ impl Blocks {
         Self { volume: block.volume.base(), first, last: first + (CHUNK_BLOCKS - 1) }
     }
 
+    /// The number of the chunk.
+    pub(crate) const fn number(self) -> u64 {
+        self.first / CHUNK_BLOCKS
+    }
+
     pub(crate) fn hash(self) -> u64 {
         self.version(self.first, 0).hash()
     }

@@ -9,7 +9,10 @@ use super::HashRange;
 use crate::{
     disk::{BLOCK, CHUNK, PAGE, SECTOR},
     ids::{BlockId, BlockVersion, Volume, chunk_hash},
-    protocol::message::{BlockContent, Change, Discard, Write, checksum},
+    protocol::{
+        codec::is_all_volumes,
+        message::{BlockContent, Change, Discard, Write, checksum},
+    },
 };
 
 /// Bytes per page, as a `usize`.
@@ -110,7 +113,7 @@ impl RangeDiscard {
     pub(crate) fn covers(&self, key: Key) -> u16 {
         match self.volume {
             _ if !self.group.contains(key.hash) => 0,
-            Volume::EVERY => u16::MAX,
+            volume if is_all_volumes(volume) => u16::MAX,
             volume if volume == key.id.volume => covered(key.id, self.first, self.last),
             _ => 0,
         }
@@ -120,7 +123,7 @@ impl RangeDiscard {
     pub(crate) fn chunk_hashes(&self) -> Option<impl Iterator<Item = u64>> {
         let (first, last) = (self.first / CHUNK, self.last / CHUNK);
         let hashes = (first..=last).map(|chunk| chunk_hash(self.volume, chunk));
-        (self.volume != Volume::EVERY && last - first < MAX_HASHED_CHUNKS)
+        (!is_all_volumes(self.volume) && last - first < MAX_HASHED_CHUNKS)
             .then(|| hashes.filter(|hash| self.group.contains(*hash)))
     }
 
@@ -128,7 +131,7 @@ impl RangeDiscard {
     pub(crate) fn overlaps_chunk(&self, id: BlockId) -> bool {
         let chunk = id.start() / CHUNK;
         let is_in_range = (self.first / CHUNK..=self.last / CHUNK).contains(&chunk);
-        self.volume == Volume::EVERY || id.volume.base() == self.volume.base() && is_in_range
+        is_all_volumes(self.volume) || id.volume.base() == self.volume.base() && is_in_range
     }
 }
 

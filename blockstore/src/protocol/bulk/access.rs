@@ -9,6 +9,7 @@ use wire::{
 use crate::{
     ids::{ChainVersion, Group, ServerId, Target, Volume},
     protocol::{
+        codec::is_barrier,
         extended::{ExtendedRequest, JournalOp},
         message::{Refusal, Request, Service},
     },
@@ -49,7 +50,7 @@ pub(super) fn check(
         | Request::Install { group, chain, .. }
         | Request::Serve { group, chain, .. } => (*group, *chain),
     };
-    check_member(principal, (group, chain), server)
+    check_member(principal, group, chain, server)
 }
 
 /// As [`check`], for an extended request.
@@ -61,7 +62,7 @@ pub(super) fn check_extended(
     match request {
         ExtendedRequest::Digests { group, chain, .. }
         | ExtendedRequest::ListChunks { group, chain, .. } => {
-            check_member(principal, (*group, *chain), server)
+            check_member(principal, *group, *chain, server)
         }
         ExtendedRequest::Ping => {
             principal.require(&[GrantKind::Block], "probe block servers").map(|()| None)
@@ -91,7 +92,8 @@ pub(super) fn check_extended(
 /// Checks that `principal` is a block server in this version of the group's chain.
 fn check_member(
     principal: &Principal,
-    (group, chain): (Group, ChainVersion),
+    group: Group,
+    chain: ChainVersion,
     server: &dyn Service,
 ) -> Result<Option<Refusal>, Denied> {
     principal.require(&[GrantKind::Block], "replicate blocks")?;
@@ -112,7 +114,7 @@ fn check_volume(
 ) -> Result<Option<Refusal>, Denied> {
     let name = match volume.target() {
         // Such a mutation changes nothing.
-        Target::Sync(_) => return Ok(None),
+        _ if is_barrier(volume) => return Ok(None),
         Target::Base if volume.is_empty_base() => {
             return Err(Denied(format!("volume {} is reserved", volume.0)));
         }

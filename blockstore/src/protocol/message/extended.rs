@@ -130,9 +130,6 @@ pub enum ExtendedReply {
 }
 
 impl ExtendedReply {
-    /// The reply to a request that has no result.
-    pub(crate) const DONE: Self = Self::Basic(Reply::Done { chain: ChainVersion(0) });
-
     pub(crate) fn into_result(self) -> Result<Self, Refusal> {
         match self {
             Self::Basic(Reply::Refused(refusal)) => Err(refusal),

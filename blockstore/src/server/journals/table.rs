@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, io};
 
 use crate::{
     ids::ServerId,
-    protocol::extended::{ExtendedReply, JournalId, JournalOp},
+    protocol::{
+        extended::{JournalId, JournalOp},
+        request::ServerReply,
+    },
     quorum::{Batch, MAX_BATCH_BYTES},
 };
 
@@ -126,10 +129,10 @@ impl Table {
     }
 
     /// One page of a replica's batches that end after `from`. A `peer` must hold another replica.
-    pub(super) fn read(&self, id: JournalId, from: u64, peer: Option<ServerId>) -> ExtendedReply {
+    pub(super) fn read(&self, id: JournalId, from: u64, peer: Option<ServerId>) -> ServerReply {
         let may_read = |replica: &&Replica| peer.is_none_or(|peer| replica.servers.contains(&peer));
         let Some(replica) = self.replicas.get(&id).filter(may_read) else {
-            return ExtendedReply::UnknownJournal;
+            return ServerReply::UnknownJournal;
         };
         let mut rest = replica.batches.values().map(|it| &it.0).filter(|batch| batch.end() > from);
         let (mut batches, mut bytes) = (Vec::new(), 0);
@@ -139,7 +142,7 @@ impl Table {
             bytes += cost(batch);
             batches.push(batch.clone());
         }
-        ExtendedReply::Batches { batches, more: rest.next().is_some(), copied: replica.copied }
+        ServerReply::Batches { batches, more: rest.next().is_some(), copied: replica.copied }
     }
 
     /// The position of the first missing batch that precedes a stored one.

@@ -7,7 +7,10 @@ use super::{segments::Segments, table::Table};
 use crate::{
     disk::Fence,
     ids::Volume,
-    protocol::extended::{ExtendedReply, JournalId, JournalOp},
+    protocol::{
+        extended::{JournalId, JournalOp},
+        request::ServerReply,
+    },
     quorum::Batch,
 };
 
@@ -44,9 +47,9 @@ async fn reused_segments_keep_the_needed_batches() {
         let stored = |table: &Table| [1, 2, 3].map(|session| table.read(id(session), 0, None));
         assert_eq!(stored(&load().1), stored(&table.lock()), "after batch {number}");
     }
-    let idle = ExtendedReply::Batches { batches: vec![batch(0)], more: false, copied: 0 };
+    let idle = ServerReply::Batches { batches: vec![batch(0)], more: false, copied: 0 };
     assert_eq!(load().1.read(id(1), 0, None), idle);
-    assert_eq!(load().1.read(id(3), 0, None), ExtendedReply::UnknownJournal);
+    assert_eq!(load().1.read(id(3), 0, None), ServerReply::UnknownJournal);
     assert!(world.disk.list(&directory.path().join("journals")).unwrap().len() <= 5);
 }
 

@@ -5,16 +5,13 @@ use std::sync::Arc;
 use super::LocalMember;
 use crate::{
     ids::{BlockId, BlockVersion, ChainVersion, Group},
-    protocol::{
-        extended::MAX_CHUNKS,
-        message::{Refusal, Reply},
-    },
+    protocol::{extended::MAX_CHUNKS, message::Refusal, request::ServerReply},
     store::{DigestLevel, HashRange, Store, StoreError},
 };
 
 impl LocalMember {
     /// The digests of the nodes of `level` in `ranges`; see [`Store::digests`].
-    pub(in crate::server) async fn digests(
+    pub(super) async fn digests(
         &self,
         group: Group,
         chain: ChainVersion,
@@ -45,13 +42,13 @@ impl LocalMember {
     }
 
     /// Lists one page of the chunks with the hashes in `chunks`, or else of the whole group.
-    pub(in crate::server) async fn list(
+    pub(super) async fn list(
         &self,
         group: Group,
         chain: ChainVersion,
         chunks: Option<Vec<u64>>,
         after: Option<BlockId>,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<ServerReply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         let (seen, swept) = {
             let machine = replica.machine.lock();
@@ -75,7 +72,7 @@ impl LocalMember {
         let seen = if more { Vec::new() } else { seen };
         // Tombstones are needed from the first page on.
         let swept = if after.is_some() { Vec::new() } else { swept };
-        Ok(Reply::Blocks { chain, blocks, more, seen, swept })
+        Ok(ServerReply::Blocks { chain, blocks, more, seen, swept })
     }
 }
 

@@ -10,11 +10,12 @@ use crate::{
         listing::{ListMerger, Page},
         reconcile::Inventory,
     },
-    ids::{BlockId, ChainVersion, Group},
+    ids::{ChainVersion, Group},
     protocol::{
-        extended::{ExtendedReply, ExtendedRequest, MAX_CHUNKS},
+        extended::MAX_CHUNKS,
         link::Member,
-        message::{Refusal, Reply, Request},
+        message::Refusal,
+        request::{MemberRequest, ServerReply},
     },
     server::replica::ChainReplica,
 };
@@ -52,19 +53,12 @@ impl Members {
         chain: ChainVersion,
         search: &DigestSearch,
     ) -> Result<Option<Vec<(u64, u64)>>, Failed> {
-        let level = search.level;
         let ranges = search.ranges.clone();
-        let reply = if member.server == self.context.server {
-            self.local.digests(group, chain, level, ranges).await.map(ExtendedReply::Digests)
-        } else {
-            self.peers
-                .call_extended(member, ExtendedRequest::Digests { group, chain, level, ranges })
-                .await
-        };
-        match reply {
-            Ok(ExtendedReply::Digests(digests)) => Ok(Some(digests)),
-            Ok(_) | Err(Refusal::Invalid(_)) => Ok(None),
-            Err(refusal) => Err((member.clone(), refusal)),
+        let request = MemberRequest::Digests { group, chain, level: search.level, ranges };
+        match self.call(member, request).await {
+            Ok(ServerReply::Digests(digests)) => Ok(Some(digests)),
+            Ok(_) | Err((_, Refusal::Invalid(_))) => Ok(None),
+            Err(failed) => Err(failed),
         }
     }
 
@@ -80,8 +74,10 @@ impl Members {
         let chunks = merger.chunks();
         let requests = merger.needed_pages().into_iter().map(|(position, after)| async move {
             let member = &members[position];
-            match self.list_of(member, replica.group, chain, chunks, after).await? {
-                Reply::Blocks { blocks, more, seen: dedup, swept, .. } => {
+            let chunks = chunks.map(<[u64]>::to_vec);
+            let request = MemberRequest::List { group: replica.group, chain, chunks, after };
+            match self.call(member, request).await? {
+                ServerReply::Blocks { blocks, more, seen: dedup, swept, .. } => {
                     Ok((position, Page { blocks, more, dedup, tombstones: swept }))
                 }
                 _ => Err((member.clone(), unexpected_reply())),
@@ -91,29 +87,6 @@ impl Members {
             merger.add_page(position, page);
         }
         Ok(merger.next_batch())
-    }
-
-    async fn list_of(
-        &self,
-        member: &Member,
-        group: Group,
-        chain: ChainVersion,
-        chunks: Option<&[u64]>,
-        after: Option<BlockId>,
-    ) -> Result<Reply, Failed> {
-        let Some(hashes) = chunks.map(<[u64]>::to_vec) else {
-            return self.call(member, Request::List { group, chain, after }).await;
-        };
-        let reply = if member.server == self.context.server {
-            self.local.list(group, chain, Some(hashes), after).await
-        } else {
-            let request = ExtendedRequest::ListChunks { group, chain, hashes, after };
-            self.peers.call_extended(member, request).await.and_then(|reply| match reply {
-                ExtendedReply::Basic(reply) => Ok(reply),
-                _ => Err(unexpected_reply()),
-            })
-        };
-        reply.map_err(|refusal| (member.clone(), refusal))
     }
 }
 

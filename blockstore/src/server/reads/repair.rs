@@ -9,7 +9,8 @@ use crate::{
     ids::{BlockId, ChainVersion},
     protocol::{
         link::Member,
-        message::{BlockContent, Reply, Request},
+        message::BlockContent,
+        request::{MemberRequest, ServerReply},
     },
     server::{
         context::Context, local_member::LocalMember, members::Members, replica::ChainReplica,
@@ -98,13 +99,14 @@ impl ReadRepair {
         others: &[Member],
     ) -> Option<BlockContent> {
         let own = self.local.fetch(replica.group, chain, block).await;
-        let Ok(Reply::Block { mut content, .. }) = own else { return None };
+        let Ok(ServerReply::Block { mut content, .. }) = own else { return None };
         for other in others {
             if content.lost == 0 {
                 break;
             }
-            let request = Request::Fetch { group: replica.group, chain, block };
-            if let Ok(Reply::Block { content: copy, .. }) = self.members.call(other, request).await
+            let request = MemberRequest::Fetch { group: replica.group, chain, block };
+            if let Ok(ServerReply::Block { content: copy, .. }) =
+                self.members.call(other, request).await
                 && copy.check()
             {
                 content.repair_from(&copy);

@@ -6,7 +6,10 @@ use crate::{
     bug::{self, Bug},
     chain::Admission,
     ids::{BlockId, BlockVersion, ChainVersion, Target, Volume},
-    protocol::message::{Change, Refusal, Ticket},
+    protocol::{
+        message::{Change, Refusal, Ticket},
+        mutation::Mutation,
+    },
     server::replica::ChainReplica,
     snapshot::Catalog,
     store::{StoreError, epochs},
@@ -27,12 +30,13 @@ impl Replication {
         replica: &ChainReplica,
         chain: ChainVersion,
         ticket: &Ticket,
-        change: &mut Change,
+        mutation: &mut Mutation,
     ) -> Result<Admission, Refusal> {
-        let volume = change.volume();
-        if volume.target() == Target::Base
+        // Each attempt stamps the volume that the client named.
+        let volume = mutation.data().map(Change::volume);
+        if mutation.changes_base()
             && let Some(admission) =
-                self.admit(replica, chain, Origin::Client, ticket, change, Prepared::default())?
+                self.admit(replica, chain, Origin::Client, ticket, mutation, Prepared::default())?
         {
             return Ok(admission);
         }
@@ -43,19 +47,26 @@ impl Replication {
                 machine.check_serving(chain).map_err(|refusal| replica.explain(refusal))?;
                 (machine.catalog(), machine.is_duplicate(ticket))
             };
-            change.set_volume(catalog.stamp(volume).map_err(|missing| missing.refusal(volume))?);
+            if let Mutation::Data(change) = mutation
+                && let Some(volume) = volume
+            {
+                change
+                    .set_volume(catalog.stamp(volume).map_err(|missing| missing.refusal(volume))?);
+            }
             let prepared = match is_duplicate {
                 true => Prepared::default(),
-                false => self.prepare(replica, &catalog, change).await?,
+                false => self.prepare(replica, &catalog, mutation).await?,
             };
             if !self.space.has_space_to_copy(prepared.copied_bytes()) {
                 return Err(Refusal::NoSpace(self.context.server));
             }
-            let changed = changed_chunks(change, &prepared);
+            let changed = mutation.data().map(|change| changed_chunks(change, &prepared));
             if let Some(admission) =
-                self.admit(replica, chain, Origin::Client, ticket, change, prepared)?
+                self.admit(replica, chain, Origin::Client, ticket, mutation, prepared)?
             {
-                note_garbage(replica, &catalog, change, changed);
+                if let Some((change, changed)) = mutation.data().zip(changed) {
+                    note_garbage(replica, &catalog, change, changed);
+                }
                 return Ok(admission);
             }
         }
@@ -69,7 +80,7 @@ impl Replication {
         chain: ChainVersion,
         origin: Origin,
         ticket: &Ticket,
-        change: &Change,
+        mutation: &Mutation,
         prepared: Prepared,
     ) -> Result<Option<Admission>, Refusal> {
         // Store errors are handled after the lock is released, because they stop the server and
@@ -80,7 +91,7 @@ impl Replication {
             // Checked under the lock, which the confirmation of a fence takes afterwards.
             self.context.lease.check()?;
             let catalog = machine.catalog();
-            if is_outdated(&catalog, change.volume()) {
+            if mutation.data().is_some_and(|change| is_outdated(&catalog, change.volume())) {
                 return Ok(None);
             }
             let fenced = origin == Origin::Client
@@ -92,10 +103,10 @@ impl Replication {
                     Refusal::Stopped(self.context.server)
                 })
             };
-            let admission = machine.admit(chain, ticket, change, fenced, version);
+            let admission = machine.admit(chain, ticket, mutation, fenced, version);
             let applied = match admission {
                 Admission::New(order) => {
-                    self.apply(replica, change, &prepared, BlockVersion { chain, order })
+                    self.apply(replica, mutation, &prepared, BlockVersion { chain, order })
                 }
                 _ => Ok(()),
             };
@@ -168,14 +179,12 @@ fn note_garbage(replica: &ChainReplica, catalog: &Catalog, change: &Change, chun
 
 /// Updates a member's record of garbage for a mutation from the head. The member's catalog may differ
 /// from the head's, so every changed chunk is recorded.
-pub(super) fn note_forwarded(replica: &ChainReplica, change: &Change, prepared: &Prepared) {
-    match (change.volume().target(), change) {
-        (Target::Epoch(_), _) => {
+pub(super) fn note_forwarded(replica: &ChainReplica, mutation: &Mutation, prepared: &Prepared) {
+    match mutation {
+        Mutation::Data(change) if change.volume().is_epoch() => {
             replica.garbage.lock().add_chunks(changed_chunks(change, prepared));
         }
-        (Target::Sync(_), Change::Write(write)) => {
-            replica.garbage.lock().adopt(replica.hashes, &write.body);
-        }
-        _ => {}
+        Mutation::GarbageSummary(summary) => replica.garbage.lock().adopt(replica.hashes, summary),
+        Mutation::Data(_) | Mutation::Barrier(_) | Mutation::Purge(_) => {}
     }
 }

@@ -9,7 +9,11 @@ use super::Replication;
 use crate::{
     disk::{BLOCK, CHUNK},
     ids::{BlockVersion, Target},
-    protocol::message::{Change, Refusal},
+    protocol::{
+        codec,
+        message::{Change, Refusal},
+        mutation::Mutation,
+    },
     server::replica::ChainReplica,
     snapshot::{Catalog, Lineage},
     store::{StoreError, copy_on_write::Edit},
@@ -50,26 +54,37 @@ impl Replication {
         &self,
         replica: &ChainReplica,
         catalog: &Catalog,
-        change: &Change,
+        mutation: &Mutation,
     ) -> Result<Prepared, Refusal> {
-        let edit = match (change.volume().target(), change) {
-            (Target::Base, _) => return Ok(Prepared::default()),
-            (Target::Epoch(epoch), _) => {
-                let family = catalog.family(change.volume());
-                let view = family.and_then(|it| it.lineage_of(epoch)).ok_or(Refusal::NotReady)?;
-                return self.prepare_copies(replica, view, change).await;
-            }
-            (Target::Sync(revision), _) if revision > catalog.revision() => {
+        let edit = match mutation {
+            Mutation::Data(change) => return self.prepare_data(replica, catalog, change).await,
+            Mutation::Barrier(barrier) if barrier.revision > catalog.revision() => {
                 return Err(Refusal::NotReady);
             }
-            (Target::Sync(_), _) => {
+            Mutation::Barrier(_) | Mutation::GarbageSummary(_) => {
                 self.stamps.record().await;
                 Edit::default()
             }
-            (Target::Purge(epoch), Change::Write(write)) => Edit::purge(write, epoch),
-            _ => return Err(Refusal::Invalid("the volume cannot be changed".to_owned())),
+            Mutation::Purge(purge) => Edit::purge(purge),
         };
         Ok(Prepared { edit: Some(edit), permit: None })
+    }
+
+    async fn prepare_data(
+        &self,
+        replica: &ChainReplica,
+        catalog: &Catalog,
+        change: &Change,
+    ) -> Result<Prepared, Refusal> {
+        match change.volume().target() {
+            Target::Base => Ok(Prepared::default()),
+            Target::Epoch(epoch) => {
+                let family = catalog.family(change.volume());
+                let view = family.and_then(|it| it.lineage_of(epoch)).ok_or(Refusal::NotReady)?;
+                self.prepare_copies(replica, view, change).await
+            }
+            _ => Err(Refusal::Invalid("the volume cannot be changed".to_owned())),
+        }
     }
 
     async fn prepare_copies(
@@ -113,12 +128,14 @@ impl Replication {
     pub(super) fn apply(
         &self,
         replica: &ChainReplica,
-        change: &Change,
+        mutation: &Mutation,
         prepared: &Prepared,
         version: BlockVersion,
     ) -> Result<(), StoreError> {
         match &prepared.edit {
-            None => self.context.store.apply(replica.hashes, change, version),
+            None => {
+                self.context.store.apply(replica.hashes, &codec::encode_mutation(mutation), version)
+            }
             Some(edit) => edit.apply(&*self.context.store, replica.hashes, version),
         }
     }

@@ -21,6 +21,7 @@ use crate::{
     protocol::{
         link::{KnownVersions, Member, Registration, ReplicaState, RestartState},
         message::{BlockContent, Change, Discard, Ticket, Write, Writer},
+        mutation::Mutation,
     },
 };
 
@@ -403,9 +404,15 @@ impl Model {
         let blocks = &server.blocks;
         let version_of = |block: BlockId| Ok(blocks.get(&block).copied().unwrap_or_default());
         let fenced = words.contains(&"fenced");
-        match server.machine.admit(version, &ticket, &change, fenced, version_of) {
+        match server.machine.admit(
+            version,
+            &ticket,
+            &Mutation::Data(change.clone()),
+            fenced,
+            version_of,
+        ) {
             Admission::New(order) => {
-                apply(server, (version, order), &change);
+                apply(server, version, order, &change);
                 server.log.insert(order, (ticket, change));
                 vec![format!("{id} orders it as {}.{}", version.0, order.0)]
             }
@@ -422,9 +429,10 @@ impl Model {
             return vec![format!("{from} has no such mutation")];
         };
         let server = self.servers.get_mut(&to).unwrap();
-        vec![match server.machine.receive(version, order, &ticket, &change) {
+        vec![match server.machine.receive(version, order, &ticket, &Mutation::Data(change.clone()))
+        {
             Delivery::Apply => {
-                apply(server, (version, order), &change);
+                apply(server, version, order, &change);
                 server.log.insert(order, (ticket, change));
                 format!("{to} applies {}.{}", version.0, order.0)
             }
@@ -487,7 +495,7 @@ fn change(what: &str, number: u64, condition: Option<BlockVersion>) -> Change {
     })
 }
 
-fn apply(server: &mut Server, (chain, order): (ChainVersion, Order), change: &Change) {
+fn apply(server: &mut Server, chain: ChainVersion, order: Order, change: &Change) {
     match change {
         Change::Write(write) => {
             let id = BlockId::containing(write.volume, write.offset);
