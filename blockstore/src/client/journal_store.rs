@@ -54,7 +54,7 @@ impl ClusterJournals {
             JournalId { volume: core.config.volume, session: Fence(set.session), epoch: set.epoch };
         let replica = |server: ServerId| {
             let service = core.dial.dial_hop(server, addresses.get(&server)?, PRIORITY_HOP);
-            Some(Replica::new(&core.world, id, (server, service)))
+            Some(Replica::new(&core.world, id, server, service))
         };
         set.servers.iter().copied().map(ServerId).filter_map(replica).collect()
     }

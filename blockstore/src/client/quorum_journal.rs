@@ -46,7 +46,8 @@ impl Replica {
     pub(super) fn new(
         world: &World,
         id: JournalId,
-        (server, service): (ServerId, Arc<dyn Service>),
+        server: ServerId,
+        service: Arc<dyn Service>,
     ) -> Arc<Self> {
         let (window, is_lost) = (Semaphore::new(MAX_IN_FLIGHT), AtomicBool::new(false));
         Arc::new(Self { server, service, world: world.clone(), id, window, is_lost })

@@ -76,7 +76,7 @@ impl ClientCore {
                 freshness,
             };
             let start_read = |member: &Member| {
-                self.read_tagged((&*state, &chain), member.clone(), read.clone(), round)
+                self.read_tagged(&state, &chain, member.clone(), read.clone(), round)
             };
             loop {
                 if requests.is_empty() {
@@ -118,7 +118,7 @@ impl ClientCore {
             }
             drop(requests);
             if damaged.len() == members.len() && !damaged.is_empty() {
-                return self.read_halves((offset, length), &damaged, source).await;
+                return self.read_halves(offset, length, &damaged, source).await;
             }
             self.backoff(round).await;
             round += 1;
@@ -142,7 +142,8 @@ impl ClientCore {
     /// pages differ, each page may still have a good copy, so the two halves are read separately.
     fn read_halves<'a>(
         self: &'a Arc<Self>,
-        (offset, length): (u64, u64),
+        offset: u64,
+        length: u64,
         damaged: &[u64],
         source: Source,
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
@@ -186,15 +187,16 @@ impl ClientCore {
 
     async fn read_tagged(
         &self,
-        chain: (&GroupState, &Chain),
+        state: &GroupState,
+        chain: &Chain,
         member: Member,
         read: Request,
         round: u32,
     ) -> (ServerId, Outcome) {
-        let unverified = self.read_member(chain, &member, (read.clone(), false), round).await;
+        let unverified = self.read_member(state, chain, &member, read.clone(), false, round).await;
         let Outcome::Mismatch = unverified else { return (member.server, unverified) };
         // If the member's copy is damaged, a verified read makes the member repair it.
-        let verified = self.read_member(chain, &member, (read, true), round).await;
+        let verified = self.read_member(state, chain, &member, read, true, round).await;
         if matches!(verified, Outcome::Bytes(_) | Outcome::Mismatch) {
             tracing::warn!(server = %member.server, "a read failed its checksums in transit");
         }
@@ -203,9 +205,11 @@ impl ClientCore {
 
     async fn read_member(
         &self,
-        (state, chain): (&GroupState, &Chain),
+        state: &GroupState,
+        chain: &Chain,
         member: &Member,
-        (request, server_verifies): (Request, bool),
+        request: Request,
+        server_verifies: bool,
         round: u32,
     ) -> Outcome {
         let Request::Read { offset, length, .. } = request else { return Outcome::TryAnother };

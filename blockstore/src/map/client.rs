@@ -103,7 +103,8 @@ impl MapClient {
     /// Makes one attempt. Returns `None` on a timeout or a change of leader.
     async fn attempt<R>(
         &self,
-        (node, limit): (u64, Time),
+        node: u64,
+        limit: Time,
         call: impl Future<Output = Result<R, MapError>> + Send,
     ) -> Option<Result<R, MapError>> {
         let answer = self.world.until(limit, call);
@@ -137,7 +138,7 @@ impl MapClient {
             // The coordinator times out slightly earlier, so that its reply arrives in time.
             let early = limit - (limit.since(now) / 20).min(Duration::from_millis(50));
             let future = call(Arc::clone(peer), early);
-            let error = match self.attempt((*node, limit), future).await {
+            let error = match self.attempt(*node, limit, future).await {
                 Some(Ok(answer)) => {
                     self.leader.send_if_modified(|previous| previous.replace(*node) != Some(*node));
                     return Ok(answer);

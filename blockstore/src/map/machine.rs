@@ -169,10 +169,10 @@ impl Map {
     pub(crate) fn handle(&mut self, command: Command) -> Result<u64, MapError> {
         match command {
             Command::Format { cluster, servers, replication, bits } => {
-                self.format(cluster, &servers, (replication, bits), None)
+                self.format(cluster, &servers, replication, bits, None)
             }
             Command::Create { cluster, servers, replication, bits, domain } => {
-                self.format(cluster, &servers, (replication, bits), Some(&domain))
+                self.format(cluster, &servers, replication, bits, Some(&domain))
             }
             _ if self.cluster.is_none() => Err(MapError::NotFormatted),
             Command::Register(registration) => self.register(registration),
@@ -261,7 +261,8 @@ impl Map {
         &mut self,
         cluster: u128,
         servers: &BTreeSet<ServerId>,
-        (replication, bits): (u8, GroupBits),
+        replication: u8,
+        bits: GroupBits,
         domain: Option<&str>,
     ) -> Result<u64, MapError> {
         match self.cluster {

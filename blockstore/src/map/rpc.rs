@@ -223,8 +223,14 @@ impl From<Malformed> for Failed {
 impl Rpc for MapRpc {
     async fn call(&self, request: Request<pb::Ask>) -> Result<Response<pb::Answer>, Status> {
         if let Some(principal) = wire::principal(&request) {
-            let state = (&*self.service, &self.recovering_node);
-            access::check(&self.world, &principal, request.get_ref(), state).await?;
+            access::check(
+                &self.world,
+                &principal,
+                request.get_ref(),
+                &*self.service,
+                &self.recovering_node,
+            )
+            .await?;
         }
         let version = wire::peer(&request).map(|peer| peer.versions.newest);
         let mut body = match self.execute(request.into_inner(), version).await {

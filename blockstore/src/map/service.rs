@@ -231,8 +231,8 @@ impl MapServer {
             })
             .collect();
         let (since, mut down) = (leader.since, std::mem::take(&mut leader.down));
-        let due = self
-            .with_map(|map| monitor::due(map, &active, &mut down, (now, since), (lease, replace)));
+        let due =
+            self.with_map(|map| monitor::due(map, &active, &mut down, now, since, lease, replace));
         leader.down = down;
         for command in &due {
             if let Command::Expire(incarnations) = command {
@@ -444,7 +444,7 @@ impl MapService for MapServer {
         self.update_lease(server, incarnation, |lease| {
             (lease.known, lease.report.polls_until) = (known, deadline);
         })?;
-        self.wait_for_update((server, incarnation), known, deadline).await
+        self.wait_for_update(server, incarnation, known, deadline).await
     }
 
     async fn confirm(
@@ -520,7 +520,7 @@ impl MapService for MapServer {
         Ok(self.with_index(|map, index| {
             map.servers
                 .keys()
-                .filter_map(|id| leader.info(map, (*id, index.load(map, *id)), now))
+                .filter_map(|id| leader.info(map, *id, index.load(map, *id), now))
                 .collect()
         }))
     }

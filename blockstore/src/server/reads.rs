@@ -56,8 +56,8 @@ impl Reads {
         }
     }
 
-    /// Handles [`ServerRequest::Read`]. If a strong read overlaps an incomplete mutation, the member asks
-    /// the tail, and relays the read there unless the tail has that mutation (as in CRAQ).
+    /// Handles [`ServerRequest::Read`]. If a strong read overlaps an incomplete mutation, the member
+    /// asks the tail, and relays the read there unless the tail has that mutation (as in CRAQ).
     pub(super) async fn read(
         &self,
         read: Read,

@@ -35,7 +35,8 @@ pub(super) async fn check(
     world: &World,
     principal: &Principal,
     ask: &pb::Ask,
-    (map, recovering_node): (&dyn MapService, &RecoveringNode),
+    map: &dyn MapService,
+    recovering_node: &RecoveringNode,
 ) -> Result<(), Denied> {
     let server = match &ask.what {
         Some(What::Register(x)) => x.server,
@@ -56,14 +57,14 @@ pub(super) async fn check(
         }
         Some(What::Snapshot(x)) => {
             check_snapshot(principal, x)?;
-            return check_volume(principal, (Volume(x.volume), Access::ReadWrite), map);
+            return check_volume(principal, Volume(x.volume), Access::ReadWrite, map);
         }
         Some(
             What::Follow(pb::FollowAsk { volume, .. })
             | What::Replicas(pb::ReplicasAsk { volume, .. }),
         ) => {
             principal.require(rights::READERS, "follow a volume")?;
-            return check_volume(principal, (Volume(*volume), Access::ReadOnly), map);
+            return check_volume(principal, Volume(*volume), Access::ReadOnly, map);
         }
         Some(What::Reserve(x)) => {
             return rights::require_writable_session(principal, x.session, "reserve space");
@@ -112,7 +113,8 @@ fn check_snapshot(principal: &Principal, command: &pb::SnapshotCommand) -> Resul
 /// Checks the right to use `volume` in this replica's catalog.
 fn check_volume(
     principal: &Principal,
-    (volume, access): (Volume, Access),
+    volume: Volume,
+    access: Access,
     map: &dyn MapService,
 ) -> Result<(), Denied> {
     if principal.has_any(OPERATORS) {

@@ -90,9 +90,10 @@ impl MapServer {
         if !claim.knows_epochs {
             self.check_without_epochs(server)?;
         }
-        let caller = (server, call.known());
+        let known = call.known();
         if let Call::Heartbeat(heartbeat) = &call {
-            let (mut leader, until) = (self.leader.lock(), self.world.clock.now() + self.lease());
+            let mut leader = self.leader.lock();
+            let until = self.world.clock.now() + self.lease();
             if self.check(server, heartbeat.incarnation).is_ok() {
                 leader.lease_mut(server, heartbeat.incarnation, until).knows_epochs =
                     claim.knows_epochs;
@@ -101,7 +102,7 @@ impl MapServer {
         let mut answer = call_unchecked(self, call, deadline).await?;
         Ok(self.with_map(|map| {
             let provisional = !map.is_formatted() && map.absent().next().is_some();
-            let catalog = map.catalog_for(caller, &mut answer);
+            let catalog = map.catalog_for(server, known, &mut answer);
             Checked { answer, stamp: map.stamp(), provisional, catalog }
         }))
     }

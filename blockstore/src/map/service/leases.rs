@@ -135,7 +135,8 @@ impl LeaderState {
     pub(super) fn info(
         &self,
         map: &Map,
-        (server, load): (ServerId, ServerLoad),
+        server: ServerId,
+        load: ServerLoad,
         now: Time,
     ) -> Option<ServerInfo> {
         let row = map.servers.get(&server)?;

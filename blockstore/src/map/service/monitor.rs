@@ -86,8 +86,10 @@ pub(super) fn due(
     map: &Map,
     active: &[ActiveLease],
     down: &mut DownServers,
-    (now, since): (Time, Time),
-    (lease, replace): (Duration, Duration),
+    now: Time,
+    since: Time,
+    lease: Duration,
+    replace: Duration,
 ) -> Vec<Command> {
     let mut due = Vec::new();
     let until = |entry: &ActiveLease| {

@@ -103,7 +103,8 @@ impl MapServer {
     /// wants a heartbeat.
     pub(super) async fn wait_for_update(
         &self,
-        (server, incarnation): (ServerId, Incarnation),
+        server: ServerId,
+        incarnation: Incarnation,
         known: KnownVersions,
         deadline: Time,
     ) -> Result<Option<MapUpdate>, MapError> {

@@ -116,7 +116,8 @@ impl Map {
     /// a server must get the catalog and the chains from the same version of the map.
     pub(super) fn catalog_for(
         &self,
-        (server, known): (ServerId, KnownVersions),
+        server: ServerId,
+        known: KnownVersions,
         answer: &mut Answer,
     ) -> Option<Arc<Catalog>> {
         let update = match answer {
