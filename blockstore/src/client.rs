@@ -453,6 +453,7 @@ impl ClientCore {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl VirtualDisk for Client {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         self.read_with(at, length, Freshness::Strong).await

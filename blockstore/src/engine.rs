@@ -401,6 +401,7 @@ impl EngineCore {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Store for Engine {
     fn apply(
         &self,

@@ -224,6 +224,7 @@ impl Drop for Server {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Server {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
         let request = codec::decode_request(request);

@@ -401,6 +401,7 @@ fn link_error(error: MapError) -> LinkError {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapLink for MapClient {
     async fn check_disk(
         &self,

@@ -70,6 +70,7 @@ fn map_error(error: replica::Error) -> MapError {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Log for Replicated {
     async fn propose(&self, command: Bytes, deadline: Time) -> Result<Bytes, MapError> {
         self.0.propose(command, deadline).await.map_err(map_error)

@@ -363,6 +363,7 @@ impl MapServer {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapService for MapServer {
     async fn register(
         &self,

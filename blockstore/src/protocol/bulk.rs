@@ -305,6 +305,7 @@ impl ConnectionPool {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Dial for ConnectionPool {
     fn dial(&self, server: ServerId, address: &Address) -> Arc<dyn Service> {
         self.dial_hop(server, address, 0)
