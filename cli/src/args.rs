@@ -13,6 +13,7 @@ pub(crate) mod quota;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
+mod size;
 pub(crate) mod snapshot;
 pub(crate) mod volume;
 

@@ -9,14 +9,14 @@ use std::{
     time::Duration,
 };
 
-use serde::{Deserialize, Serialize};
-use world::{Address, File, OpenMode, World};
-
-use crate::{
-    args::Dev,
+use client::{
     config::{self, Client, Peer},
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
+use serde::{Deserialize, Serialize};
+use world::{Address, File, OpenMode, World};
+
+use crate::args::Dev;
 
 /// The layout version that this program reads and writes.
 const FORMAT: u32 = 1;
@@ -46,8 +46,17 @@ pub(crate) struct Layout {
     #[serde(with = "config::duration")]
     pub(crate) lease: Duration,
     /// The number of lock shards.
-    #[serde(default = "config::one", skip_serializing_if = "config::is_one")]
+    #[serde(default = "one", skip_serializing_if = "is_one")]
     pub(crate) lock_shards: u32,
+}
+
+const fn one() -> u32 {
+    1
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_one(shards: &u32) -> bool {
+    *shards == 1
 }
 
 /// A data directory, locked by this process until it is dropped.
@@ -131,37 +140,29 @@ impl DataDir {
     /// The client configuration.
     pub(crate) fn client(&self) -> Client {
         let peers = |role: &str, nodes: &mut dyn Iterator<Item = u64>| -> Vec<Peer> {
-            nodes.map(|node| Peer { node, address: self.socket(role, node) }).collect()
+            nodes.map(|node| Peer::new(node, self.socket(role, node))).collect()
         };
-        Client {
-            tls: None,
-            volume: None,
-            cluster: self.layout.cluster,
-            lease: self.layout.lease,
-            coordinators: peers("c", &mut (1..=u64::from(self.layout.coordinators))),
-            lock_shards: self.layout.lock_shards,
-            workers: peers("w", &mut (21..21 + WORKERS)),
-            cache: config::Cache::default(),
-            members_file: None,
-        }
+        let coordinators = peers("c", &mut (1..=u64::from(self.layout.coordinators)));
+        let mut client = Client::new(self.layout.cluster, coordinators);
+        client.lease = self.layout.lease;
+        client.lock_shards = self.layout.lock_shards;
+        client.workers = peers("w", &mut (21..21 + WORKERS));
+        client
     }
 
     /// The coordinators' configurations.
     pub(crate) fn coordinators(&self) -> Vec<config::Coordinator> {
         let client = self.client();
-        let servers: Vec<u64> = initial_servers();
-        let to_config = |peer: &Peer| config::Coordinator {
-            node: peer.node,
-            listen: None,
-            advertise: None,
-            dir: self.root.join(format!("coordinator-{}", peer.node)),
-            replicas: self.layout.replicas,
-            servers: servers.clone(),
-            domain: None,
-            repair_rate: 0,
-            joining: false,
-            http: None,
-            client: client.clone(),
+
+        let to_config = |peer: &Peer| {
+            let dir = self.root.join(format!("coordinator-{}", peer.node));
+            config::Coordinator::new(
+                peer.node,
+                dir,
+                self.layout.replicas,
+                initial_servers(),
+                client.clone(),
+            )
         };
         client.coordinators.iter().map(to_config).collect()
     }
@@ -169,14 +170,9 @@ impl DataDir {
     /// The block servers' configurations.
     pub(crate) fn blocks(&self) -> Vec<config::Block> {
         let client = self.client();
-        let to_config = |node: u64| config::Block {
-            node,
-            dir: self.root.join(format!("block-{node}")),
-            listen: self.socket("b", node),
-            advertise: None,
-            http: None,
-            scrub: config::Scrub::default(),
-            client: client.clone(),
+        let to_config = |node: u64| {
+            let dir = self.root.join(format!("block-{node}"));
+            config::Block::new(node, dir, self.socket("b", node), client.clone())
         };
         servers(&self.root).into_iter().map(to_config).collect()
     }
@@ -184,16 +180,9 @@ impl DataDir {
     /// The workers' configurations.
     pub(crate) fn workers(&self) -> Vec<config::Worker> {
         let client = self.client();
-        let to_config = |peer: &Peer| config::Worker {
-            node: peer.node,
-            listen: None,
-            advertise: None,
-            scratch: self.root.join(format!("worker-{}", peer.node)),
-            slots: config::one(),
-            task_mib: config::task_mib(),
-            task_user: None,
-            http: None,
-            client: client.clone(),
+        let to_config = |peer: &Peer| {
+            let scratch = self.root.join(format!("worker-{}", peer.node));
+            config::Worker::new(peer.node, scratch, client.clone())
         };
         client.workers.iter().map(to_config).collect()
     }

@@ -4,13 +4,12 @@
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
+use client::failure::{Failure, Outcome};
 use world::World;
 
 use crate::{
     args::{GlobalFlags, JobOptions, Role},
-    command,
-    command::mr::NativeJob,
-    failure::{Failure, Outcome},
+    command::{self, mr::NativeJob},
     output::Output,
 };
 

@@ -14,13 +14,11 @@ use std::{
     time::Duration,
 };
 
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::watchdog::HeartbeatSender;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    mount_helper,
-};
+use crate::mount_helper;
 
 /// Environment variable, set in a child that must report its readiness on standard output.
 const REPORT_ENV: &str = "PLUMERIA_REPORT";
@@ -83,7 +81,7 @@ pub(crate) fn start(
             let _ = child.wait();
             let _ = fs::remove_file(&pid_file);
             if log.metadata().is_ok_and(|found| found.len() > 0) {
-                failure.error = anyhow::anyhow!("{:#} (see {shown})", failure.error);
+                failure = Failure::new(failure.kind, format!("{failure:#} (see {shown})"));
             }
             Err(failure)
         }
@@ -186,12 +184,9 @@ fn wait_until_ready(child: &mut Child, timeout: Duration) -> Outcome {
     }
     match line.trim().split_once(' ') {
         Some((code, message)) => {
-            let kind = match code {
-                "2" => Kind::Usage,
-                "3" => Kind::Unreachable,
-                "4" => Kind::Damage,
-                _ => Kind::Failed,
-            };
+            let mut kinds = [Kind::Usage, Kind::Unreachable, Kind::Damage].into_iter();
+            let kind =
+                kinds.find(|kind| code.parse() == Ok(exit_code(*kind))).unwrap_or(Kind::Failed);
             Err(Failure::new(kind, message))
         }
         None => Err(Failure::new(Kind::Failed, "the process exited before it was ready")),
@@ -275,7 +270,7 @@ pub(crate) fn report_started_but_waiting(reason: &str) {
 
 /// Reports a startup failure to the parent, if this process was started by [`start`].
 pub(crate) fn report_failure(failure: &Failure) {
-    report(&format!("{} {:#}", failure.kind as u8, failure.error).replace('\n', " "));
+    report(&format!("{} {failure:#}", exit_code(failure.kind)).replace('\n', " "));
 }
 
 fn report(line: &str) {
@@ -343,6 +338,18 @@ pub(crate) fn wait(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
         let Some(rest) = left.checked_sub(step) else { return false };
         std::thread::sleep(step);
         left = rest;
+    }
+}
+
+/// The exit code of a process that ends with a failure of `kind`.
+pub(crate) const fn exit_code(kind: Kind) -> u8 {
+    match kind {
+        Kind::Usage => 2,
+        Kind::Unreachable => 3,
+        Kind::Damage => 4,
+        // Shells report the same code for SIGINT.
+        Kind::Interrupted => 130,
+        _ => 1,
     }
 }
 

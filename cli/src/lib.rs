@@ -12,36 +12,31 @@
 mod args;
 mod command;
 mod compat;
-mod config;
 mod control;
 mod datadir;
-mod diagnose;
+mod exit;
 mod fail_stop;
-mod failure;
 mod job;
 mod launch;
 mod logging;
 mod logs;
 mod mount_helper;
 mod mount_options;
-mod mount_table;
 mod mountpoint;
 mod output;
-mod renewal;
 mod role;
 mod shell;
 mod signals;
-mod tls;
-mod units;
+mod unreachable;
 
 use std::{ffi::OsString, process::ExitCode};
 
+use client::failure::{Kind, OrFail as _, Outcome};
 use tokio::runtime::Builder;
 use world::World;
 
 use crate::{
     args::{Arguments, Command, GlobalFlags, Invocation, Mr},
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
 };
 
@@ -49,6 +44,11 @@ use crate::{
 pub use compat::*;
 pub use job::{JobRegistry, main};
 pub use mapreduce;
+
+/// The protocol and format versions that this build supports. The feature `next-version` adds one,
+/// so that upgrades can be tested before the next release exists.
+const VERSIONS: wire::Versions =
+    if cfg!(feature = "next-version") { wire::VERSIONS.next() } else { wire::VERSIONS };
 
 /// Runs the `plumeria` command with this process's arguments.
 #[must_use]
@@ -77,7 +77,7 @@ pub fn plumeria() -> ExitCode {
 /// Prints help, the version or a usage error, and returns the exit code.
 fn finish_parsing(error: &clap::Error, words: &[OsString]) -> ExitCode {
     if error.use_stderr() && args::has_flag(words, "--json") {
-        return finish(Err(Failure::from(error)), Output::new(true));
+        return finish(Err(exit::usage_error(error)), Output::new(true));
     }
     // The parser quotes arguments and variables as they are, among its own color codes.
     let variables =
@@ -88,7 +88,7 @@ fn finish_parsing(error: &clap::Error, words: &[OsString]) -> ExitCode {
     }
     if error.use_stderr() {
         output::notice(error.to_string().trim_end());
-        return Failure::reported(Kind::Usage).code();
+        return exit::code(&exit::reported(Kind::Usage));
     }
     Output::new(false).line(error.to_string().trim_end());
     ExitCode::SUCCESS
@@ -98,17 +98,17 @@ fn finish_parsing(error: &clap::Error, words: &[OsString]) -> ExitCode {
 fn finish(result: Outcome, output: Output) -> ExitCode {
     let Err(failure) = result else { return ExitCode::SUCCESS };
     launch::report_failure(&failure);
-    if failure.is_reported() {
-        return failure.code();
+    if exit::is_reported(&failure) {
+        return exit::code(&failure);
     }
     if output.json && !launch::is_background() {
-        output.json(&failure.json());
+        output.json(&exit::json(&failure));
     } else if logging::is_json() && tracing::enabled!(tracing::Level::ERROR) {
-        tracing::error!("{:#}", failure.error);
+        tracing::error!("{failure:#}");
     } else {
-        output::notice(&format!("error: {:#}", failure.error));
+        output::notice(&format!("error: {failure:#}"));
     }
-    failure.code()
+    exit::code(&failure)
 }
 
 /// Sets up logging and runs a command on a new runtime.
@@ -117,6 +117,7 @@ fn start<F: Future<Output = Outcome>>(
     is_daemon: bool,
     command: impl FnOnce() -> F,
 ) -> Outcome {
+    client::identity::set_versions(VERSIONS);
     output::escape_panics();
     launch::exit_with_parent();
     logging::init(is_daemon, launch::is_background())?;
@@ -144,7 +145,7 @@ async fn run(arguments: Arguments, cluster: Option<std::path::PathBuf>, output: 
     };
     let command = Box::pin(dispatch(world.clone(), arguments, output));
     match cluster.filter(|_| !explains_itself) {
-        Some(cluster) => diagnose::explain_failure_of(&world, &cluster, command).await,
+        Some(cluster) => unreachable::explain_failure_of(&world, &cluster, command).await,
         None => command.await,
     }
 }

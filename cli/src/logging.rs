@@ -10,18 +10,22 @@ use std::{
     sync::Arc,
 };
 
+use client::{
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    units,
+};
 use tracing_subscriber::{
     EnvFilter,
     fmt::{format, writer::BoxMakeWriter},
 };
 
-pub(crate) use self::file::endangered_by_rotation;
 use self::{
     escaped::{Escaped, Style},
     file::RotatingFile,
     rate_limit::RateLimited,
 };
-use crate::failure::{Failure, Kind, OrFail as _, Outcome};
+
+pub(crate) use self::file::endangered_by_rotation;
 
 /// Environment variable: the file to log to instead of standard error.
 pub(crate) const FILE_ENV: &str = "PLUMERIA_LOG_FILE";
@@ -79,7 +83,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn open(path: &Path, rotates: bool) -> Outcome<RotatingFile> {
-    let max_bytes = variable(MAX_SIZE_ENV).map(|size| crate::units::parse_bytes(&size)).transpose();
+    let max_bytes = variable(MAX_SIZE_ENV).map(|size| units::parse_bytes(&size)).transpose();
     let max_bytes =
         max_bytes.map_err(|reason| Failure::usage(format!("{MAX_SIZE_ENV}: {reason}")))?;
     let max_bytes = if rotates { max_bytes.unwrap_or(DEFAULT_MAX_BYTES) } else { u64::MAX };

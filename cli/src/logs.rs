@@ -6,15 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use client::failure::{Failure, Kind, Outcome};
 use rustix::{
     fs::{Access, access},
     process::geteuid,
 };
 
-use crate::{
-    failure::{Failure, Kind, Outcome},
-    launch,
-};
+use crate::launch;
 
 /// Keeps the log's name within the limit of 255 bytes.
 const MAX_NAME_CHARS: usize = 56;

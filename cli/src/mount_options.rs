@@ -2,13 +2,12 @@
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
-use mount::{ExtraOptions, Restriction};
-use world::Address;
-
-use crate::{
+use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
+use mount::{ExtraOptions, Restriction};
+use world::Address;
 
 /// The default of the option `log_slow`.
 const SLOW_OPERATION: Duration = Duration::from_secs(1);

@@ -5,12 +5,10 @@ use std::{
     time::Duration,
 };
 
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::Mounted;
 
-use crate::{
-    control,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-};
+use crate::control;
 
 /// A dead connection fails at once. The timeout covers a killed daemon that is still exiting.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,7 +29,7 @@ pub(crate) fn check(path: &Path, needed: &Path) -> Outcome<PathBuf> {
             }
             _ => Kind::Usage,
         };
-        Failure { kind, error: error.into() }
+        Failure::from_error(kind, error)
     })?;
     let shown = mountpoint.display();
     if resolve_existing_part(needed).starts_with(&mountpoint) {

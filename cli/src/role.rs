@@ -2,7 +2,6 @@
 //! the role commands run one each. A client uses the same interface for a service in its own
 //! process (function calls) and a remote one (RPC).
 
-mod access;
 mod admin;
 mod block;
 mod client_report;
@@ -10,15 +9,12 @@ mod connection;
 mod coordinator;
 mod coordinator_peers;
 mod coordinator_report;
-mod directory;
 pub(crate) mod disk;
 mod embedded;
 mod endpoint;
 mod enrollment;
 pub(crate) mod exit_watcher;
-mod follower;
 mod generation;
-mod members_file;
 mod membership;
 mod mounted;
 mod observer;
@@ -30,28 +26,12 @@ mod redundancy;
 mod reporting;
 mod rows;
 mod snapshot_mount;
-mod survey;
 mod task_user;
 mod watchdog;
 mod worker;
 mod workers;
 mod writer_lock;
 
-use wire::{ClusterId, Identity, NodeId, Role, Versions};
-
-use crate::config::Client;
-
-/// The protocol and format versions that this build supports. The feature `next-version` adds one,
-/// so that upgrades can be tested before the next release exists.
-const VERSIONS: Versions =
-    if cfg!(feature = "next-version") { wire::VERSIONS.next() } else { wire::VERSIONS };
-
-/// The identity of `node` in the cluster that `client` describes.
-pub(crate) fn identity(client: &Client, node: NodeId, role: Role) -> Identity {
-    Identity { versions: VERSIONS, ..Identity::new(ClusterId(client.cluster), node, role) }
-}
-
-pub(crate) use access::{Access, Remote};
 pub(crate) use admin::{
     add_block_server, change, coordinators, current_client, map_view, remove_block_server, servers,
     sessions,
@@ -63,7 +43,7 @@ pub(crate) use embedded::Embedded;
 pub(crate) use endpoint::Endpoint;
 pub(crate) use enrollment::catalog;
 pub(crate) use generation::UNFINISHED_RECOVERY;
-pub(crate) use members_file::{known_coordinators, stored_in};
+
 pub(crate) use membership::Registration;
 pub(crate) use mounted::Mounted;
 pub(crate) use observer::{Contents, LEADER_TIMEOUT, Observation, Observer, session};
@@ -74,7 +54,7 @@ pub(crate) use redundancy::count_incomplete;
 pub(crate) use reporting::{Endpoints, VERSION, wall_seconds};
 pub(crate) use rows::{CoordinatorRow, ServerRow, SessionRow};
 pub(crate) use snapshot_mount::{serve_snapshot, snapshot_reporter};
-pub(crate) use survey::Survey;
+
 pub(crate) use worker::Worker;
 pub(crate) use workers::{KnownWorker, known_workers_of, worker_addresses};
 pub(crate) use writer_lock::{LOCK_RAW_WRITER, WriterLock};

@@ -1,8 +1,7 @@
 //! The signals that ask a daemon to shut down or a command to stop.
 
+use client::failure::{Kind, OrFail as _, Outcome};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::failure::{Kind, OrFail as _, Outcome};
 
 /// Listens for SIGTERM, SIGINT and SIGHUP. A signal that arrives after [`Shutdown::listen`] is
 /// kept until [`Shutdown::requested`] is awaited.

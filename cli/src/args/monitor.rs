@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
+use client::units;
 use world::Address;
 
 use super::node::DefaultCluster;
@@ -80,6 +81,6 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "D", value_parser = humantime::parse_duration, default_value = "1m")]
     pub(crate) duration: Duration,
     /// Size of the large file. The time and half of the free space limit it too.
-    #[arg(long, value_name = "SIZE", value_parser = crate::units::parse_bytes, default_value = "2GiB")]
+    #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes, default_value = "2GiB")]
     pub(crate) size: u64,
 }

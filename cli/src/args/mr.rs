@@ -6,6 +6,7 @@ use clap::{
     Args, Subcommand,
     builder::{PossibleValuesParser, TypedValueParser},
 };
+use client::units;
 use mapreduce::Codec;
 
 use super::Cluster;
@@ -61,10 +62,10 @@ pub(crate) enum Job {
     /// Sort records. The output parts, concatenated by name, are totally ordered.
     Sort {
         /// Read fixed-size records of this size, such as 100 or 4KiB, instead of lines.
-        #[arg(long, value_name = "N", value_parser = crate::units::parse_record_bytes)]
+        #[arg(long, value_name = "N", value_parser = super::size::parse_record_bytes)]
         record_bytes: Option<u64>,
         /// Sort by the first N bytes of each record instead of the whole record.
-        #[arg(long, value_name = "N", value_parser = crate::units::parse_record_bytes)]
+        #[arg(long, value_name = "N", value_parser = super::size::parse_record_bytes)]
         key_bytes: Option<u64>,
         #[command(flatten)]
         native: JobOptions,
@@ -110,7 +111,7 @@ pub(crate) struct JobOptions {
     pub(crate) raw: bool,
     /// Fail the job at once if a record is longer than this, such as 64MiB. A task holds a few
     /// copies of its longest record in memory [default: 1GiB].
-    #[arg(long, value_name = "SIZE", value_parser = crate::units::parse_bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes)]
     pub(crate) max_record: Option<u64>,
     /// Compress the output. The parts get the codec's extension, such as part-00000.zst.
     #[arg(long, value_name = "CODEC", value_parser = codec_parser())]

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use client::units;
 
 use super::volume::ClusterVolume;
-use crate::units;
 
 /// The word for an absent limit.
 const NONE: &str = "none";

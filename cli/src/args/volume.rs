@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use blockstore::SECTOR;
 use clap::Args;
+use client::units::parse_bytes;
 use world::Address;
-
-use crate::units::parse_bytes;
 
 /// A cluster and one of its volumes.
 #[derive(Args, Debug)]

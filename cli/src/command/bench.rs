@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use indicatif::ProgressBar;
 use monitor::format;
 use serde_json::{Value, json};
@@ -16,7 +17,6 @@ use world::World;
 use self::workloads::{Bench, Measurement, WORKLOADS};
 use crate::{
     args::monitor as args,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output},
     signals,
 };

@@ -7,6 +7,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use client::{
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    tls::renewal,
+};
 use nodes::{NodeDir, TlsDir};
 use serde_json::json;
 use wire::{
@@ -19,9 +23,7 @@ use world::World;
 use crate::{
     args::node::{CertCommand, Subject},
     command::default_cluster,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
-    renewal,
 };
 
 /// The maximum size of a token, key or certificate file.

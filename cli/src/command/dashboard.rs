@@ -6,17 +6,19 @@ use std::{
     sync::Arc,
 };
 
+use client::{
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    identity,
+};
 use monitor::{Access, Dashboard, HttpServer, Identity};
 use world::{Address, Listener, World};
 
 use super::default_cluster;
 use crate::{
     args::monitor::{self as args, DASHBOARD_PORT},
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     launch,
     output::Output,
-    renewal,
     role::Observer,
     signals::Shutdown,
 };
@@ -81,7 +83,7 @@ fn access(args: &args::Dashboard, address: &Address) -> Outcome<Access> {
         std::fs::read(path).or_fail(Kind::Usage, || format!("cannot read {}", path.display()))
     };
     let mut access = Access { hosts: args.allow_host.clone(), ..Access::default() };
-    access.hosts.extend([address.host(), renewal::host_name()]);
+    access.hosts.extend([address.host(), identity::host_name()]);
     if let Some((certificate, key)) = args.tls_cert.as_ref().zip(args.tls_key.as_ref()) {
         let identity = Identity::from_pem(&read(certificate)?, &read(key)?).map_err(|reason| {
             Failure::usage(format!(

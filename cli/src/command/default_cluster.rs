@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use client::{
+    config::Client,
+    failure::{Failure, Outcome},
+    tls::{self, renewal},
+};
 use nodes::TlsDir;
 use world::World;
 
-use crate::{
-    args::node::DefaultCluster,
-    config::Client,
-    failure::{Failure, Outcome},
-    renewal,
-};
+use crate::args::node::DefaultCluster;
 
 /// The usual node directories of a server and of a client.
 const DEFAULT_DIRS: [&str; 2] = ["/var/lib/plumeria", "/etc/plumeria"];
@@ -31,7 +31,7 @@ pub(crate) fn locate(given: Option<&Path>) -> Outcome<PathBuf> {
 /// Reads the client configuration and enables TLS. Refuses a cluster without TLS.
 pub(super) fn connect(world: &World, cluster: &DefaultCluster) -> Outcome<(Client, TlsDir)> {
     let client = Client::find(locate(cluster.cluster.as_deref())?)?;
-    crate::tls::enable(world, &client)?;
+    tls::enable(world, &client)?;
     renewal::agent()?;
     let dir = client.tls.as_ref().map(|tls| tls.dir.clone()).unwrap_or_default();
     Ok((client, TlsDir::new(world, &dir)))

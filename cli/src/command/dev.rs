@@ -9,6 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use client::{
+    config,
+    failure::{Kind, OrFail as _, Outcome},
+};
 use monitor::HttpServer;
 use world::World;
 
@@ -16,9 +20,7 @@ use self::supervisor::Supervisor;
 use super::dashboard;
 use crate::{
     args::Dev,
-    config,
     datadir::DataDir,
-    failure::{Kind, OrFail as _, Outcome},
     launch::{self, Lifetime},
     mount_options::MountOptions,
     mountpoint,
@@ -126,7 +128,7 @@ async fn start_dashboard(world: &World, dev: &Dev, dir: &DataDir) -> Outcome<Opt
     let server = match dashboard::serve_locally(world, &dir.client(), dev.dashboard.as_ref()).await
     {
         Err(failure) if dev.dashboard.is_none() => {
-            tracing::warn!("{:#}", failure.error);
+            tracing::warn!("{failure:#}");
             return Ok(None);
         }
         server => server?,
@@ -217,7 +219,7 @@ pub(crate) async fn processes(
             () = pause => {}
         }
         if let Err(failure) = supervisor.sync_block_servers(&dir, timeout) {
-            tracing::error!("{:#}", failure.error);
+            tracing::error!("{failure:#}");
         }
         if supervisor.restart_exited(timeout) {
             break;

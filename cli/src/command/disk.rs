@@ -8,17 +8,16 @@ use std::{
 };
 
 use blockstore::ids::ServerId;
+use client::{
+    config::{self, Client},
+    failure::{Failure, Outcome},
+};
 use nodes::NodeDir;
 use wire::auth::Grant;
 use world::World;
 
 use super::default_cluster;
-use crate::{
-    args::disk::DiskCommand,
-    config::{self, Client},
-    failure::{Failure, Outcome},
-    output::Output,
-};
+use crate::{args::disk::DiskCommand, output::Output};
 
 pub(crate) async fn run(
     world: &World,

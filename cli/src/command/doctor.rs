@@ -7,6 +7,7 @@ mod machine;
 
 use std::time::Duration;
 
+use client::failure::{Kind, Outcome};
 use serde_json::json;
 use world::World;
 
@@ -14,7 +15,6 @@ use self::check::{Check, Level};
 use super::default_cluster;
 use crate::{
     args::monitor::Doctor,
-    failure::{Failure, Kind, Outcome},
     output::{self, Output},
 };
 
@@ -55,7 +55,7 @@ pub(crate) async fn run(
         output::count(errors, "error"),
         output::count(warnings, "warning")
     ));
-    if errors == 0 { Ok(()) } else { Err(Failure::reported(Kind::Failed)) }
+    if errors == 0 { Ok(()) } else { Err(crate::exit::reported(Kind::Failed)) }
 }
 
 fn print(title: &str, checks: &[Check], output: Output) {

@@ -8,6 +8,7 @@ mod repair;
 use std::{cell::Cell, sync::Arc, time::Duration};
 
 use blockstore::VirtualDisk;
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fs::{
     InodeNo,
     check::{Counts, Report},
@@ -19,7 +20,6 @@ use self::repair::Repaired;
 use super::snapshot::{Target, find_client};
 use crate::{
     args::check::Fsck,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output, count},
     role::{self, Embedded},
 };

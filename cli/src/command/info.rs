@@ -8,6 +8,12 @@ use std::{
 };
 
 use blockstore::{CHUNK, ids::Volume, map::MapView};
+use client::{
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
+    remote::Remote,
+};
 use fs::{ExtentInfo, FileLayout, InodeNo};
 use lockservice::message::LockRows;
 use serde_json::{Value, json};
@@ -16,12 +22,9 @@ use world::World;
 use super::locks::{self, Names};
 use crate::{
     args::monitor::Info,
-    config::Client,
     control,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    mount_table,
     output::{self, Output},
-    role::{self, Remote},
+    role,
 };
 
 /// The number of rows in the table of extents, unless all are asked for.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use lockservice::{
     LockGroup, Shard,
     message::{GroupCommand, GroupReply, GroupRow, LoadRow},
@@ -14,7 +15,6 @@ use world::World;
 use super::locks::{self, UNREACHABLE, service};
 use crate::{
     args::{Cluster, LockGroups, Locks, MoveGroup},
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output},
 };
 

@@ -4,6 +4,11 @@ mod names;
 
 use std::{sync::Arc, time::Duration};
 
+use client::{
+    config::Client,
+    failure::{Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use lockservice::{
     Mode, SessionId, Span,
     advisory::{AdvisoryLockRow, ByteRange},
@@ -12,14 +17,12 @@ use lockservice::{
 use serde_json::{Value, json};
 use world::{Time, World};
 
-pub(super) use self::names::Names;
 use crate::{
     args::Cluster,
-    config::Client,
-    failure::{Kind, OrFail as _, Outcome},
     output::{self, Output},
-    role,
 };
+
+pub(super) use self::names::Names;
 
 pub(super) const UNREACHABLE: &str = "the lock service is unreachable";
 
@@ -122,7 +125,7 @@ fn print_ranges(rows: &LockRows, output: Output) {
 
 pub(super) fn service(world: &World, cluster: &Cluster) -> Outcome<Arc<dyn lockservice::Service>> {
     let client = Client::find(&cluster.cluster)?;
-    Ok(role::Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks)
+    Ok(Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks)
 }
 
 pub(super) const fn mode(mode: Mode) -> &'static str {

@@ -3,11 +3,11 @@
 use std::{io::Read as _, path::Path};
 
 use clap::Command;
+use client::failure::{Kind, OrFail as _, Outcome};
 use serde_json::json;
 
 use crate::{
     args::{self, Completions, Manpages},
-    failure::{Kind, OrFail as _, Outcome},
     output::{self, Output},
 };
 

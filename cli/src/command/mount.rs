@@ -7,20 +7,23 @@ use std::{
     time::Duration,
 };
 
+use client::{
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use rustix::io::Errno;
 use world::World;
 
 use crate::{
     args::Mount,
-    config::Client,
     control,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     launch::{self, Lifetime},
     logs,
     mount_options::MountOptions,
     mountpoint,
     output::Output,
-    role::{self, ClientIdentity, Endpoints, Mounted, Remote},
+    role::{self, ClientIdentity, Endpoints, Mounted},
 };
 
 /// After `--timeout`, a background mount gets this long to find and report the cause.

@@ -10,15 +10,12 @@ mod user;
 
 use std::time::Duration;
 
+use client::failure::{Kind, OrFail as _, Outcome};
 use world::World;
 
-pub(crate) use run::{NativeJob, run_custom};
+use crate::{args::Mr, output::Output};
 
-use crate::{
-    args::Mr,
-    failure::{Kind, OrFail as _, Outcome},
-    output::Output,
-};
+pub(crate) use run::{NativeJob, run_custom};
 
 pub(crate) async fn run(world: &World, command: &Mr, timeout: Duration, output: Output) -> Outcome {
     match command {

@@ -6,6 +6,10 @@ mod state;
 
 use std::time::Duration;
 
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
 use nodes::{Catalog, NodeRecord};
 use serde_json::json;
 use world::World;
@@ -14,8 +18,6 @@ use self::state::ClusterState;
 use super::default_cluster;
 use crate::{
     args::node::{NodeCommand, NodeTarget},
-    config::Client,
-    failure::{Failure, Kind, Outcome},
     output::Output,
     role,
 };

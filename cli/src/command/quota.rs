@@ -4,6 +4,13 @@
 
 use std::{os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
+use client::{
+    config::Client,
+    diagnose,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
+    remote::Remote,
+};
 use fs::{
     Fs, InodeNo,
     quota::{Limits, Quota},
@@ -14,12 +21,9 @@ use world::World;
 
 use crate::{
     args::quota::{QuotaCommand, SetQuota},
-    config::Client,
-    control, diagnose,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    mount_table,
+    control,
     output::{self, Output},
-    role::{ClientIdentity, Remote},
+    role::ClientIdentity,
     signals,
 };
 

@@ -2,6 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use client::{
+    config::Client,
+    coordinators::survey::Survey,
+    failure::{Failure, Kind, Outcome},
+};
 use replica::{GroupId, Role as State};
 use serde_json::{Value, json};
 use wire::NodeId;
@@ -9,10 +14,8 @@ use world::World;
 
 use crate::{
     args::{Raft, RaftAdd, RaftGroup, RaftNode},
-    config::Client,
-    failure::{Failure, Kind, Outcome},
     output::Output,
-    role::{Group, RaftAdmin, Survey, groups},
+    role::{Group, RaftAdmin, groups},
 };
 
 pub(crate) async fn run(

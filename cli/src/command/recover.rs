@@ -17,12 +17,12 @@ mod volume;
 use std::time::Duration;
 
 use blockstore::rebuild::{Settings, Survey};
+use client::failure::{Failure, Kind, Outcome};
 use world::World;
 
 use self::{directory::Survivor, numbers::Numbers, plan::Proposal, record::Record, target::Target};
 use crate::{
     args::{Recover, RecoverOptions},
-    failure::{Failure, Kind, Outcome},
     output::Output,
     role::{self, BlockServer},
 };

@@ -2,6 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use client::{
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use lockservice::{
     Error, Locks as _, Registry, clerk,
     registry::{ChangeKind, CreateOptions, Node, NodePath, Scope, Stat},
@@ -9,13 +14,7 @@ use lockservice::{
 use serde_json::{Value, json};
 use world::World;
 
-use crate::{
-    args,
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    output::Output,
-    role::{self, ClientIdentity},
-};
+use crate::{args, output::Output, role::ClientIdentity};
 
 /// Runs a subcommand in a temporary session.
 pub(crate) async fn run(
@@ -25,7 +24,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Outcome {
     let client = Client::find(command.cluster())?;
-    let access = role::Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
+    let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
     let session = ClientIdentity::tool("registry").session();
     let deadline = world.clock.now() + timeout;
     let clerk = access.services.open_session_until(world, session, deadline).await?;
@@ -48,7 +47,7 @@ fn to_failure(error: Error) -> Failure {
         Error::Unreachable => Kind::Unreachable,
         _ => Kind::Failed,
     };
-    Failure { kind, error: error.into() }
+    Failure::from_error(kind, error)
 }
 
 fn path(text: &str) -> Outcome<NodePath> {

@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
+use client::{
+    config, coordinators::members_file::stored_in, diagnose, failure::Outcome, remote::Remote, tls,
+};
 use world::World;
 
 use crate::{
     args::Role,
-    config, diagnose,
-    failure::Outcome,
     launch,
     role::{
-        BlockServer, Coordinator, Endpoints, Remote, Worker,
+        BlockServer, Coordinator, Endpoints, Worker,
         disk::{self, NodeServer},
         exit_watcher::ExitWatcher,
-        stored_in,
     },
     signals::Shutdown,
 };
@@ -40,7 +40,7 @@ pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome 
     let (config, node) = disk::load_block(world, &role.config)?;
     let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
     let client = stored_in(&config.client, &config.dir);
-    crate::tls::enable_as(world, &client, wire::Role::Block, config.node)?;
+    tls::enable_as(world, &client, wire::Role::Block, config.node)?;
     let endpoint = BlockServer::endpoint(world, &config, exposed).await?;
     disk::wait_for_block_disk(world, &config, node.as_ref(), &endpoint).await?;
     let remote = Remote::new(world, &client, wire::Role::Block, config.node)?;

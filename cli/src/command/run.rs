@@ -5,6 +5,12 @@ mod child;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+    remote::Remote,
+    tls::{self, renewal},
+};
 use nodes::{Agent, EnrollmentClient, Machine, NodeDir, NodeSettings};
 use sd_notify::NotifyState;
 use serde_json::json;
@@ -17,15 +23,7 @@ use world::World;
 
 use self::child::Child;
 use super::default_cluster;
-use crate::{
-    args::node::RunNode,
-    config::Client,
-    failure::{Failure, Kind, Outcome},
-    output::Output,
-    renewal,
-    role::Remote,
-    signals::Shutdown,
-};
+use crate::{args::node::RunNode, output::Output, signals::Shutdown};
 
 /// How often the children are checked.
 const TICK: Duration = Duration::from_millis(100);
@@ -136,9 +134,9 @@ impl Node {
     /// Loads the certificate. If it has expired, waits until the cluster renews it.
     async fn enable_tls(&self) -> Outcome {
         loop {
-            match crate::tls::enable(&self.world, &self.client) {
+            match tls::enable(&self.world, &self.client) {
                 Err(failure) if failure.kind == Kind::Unreachable => {
-                    tracing::warn!("{:#}; retrying", failure.error);
+                    tracing::warn!("{failure:#}; retrying");
                     let status = "waiting for the renewal of the certificate";
                     notify(&[NotifyState::Status(status), NotifyState::Ready]);
                     self.world.clock.sleep(MIN_RETRY_INTERVAL).await;

@@ -9,6 +9,11 @@ use blockstore::{
     map::ServerState,
     scrub::{Command, Status, rpc},
 };
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+    remote::Remote,
+};
 use futures_util::future::join_all;
 use wire::bulk;
 use world::World;
@@ -16,10 +21,8 @@ use world::World;
 use self::report::Row;
 use crate::{
     args::check::Scrub,
-    config::Client,
-    failure::{Failure, Kind, Outcome},
     output::{self, Output},
-    role::{self, Remote, ServerRow},
+    role::{self, ServerRow},
     signals,
 };
 

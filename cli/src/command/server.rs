@@ -6,13 +6,15 @@ use blockstore::{
     ids::ServerId,
     map::{Change, ServerInfo, ServerState},
 };
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
 use world::World;
 
 use crate::{
     args::{ServerAdd, ServerCommand, ServerName, ServerSet, ServerTarget},
-    config::Client,
     datadir,
-    failure::{Failure, Kind, Outcome},
     output::{self, Output},
     role::{self, ServerRow},
 };

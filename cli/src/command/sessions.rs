@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::failure::{Kind, OrFail as _, Outcome};
 use lockservice::message::SessionRow;
 use serde_json::{Value, json};
 use world::World;
@@ -9,7 +10,6 @@ use world::World;
 use super::locks::{UNREACHABLE, millis, service};
 use crate::{
     args::Cluster,
-    failure::{Kind, OrFail as _, Outcome},
     output::{self, Output},
 };
 

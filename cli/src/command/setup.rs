@@ -13,6 +13,10 @@ use std::{
     time::Duration,
 };
 
+use client::{
+    config,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+};
 use nodes::{Application, ClusterSettings, EnrollmentClient, NodeDir, NodeSettings, Token};
 use serde_json::json;
 use wire::{
@@ -26,8 +30,6 @@ use self::plan::Plan;
 use crate::{
     args::node::{Init, Join},
     command::cert::read_input,
-    config,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
     shell::quoted,
 };

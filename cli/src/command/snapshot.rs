@@ -9,19 +9,18 @@ use blockstore::{
     snapshot::{Catalog, Command, Period, Schedule, Snapshot},
     usage::Usage,
 };
-use client::{Connector, format_time};
+use client::{Connector, config::Client, failure::Outcome, format_time, remote::Remote};
 use futures_util::future::join_all;
 use serde_json::json;
 use world::World;
 
-pub(crate) use self::target::{Target, find_client};
 use crate::{
     args::snapshot::{self as args, List, Named, SnapshotCommand},
-    config::Client,
-    failure::Outcome,
     output::{self, Output},
-    role::{self, Embedded, Remote},
+    role::{self, Embedded},
 };
+
+pub(crate) use self::target::{Target, find_client};
 
 pub(crate) async fn run(
     world: &World,

@@ -4,20 +4,23 @@
 use std::{path::Path, time::Duration};
 
 use blockstore::protocol::identity::{MapRefusal, MapStatus};
+use client::{
+    config::Client,
+    diagnose,
+    failure::{Failure, Kind, Outcome},
+};
 use monitor::{ClusterState, Health, Role, Server, Verdict};
 use serde_json::{Value, json};
 use world::World;
 
 use crate::{
     args::Cluster,
-    config::Client,
-    diagnose,
-    failure::{Failure, Kind, Outcome},
     output::{self, Output},
     role::{
         Contents, CoordinatorRow, LEADER_TIMEOUT, Observation, Observer, Registration, ServerRow,
         SessionRow,
     },
+    unreachable,
 };
 
 /// Prints everything. Fails only if the coordinators have no leader within `timeout`.
@@ -43,9 +46,9 @@ pub(crate) async fn status(
     let mut json = status_json(&client, &observation);
     match result {
         Err(failure) if output.json => {
-            merge(&mut json, failure.json());
+            merge(&mut json, crate::exit::json(&failure));
             output.json(&json);
-            Err(Failure::reported(failure.kind))
+            Err(crate::exit::reported(failure.kind))
         }
         result => result.inspect(|()| output.json(&json)),
     }
@@ -65,8 +68,8 @@ pub(crate) async fn health(
     output.json(&json!(health));
     match health.state {
         Verdict::Healthy => Ok(()),
-        Verdict::Degraded => Err(Failure::reported(Kind::Failed)),
-        Verdict::Unavailable => Err(Failure::reported(Kind::Unreachable)),
+        Verdict::Degraded => Err(crate::exit::reported(Kind::Failed)),
+        Verdict::Unavailable => Err(crate::exit::reported(Kind::Unreachable)),
     }
 }
 
@@ -81,8 +84,8 @@ pub(super) async fn observe(
         diagnose::warn_if_rejected(world, observer.client(), observer.observe(timeout)).await;
     let observation = observation.named(name);
     let Err(failure) = &observation.contents else { return (observation, Ok(())) };
-    let failure = Failure::new(failure.kind, format!("{:#}", failure.error));
-    (observation, diagnose::explain_failure_of(world, name, async { Err(failure) }).await)
+    let failure = Failure::new(failure.kind, format!("{failure:#}"));
+    (observation, unreachable::explain_failure_of(world, name, async { Err(failure) }).await)
 }
 
 /// Prints the verdict, and each problem with its remedy.

@@ -2,18 +2,14 @@
 
 use std::{path::Path, time::Duration};
 
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
 use rustix::process::Signal;
 use world::World;
 
-use crate::{
-    args::Stop,
-    config::Client,
-    datadir,
-    failure::{Failure, Kind, Outcome},
-    launch,
-    output::Output,
-    role,
-};
+use crate::{args::Stop, datadir, launch, output::Output, role};
 
 pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: Output) -> Outcome {
     let shown = stop.dir.display();

@@ -5,18 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use client::{
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
+};
 use rustix::{
     fs::{Mode, OFlags, open, syncfs},
     io::Errno,
 };
 
-use crate::{
-    args::SyncMounts,
-    control,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    mount_table,
-    output::Output,
-};
+use crate::{args::SyncMounts, control, output::Output};
 
 pub(crate) fn run(sync: &SyncMounts, timeout: Duration, output: Output) -> Outcome {
     let everything = sync.paths.is_empty();

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use client::failure::{Failure, Kind, Outcome};
 use nodes::{Token, TokenRecord};
 use serde_json::{Value, json};
 use wire::{ClusterId, auth::GrantKind, pki};
@@ -13,7 +14,6 @@ use super::{
 };
 use crate::{
     args::node::{TokenCommand, TokenCreate},
-    failure::{Failure, Kind, Outcome},
     output::Output,
     role,
 };

@@ -2,13 +2,12 @@
 
 use std::{io::IsTerminal as _, sync::Arc};
 
+use client::{config::Client, failure::Outcome};
 use monitor::{Load, Overview, Process, Sampler, format};
 use world::World;
 
 use crate::{
     args::monitor::Top,
-    config::Client,
-    failure::Outcome,
     output::{self, Output},
     role::Observer,
     signals,

@@ -9,13 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::Mounted;
 
 use crate::{
     args::{Umount, UmountCall},
-    control,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    launch, mountpoint,
+    control, launch, mountpoint,
     output::{self, Output},
 };
 
@@ -137,7 +136,8 @@ fn unmount_within(mounted: &Mounted, timeout: Duration) -> Outcome<bool> {
 pub(crate) fn call(call: &UmountCall) -> Outcome {
     match mountpoint::plumeria_mount(&call.mountpoint)? {
         Some(mounted) if mounted.connection == call.connection => {
-            fuse::unmount(&mounted.path, false).map_err(|error| anyhow::Error::new(error).into())
+            fuse::unmount(&mounted.path, false)
+                .map_err(|error| Failure::from_error(Kind::Failed, error))
         }
         _ => Ok(()),
     }

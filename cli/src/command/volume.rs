@@ -6,15 +6,13 @@ mod lifecycle;
 use std::{path::Path, time::Duration};
 
 use blockstore::map::{Change, MapView};
-use client::VolumeRef;
+use client::{VolumeRef, config::Client, failure::Outcome};
 use world::World;
 
 use super::server::{self, backlog_bytes, wait_for_backfill};
 use crate::{
     args::{VolumeCommand, VolumeReplicas},
-    config::Client,
     datadir,
-    failure::Outcome,
     output::{self, Output},
     role,
 };

@@ -1,12 +1,10 @@
 //! `plumeria watchdog`: a mount's companion process, which aborts the kernel connection when the
 //! daemon stops sending heartbeats. Its standard error goes to the daemon's log.
 
+use client::failure::{Kind, OrFail as _, Outcome};
 use fuse::watchdog::{WatchOutcome, watch};
 
-use crate::{
-    args::Watchdog,
-    failure::{Kind, OrFail as _, Outcome},
-};
+use crate::args::Watchdog;
 
 pub(crate) fn run(watchdog: &Watchdog) -> Outcome {
     let connection = watchdog.connection;

@@ -7,18 +7,16 @@ use blockstore::{
     ids::ServerId,
     map::{Change, MapError, MapView},
 };
+use client::{
+    config::{Client, Peer},
+    coordinators::survey::Survey,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use wire::{NodeId, Role};
 use world::World;
 
-use crate::{
-    config::{Client, Peer},
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{
-        Remote,
-        rows::{CoordinatorRow, ServerRow, SessionRow},
-        survey::Survey,
-    },
-};
+use crate::role::rows::{CoordinatorRow, ServerRow, SessionRow};
 
 const UNREACHABLE: &str = "the cluster is unreachable";
 /// How long a removal waits before it says why.
@@ -142,14 +140,12 @@ pub(crate) async fn current_client(
     // Waits for a leader, without which the membership may be out of date.
     remote.map(world).servers(deadline).await.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
     let survey = remote.survey(deadline).await;
-    let peer = |node: NodeId| Some(Peer { node: node.0, address: survey.address(node)?.clone() });
-    Ok(Client {
-        coordinators: survey.members().into_iter().filter_map(peer).collect(),
-        lease: survey.lease().unwrap_or(client.lease),
-        lock_shards: survey.lock_shards().unwrap_or(client.lock_shards),
-        members_file: None,
-        ..client.clone()
-    })
+    let peer = |node: NodeId| Some(Peer::new(node.0, survey.address(node)?.clone()));
+    let mut current = client.without_members_file();
+    current.coordinators = survey.members().into_iter().filter_map(peer).collect();
+    current.lease = survey.lease().unwrap_or(client.lease);
+    current.lock_shards = survey.lock_shards().unwrap_or(client.lock_shards);
+    Ok(current)
 }
 
 /// Lists each member's replica of each Raft group. Unreachable members are listed as down.

@@ -5,22 +5,25 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{
     engine::{Engine, EngineConfig},
     ids::ServerId,
-    protocol::bulk::{BulkService, ConnectionPool},
-    protocol::link::MapLink,
+    protocol::{
+        bulk::{BulkService, ConnectionPool},
+        link::MapLink,
+    },
     scrub::{ScrubConfig, Scrubber, rpc::ScrubService},
     server::{Server, ServerConfig},
     store::Store,
     usage::UsageService,
 };
+use client::{
+    config,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    identity,
+};
 use monitor::{Reporter, rpc::ReportService};
 use wire::{NodeId, Role, bulk::Extended};
 use world::{Task, World};
 
-use crate::{
-    config,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{endpoint::Endpoint, reporting},
-};
+use crate::role::{endpoint::Endpoint, reporting};
 
 /// How long a shutdown waits for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,7 +68,7 @@ impl BlockServer {
         let cannot = || format!("block server {} cannot start", config.node);
         let id = ServerId(config.node);
         let mut settings = EngineConfig::new(config.dir.clone(), config.client.cluster, id);
-        settings.versions = super::VERSIONS;
+        settings.versions = identity::versions();
         world::raise_descriptor_limit();
         let engine_world = world.clone();
         let opened = world.blocking(move || Engine::open(&engine_world, settings)).await;
@@ -84,8 +87,8 @@ impl BlockServer {
             .await
             .or_fail(Kind::Failed, cannot)?;
         block_pool.attach(id, server.clone());
-        let me = super::identity(&config.client, NodeId(config.node), Role::Block);
-        let config::Scrub { period, rate } = config.scrub;
+        let me = config.client.identity(NodeId(config.node), Role::Block);
+        let config::Scrub { period, rate, .. } = config.scrub;
         let scrub = ScrubConfig { period, rate, file: config.dir.join("scrub") };
         let scrubber = Scrubber::new(world, server.clone(), scrub).await;
         let scrub_task = world.spawn("scrub", scrubber.clone().run());

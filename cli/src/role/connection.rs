@@ -9,17 +9,19 @@ use std::{
 
 use async_trait::async_trait;
 use blockstore::VirtualDisk;
-use client::{Connector, Hooks};
-use fs::{Fs, mkfs::Root};
+use client::{
+    Connector, Hooks,
+    config::Client,
+    failure::Outcome,
+    identity,
+    remote::{Access, Remote},
+};
+use fs::Fs;
 use lockservice::{Clerk, Locks as _, clerk, message::Kind as SessionKind};
 use serde_json::json;
 use world::{Task, World};
 
-use crate::{
-    config::Client,
-    failure::Outcome,
-    role::{Access, Remote, client_report, membership},
-};
+use crate::role::{client_report, membership};
 
 /// How often the stats for `plumeria status` are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -75,7 +77,7 @@ impl ClientIdentity {
     pub(crate) fn tool(name: &str) -> Self {
         Self {
             kind: SessionKind::Tool,
-            owner: format!("{name} {}", std::process::id()),
+            owner: identity::tool_owner(name),
             mountpoint: None,
             managed_by_dev: false,
             replace_sessions: false,
@@ -88,7 +90,7 @@ impl ClientIdentity {
     pub(crate) fn session(&self) -> clerk::Config {
         clerk::Config {
             owner: self.owner.clone(),
-            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            host: identity::host_name(),
             kind: self.kind,
             replace: self.replace_sessions,
             patience: None,
@@ -114,20 +116,14 @@ impl ClientIdentity {
         read_only: bool,
         timeout: Duration,
     ) -> Connector {
-        let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        let config = client::Config {
-            session: self.session(),
-            local_host: self.local_host.clone(),
-            fs: fs::Config { read_only, ..access.cache.settings() },
-            format_owner: Self::tool("format").owner,
-            root: Root { uid, gid, mode: 0o755 },
+        let connector = access.main_connector(
+            world,
+            self.session(),
+            self.local_host.clone(),
+            read_only,
             timeout,
-        };
-        let publisher = StatusPublisher { world: world.clone(), identity: self };
-        Connector::new(world.clone(), access.services.clone(), config)
-            .with_loans(access.cache.loans)
-            .with_journal_quorum(access.cache.journal.quorum())
-            .with_hooks(Arc::new(publisher))
+        );
+        connector.with_hooks(Arc::new(StatusPublisher { world: world.clone(), identity: self }))
     }
 }
 

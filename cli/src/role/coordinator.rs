@@ -7,6 +7,12 @@ use blockstore::{
     ids::{GroupBits, ServerId},
     map::{Map, MapConfig, MapRpc, MapServer, MapService},
 };
+use client::{
+    config,
+    coordinators::{follower::Follower, members_file},
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    tls,
+};
 use futures_util::{
     FutureExt as _,
     future::{join_all, select_all},
@@ -16,19 +22,13 @@ use replica::{GroupConfig, Host, Mesh, Runtime, Transport};
 use wire::{Identity, NodeId, Role, ServerHandle};
 use world::{File, OpenMode, World};
 
-use crate::{
-    config,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{
-        coordinator_peers,
-        coordinator_report::CoordinatorReporter,
-        endpoint::Endpoint,
-        follower::Follower,
-        members_file,
-        publisher::Publisher,
-        raft_groups::{MAP, group_of},
-        reporting::VERSION,
-    },
+use crate::role::{
+    coordinator_peers,
+    coordinator_report::CoordinatorReporter,
+    endpoint::Endpoint,
+    publisher::Publisher,
+    raft_groups::{MAP, group_of},
+    reporting::VERSION,
 };
 
 /// How long a shutdown waits for leadership transfers.
@@ -63,13 +63,13 @@ impl Coordinator {
     ) -> Outcome<Self> {
         let endpoint = Endpoint::of_coordinator(config).await?;
         check_replicas(config)?;
-        crate::tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
+        tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
         endpoint.check_exposure(world, "coordinator", exposed)?;
         world::raise_descriptor_limit();
         let world = &world.with_private_files();
         let lock = lock_dir(world, &config.dir)?;
         super::generation::check_not_recovering(&config.dir)?;
-        let me = super::identity(&config.client, NodeId(config.node), Role::Coordinator);
+        let me = config.client.identity(NodeId(config.node), Role::Coordinator);
         let follower =
             coordinator_peers::check_and_follow(world, me, config, &endpoint.advertise).await?;
         let (mesh, nodes) =

@@ -7,22 +7,21 @@ use std::{
     time::Duration,
 };
 
+use client::{
+    config::{self, Peer},
+    coordinators::{
+        directory::Directory,
+        follower::Follower,
+        members_file,
+        survey::{Settings, Survey},
+    },
+    failure::{Failure, Kind, Outcome},
+};
 use lockservice::{Server, Service, Shard};
 use replica::Mesh;
 use tokio::sync::watch;
 use wire::{Identity, NodeId};
 use world::{Address, World};
-
-use super::{
-    directory::Directory,
-    follower::Follower,
-    members_file,
-    survey::{Settings, Survey},
-};
-use crate::{
-    config::{self, Peer},
-    failure::{Failure, Kind, Outcome},
-};
 
 /// How long a starting coordinator waits for the status of the others.
 const START_SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,7 +36,7 @@ pub(super) async fn check_and_follow(
 ) -> Outcome<Arc<Follower>> {
     let mut client = members_file::stored_in(&config.client, &config.dir);
     client.coordinators.retain(|peer| peer.node != config.node);
-    client.coordinators.push(Peer { node: config.node, address: advertise.clone() });
+    client.coordinators.push(Peer::new(config.node, advertise.clone()));
     let directory = Directory::open(world, me, &client);
     let survey = directory.survey(Vec::new(), world.clock.now() + START_SURVEY_TIMEOUT).await;
     check(config, &survey)?;
@@ -85,7 +84,7 @@ pub(super) fn open_mesh(
         configured.map(|peer| (NodeId(peer.node), peer.address.clone())).collect();
     addresses.insert(me.node, advertise.clone());
     let mesh = Mesh::new(world, me, &addresses);
-    let settings = serde_json::to_string(&Settings { lease: config.client.lease });
+    let settings = serde_json::to_string(&Settings::of(&config.client));
     mesh.publish_settings(settings.unwrap_or_default());
     world.spawn("raft peers", introduce(follower.directory().subscribe(), Arc::downgrade(&mesh)));
     (mesh, addresses.into_keys().collect())

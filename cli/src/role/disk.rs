@@ -6,24 +6,20 @@
 use std::{path::Path, time::Duration};
 
 use blockstore::{ids::ServerId, protocol::empty_disk::EmptyDiskPolicy, server::DiskCheck};
+use client::{
+    config::{self, Client},
+    coordinators::members_file::{self, known_coordinators},
+    failure::{Kind, OrFail as _, Outcome},
+    remote::Remote,
+    tls,
+};
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use nodes::NodeDir;
 use wire::{NodeId, Role, auth::Grant};
 use world::World;
 
-use super::{
-    access::Remote,
-    endpoint::Endpoint,
-    generation::UNFINISHED_RECOVERY,
-    members_file::{self, known_coordinators},
-    reporting,
-};
-use crate::{
-    config::{self, Client},
-    failure::{Kind, OrFail as _, Outcome},
-    launch,
-    shell::quoted,
-};
+use super::{endpoint::Endpoint, generation::UNFINISHED_RECOVERY, reporting};
+use crate::{launch, shell::quoted};
 
 /// The subdirectory with a coordinator's log and checkpoints.
 pub(crate) const COORDINATOR_STATE: &str = "raft";
@@ -120,7 +116,7 @@ pub(crate) async fn wait_for_block_disk(
         drop(wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?);
     }
     // Without a members file, nothing is written to the directory.
-    let client = Client { members_file: None, ..config.client.clone() };
+    let client = config.client.without_members_file();
     let link = Remote::new(world, &client, Role::Block, config.node)?.link(world);
     check
         .wait(world, &*link, launch::report_started_but_waiting)
@@ -160,7 +156,7 @@ pub(crate) async fn load_coordinator(
     tracing::warn!("{message}");
     let reporting = report_waiting(world, &config, exposed, remedy).await;
     let reporting = reporting.inspect_err(|failure| {
-        tracing::warn!(error = %failure.error, "`health` cannot learn why the coordinator waits");
+        tracing::warn!(error = %failure, "`health` cannot learn why the coordinator waits");
     });
     launch::report_started_but_waiting(&message);
     while !is_coordinator_formatted(&config.dir) {
@@ -181,9 +177,9 @@ async fn report_waiting(
     remedy: String,
 ) -> Outcome<wire::ServerHandle> {
     let endpoint = Endpoint::of_coordinator(config).await?;
-    crate::tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
+    tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
     endpoint.check_exposure(world, "coordinator", exposed)?;
-    let me = super::identity(&config.client, NodeId(config.node), Role::Coordinator);
+    let me = config.client.identity(NodeId(config.node), Role::Coordinator);
     let server = wire::Server::new(world, me)
         .others_unavailable(&format!("coordinator {} waits for its disk", config.node));
     let (context, node) = (world.clone(), config.node.to_string());

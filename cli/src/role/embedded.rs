@@ -5,19 +5,21 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use blockstore::{
     map::{MapClient, MapService, RemoteMap},
-    protocol::bulk::ConnectionPool,
     protocol::link::MapLink,
+};
+use client::{
+    config,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Access,
 };
 use lockservice::{Router, Service};
 use wire::{Identity, NodeId, Role};
 use world::World;
 
 use crate::{
-    config,
     datadir::DataDir,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     launch,
-    role::{Access, BlockServer, Coordinator, Mounted, Worker, disk},
+    role::{BlockServer, Coordinator, Mounted, Worker, disk},
 };
 
 /// How long a command waits for the servers of a stopped cluster, in addition to one lease.
@@ -34,20 +36,13 @@ impl Embedded {
     /// Starts the servers. May return before a leader is elected.
     pub(crate) async fn start(world: &World, dir: &DataDir) -> Outcome<Self> {
         let client = dir.client();
-        let me = super::identity(&client, NodeId(1), Role::Mount);
+        let me = client.identity(NodeId(1), Role::Mount);
         let mut coordinators = Vec::new();
         for config in dir.coordinators() {
             coordinators.push(Coordinator::start_serving(world, &config, false).await?);
         }
         let (map, locks) = connect(world, me, &coordinators)?;
-        let block_pool = ConnectionPool::new(world, me);
-        let access = Access {
-            services: client::Cluster::new(locks, map.clone(), Arc::new(block_pool.clone())),
-            block_pool,
-            peers: mapreduce::Peers::new(world, Some(me)),
-            cache: config::Cache::default(),
-            volume: client.volume().to_owned(),
-        };
+        let access = Access::new(world, &client, me, locks, map.clone());
         let link: Arc<dyn MapLink> = Arc::new(map);
         let configs = dir.blocks();
         let starts = configs.iter().map(async |config| {

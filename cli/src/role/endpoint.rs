@@ -2,12 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use world::{Address, World};
-
-use crate::{
+use client::{
     config::{self, Peer},
     failure::{Failure, Kind, OrFail as _, Outcome},
+    identity,
 };
+use world::{Address, World};
 
 /// The addresses of one server.
 pub(crate) struct Endpoint {
@@ -107,7 +107,7 @@ fn with_defaults<'a>(
 /// The IP address at which others reach a listener on `wildcard`: the source address of the route
 /// to a coordinator, or else an address of this machine's name, or else loopback.
 async fn own_ip(wildcard: SocketAddr, mut targets: Vec<Address>) -> IpAddr {
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = identity::host_name();
     targets.push(Address::Name { host, port: 1 });
     for target in &targets {
         let sockets = world::resolve(target).await.unwrap_or_default();

@@ -4,15 +4,17 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use client::{
+    config,
+    coordinators::follower::Follower,
+    failure::{Failure, Kind, Outcome},
+    remote::Remote,
+};
 use nodes::{Catalog, ClusterSettings, Enrollment, Error, Membership, TlsDir};
 use wire::{Identity, Role, tls::Credentials};
 use world::{Address, World};
 
-use crate::{
-    config,
-    failure::{Failure, Kind, Outcome},
-    role::{Remote, admin, follower::Follower, raft_admin},
-};
+use crate::role::{admin, raft_admin};
 
 /// The timeout of one request that the service makes on behalf of a caller.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -77,14 +79,15 @@ struct Servers {
 impl Servers {
     /// The client configuration with the coordinators that this one knows now.
     fn client(&self) -> config::Client {
-        let coordinators = self.follower.directory().current();
-        config::Client { coordinators, members_file: None, ..self.config.client.clone() }
+        let mut client = self.config.client.without_members_file();
+        client.coordinators = self.follower.directory().current();
+        client
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn to_error(failure: Failure) -> Error {
-    let message = format!("{:#}", failure.error);
+    let message = format!("{failure:#}");
     match failure.kind {
         Kind::Unreachable => Error::Unreachable(message),
         _ => Error::Refused(message),

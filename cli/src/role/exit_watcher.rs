@@ -12,14 +12,10 @@ use std::{
 };
 
 use blockstore::ids::{Incarnation, ServerId};
+use client::{coordinators::members_file::stored_in, failure::Outcome, remote::Remote};
 use world::World;
 
-use crate::{
-    failure::Outcome,
-    launch,
-    role::{Remote, disk, stored_in},
-    signals::Shutdown,
-};
+use crate::{launch, role::disk, signals::Shutdown};
 
 /// How often the server checks whether it has a new incarnation.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,11 +3,10 @@
 use std::{path::Path, time::Duration};
 
 use blockstore::map::Map;
+use client::failure::{Failure, Outcome};
 use replica::{Generation, Host, Mesh, Role, Status, Term, Transport as _};
 use wire::NodeId;
 use world::World;
-
-use crate::failure::{Failure, Outcome};
 
 /// The subdirectory that a coordinator's directory has while a recovery is unfinished.
 pub(crate) const UNFINISHED_RECOVERY: &str = "recovery";

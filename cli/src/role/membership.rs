@@ -4,6 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::{
+    config::Client,
+    failure::{Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use lockservice::{
     Registry,
     registry::{NodePath, Query, QueryKind, QueryResults, Revision, Tree, recipes::Members},
@@ -11,12 +16,6 @@ use lockservice::{
 use serde_json::{Value, json};
 use wire::Role;
 use world::{Address, Time, World};
-
-use crate::{
-    config::Client,
-    failure::{Kind, OrFail as _, Outcome},
-    role::Remote,
-};
 
 /// The parent node of mounts, which register under their session ID.
 pub(crate) const MOUNTS: &str = "/mounts";

@@ -4,7 +4,11 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use client::{Connection, Frontend};
+use client::{
+    Connection, Frontend,
+    failure::{Kind, OrFail as _, Outcome},
+    remote::Access,
+};
 use fs::Fs;
 use lockservice::{Locks as _, Registry};
 use monitor::Reporter;
@@ -14,10 +18,9 @@ use world::{Task, World};
 
 use crate::{
     control::Daemon,
-    failure::{Kind, OrFail as _, Outcome},
     mount_options::MountOptions,
     mountpoint::remove_dead_mounts,
-    role::{Access, ClientIdentity, client_report, reporting, watchdog},
+    role::{ClientIdentity, client_report, reporting, watchdog},
     signals::Shutdown,
 };
 

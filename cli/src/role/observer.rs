@@ -15,6 +15,13 @@ use blockstore::{
     map::{MapError, MapView},
     protocol::identity::MapStatus,
 };
+use client::{
+    config::Client,
+    coordinators::survey::Survey,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::{Access, Remote},
+    tls,
+};
 use futures_util::future::join_all;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Source, rpc};
@@ -22,15 +29,11 @@ use nodes::{Catalog, NodeRecord};
 use parking_lot::Mutex;
 use world::{Time, World};
 
-pub(crate) use self::model::session;
 use super::{
-    Access, CoordinatorRow, KnownWorker, Registration, Remote, ServerRow, SessionRow, Survey,
-    admin, membership, workers,
+    CoordinatorRow, KnownWorker, Registration, ServerRow, SessionRow, admin, membership, workers,
 };
-use crate::{
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-};
+
+pub(crate) use self::model::session;
 
 /// How long monitoring waits for a leader. That is longer than an election, and leaves time within
 /// Prometheus's default timeout of 10 s.
@@ -85,7 +88,7 @@ pub(crate) struct Observer {
 
 impl Observer {
     pub(crate) fn new(world: &World, client: &Client) -> Outcome<Self> {
-        crate::tls::enable_as(world, client, wire::Role::Tool, 0)?;
+        tls::enable_as(world, client, wire::Role::Tool, 0)?;
         let (world, client) = (world.clone(), client.clone());
         Ok(Self { world, client, handles: OnceLock::new(), connections: Mutex::default() })
     }

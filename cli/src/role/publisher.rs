@@ -7,12 +7,12 @@ use std::{
 };
 
 use blockstore::map::{MapServer, MapService as _};
+use client::{config::Client, coordinators::follower::Follower, remote::Remote};
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use world::World;
 
-use super::{access::Remote, connection::ClientIdentity, follower::Follower};
-use crate::config::Client;
+use super::connection::ClientIdentity;
 
 /// The timeout of each step of a snapshot.
 const TIMEOUT: Duration = Duration::from_secs(40);

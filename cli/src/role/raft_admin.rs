@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use client::{
+    config::Client,
+    coordinators::survey::Survey,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use replica::{AdminCommand, Change, GroupId, Status};
 use wire::{NodeId, Role, Version};
 use world::{Address, Time, World};
 
-use super::{Remote, raft_groups::groups, survey::Survey};
-use crate::{
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-};
+use super::raft_groups::groups;
 
 /// The pause between two attempts to find the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -114,7 +116,7 @@ impl<'a> RaftAdmin<'a> {
         let now = self.world.clock.now();
         let limit = now + HANDOVER_TIMEOUT.min(self.deadline.since(now) / 2);
         if let Err(failure) = self.execute(group, limit, hand_over).await {
-            tracing::debug!(error = %failure.error, "leadership transfer before a removal failed");
+            tracing::debug!(error = %failure, "leadership transfer before a removal failed");
         }
         let remove = |_: &Survey, _: &Status| Ok(Some(AdminCommand::Change(Change::Remove(node))));
         self.execute(group, self.deadline, remove).await

@@ -4,14 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::VirtualDisk;
+use client::{
+    config::Client,
+    failure::{Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use lockservice::{Holder, Locks, Mode, Span};
 use world::World;
 
-use super::{ClientIdentity, Remote};
-use crate::{
-    config::Client,
-    failure::{Kind, OrFail as _, Outcome},
-};
+use super::ClientIdentity;
 
 /// The command caches nothing under its locks, so a revocation needs no work. After one, a check may
 /// have read an inconsistent state, and it reports that.

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
+use client::failure::{Kind, OrFail as _, Outcome};
 use metrics::{Snapshot, catalog};
 use monitor::{Probes, Report, Reporter};
 use rustix::time::{ClockId, clock_gettime};
 use world::{Address, World};
-
-use crate::failure::{Kind, OrFail as _, Outcome};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -2,13 +2,15 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use client::Connector;
+use client::{
+    Connector,
+    failure::{Kind, OrFail as _, Outcome},
+};
 use monitor::Reporter;
 use world::World;
 
 use crate::{
     control::Daemon,
-    failure::{Kind, OrFail as _, Outcome},
     mount_options::MountOptions,
     mountpoint::remove_dead_mounts,
     role::{client_report, reporting, watchdog},

@@ -9,12 +9,11 @@ use std::{
     time::Duration,
 };
 
-use world::{Exit, Spawn, UserIds, World};
-
-use crate::{
+use client::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
+use world::{Exit, Spawn, UserIds, World};
 
 /// The task user of a root worker on a secured cluster.
 const DEFAULT_USER: &str = "nobody";

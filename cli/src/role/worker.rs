@@ -3,7 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::Connection;
+use client::{
+    Connection, config,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
+    remote::Access,
+};
 use fs::Fs;
 use lockservice::Registry;
 use mapreduce::{JobRegistry, WorkerOptions};
@@ -13,11 +18,9 @@ use wire::{NodeId, Role, ServerHandle};
 use world::{File, World};
 
 use crate::{
-    config, control,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    mount_table,
+    control,
     role::{
-        Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership, reporting,
+        ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership, reporting,
         task_user, workers,
     },
 };
@@ -148,7 +151,7 @@ async fn serve(
     world::raise_descriptor_limit();
     let world = &world.with_private_files();
     let cannot = || format!("worker {} cannot start", config.node);
-    let me = super::identity(&config.client, NodeId(config.node), Role::Worker);
+    let me = config.client.identity(NodeId(config.node), Role::Worker);
     let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
     let address = endpoint.advertised(&listener.address());
     let place = mapreduce::WorkerAddress::from(&address);

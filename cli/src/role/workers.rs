@@ -2,18 +2,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+    remote::Access,
+};
 use mapreduce::WorkerAddress;
 use wire::rights::MAIN_VOLUME;
 use world::{Address, World};
 
-use super::{
-    Access,
-    membership::{self, Registration},
-};
-use crate::{
-    config::Client,
-    failure::{Failure, Kind, Outcome},
-};
+use super::membership::{self, Registration};
 
 /// How long a worker that is running has to prove it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,16 +7,17 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use client::{Connector, VolumeRef};
+use client::{
+    Connector, VolumeRef,
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use lockservice::{Clerk, Holder, Locks as _, Mode, Name, Pin, Span, message::SessionRow};
 use tokio::sync::Notify;
 use world::{Time, World};
 
-use crate::{
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{ClientIdentity, Remote},
-};
+use crate::role::ClientIdentity;
 
 /// The lock that the writer of a raw volume holds exclusively.
 pub(crate) const LOCK_RAW_WRITER: Name = Name::new(7, 0, 0);

@@ -7,10 +7,10 @@ use std::{
     time::Duration,
 };
 
+use client::{config, failure::Outcome};
+
 use crate::{
-    config,
     datadir::DataDir,
-    failure::Outcome,
     launch::{self, Lifetime},
 };
 
@@ -175,7 +175,7 @@ impl Service {
             Process::Starting(thread) => match thread.join() {
                 Ok(Ok(started)) => Process::Running(started),
                 Ok(Err(failure)) => {
-                    tracing::error!("{:#}", failure.error);
+                    tracing::error!("{failure:#}");
                     Process::None
                 }
                 Err(_) => Process::None,

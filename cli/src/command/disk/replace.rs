@@ -3,15 +3,18 @@
 use std::{path::Path, time::Duration};
 
 use blockstore::{ids::ServerId, map::MapError};
+use client::{
+    config::{self, Client},
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use nodes::NodeDir;
 use serde_json::json;
 use world::World;
 
 use crate::{
-    config::{self, Client},
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
-    role::{self, Remote, disk},
+    role::{self, disk},
 };
 
 /// How long one request for the replacement is retried.

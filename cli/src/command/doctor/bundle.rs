@@ -12,14 +12,14 @@ use std::{
     process::Command,
 };
 
+use client::{
+    config::{self, Client},
+    failure::{Kind, OrFail as _, Outcome},
+};
 use serde::{Serialize, de::DeserializeOwned};
 use zip::{ZipWriter, write::SimpleFileOptions};
 
-use crate::{
-    config::{self, Client},
-    failure::{Kind, OrFail as _, Outcome},
-    logs, role,
-};
+use crate::{logs, role};
 
 /// How much of the end of each log is included.
 const LOG_TAIL_BYTES: u64 = 1 << 20;
@@ -54,7 +54,10 @@ pub(super) fn write(
     Ok(entries.into_iter().map(|(name, _)| name).collect())
 }
 
-fn archive(file: File, entries: &[(String, String)]) -> anyhow::Result<()> {
+fn archive(
+    file: File,
+    entries: &[(String, String)],
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let mut zip = ZipWriter::new(file);
     for (name, text) in entries {
         zip.start_file(name, SimpleFileOptions::default())?;

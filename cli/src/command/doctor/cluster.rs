@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
+use client::{config::Client, failure::Failure};
 use futures_util::future::join_all;
 use metrics::catalog;
 use monitor::{Health, Process, Report, Server, Verdict, format};
@@ -10,8 +11,6 @@ use world::World;
 use super::check::Check;
 use crate::{
     command::{cert, status},
-    config::Client,
-    failure::Failure,
     role::{self, LEADER_TIMEOUT, Observer},
 };
 
@@ -36,7 +35,7 @@ struct Answer<'a> {
 
 pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Examination {
     let unusable = |failure: Failure| {
-        let check = Check::ok("configuration", format!("{:#}", failure.error));
+        let check = Check::ok("configuration", format!("{failure:#}"));
         Examination { checks: vec![check.error("correct this first")], evidence: Vec::new() }
     };
     let observer = match Client::find(name).and_then(|client| Observer::new(world, &client)) {
@@ -48,7 +47,7 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
     let (observation, reached) =
         status::observe(world, &observer, name, timeout.min(LEADER_TIMEOUT)).await;
     if let Err(failure) = reached {
-        let check = Check::ok("coordinators", format!("{:#}", failure.error));
+        let check = Check::ok("coordinators", format!("{failure:#}"));
         checks.push(check.error("see \"An unreachable cluster\" in the troubleshooting guide"));
     }
     checks.extend(health(observation.health()));

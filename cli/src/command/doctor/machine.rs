@@ -2,15 +2,12 @@
 
 use std::{fs::File, time::Duration};
 
+use client::mount_table::{self, MountEntry};
 use fuse::KernelVersion;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::check::Check;
-use crate::{
-    control,
-    mount_table::{self, MountEntry},
-    output,
-};
+use crate::{control, output};
 
 /// The oldest kernel on which the tests run.
 const OLDEST_KERNEL: KernelVersion = KernelVersion(6, 1);

@@ -3,7 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use blockstore::VirtualDisk;
-use client::Connector;
+use client::{
+    Connector,
+    config::Client,
+    failure::{Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use fs::{
     InodeNo,
     check::Report,
@@ -15,10 +20,8 @@ use serde_json::{Value, json};
 use world::World;
 
 use crate::{
-    config::Client,
-    failure::{Kind, OrFail as _, Outcome},
     output::{self, Output},
-    role::{ClientIdentity, Remote},
+    role::ClientIdentity,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

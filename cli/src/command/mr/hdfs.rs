@@ -4,12 +4,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::paths::to_path;
-use crate::{
+use client::{
     config::Client,
     failure::{Failure, Outcome},
     mount_table::{self, MountEntry},
 };
+
+use super::paths::to_path;
 
 /// What identifies the volume that `hdfs:` URIs refer to.
 pub(super) struct Volume<'a> {

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use client::{
+    config::Client,
+    failure::{Failure, Outcome},
+    remote::Remote,
+};
 use mapreduce::{JobInfo, Peers, WorkerAddress};
 use serde_json::json;
 use world::World;
@@ -9,10 +14,8 @@ use world::World;
 use super::kind;
 use crate::{
     args::{JobName, Mr},
-    config::Client,
-    failure::{Failure, Outcome},
     output::{self, Output},
-    role::{self, Remote},
+    role,
 };
 
 /// How long the registry is waited for if the client's file lists workers too.
@@ -52,7 +55,7 @@ impl Workers {
 }
 
 fn failure(error: mapreduce::Error) -> Failure {
-    Failure { kind: kind(&error), error: error.into() }
+    Failure::from_error(kind(&error), error)
 }
 
 pub(super) async fn run(world: &World, command: &Mr, timeout: Duration, output: Output) -> Outcome {

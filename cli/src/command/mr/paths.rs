@@ -8,14 +8,14 @@ use std::{
     time::Duration,
 };
 
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
-
-use crate::{
+use client::{
     config::Client,
-    control,
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
+
+use crate::control;
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,6 +7,12 @@ use std::{
     time::Duration,
 };
 
+use client::{
+    config::Client,
+    diagnose,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
     JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Watch, Worker,
@@ -22,10 +28,8 @@ use super::{
 };
 use crate::{
     args::{Job, JobOptions},
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
-    role::{self, ClientIdentity, Remote},
+    role::{self, ClientIdentity},
     signals,
 };
 
@@ -83,7 +87,7 @@ pub(crate) async fn run_custom(
     options: (Duration, Output),
 ) -> Outcome {
     let job_result = native_job.programs.build(&native_job.name, &native_job.arguments);
-    let job = job_result.map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
+    let job = job_result.map_err(|error| Failure::from_error(kind(&error), error))?;
     let records = job.record_format().unwrap_or(RecordFormat::Lines);
     run_native(world, native_job, (native, records), options).await
 }
@@ -321,7 +325,7 @@ async fn on_cluster(
     submission.spec.user = super::user::submitter(world);
     let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
     let connect = async { Ok(connector.await?.connect().await?) };
-    let connection = crate::diagnose::explain_failure(world, client, connect).await?;
+    let connection = diagnose::explain_failure(world, client, connect).await?;
     let job_cluster = access.cluster(connection.fs().clone(), connection.clerk().registry());
     let scratch = Scratch::new(world);
     let mut workers = Vec::new();
@@ -383,7 +387,7 @@ async fn crash_failure(world: &World, watch: &Watch, job: impl Future) -> Failur
 
 fn job_outcome(result: Result<Summary, mapreduce::Error>) -> Outcome<Summary> {
     result
-        .map_err(|error| Failure { kind: kind(&error), error: error.into() })
+        .map_err(|error| Failure::from_error(kind(&error), error))
         .map_err(|failure| failure.context("the job failed"))
 }
 

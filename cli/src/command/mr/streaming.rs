@@ -2,6 +2,7 @@
 
 use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use mapreduce::{
     FileToShip, JobRegistry, STREAMING_USAGE, ShippedFile, Submission, Upload, pack_directory,
     streaming_options, upload_path,
@@ -15,10 +16,7 @@ use super::{
     report,
     run::{self, Monitoring, Target},
 };
-use crate::{
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    output::Output,
-};
+use crate::output::Output;
 
 pub(super) async fn run(
     world: &World,
@@ -37,7 +35,7 @@ pub(super) async fn run(
         && !output.json
         && arguments.iter().any(|argument| argument == "--json")
     {
-        output.or_json(true).json(&failure.json());
+        output.or_json(true).json(&crate::exit::json(&failure));
     }
     result
 }
@@ -57,8 +55,8 @@ fn to_words(arguments: &[OsString]) -> Vec<String> {
 }
 
 async fn submit(world: &World, arguments: &[String], timeout: Duration, output: Output) -> Outcome {
-    let options = streaming_options(arguments)
-        .map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
+    let options =
+        streaming_options(arguments).map_err(|error| Failure::from_error(kind(&error), error))?;
     if !options.ignored.is_empty() {
         let names = options.ignored.join(", ");
         tracing::warn!("these properties have no effect, but are passed to the programs: {names}");

@@ -6,13 +6,15 @@ use blockstore::{
     ids::ServerId,
     map::{Change, ServerInfo, ServerState},
 };
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
 use indicatif::{HumanDuration, ProgressBar};
 use world::World;
 
 use crate::{
     command::server::{describe_backlog, is_up},
-    config::Client,
-    failure::{Failure, Kind, Outcome},
     output::{self, Output},
     role,
 };

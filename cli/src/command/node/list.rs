@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::{config::Client, failure::Outcome};
 use nodes::NodeRecord;
 use serde_json::json;
 use wire::auth::Grant;
@@ -9,10 +10,10 @@ use world::World;
 
 use super::state::ClusterState;
 use crate::{
-    command::cert::{time_left, timestamp},
-    command::server::is_up,
-    config::Client,
-    failure::Outcome,
+    command::{
+        cert::{time_left, timestamp},
+        server::is_up,
+    },
     output::Output,
     role,
 };

@@ -7,15 +7,14 @@ use blockstore::{
     map::{MapView, ServerInfo, ServerState},
     protocol::link::{Chain, ReplicaState},
 };
+use client::{config::Client, failure::Outcome, remote::Remote};
 use nodes::NodeRecord;
 use wire::{Role, rights::SessionOwner};
 use world::World;
 
 use crate::{
     command::server::is_up,
-    config::Client,
-    failure::Outcome,
-    role::{self, Remote, SessionRow},
+    role::{self, SessionRow},
 };
 
 pub(super) struct ClusterState {

@@ -18,6 +18,10 @@ use std::{
 };
 
 use blockstore::map::Map;
+use client::{
+    config,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+};
 use lockservice::{Shard, Table};
 use replica::{Index, NewLog, StoredLog};
 use wire::NodeId;
@@ -27,11 +31,7 @@ use super::{
     numbers::Numbers,
     target::{Target, identity},
 };
-use crate::{
-    config,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{self, UNFINISHED_RECOVERY, disk::COORDINATOR_STATE as STATE},
-};
+use crate::role::{self, UNFINISHED_RECOVERY, disk::COORDINATOR_STATE as STATE};
 
 /// The name of the report in the directory of a finished recovery.
 pub(super) const REPORT: &str = "report.json";

@@ -4,6 +4,11 @@
 use std::time::Duration;
 
 use blockstore::map::{JournalLoss, LossRequest, MapError};
+use client::{
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use lockservice::message::SessionRow;
 use serde_json::{Value, json};
 use world::World;
@@ -11,10 +16,7 @@ use world::World;
 use super::plan::list;
 use crate::{
     args::LossTarget,
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output},
-    role::Remote,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

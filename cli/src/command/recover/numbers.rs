@@ -6,9 +6,8 @@
 //! far the session IDs have got, which can outgrow their range within years.
 
 use blockstore::rebuild::Plan;
+use client::failure::{Failure, Kind, Outcome};
 use replica::Generation;
-
-use crate::failure::{Failure, Kind, Outcome};
 
 /// Map versions, chain versions and log indexes in each generation.
 const VERSIONS: u64 = 1_000_000_000_000;

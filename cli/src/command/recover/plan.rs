@@ -11,6 +11,7 @@ use blockstore::{
     map::MAIN,
     rebuild::{Doubt, Plan, PlannedServer},
 };
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fs::layout::geometry::SUPERBLOCK;
 use serde_json::{Value, json};
 use world::World;
@@ -20,10 +21,7 @@ use super::{
     record::Label,
     target::Target,
 };
-use crate::{
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    output::{self, Output},
-};
+use crate::output::{self, Output};
 
 /// A plan, and the losses that the operator accepts.
 pub(super) struct Proposal {

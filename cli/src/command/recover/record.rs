@@ -12,15 +12,13 @@ use blockstore::{
     map::JournalLoss,
     rebuild::{Doubt, Plan},
 };
+use client::failure::{Kind, OrFail as _, Outcome};
 use fs::salvage::Journals;
 use replica::Generation;
 use serde::{Deserialize, Serialize};
 use world::World;
 
-use crate::{
-    failure::{Kind, OrFail as _, Outcome},
-    role::UNFINISHED_RECOVERY,
-};
+use crate::role::UNFINISHED_RECOVERY;
 
 /// Why a file is reported. Later variants are worse.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

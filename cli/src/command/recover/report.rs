@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use client::failure::{Failure, Kind, Outcome};
 use serde_json::{Value, json};
 
 use super::{
@@ -12,10 +13,7 @@ use super::{
     target::Target,
     volume::Findings,
 };
-use crate::{
-    failure::{Failure, Kind, Outcome},
-    output::Output,
-};
+use crate::output::Output;
 
 /// The most paths of each label that the terminal shows. The report file has all.
 const MAX_SHOWN: usize = 20;

@@ -3,13 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use blockstore::rebuild::{Plan, Progress, Settings, Survey};
+use client::failure::{Failure, Kind, Outcome};
 use world::World;
 
 use super::plan::{Proposal, list};
-use crate::{
-    failure::{Failure, Kind, Outcome},
-    output::progress_bar,
-};
+use crate::output::progress_bar;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a survey that lacks no known server waits for others, such as an empty one.

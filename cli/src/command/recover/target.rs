@@ -11,15 +11,20 @@ use blockstore::{
     map::{MapRpc, MapService},
     protocol::bulk::ConnectionPool,
 };
+use client::{
+    config,
+    coordinators::members_file,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+    tls,
+};
 use wire::{Identity, NodeId, Role, ServerHandle};
 use world::{Address, File, World};
 
 use crate::{
     args::Dev,
-    config,
     datadir::{self, DataDir},
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{self, BlockServer, Endpoint, Remote},
+    role::{self, BlockServer, Endpoint},
 };
 
 /// How long another coordinator has to say whether it leads.
@@ -64,7 +69,7 @@ impl Target {
                 coordinators.len()
             )));
         };
-        crate::tls::enable_as(world, &first.client, Role::Coordinator, first.node)?;
+        tls::enable_as(world, &first.client, Role::Coordinator, first.node)?;
         let endpoint = Endpoint::of_coordinator(first).await?;
         endpoint.check_exposure(world, "coordinator", exposed)?;
         let mut voters = BTreeMap::new();
@@ -148,7 +153,7 @@ impl Target {
             !without.contains(&config.node) && !datadir::in_use(world, &config.dir)
         };
         for config in self.blocks.iter().filter(is_needed) {
-            let client = role::stored_in(&config.client, &config.dir);
+            let client = members_file::stored_in(&config.client, &config.dir);
             let remote = Remote::new(world, &client, Role::Block, config.node)?;
             if self.dev.is_none() && !role::disk::block_check(config, None).is_formatted(world) {
                 return Err(Failure::new(
@@ -207,7 +212,7 @@ pub(super) async fn stop_serving(world: &World, listener: ServerHandle) {
 
 /// The identity of a coordinator in its files and on the network.
 pub(super) fn identity(config: &config::Coordinator) -> Identity {
-    role::identity(&config.client, NodeId(config.node), Role::Coordinator)
+    config.client.identity(NodeId(config.node), Role::Coordinator)
 }
 
 fn open_dev(world: &World, dir: &Path) -> Outcome<DataDir> {

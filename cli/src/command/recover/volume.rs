@@ -10,7 +10,10 @@ use blockstore::{
     protocol::{bulk::ConnectionPool, message::Dial},
     rebuild::{Plan, TemporaryMap},
 };
-use client::VolumeRef;
+use client::{
+    VolumeRef,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+};
 use fs::{InodeNo, salvage};
 use wire::Role;
 use world::World;
@@ -23,7 +26,6 @@ use super::{
     target::{self, Target},
 };
 use crate::{
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{Output, progress_bar},
     role,
 };
@@ -159,7 +161,7 @@ impl Restore<'_> {
     ) -> Outcome<Arc<dyn VirtualDisk>> {
         let (world, config) = (self.world, self.target.coordinator());
         let map = MapClient::new(world, vec![(config.node, map.service())]);
-        let me = role::identity(&config.client, wire::NodeId(config.node), Role::Tool);
+        let me = config.client.identity(wire::NodeId(config.node), Role::Tool);
         let servers: Arc<dyn Dial> = Arc::new(ConnectionPool::new(world, me));
         let config = ClientConfig { volume, ..ClientConfig::new(Fence(session)) };
         Ok(client::open_volume(world, &map, &servers, config).await?)

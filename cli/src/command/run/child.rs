@@ -2,12 +2,13 @@
 
 use std::{path::PathBuf, process, sync::Arc, time::Duration};
 
+use client::failure::Kind;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use wire::auth::Grant;
 use world::{Time, World};
 
-use crate::{failure::Kind, launch};
+use crate::launch;
 
 /// The limits on the pause before a restart. The pause doubles with each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
@@ -87,7 +88,7 @@ impl Child {
                 if was_ready && now.since(*since) >= STABLE_AFTER {
                     self.backoff = MIN_BACKOFF;
                 }
-                if status.code() == Some(Kind::Usage as i32) {
+                if status.code() == Some(launch::exit_code(Kind::Usage).into()) {
                     tracing::error!(
                         "{} cannot run with {} and is not restarted; correct the error above, \
                          then restart `plumeria run`",

@@ -7,14 +7,16 @@ use blockstore::{
     ids::Volume,
     scrub::{DamagedBlock, Pass, Status},
 };
-use client::VolumeRef;
+use client::{
+    VolumeRef,
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
 use monitor::format;
 use serde_json::{Value, json};
 use world::World;
 
 use crate::{
-    config::Client,
-    failure::{Failure, Kind, Outcome},
     output::{self, Output},
     role,
 };
@@ -157,7 +159,7 @@ fn describe(blocks: usize, files: Outcome<Vec<String>>) -> String {
             output::count(count as u64, "damaged file"),
             if count > MAX_SHOWN { " (--json lists all)" } else { "" },
         ),
-        Err(failure) => format!("cannot find their files: {:#}", failure.error),
+        Err(failure) => format!("cannot find their files: {failure:#}"),
     };
     format!("{} could not be repaired: {remedy}", output::count(blocks as u64, "block"))
 }

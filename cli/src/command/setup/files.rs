@@ -5,11 +5,10 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
+use client::{config, failure::Outcome};
 use nodes::{ClusterSettings, NodeDir, NodeSettings};
 use toml::{Table, Value};
 use wire::{ClusterId, auth::Grant};
-
-use crate::{config, failure::Outcome};
 
 /// Writes `client.toml` and a file for each server in `new_grants`, and updates the other files.
 pub(super) fn write(

@@ -6,17 +6,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use client::{
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    identity,
+};
 use nodes::{MAX_DISKS, Machine, NodeDir, NodeSettings};
 use wire::{
     NodeId,
     auth::{Grant, GrantKind, Principal},
 };
 
-use crate::{
-    args::node::MachineFlags,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    renewal,
-};
+use crate::args::node::MachineFlags;
 
 /// The roles that listen on a port.
 pub(super) const SERVER_ROLES: [GrantKind; 3] =
@@ -55,7 +55,7 @@ impl Plan {
             }
             return Ok(Self { roles, machine, listen: old.listen, disks });
         }
-        let host = advertise.map_or_else(renewal::host_name, str::to_owned);
+        let host = advertise.map_or_else(identity::host_name, str::to_owned);
         let name = flags.name.clone().or_else(|| Some(existing?.machine.name.clone()));
         let mut machine =
             Machine { name: name.unwrap_or_else(|| host.clone()), ..Machine::default() };

@@ -8,15 +8,13 @@ use std::{
     time::Duration,
 };
 
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use nodes::{NodeDir, NodeSettings};
 use wire::auth::GrantKind;
 use world::{Address, Listener, OpenMode, World};
 
 use super::plan::Plan;
-use crate::{
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    output,
-};
+use crate::output;
 
 /// The free space that a disk needs for a block server's journal, its reserve and some data.
 const MIN_FREE_BYTES: u64 = 512 << 20;

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use blockstore::snapshot::{Command, Snapshot};
-use client::{Connector, SnapshotSession};
+use client::{
+    Connector, SnapshotSession,
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
 use world::World;
 
 use crate::{
     args::volume::ClusterVolume,
-    config::Client,
-    failure::{Failure, Kind, Outcome},
     role::{self, WriterLock},
     signals,
 };

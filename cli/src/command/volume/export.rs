@@ -3,7 +3,12 @@
 use std::{os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use blockstore::{Fence, client::ClientConfig};
-use client::VolumeRef;
+use client::{
+    VolumeRef,
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
 use lockservice::Locks as _;
 use nbd::{Access, Device};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
@@ -12,10 +17,8 @@ use world::{Address, Listener, World};
 
 use crate::{
     args::volume::Export,
-    config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output},
-    role::{self, Remote, WriterLock},
+    role::{self, WriterLock},
     signals::Shutdown,
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Connector, VolumeRef};
+use client::{Connector, VolumeRef, config::Client, failure::Outcome};
 use serde_json::json;
 use wire::rights::MAIN_VOLUME;
 use world::World;
@@ -10,8 +10,6 @@ use world::World;
 use crate::{
     args::volume::{CloneVolume, Create, Delete},
     command::snapshot::Target,
-    config::Client,
-    failure::Outcome,
     output::{self, Output},
     role,
 };

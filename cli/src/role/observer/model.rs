@@ -8,16 +8,14 @@ use blockstore::{
     map::{MapView, ServerInfo, ServerState},
     protocol::link::{Chain, ReplicaState},
 };
+use client::config::Client;
 use monitor::{
     ClusterState, Conditions, JournalLoss, MissingDisk, Role, Server, Session, Storage, Volume,
 };
 use wire::{NodeId, auth::Grant};
 
 use super::Contents;
-use crate::{
-    config::Client,
-    role::{CoordinatorRow, ServerRow, SessionRow, count_incomplete},
-};
+use crate::role::{CoordinatorRow, ServerRow, SessionRow, count_incomplete};
 
 /// Without `contents`, the result has only the coordinators.
 pub(super) fn cluster(

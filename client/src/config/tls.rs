@@ -8,12 +8,13 @@ use wire::tls::Mode;
 /// The `[tls]` table: this machine's credentials, and whether plain TCP is still in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Tls {
+#[non_exhaustive]
+pub struct Tls {
     /// The directory with `ca.pem`, `node.pem` and `node.key`.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// `"accept"`, `"prefer"` or `"require"`. Default: `"require"`.
     #[serde(default, with = "mode")]
-    pub(crate) mode: Mode,
+    pub mode: Mode,
 }
 
 mod mode {

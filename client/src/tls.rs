@@ -1,19 +1,19 @@
 //! Applies the `[tls]` table of the client configuration to this process.
 
+pub mod renewal;
+
 use parking_lot::Mutex;
 use wire::{ClusterId, Identity, NodeId, Role, tls::Credentials};
 use world::World;
 
 use crate::{
-    config::Client,
+    config::{Client, Tls},
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
 
-pub(crate) use crate::config::Tls as Config;
-
 /// Secures `world` and all its clones if `client` has a `[tls]` table. Later calls only check the
 /// cluster. `world` must come from [`wire::tls::deferred`].
-pub(crate) fn enable(world: &World, client: &Client) -> Outcome {
+pub fn enable(world: &World, client: &Client) -> Outcome {
     static ENABLING: Mutex<()> = Mutex::new(());
     let Some(config) = &client.tls else { return Ok(()) };
     let _enabling = ENABLING.lock();
@@ -25,13 +25,13 @@ pub(crate) fn enable(world: &World, client: &Client) -> Outcome {
     let dir = std::path::absolute(&config.dir).or_fail(Kind::Usage, cannot)?;
     let credentials = Credentials::load(world, &dir, config.mode).or_fail(Kind::Usage, cannot)?;
     check_cluster(&credentials, config, client)?;
-    crate::renewal::start(world, client, &credentials, &dir)?;
+    renewal::start(world, client, &credentials, &dir)?;
     credentials.watch_files(world);
     Ok(())
 }
 
 /// Calls [`enable`], and checks that the certificate allows this process to be `node` of `role`.
-pub(crate) fn enable_as(world: &World, client: &Client, role: Role, node: u64) -> Outcome {
+pub fn enable_as(world: &World, client: &Client, role: Role, node: u64) -> Outcome {
     enable(world, client)?;
     let (Some(config), Some(credentials)) = (&client.tls, wire::tls::credentials(world)) else {
         return Ok(());
@@ -51,7 +51,7 @@ pub(crate) fn enable_as(world: &World, client: &Client, role: Role, node: u64) -
     )))
 }
 
-fn check_cluster(credentials: &Credentials, config: &Config, client: &Client) -> Outcome {
+fn check_cluster(credentials: &Credentials, config: &Tls, client: &Client) -> Outcome {
     let (certified, configured) = (credentials.principal().cluster, ClusterId(client.cluster));
     if certified == configured {
         return Ok(());

@@ -9,7 +9,7 @@ const MIB: u64 = 1 << 20;
 
 /// Parses a size in bytes. `KB`, `MB` and `GB` are powers of 1000; `KiB`, `MiB` and `GiB` are
 /// powers of 1024.
-pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let compact: String = text.split_whitespace().collect();
     // Without a unit, `1.024` could be a fraction or a thousands separator.
     let has_unit = compact.ends_with(|last: char| last.is_ascii_alphabetic());
@@ -18,12 +18,6 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
     size.ok_or_else(|| {
         format!("{text:?} is not a size: write a whole number, or a size such as 64KiB or 1.5GB")
     })
-}
-
-/// Parses the size of a record or a sort key: 1 byte to 1 MiB.
-pub(crate) fn parse_record_bytes(text: &str) -> Result<u64, String> {
-    let size = parse_bytes(text)?;
-    (1..=MIB).contains(&size).then_some(size).ok_or_else(|| "must be from 1 byte to 1MiB".into())
 }
 
 /// Parses a size and rounds it up to whole MiB. A number without a unit is in MiB.
@@ -83,7 +77,7 @@ impl de::Visitor<'_> for Quantity {
 
 #[cfg(test)]
 mod tests {
-    use super::{parse_bytes, parse_mib, parse_rate, parse_record_bytes};
+    use super::{parse_bytes, parse_mib, parse_rate};
 
     #[test]
     fn units_scale_and_plain_numbers_keep_their_unit() {
@@ -107,6 +101,5 @@ mod tests {
             assert!(parse_rate(text).unwrap_err().contains("in bits"), "{text}");
         }
         assert!(parse_rate("1GB/h").is_err());
-        assert!(parse_record_bytes("0").is_err() && parse_record_bytes("2MiB").is_err());
     }
 }

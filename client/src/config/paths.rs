@@ -15,7 +15,7 @@ use world::Address;
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// The directories from which the paths of one file count.
-pub(crate) struct Paths {
+pub struct Paths {
     /// The directory of the configuration file.
     pub(super) base: PathBuf,
     pub(super) working_dir: PathBuf,

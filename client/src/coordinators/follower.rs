@@ -31,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps a [`Directory`] up to date until it is stopped or dropped.
-pub(crate) struct Follower {
+#[non_exhaustive]
+pub struct Follower {
     directory: Arc<Directory>,
     /// Requests a survey.
     refresh: Arc<Notify>,
@@ -39,28 +40,30 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn start(world: &World, me: Identity, client: &Client) -> Arc<Self> {
+    pub(crate) fn start(world: &World, me: Identity, client: &Client) -> Arc<Self> {
         let delay = if me.role == Role::Tool { COMMAND_DELAY } else { Duration::ZERO };
         Self::of(world, Directory::open(world, me, client), delay)
     }
 
     /// Starts following after `delay`, or as soon as a client finds no leader.
-    pub(super) fn of(world: &World, directory: Directory, delay: Duration) -> Arc<Self> {
+    pub fn of(world: &World, directory: Directory, delay: Duration) -> Arc<Self> {
         let (directory, refresh) = (Arc::new(directory), Arc::new(Notify::new()));
         let work = follow(world.clone(), directory.clone(), refresh.clone(), delay);
         Arc::new(Self { directory, refresh, task: world.spawn("coordinators", work) })
     }
 
-    pub(crate) fn directory(&self) -> &Directory {
+    /// The list of coordinators.
+    pub fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    pub(super) fn stop(&self) {
+    /// Stops following the membership.
+    pub fn stop(&self) {
         self.task.abort();
     }
 
     /// A lock service client. It shares leader discovery with `sibling`.
-    pub(super) fn router(
+    pub fn router(
         self: &Arc<Self>,
         world: &World,
         sibling: Option<&Router>,
@@ -71,7 +74,7 @@ impl Follower {
     }
 
     /// A volume map client.
-    pub(super) fn map(
+    pub fn map(
         self: &Arc<Self>,
         world: &World,
         connect: impl Fn(&World, &Peer) -> Arc<dyn MapService> + Send + 'static,

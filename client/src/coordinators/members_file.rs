@@ -12,7 +12,7 @@ use world::World;
 use crate::config::{self, Client, Peer};
 
 /// The file's name in a server's directory.
-pub(super) const NAME: &str = "members.json";
+pub const NAME: &str = "members.json";
 
 #[derive(Serialize, Deserialize)]
 struct Contents {
@@ -22,13 +22,13 @@ struct Contents {
 }
 
 /// A copy of `client` that stores the coordinators in `dir`, unless it names another file.
-pub(crate) fn stored_in(client: &Client, dir: &Path) -> Client {
+pub fn stored_in(client: &Client, dir: &Path) -> Client {
     let file = client.members_file.clone().unwrap_or_else(|| dir.join(NAME));
     Client { members_file: Some(file), ..client.clone() }
 }
 
 /// The stored coordinators followed by the other seeds, without contacting the cluster.
-pub(crate) fn known_coordinators(world: &World, client: &Client) -> Vec<Peer> {
+pub fn known_coordinators(world: &World, client: &Client) -> Vec<Peer> {
     let mut peers = load(world, client).unwrap_or_default();
     let others = client.coordinators.iter().filter(|seed| !peers.contains(seed));
     peers.extend(others.cloned().collect::<Vec<_>>());
@@ -36,7 +36,7 @@ pub(crate) fn known_coordinators(world: &World, client: &Client) -> Vec<Peer> {
 }
 
 /// Reads the stored coordinators. The seeds remain, so an unusable file is only logged.
-pub(super) fn load(world: &World, client: &Client) -> Option<Vec<Peer>> {
+pub fn load(world: &World, client: &Client) -> Option<Vec<Peer>> {
     let file = client.members_file.as_deref()?;
     let bytes = world.disk.read(file);
     match bytes.and_then(|bytes| Ok(serde_json::from_slice::<Contents>(&bytes)?)) {
@@ -76,6 +76,7 @@ pub(super) async fn store(
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the test inspects a real file")]
 mod tests {
     use world::World;
 

@@ -15,14 +15,23 @@ use crate::config::{self, Peer};
 
 /// The settings that a coordinator publishes with its status.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Settings {
+#[non_exhaustive]
+pub struct Settings {
     #[serde(with = "config::duration")]
-    pub(super) lease: Duration,
+    lease: Duration,
+}
+
+impl Settings {
+    /// The settings of a coordinator with this `[client]` table.
+    pub const fn of(client: &config::Client) -> Self {
+        Self { lease: client.lease }
+    }
 }
 
 /// The state of the coordinators, as collected by one round of queries.
 #[derive(Default)]
-pub(crate) struct Survey {
+#[non_exhaustive]
+pub struct Survey {
     /// Where each coordinator replied, or else is expected. Includes former members.
     addresses: BTreeMap<NodeId, Address>,
     /// The coordinators that were known before the round.
@@ -74,30 +83,33 @@ impl Survey {
     }
 
     /// The coordinators that replied, with their addresses.
-    pub(crate) fn replies(&self) -> impl Iterator<Item = (NodeId, &Address, &NodeReport)> {
+    pub fn replies(&self) -> impl Iterator<Item = (NodeId, &Address, &NodeReport)> {
         let replies = self.replies.iter();
         replies.filter_map(|(node, reply)| Some((*node, self.addresses.get(node)?, reply)))
     }
 
-    pub(crate) fn has_replies(&self) -> bool {
+    /// Whether any coordinator replied.
+    pub fn has_replies(&self) -> bool {
         !self.replies.is_empty()
     }
 
-    pub(crate) fn has_replied(&self, node: NodeId) -> bool {
+    /// Whether `node` replied.
+    pub fn has_replied(&self, node: NodeId) -> bool {
         self.replies.contains_key(&node)
     }
 
-    pub(crate) fn address(&self, node: NodeId) -> Option<&Address> {
+    /// Where `node` replied, or else is expected.
+    pub fn address(&self, node: NodeId) -> Option<&Address> {
         self.addresses.get(&node)
     }
 
     /// The address of `node` for display.
-    pub(crate) fn address_text(&self, node: NodeId) -> String {
+    pub fn address_text(&self, node: NodeId) -> String {
         self.address(node).map_or_else(|| "-".to_owned(), ToString::to_string)
     }
 
     /// The state of `node` in `group`, if it replied.
-    pub(crate) fn status(&self, node: NodeId, group: GroupId) -> Option<&Status> {
+    pub fn status(&self, node: NodeId, group: GroupId) -> Option<&Status> {
         let mut statuses = self.replies.get(&node)?.groups.iter().map(|reply| &reply.status);
         statuses.find(|status| status.group == group)
     }
@@ -118,12 +130,12 @@ impl Survey {
     }
 
     /// The leader of `group` with the highest term.
-    pub(crate) fn leader(&self, group: GroupId) -> Option<&Status> {
+    pub fn leader(&self, group: GroupId) -> Option<&Status> {
         self.leader_report(group).map(|report| &report.status)
     }
 
     /// Whether the leader of every group replied.
-    pub(crate) fn has_leaders(&self) -> bool {
+    pub fn has_leaders(&self) -> bool {
         self.has_replies() && self.group_ids().iter().all(|group| self.leader(*group).is_some())
     }
 
@@ -135,7 +147,7 @@ impl Survey {
     }
 
     /// The members of any group. Without a reply, the coordinators that were known before.
-    pub(crate) fn members(&self) -> BTreeSet<NodeId> {
+    pub fn members(&self) -> BTreeSet<NodeId> {
         let reports = self.group_ids().into_iter().filter_map(|group| self.newest_report(group));
         let members: BTreeSet<_> = reports.flat_map(|report| members_of(&report.status)).collect();
         if members.is_empty() { self.known.keys().copied().collect() } else { members }
@@ -172,13 +184,13 @@ impl Survey {
     }
 
     /// The number of lock shards: every group but the volume map's is one.
-    pub(crate) fn lock_shards(&self) -> Option<u32> {
+    pub fn lock_shards(&self) -> Option<u32> {
         let groups = self.member_replies().map(|reply| reply.groups.len()).max()?;
         u32::try_from(groups - 1).ok().filter(|shards| *shards > 0)
     }
 
     /// The session lease. Version 4 coordinators do not report it.
-    pub(crate) fn lease(&self) -> Option<Duration> {
+    pub fn lease(&self) -> Option<Duration> {
         let mut replies = self.member_replies();
         replies
             .find_map(|reply| Some(serde_json::from_str::<Settings>(&reply.settings).ok()?.lease))

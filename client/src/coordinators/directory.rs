@@ -24,7 +24,8 @@ use crate::config::{Client, Peer};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The coordinators of one cluster, as far as this process knows them.
-pub(crate) struct Directory {
+#[non_exhaustive]
+pub struct Directory {
     world: World,
     me: Identity,
     client: Client,
@@ -36,7 +37,8 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn open(world: &World, me: Identity, client: &Client) -> Self {
+    /// Starts from the stored coordinators of `client`, or else from its seeds.
+    pub fn open(world: &World, me: Identity, client: &Client) -> Self {
         let current =
             members_file::load(world, client).unwrap_or_else(|| client.coordinators.clone());
         let mut stored = current.clone();
@@ -52,11 +54,13 @@ impl Directory {
         }
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Vec<Peer>> {
+    /// Receives each change of the list.
+    pub fn subscribe(&self) -> watch::Receiver<Vec<Peer>> {
         self.current.subscribe()
     }
 
-    pub(super) fn current(&self) -> Vec<Peer> {
+    /// The coordinators that are known now.
+    pub fn current(&self) -> Vec<Peer> {
         self.current.borrow().clone()
     }
 
@@ -67,7 +71,7 @@ impl Directory {
 
     /// Queries the known coordinators, `hints`, and all members that they report. Queries the seeds
     /// too if that finds no leader. Updates and stores the list.
-    pub(crate) async fn survey(&self, hints: Vec<Address>, deadline: Time) -> Survey {
+    pub async fn survey(&self, hints: Vec<Address>, deadline: Time) -> Survey {
         let known = self.current();
         let mut survey = Survey::new(&known);
         survey.add_addresses(&self.client.coordinators);

@@ -18,7 +18,7 @@ const MAX_SLOTS: u32 = 4096;
 const MIN_PLAUSIBLE_RATE: u64 = 10_000;
 
 /// A configuration file that an operator may write.
-pub(crate) trait Check: DeserializeOwned {
+pub trait Check: DeserializeOwned {
     /// Resolves the paths and checks the values.
     fn check(&mut self, paths: &Paths) -> Result<(), String>;
 }

@@ -30,7 +30,7 @@ fn split_volume(path: &Path) -> (&Path, Option<&str>) {
 impl Client {
     /// Reads the configuration of the cluster that `name` refers to: a data directory, a
     /// configuration file, or a path inside a mount.
-    pub(crate) fn find(name: impl AsRef<Path>) -> Outcome<Self> {
+    pub fn find(name: impl AsRef<Path>) -> Outcome<Self> {
         let (file, volume) = Self::locate(name.as_ref())?;
         let mut client: Self = load(&file)?;
         client.members_file.get_or_insert_with(|| file.with_added_extension("members"));
@@ -38,22 +38,22 @@ impl Client {
     }
 
     /// Reads the configuration of a mount with this source.
-    pub(crate) fn of_source(source: &Path) -> Outcome<Self> {
+    pub fn of_source(source: &Path) -> Outcome<Self> {
         Ok(Self::find(source)?.on_volume(Some(Self::volume_of_source(source))))
     }
 
     /// This configuration for the volume `name`, if one is given.
-    pub(crate) fn on_volume(self, name: Option<&str>) -> Self {
+    pub fn on_volume(self, name: Option<&str>) -> Self {
         Self { volume: name.map(str::to_owned).or(self.volume), ..self }
     }
 
     /// The name of the volume to use.
-    pub(crate) fn volume(&self) -> &str {
+    pub fn volume(&self) -> &str {
         self.volume.as_deref().unwrap_or(MAIN_VOLUME)
     }
 
     /// The source of a mount of this configuration, which was read from `file`.
-    pub(crate) fn source(&self, file: &Path) -> PathBuf {
+    pub fn source(&self, file: &Path) -> PathBuf {
         let mut source = file.as_os_str().to_owned();
         if self.volume() != MAIN_VOLUME {
             source.push(format!("#{}", self.volume()));
@@ -62,12 +62,12 @@ impl Client {
     }
 
     /// The inverse of [`Client::source`], even if the file is gone.
-    pub(crate) fn volume_of_source(source: &Path) -> &str {
+    pub fn volume_of_source(source: &Path) -> &str {
         split_volume(source).1.unwrap_or(MAIN_VOLUME)
     }
 
     /// The file that [`Client::find`] reads, and the volume if `name` selects one.
-    pub(crate) fn locate(name: &Path) -> Outcome<(PathBuf, Option<String>)> {
+    pub fn locate(name: &Path) -> Outcome<(PathBuf, Option<String>)> {
         let (path, volume) = split_volume(name);
         let (file, mounted) = Self::locate_path(path)?;
         Ok((file, volume.map(str::to_owned).or(mounted)))

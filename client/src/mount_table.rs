@@ -10,15 +10,16 @@ use crate::failure::{Kind, OrFail as _, Outcome};
 
 /// A Plumeria mount on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MountEntry {
+#[non_exhaustive]
+pub struct MountEntry {
     /// The mount point.
-    pub(crate) mountpoint: PathBuf,
+    pub mountpoint: PathBuf,
     /// The client configuration file of its cluster, and `#NAME` if a volume was named.
-    pub(crate) source: PathBuf,
+    pub source: PathBuf,
 }
 
 /// All Plumeria mounts, in the order of the mount table.
-pub(crate) fn all() -> Outcome<Vec<MountEntry>> {
+pub fn all() -> Outcome<Vec<MountEntry>> {
     let all = fuse::mounts().or_fail(Kind::Failed, || "cannot list the mounts".into())?;
     let mounts = all.into_iter().filter(fuse::Mounted::is_plumeria);
     Ok(mounts
@@ -27,14 +28,14 @@ pub(crate) fn all() -> Outcome<Vec<MountEntry>> {
 }
 
 /// The innermost Plumeria mount that contains `path`, which must be canonical.
-pub(crate) fn containing(path: &Path) -> Outcome<Option<MountEntry>> {
+pub fn containing(path: &Path) -> Outcome<Option<MountEntry>> {
     let candidates = all()?.into_iter().filter(|mount| path.starts_with(&mount.mountpoint));
     Ok(candidates.max_by_key(|mount| mount.mountpoint.components().count()))
 }
 
 /// The source string of a mount whose configuration file is `path`. A source must be text, so a
 /// path that is not UTF-8 is percent-encoded.
-pub(crate) fn encode_source(path: &Path) -> String {
+pub fn encode_source(path: &Path) -> String {
     if let Some(text) = path.to_str() {
         return text.to_owned();
     }

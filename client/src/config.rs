@@ -2,6 +2,11 @@
 //! for other clusters the operator writes them. Unknown keys are rejected. A field is required
 //! unless it states a default.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "configuration files are read outside any simulated code"
+)]
+
 mod check;
 mod locate;
 mod paths;
@@ -9,7 +14,10 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
-use std::{path::Path, path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use world::Address;
@@ -18,54 +26,86 @@ use crate::failure::{Failure, Kind, OrFail as _, Outcome};
 
 mod tls;
 
-pub(crate) use check::Check;
-pub(crate) use tls::Tls;
+pub use check::Check;
+pub use tls::Tls;
 
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Peer {
+#[non_exhaustive]
+pub struct Peer {
     /// The node ID, unique among the nodes of this role.
-    pub(crate) node: u64,
+    pub node: u64,
     /// The address that others connect to: `NAME:PORT`, `IP:PORT` or `unix:PATH`.
     #[serde(with = "text")]
-    pub(crate) address: Address,
+    pub address: Address,
+}
+
+impl Peer {
+    /// Node `node` at `address`.
+    pub const fn new(node: u64, address: Address) -> Self {
+        Self { node, address }
+    }
 }
 
 /// The client configuration file, and the `[client]` table of every server's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Client {
+#[non_exhaustive]
+pub struct Client {
     /// The cluster ID, as 32 hexadecimal digits. It must be the same on all nodes.
     #[serde(with = "hex")]
-    pub(crate) cluster: u128,
+    pub cluster: u128,
     /// The session lease time, such as `"30s"`: how long an unresponsive client keeps its locks.
     /// Only the coordinators' value has an effect. Block servers get a third of it, and at least 1
     /// s. Default: `"30s"`.
     #[serde(default = "default_lease", with = "duration")]
-    pub(crate) lease: Duration,
+    pub lease: Duration,
     /// The seeds: coordinators from which the current ones are learned.
-    pub(crate) coordinators: Vec<Peer>,
+    pub coordinators: Vec<Peer>,
     /// The number of lock shards, 1 to 100. Each is a Raft group. To increase it, restart all
     /// coordinators with the new value. Default: 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
-    pub(crate) lock_shards: u32,
+    pub lock_shards: u32,
     /// MapReduce workers in addition to those that have registered. Default: none.
     #[serde(default)]
-    pub(crate) workers: Vec<Peer>,
+    pub workers: Vec<Peer>,
     /// The cache of a mount or worker. Default: see [`Cache`].
     #[serde(default, skip_serializing_if = "Cache::is_default")]
-    pub(crate) cache: Cache,
+    pub cache: Cache,
     /// The volume that mounts, workers and commands use. Default: `"main"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) volume: Option<String>,
+    pub volume: Option<String>,
     /// The TLS settings. Default: none, which means plain TCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) tls: Option<Tls>,
+    pub tls: Option<Tls>,
     /// Where the last known coordinators are stored if they differ from the seeds. Default:
     /// `members.json` in a server's directory, or `FILE.members` beside a client's file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) members_file: Option<PathBuf>,
+    pub members_file: Option<PathBuf>,
+}
+
+impl Client {
+    /// A configuration with the required keys, and defaults for the others.
+    pub fn new(cluster: u128, coordinators: Vec<Peer>) -> Self {
+        Self {
+            cluster,
+            lease: default_lease(),
+            coordinators,
+            lock_shards: one(),
+            workers: Vec::new(),
+            cache: Cache::default(),
+            volume: None,
+            tls: None,
+            members_file: None,
+        }
+    }
+
+    /// A copy that neither reads nor stores the last known coordinators.
+    #[must_use]
+    pub fn without_members_file(&self) -> Self {
+        Self { members_file: None, ..self.clone() }
+    }
 }
 
 const fn default_lease() -> Duration {
@@ -78,34 +118,39 @@ const MIN_CACHE_MIB: u64 = 16;
 /// The `[cache]` table: the cache size and the write-back delays of a mount or worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Cache {
+#[non_exhaustive]
+pub struct Cache {
     /// The memory limit for clean and dirty data and metadata, in MiB. Values below 16 are raised
     /// to 16. Default: 512.
     #[serde(deserialize_with = "crate::units::mib")]
-    pub(crate) mib: u64,
+    pub mib: u64,
     /// The delay after which changed metadata is committed to the journal. Default: `"5s"`.
     #[serde(with = "duration")]
-    pub(crate) log_after: Duration,
+    pub log_after: Duration,
     /// The delay after which written file data is written back. Default: `"30s"`.
     #[serde(with = "duration")]
-    pub(crate) data_after: Duration,
+    pub data_after: Duration,
     /// Whether mounts read each other's fresh changes from memory. Default: `true`. The default is
     /// not written, because version 4 refuses unknown keys.
     #[serde(skip_serializing_if = "Clone::clone")]
-    pub(crate) loans: bool,
+    pub loans: bool,
     /// Where syncs commit the journal. Default: `"2of3"`, which is not written either.
     #[serde(skip_serializing_if = "JournalMode::is_default")]
-    pub(crate) journal: JournalMode,
+    pub journal: JournalMode,
 }
 
 /// Where syncs commit a mount's journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) enum JournalMode {
+#[non_exhaustive]
+pub enum JournalMode {
+    /// Two of three replicas.
     #[default]
     #[serde(rename = "2of3")]
     Majority,
+    /// Four of six replicas.
     #[serde(rename = "4of6")]
     FourOfSix,
+    /// The chain of the journal's blocks.
     #[serde(rename = "chain")]
     Chain,
 }
@@ -154,7 +199,7 @@ impl Cache {
     }
 }
 
-pub(crate) const fn one() -> u32 {
+const fn one() -> u32 {
     1
 }
 
@@ -164,86 +209,121 @@ const fn is_zero(rate: &u64) -> bool {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-pub(crate) const fn is_one(shards: &u32) -> bool {
+const fn is_one(shards: &u32) -> bool {
     *shards == 1
 }
 
 /// The configuration file of `plumeria coordinator`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Coordinator {
+#[non_exhaustive]
+pub struct Coordinator {
     /// This coordinator's node ID.
-    pub(crate) node: u64,
+    pub node: u64,
     /// The address to listen on. Default: that of this node in `client.coordinators`, or else
     /// `advertise`.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) listen: Option<Address>,
+    pub listen: Option<Address>,
     /// The address that others connect to. Default: that of this node in `client.coordinators`, or
     /// else `listen`, with a real address in place of a wildcard.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) advertise: Option<Address>,
+    pub advertise: Option<Address>,
     /// The data directory. Created if it does not exist.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// The initial number of replicas of each block, 1 to 5. `plumeria volume replicas` changes it
     /// for an existing cluster.
-    pub(crate) replicas: u8,
+    pub replicas: u8,
     /// The node IDs of the initial block servers. `plumeria server` changes the set for an existing
     /// cluster.
-    pub(crate) servers: Vec<u64>,
+    pub servers: Vec<u64>,
     /// The failure domain that all of `servers` share. Default: each fails independently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) domain: Option<String>,
+    pub domain: Option<String>,
     /// The limit on each block server's outgoing backfill traffic, in bytes per second. Default: 0,
     /// which means unlimited.
     #[serde(default, deserialize_with = "crate::units::rate", skip_serializing_if = "is_zero")]
-    pub(crate) repair_rate: u64,
+    pub repair_rate: u64,
     /// Wait for `plumeria raft add` instead of bootstrapping a new cluster. Ignored once the
     /// coordinator has stored Raft state. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) joining: bool,
+    pub joining: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) http: Option<Address>,
+    pub http: Option<Address>,
     /// The description of the cluster.
-    pub(crate) client: Client,
+    pub client: Client,
+}
+
+impl Coordinator {
+    /// A configuration with the required keys, and defaults for the others.
+    pub const fn new(
+        node: u64,
+        dir: PathBuf,
+        replicas: u8,
+        servers: Vec<u64>,
+        client: Client,
+    ) -> Self {
+        Self {
+            node,
+            listen: None,
+            advertise: None,
+            dir,
+            replicas,
+            servers,
+            domain: None,
+            repair_rate: 0,
+            joining: false,
+            http: None,
+            client,
+        }
+    }
 }
 
 /// The configuration file of `plumeria block`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Block {
+#[non_exhaustive]
+pub struct Block {
     /// This block server's node ID: one of the coordinators' `servers`, or one that was added with
     /// `plumeria server add`.
-    pub(crate) node: u64,
+    pub node: u64,
     /// The data directory. Created if it does not exist. Its file system must support `fallocate`.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// The address to listen on: `NAME:PORT`, `IP:PORT` or `unix:PATH`.
     #[serde(with = "text")]
-    pub(crate) listen: Address,
+    pub listen: Address,
     /// The address that clients and other block servers connect to. Default: `listen`, with a real
     /// address in place of a wildcard.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) advertise: Option<Address>,
+    pub advertise: Option<Address>,
     /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) http: Option<Address>,
+    pub http: Option<Address>,
     /// The schedule of scrubs.
     #[serde(default, skip_serializing_if = "Scrub::is_default")]
-    pub(crate) scrub: Scrub,
+    pub scrub: Scrub,
     /// The description of the cluster.
-    pub(crate) client: Client,
+    pub client: Client,
+}
+
+impl Block {
+    /// A configuration with the required keys, and defaults for the others.
+    pub fn new(node: u64, dir: PathBuf, listen: Address, client: Client) -> Self {
+        Self { node, dir, listen, advertise: None, http: None, scrub: Scrub::default(), client }
+    }
 }
 
 /// The table `[scrub]` of a block server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Scrub {
+#[non_exhaustive]
+pub struct Scrub {
     /// The time from the start of one scrub to that of the next. Zero turns the schedule off.
     #[serde(with = "duration")]
-    pub(crate) period: Duration,
+    pub period: Duration,
     /// The most bytes per second that a scrub reads. Zero means no limit.
     #[serde(deserialize_with = "crate::units::rate")]
-    pub(crate) rate: u64,
+    pub rate: u64,
 }
 
 impl Default for Scrub {
@@ -261,44 +341,62 @@ impl Scrub {
 /// The configuration file of `plumeria worker`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Worker {
+#[non_exhaustive]
+pub struct Worker {
     /// This worker's node ID.
-    pub(crate) node: u64,
+    pub node: u64,
     /// The address to listen on. Default: that of this node in `client.workers`, or else
     /// `advertise`.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) listen: Option<Address>,
+    pub listen: Option<Address>,
     /// The address that others connect to. Default: that of this node in `client.workers`, or else
     /// `listen`, with a real address in place of a wildcard.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) advertise: Option<Address>,
+    pub advertise: Option<Address>,
     /// The local directory for map output, which is deleted when its job ends. Created if it does
     /// not exist.
-    pub(crate) scratch: PathBuf,
+    pub scratch: PathBuf,
     /// The number of concurrent tasks. Default: 1.
     #[serde(default = "one")]
-    pub(crate) slots: u32,
+    pub slots: u32,
     /// The memory for the records of one task, in MiB. The excess spills to `scratch`. Default:
     /// 256.
     #[serde(default = "task_mib", deserialize_with = "crate::units::mib")]
-    pub(crate) task_mib: u64,
+    pub task_mib: u64,
     /// The user of streaming programs: a name or `"UID:GID"`. Default: `nobody` if the worker is
     /// root and `client.tls` is set, otherwise the worker's own user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) task_user: Option<String>,
+    pub task_user: Option<String>,
     /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
-    pub(crate) http: Option<Address>,
+    pub http: Option<Address>,
     /// The description of the cluster.
-    pub(crate) client: Client,
+    pub client: Client,
 }
 
-pub(crate) const fn task_mib() -> u64 {
+impl Worker {
+    /// A configuration with the required keys, and defaults for the others.
+    pub const fn new(node: u64, scratch: PathBuf, client: Client) -> Self {
+        Self {
+            node,
+            listen: None,
+            advertise: None,
+            scratch,
+            slots: one(),
+            task_mib: task_mib(),
+            task_user: None,
+            http: None,
+            client,
+        }
+    }
+}
+
+const fn task_mib() -> u64 {
     256
 }
 
 /// Reads a configuration file, resolves its relative paths, and checks its values.
-pub(crate) fn load<T: Check>(path: &Path) -> Outcome<T> {
+pub fn load<T: Check>(path: &Path) -> Outcome<T> {
     let mut value: T = read(path)?;
     value.check(&paths::Paths::of_file(path)).map_err(|reason| invalid(path, &reason))?;
     Ok(value)
@@ -309,7 +407,7 @@ fn invalid(path: &Path, reason: &str) -> Failure {
 }
 
 /// Reads a configuration file, and leaves its values as they are written.
-pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Outcome<T> {
+pub fn read<T: DeserializeOwned>(path: &Path) -> Outcome<T> {
     let bytes = syntax::read_bytes(path).or_fail(Kind::Usage, || {
         format!("cannot read the configuration file {}", path.display())
     })?;
@@ -317,7 +415,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Outcome<T> {
 }
 
 /// Replaces a configuration file atomically, so that a full disk cannot leave it empty.
-pub(crate) fn write<T: Serialize>(path: &Path, value: &T) -> Outcome {
+pub fn write<T: Serialize>(path: &Path, value: &T) -> Outcome {
     let text =
         toml::to_string(value).or_fail(Kind::Failed, || "cannot encode a configuration".into())?;
     // On a full disk, a cluster must still start with the files that it has.
@@ -365,17 +463,19 @@ mod optional_text {
     }
 }
 
-pub(crate) mod duration {
+pub mod duration {
     //! Serializes durations as text, for example `30s`.
     use std::time::Duration;
 
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
-    pub(crate) fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
+    /// For `#[serde(with)]`.
+    pub fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(&humantime::format_duration(*value))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    /// For `#[serde(with)]`.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
         const EXPECTED: &str = "a duration needs quotes and a unit, as in \"500ms\" or \"30s\"";
         let text = String::deserialize(from).map_err(|_| D::Error::custom(EXPECTED))?;
         humantime::parse_duration(text.trim())
@@ -383,15 +483,17 @@ pub(crate) mod duration {
     }
 }
 
-pub(crate) mod hex {
+pub mod hex {
     //! Serializes cluster IDs as 32 hexadecimal digits.
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
-    pub(crate) fn serialize<S: Serializer>(value: &u128, to: S) -> Result<S::Ok, S::Error> {
+    /// For `#[serde(with)]`.
+    pub fn serialize<S: Serializer>(value: &u128, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(&format_args!("{value:032x}"))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D::Error> {
+    /// For `#[serde(with)]`.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D::Error> {
         const EXPECTED: &str = "a cluster ID is 32 hexadecimal digits or a UUID, in quotes; copy it \
                                 from another node, or make a new one with `uuidgen`";
         let text = String::deserialize(from).map_err(|_| D::Error::custom(EXPECTED))?;

@@ -1,5 +1,10 @@
 //! Starts this process's agent, which renews the machine's certificate and polls for revocations.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "configuration files are read outside any simulated code"
+)]
+
 use std::{collections::BTreeSet, path::Path, sync::OnceLock, time::Duration};
 
 use nodes::{Agent, Machine, NodeDir, TlsDir};
@@ -38,10 +43,8 @@ pub(crate) fn start(
         match tokio::task::block_in_place(|| runtime.block_on(renewal)) {
             Ok(_) => {}
             Err(error) if is_expired => {
-                let mut failure = Failure::from(error);
                 let context = format!("cannot renew the expired certificate in {}", dir.display());
-                failure.error = failure.error.context(context);
-                return Err(failure);
+                return Err(Failure::from(error).context(context));
             }
             Err(error) => tracing::info!(%error, "cannot renew the certificate yet"),
         }
@@ -67,7 +70,7 @@ fn seeds(client: &Client) -> Vec<Address> {
 }
 
 /// The agent of this process.
-pub(crate) fn agent() -> Outcome<&'static Agent> {
+pub fn agent() -> Outcome<&'static Agent> {
     AGENT.get().ok_or_else(|| {
         Failure::usage(
             "this command needs a cluster with TLS, but the configuration has no [tls] table: \
@@ -76,24 +79,11 @@ pub(crate) fn agent() -> Outcome<&'static Agent> {
     })
 }
 
-/// This machine's host name.
-pub(crate) fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
 /// Describes this machine, from the node directory around `tls_dir` if there is one.
 fn machine(world: &World, tls_dir: &Path) -> Machine {
     let settings = tls_dir.parent().and_then(|dir| NodeDir::new(world, dir).settings().ok()?);
-    settings.map_or_else(|| Machine { name: host_name(), ..Machine::default() }, |all| all.machine)
-}
-
-impl From<nodes::Error> for Failure {
-    fn from(error: nodes::Error) -> Self {
-        let kind = match error {
-            nodes::Error::Invalid(_) | nodes::Error::Pki(_) => Kind::Usage,
-            nodes::Error::Unreachable(_) => Kind::Unreachable,
-            nodes::Error::Refused(_) | nodes::Error::Io(_) => Kind::Failed,
-        };
-        Self::new(kind, error.to_string())
-    }
+    settings.map_or_else(
+        || Machine { name: crate::identity::host_name(), ..Machine::default() },
+        |all| all.machine,
+    )
 }

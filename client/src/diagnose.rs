@@ -5,20 +5,19 @@
 
 mod verdict;
 
-use std::{collections::BTreeMap, io::ErrorKind, path::Path, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, time::Duration};
 
 use futures_util::future::join_all;
 use replica::GroupReport;
-use tracing::subscriber::NoSubscriber;
 use wire::{Identity, Role};
 use world::{Address, Time, World};
 
 use self::verdict::{Cause, Probe, Vote};
 use crate::{
     config::Client,
-    datadir,
+    coordinators::members_file::known_coordinators,
     failure::{Failure, Kind, Outcome},
-    role::{Remote, known_coordinators},
+    remote::Remote,
 };
 
 /// The time that one coordinator has to answer.
@@ -28,28 +27,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a command waits before it reports that no coordinator accepts it.
 const WARNING_DELAY: Duration = Duration::from_secs(2);
 
-/// Runs a command on the cluster that `name` refers to, as [`explain_failure`] does.
-pub(crate) async fn explain_failure_of(
-    world: &World,
-    name: &Path,
-    command: impl Future<Output = Outcome>,
-) -> Outcome {
-    // The command itself reports the errors and warnings of its configuration.
-    let found = tracing::subscriber::with_default(NoSubscriber::default(), || Client::find(name));
-    let Ok(client) = found else { return command.await };
-    explain_failure(world, &client, command).await.map_err(|failure| {
-        let is_dev = failure.kind == Kind::Unreachable && name.join("plumeria.toml").is_file();
-        if !is_dev || datadir::in_use(world, name) {
-            return failure;
-        }
-        let start = format!("`plumeria dev {} MOUNTPOINT` starts this cluster", name.display());
-        Failure::new(failure.kind, format!("{:#}; {start}", failure.error))
-    })
-}
-
 /// Runs a command. If it fails because the cluster is unreachable, replaces its error with the
 /// cause.
-pub(crate) async fn explain_failure<T>(
+pub async fn explain_failure<T>(
     world: &World,
     client: &Client,
     command: impl Future<Output = Outcome<T>>,
@@ -65,7 +45,7 @@ pub(crate) async fn explain_failure<T>(
 }
 
 /// Runs a command, and logs a warning if it is waiting although no coordinator accepts it.
-pub(crate) async fn warn_if_rejected<T>(
+pub async fn warn_if_rejected<T>(
     world: &World,
     client: &Client,
     command: impl Future<Output = T>,
