@@ -26,7 +26,7 @@ use self::mount::MOUNT_OPTIONS;
 pub(crate) use self::mount::{Mount, SyncMounts, Umount, UmountCall};
 pub(crate) use self::mr::{Job, JobName, JobOptions, Mr};
 pub(crate) use self::parse::{Invocation, command, has_flag, parse};
-pub(crate) use self::recover::{LossTarget, Recover, RecoverOptions};
+pub(crate) use self::recover::{LossTarget, Recover};
 
 /// A distributed file system for Linux with coherent client-side caching.
 ///

@@ -19,7 +19,6 @@ pub(crate) mod quota;
 pub(crate) mod raft;
 pub(crate) mod recover;
 pub(crate) mod registry;
-pub(crate) mod roles;
 pub(crate) mod run;
 mod scrub;
 pub(crate) mod server;

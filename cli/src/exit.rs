@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use client::failure::{Failure, Kind};
-
-use crate::launch::exit_code;
+use server::process::launch::exit_code;
 
 #[derive(Debug, thiserror::Error)]
 #[error("see the command's output")]

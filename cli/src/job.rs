@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use client::failure::{Failure, Outcome};
+use server::role::daemon;
 use world::World;
 
 use crate::{
@@ -116,8 +117,7 @@ async fn dispatch(arguments: Arguments, programs: JobRegistry, output: Output) -
     let world = wire::tls::deferred(&World::real());
     match arguments.command {
         Command::Worker(role) => {
-            let settings = (exposure.is_some(), timeout);
-            command::roles::worker(&world, &role, programs, settings).await
+            daemon::worker(&world, &role.config, programs, exposure.is_some(), timeout).await
         }
         Command::Run(run) => {
             let Run { job, arguments, workers, remote, native } = *run;

@@ -10,28 +10,24 @@
 )]
 
 mod args;
+mod cells;
 mod command;
 mod compat;
-mod control;
-mod datadir;
 mod exit;
 mod fail_stop;
 mod job;
-mod launch;
 mod logging;
-mod logs;
 mod mount_helper;
-mod mount_options;
-mod mountpoint;
 mod output;
-mod role;
-mod shell;
-mod signals;
 mod unreachable;
 
 use std::{ffi::OsString, process::ExitCode};
 
 use client::failure::{Kind, OrFail as _, Outcome};
+use server::{
+    process::launch,
+    role::{self, daemon},
+};
 use tokio::runtime::Builder;
 use world::World;
 
@@ -155,9 +151,6 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
     let exposed = exposure.is_some();
     match arguments.command {
         Command::Dev(dev) if dev.detach => command::dev::detach(&world, &dev, timeout, output),
-        Command::Dev(dev) if dev.processes => {
-            command::dev::processes(&world, &dev, timeout, output).await
-        }
         Command::Dev(dev) => command::dev::run(&world, &dev, timeout, output).await,
         Command::Stop(stop) => command::stop::run(&world, &stop, timeout, output).await,
         Command::Init(init) => command::setup::init(&world, &init, output).await,
@@ -167,14 +160,14 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Node(node) => command::node::run(&world, &node, timeout, output).await,
         Command::Disk(disk) => command::disk::run(&world, &disk, timeout, output).await,
         Command::Cert(cert) => command::cert::run(&world, &cert, timeout, output).await,
-        Command::Coordinator(role) => command::roles::coordinator(&world, &role, exposed).await,
-        Command::Block(role) => command::roles::block(&world, &role, exposed).await,
+        Command::Coordinator(role) => daemon::coordinator(&world, &role.config, exposed).await,
+        Command::Block(role) => daemon::block(&world, &role.config, exposed).await,
         Command::Worker(role) => {
             let programs = JobRegistry::builtin();
-            command::roles::worker(&world, &role, programs, (exposed, timeout)).await
+            daemon::worker(&world, &role.config, programs, exposed, timeout).await
         }
         Command::Mount(mount) => {
-            command::mount::run(&world, &mount, (exposed, timeout), output).await
+            command::mount::run(&world, &mount, exposed, timeout, output).await
         }
         Command::Umount(umount) => command::umount::run(&umount, timeout, output),
         Command::UmountCall(call) => command::umount::call(&call),
@@ -200,7 +193,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
             command::sessions::run(&world, &cluster, timeout, output).await
         }
         Command::Recover(recover) => {
-            command::recover::run(&world, &recover, (exposed, timeout), output).await
+            command::recover::run(&world, &recover, exposed, timeout, output).await
         }
         Command::Version => command::manual::version(output),
         Command::Completions(request) => command::manual::completions(&request, output),

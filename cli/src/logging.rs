@@ -1,7 +1,6 @@
 //! Sets up this process's log: the level, the format, the destination and the rate limit.
 
 mod escaped;
-mod file;
 mod rate_limit;
 
 use std::{
@@ -14,6 +13,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     units,
 };
+use server::process::log_file::{FILE_ENV, RotatingFile, endangered_by_rotation};
 use tracing_subscriber::{
     EnvFilter,
     fmt::{format, writer::BoxMakeWriter},
@@ -21,14 +21,10 @@ use tracing_subscriber::{
 
 use self::{
     escaped::{Escaped, Style},
-    file::RotatingFile,
     rate_limit::RateLimited,
 };
+use crate::compat;
 
-pub(crate) use self::file::endangered_by_rotation;
-
-/// Environment variable: the file to log to instead of standard error.
-pub(crate) const FILE_ENV: &str = "PLUMERIA_LOG_FILE";
 const FORMAT_ENV: &str = "PLUMERIA_LOG_FORMAT";
 const MAX_SIZE_ENV: &str = "PLUMERIA_LOG_MAX_SIZE";
 const DEFAULT_MAX_BYTES: u64 = 16 << 20;
@@ -37,7 +33,12 @@ const DEFAULT_MAX_BYTES: u64 = 16 << 20;
 /// If `owns_file`, this program has chosen the log file, and not the user.
 pub(crate) fn init(is_daemon: bool, owns_file: bool) -> Outcome {
     let default = if is_daemon { "info,fuser=off" } else { "warn,fuser=off" };
-    let filter = EnvFilter::try_from_env("PLUMERIA_LOG").unwrap_or_else(|_| default.into());
+    let directives =
+        std::env::var("PLUMERIA_LOG").map(|text| compat::with_moved_log_targets(&text));
+    let filter = directives
+        .ok()
+        .and_then(|text| EnvFilter::try_new(text).ok())
+        .unwrap_or_else(|| default.into());
     let is_json = match variable(FORMAT_ENV).as_deref() {
         None | Some("text") => false,
         Some("json") => true,

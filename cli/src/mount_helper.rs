@@ -12,6 +12,8 @@ use std::{
     path::Path,
 };
 
+use server::process::launch::has_helper_name;
+
 /// Translates the arguments of a mount helper into those of `plumeria mount`. Returns other command
 /// lines unchanged.
 pub(crate) fn arguments(given: Vec<OsString>) -> Vec<OsString> {
@@ -24,13 +26,6 @@ pub(crate) fn arguments(given: Vec<OsString>) -> Vec<OsString> {
         _ => false,
     };
     if is_helper { translate(&given) } else { given }
-}
-
-/// Whether a program with this path acts as a mount helper.
-pub(crate) fn has_helper_name(program: &Path) -> bool {
-    program
-        .file_name()
-        .is_some_and(|name| name == "mount.plumeria" || name == "mount.fuse.plumeria")
 }
 
 /// `SOURCE TARGET [-sfnv] [-o OPTIONS] [-t TYPE] [-N NAMESPACE]`. `-n` concerns only `/etc/mtab`,

@@ -7,10 +7,9 @@ use client::{
     diagnose::explain_failure,
     failure::{Failure, Kind, Outcome},
 };
+use server::dev::datadir;
 use tracing::subscriber::NoSubscriber;
 use world::World;
-
-use crate::datadir;
 
 /// Runs a command on the cluster that `name` refers to, as [`explain_failure`] does.
 pub(crate) async fn explain_failure_of(

@@ -12,13 +12,13 @@ use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use indicatif::ProgressBar;
 use monitor::format;
 use serde_json::{Value, json};
+use server::process::signals;
 use world::World;
 
 use self::workloads::{Bench, Measurement, WORKLOADS};
 use crate::{
     args::monitor as args,
     output::{self, Output},
-    signals,
 };
 
 /// How long an interrupted run may take to delete its files.

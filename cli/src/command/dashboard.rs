@@ -12,15 +12,16 @@ use client::{
     identity,
 };
 use monitor::{Access, Dashboard, HttpServer, Identity};
+use server::{
+    admin::observer::Observer,
+    process::{launch, signals::Shutdown},
+};
 use world::{Address, Listener, World};
 
 use super::default_cluster;
 use crate::{
     args::monitor::{self as args, DASHBOARD_PORT},
-    launch,
     output::Output,
-    role::Observer,
-    signals::Shutdown,
 };
 
 /// How many ports after the default one `plumeria dev` tries, before it takes any free port.

@@ -1,32 +1,28 @@
 //! `plumeria dev`: runs a whole cluster on one data directory, in one process or several, in the
 //! foreground or the background.
 
-mod supervisor;
-
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use client::{
-    config,
-    failure::{Kind, OrFail as _, Outcome},
-};
+use client::failure::{Kind, OrFail as _, Outcome};
 use monitor::HttpServer;
+use server::{
+    dev::{
+        datadir::{DataDir, Options},
+        run_embedded, run_processes,
+    },
+    mounts::mountpoint,
+    process::{child, launch},
+};
 use world::World;
 
-use self::supervisor::Supervisor;
 use super::dashboard;
 use crate::{
     args::Dev,
-    datadir::DataDir,
-    launch::{self, Lifetime},
-    mount_options::MountOptions,
-    mountpoint,
     output::{self, Output},
-    role::{ClientIdentity, Embedded, Mounted},
-    signals::Shutdown,
 };
 
 /// The file in the data directory that has the URL of the dashboard.
@@ -38,7 +34,7 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
     let mountpoint = check_mountpoint(dev)?;
     // Create and validate the directory here, where errors reach the user. Then release its lock
     // for the child.
-    let dir = DataDir::open(world, dev)?;
+    let dir = open(world, dev)?;
     let (root, run, layout) = (dir.root.clone(), dir.run(), dir.layout.clone());
     drop(dir);
     let mut arguments: Vec<OsString> =
@@ -49,66 +45,47 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
     arguments.extend(dev.dashboard.as_ref().map(|address| format!("--dashboard={address}").into()));
     arguments.extend(dev.no_dashboard.then(|| "--no-dashboard".into()));
     arguments.extend(["--timeout".into(), humantime::format_duration(timeout).to_string().into()]);
-    let pid =
-        launch::start(&arguments, &run.join("dev.log"), Lifetime::Independent, timeout)?.detach();
+    let pid = child::detach(&arguments, &run.join("dev.log"), timeout)?;
     print_summary(output, &root, &mountpoint, layout.coordinators, started_at.elapsed());
     output.line(&format!("stop:            plumeria stop {}", dev.dir.display()));
     output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid, "dashboard": dashboard_url(&root)}));
     Ok(())
 }
 
-/// Runs every role in this process.
+/// Runs the cluster until it is stopped.
 pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Output) -> Outcome {
     let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
-    let dir = DataDir::open(world, dev)?;
+    let dir = open(world, dev)?;
     let _dashboard = start_dashboard(world, dev, &dir).await?;
-    let pid_file = write_run_files(&dir)?;
-    let embedded = Embedded::start(world, &dir).await?;
-    let identity = ClientIdentity::mount(&mountpoint, true);
-    let mounted = Mounted::start(
-        world,
-        embedded.access(),
-        &dir.client_file(),
-        &mountpoint,
-        identity,
-        &MountOptions::default(),
-        timeout,
-    )
-    .await;
-    let (mounted, mut shutdown) = match mounted {
-        Ok(mounted) => mounted,
-        Err(failure) => {
-            embedded.stop().await?;
-            return Err(failure);
+    let on_ready = || {
+        if !launch::is_background() {
+            print_summary(
+                output,
+                &dir.root,
+                &mountpoint,
+                dir.layout.coordinators,
+                started_at.elapsed(),
+            );
+            output.line("stop:            Ctrl-C");
         }
     };
-    let workers = embedded.workers(world, &dir, &mounted).await?;
-    launch::report_ready();
-    if !launch::is_background() {
-        print_summary(
-            output,
-            &dir.root,
-            &mountpoint,
-            dir.layout.coordinators,
-            started_at.elapsed(),
-        );
-        output.line("stop:            Ctrl-C");
+    if dev.processes {
+        run_processes(world, &dir, &mountpoint, timeout, on_ready).await
+    } else {
+        run_embedded(world, &dir, &mountpoint, timeout, on_ready).await
     }
-    tokio::select! {
-        biased;
-        () = shutdown.requested() => {}
-        () = mounted.unmounted() => {}
-    }
-    // A worker that fails to stop must not prevent the mount's write-back.
-    let mut stopped = Ok(());
-    for worker in workers {
-        stopped = stopped.and(worker.stop(timeout).await);
-    }
-    let unmounted = mounted.stop(timeout).await;
-    embedded.stop().await?;
-    let _ = std::fs::remove_file(pid_file);
-    unmounted.and(stopped)
+}
+
+fn open(world: &World, dev: &Dev) -> Outcome<DataDir> {
+    let mut options = Options::default();
+    options.dir.clone_from(&dev.dir);
+    options.coordinators = dev.coordinators;
+    options.replicas = dev.replicas;
+    options.lease = dev.lease;
+    options.lock_shards = dev.lock_shards;
+    options.processes = dev.processes;
+    DataDir::open(world, &options)
 }
 
 fn check_mountpoint(dev: &Dev) -> Outcome<PathBuf> {
@@ -142,15 +119,6 @@ fn dashboard_url(root: &Path) -> Option<String> {
     std::fs::read_to_string(root.join(DASHBOARD_FILE)).ok()
 }
 
-/// Writes the files through which other processes find the cluster. Returns the pid file.
-fn write_run_files(dir: &DataDir) -> Outcome<PathBuf> {
-    config::write(&dir.client_file(), &dir.client())?;
-    let pid_file = dir.run().join("dev.pid");
-    std::fs::write(&pid_file, format!("{}\n", std::process::id()))
-        .or_fail(Kind::Failed, || format!("cannot write {}", pid_file.display()))?;
-    Ok(pid_file)
-}
-
 /// Prints where the cluster is and which commands to try next.
 fn print_summary(
     output: Output,
@@ -179,53 +147,4 @@ fn print_summary(
         "count words:     plumeria mr run wordcount {0}/INPUT {0}/OUTPUT",
         mountpoint.display()
     ));
-}
-
-/// Runs every role in its own process, and restarts those that exit.
-pub(crate) async fn processes(
-    world: &World,
-    dev: &Dev,
-    timeout: Duration,
-    output: Output,
-) -> Outcome {
-    let started_at = Instant::now();
-    let mountpoint = check_mountpoint(dev)?;
-    let dir = DataDir::open(world, dev)?;
-    let _dashboard = start_dashboard(world, dev, &dir).await?;
-    let pid_file = write_run_files(&dir)?;
-    let mut supervisor = Supervisor::default();
-    let started = supervisor.start(&dir, &mountpoint, timeout);
-    if let Err(failure) = started {
-        supervisor.stop(timeout);
-        return Err(failure);
-    }
-    let mut shutdown = Shutdown::listen()?;
-    launch::report_ready();
-    if !launch::is_background() {
-        print_summary(
-            output,
-            &dir.root,
-            &mountpoint,
-            dir.layout.coordinators,
-            started_at.elapsed(),
-        );
-        output.line("stop:            Ctrl-C");
-    }
-    loop {
-        let pause = world.clock.sleep(Duration::from_millis(200));
-        tokio::select! {
-            biased;
-            () = shutdown.requested() => break,
-            () = pause => {}
-        }
-        if let Err(failure) = supervisor.sync_block_servers(&dir, timeout) {
-            tracing::error!("{failure:#}");
-        }
-        if supervisor.restart_exited(timeout) {
-            break;
-        }
-    }
-    supervisor.stop(timeout);
-    let _ = std::fs::remove_file(pid_file);
-    Ok(())
 }

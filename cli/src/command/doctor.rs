@@ -1,20 +1,22 @@
 //! `plumeria doctor`: checks this machine and a cluster, and writes a support bundle.
 
-mod bundle;
-mod check;
 mod cluster;
-mod machine;
 
 use std::time::Duration;
 
 use client::failure::{Kind, Outcome};
 use serde_json::json;
+use server::doctor::{
+    bundle,
+    check::{Check, Level},
+    machine,
+};
 use world::World;
 
-use self::check::{Check, Level};
 use super::default_cluster;
 use crate::{
     args::monitor::Doctor,
+    exit,
     output::{self, Output},
 };
 
@@ -55,7 +57,7 @@ pub(crate) async fn run(
         output::count(errors, "error"),
         output::count(warnings, "warning")
     ));
-    if errors == 0 { Ok(()) } else { Err(crate::exit::reported(Kind::Failed)) }
+    if errors == 0 { Ok(()) } else { Err(exit::reported(Kind::Failed)) }
 }
 
 fn print(title: &str, checks: &[Check], output: Output) {
@@ -64,7 +66,7 @@ fn print(title: &str, checks: &[Check], output: Output) {
         let level = match check.level {
             Level::Ok => "ok",
             Level::Warning => "warning",
-            Level::Error => "error",
+            _ => "error",
         };
         output.line(&format!("  {level:8} {}: {}", check.name, output::printable(&check.detail)));
         if let Some(remedy) = &check.remedy {

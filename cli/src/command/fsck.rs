@@ -14,6 +14,7 @@ use fs::{
     check::{Counts, Report},
 };
 use lockservice::Locks;
+use server::{dev::embedded::Embedded, session::reader};
 use world::World;
 
 use self::repair::Repaired;
@@ -21,7 +22,6 @@ use super::snapshot::{Target, find_client};
 use crate::{
     args::check::Fsck,
     output::{self, Output, count},
-    role::{self, Embedded},
 };
 
 /// The most abandoned orphans that are named.
@@ -64,7 +64,7 @@ pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: O
             let check = async |disk: &_, locks: &dyn Locks| {
                 check(world, disk, Some(locks), fsck, output).await
             };
-            role::read_volume(world, &client, ("fsck", timeout), check).await?
+            reader::read_volume(world, &client, "fsck", timeout, check).await?
         }
     };
     print_report(&checked, None, output);
@@ -83,7 +83,7 @@ async fn repair_and_check(
     let mut contents = None;
     if fsck.data {
         let read = async |disk: &_, _: &dyn Locks| read_contents(disk, &mut report, output).await;
-        contents = Some(role::read_volume(world, &client, ("fsck", timeout), read).await?);
+        contents = Some(reader::read_volume(world, &client, "fsck", timeout, read).await?);
     }
     let checked = Checked { report, abandoned: None, contents };
     print_report(&checked, Some(&json), output);

@@ -17,14 +17,13 @@ use client::{
 use fs::{ExtentInfo, FileLayout, InodeNo};
 use lockservice::message::LockRows;
 use serde_json::{Value, json};
+use server::{admin, mounts::control, session};
 use world::World;
 
 use super::locks::{self, Names};
 use crate::{
     args::monitor::Info,
-    control,
     output::{self, Output},
-    role,
 };
 
 /// The number of rows in the table of extents, unless all are asked for.
@@ -43,12 +42,12 @@ struct Piece {
 pub(crate) async fn run(world: &World, info: &Info, timeout: Duration, output: Output) -> Outcome {
     let (path, source) = locate(&info.path, timeout)?;
     let client = Client::of_source(&source)?;
-    let volume = role::tool_connector(world, &client, "info", timeout).await?.volume().clone();
+    let volume = session::tool_connector(world, &client, "info", timeout).await?.volume().clone();
     let service = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks;
     // The locks come first, because looking at the file makes this mount a holder.
     let (rows, names) = locks::list(service, world.clock.now() + timeout).await?;
     let (metadata, layout) = inspect(&path, timeout)?;
-    let view = role::map_view(world, &client, timeout).await?;
+    let view = admin::map_view(world, &client, timeout).await?;
     let size = if metadata.is_file() { metadata.size() } else { u64::MAX };
     let pieces = pieces(&layout, size, (&view, volume.handle));
     let holders =

@@ -1,49 +1,29 @@
 //! `plumeria mount`: mounts a cluster in the foreground or the background, or changes the flags of
 //! an existing mount.
 
-use std::{
-    ffi::OsString,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{ffi::OsString, path::Path, time::Duration};
 
 use client::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    remote::Remote,
 };
 use rustix::io::Errno;
+use server::{
+    mounts::{self, Plan, control, mountpoint, options::MountOptions},
+    process::{child, launch, logs},
+};
 use world::World;
 
-use crate::{
-    args::Mount,
-    control,
-    launch::{self, Lifetime},
-    logs,
-    mount_options::MountOptions,
-    mountpoint,
-    output::Output,
-    role::{self, ClientIdentity, Endpoints, Mounted},
-};
+use crate::{args::Mount, output::Output};
 
 /// After `--timeout`, a background mount gets this long to find and report the cause.
 const DIAGNOSIS_GRACE: Duration = Duration::from_secs(8);
 
-/// A validated request for a new mount.
-struct Plan {
-    options: MountOptions,
-    /// The client configuration file and any volume, as the kernel's mount table shows them.
-    source: PathBuf,
-    client: Client,
-    mountpoint: PathBuf,
-    /// `--exposure insecure` was given.
-    exposed: bool,
-}
-
 pub(crate) async fn run(
     world: &World,
     mount: &Mount,
-    (exposed, timeout): (bool, Duration),
+    exposed: bool,
+    timeout: Duration,
     output: Output,
 ) -> Outcome {
     let mut options = MountOptions::read(&mount.options, mount.sloppy)?;
@@ -67,14 +47,21 @@ pub(crate) async fn run(
     if !options.nonempty && !mount.quiet {
         mountpoint::warn_if_not_empty(&mountpoint);
     }
-    let plan = Plan { options, source, client, mountpoint, exposed };
+    let mut plan = Plan::new(options, source, client, mountpoint);
+    plan.exposed = exposed;
+    plan.of_dev = mount.of_dev;
     if mount.fake {
         report_fake(&plan.mountpoint, output);
         Ok(())
     } else if mount.detach {
         detach(mount, &plan, timeout, output)
     } else {
-        serve(world, &plan, mount.of_dev, timeout, output).await
+        let on_ready = || {
+            if !launch::is_background() {
+                output.line(&format!("mounted on {}; Ctrl-C unmounts", plan.mountpoint.display()));
+            }
+        };
+        mounts::serve(world, &plan, timeout, on_ready).await
     }
 }
 
@@ -95,7 +82,7 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());
     let log = logs::for_mount(&plan.source, &plan.mountpoint)?;
     let limit = timeout.saturating_add(DIAGNOSIS_GRACE);
-    let pid = launch::start(&arguments, &log, Lifetime::Independent, limit)?.detach();
+    let pid = child::detach(&arguments, &log, limit)?;
     let shown = plan.mountpoint.to_string_lossy();
     output.line(&format!(
         "mounted on {shown} (process {pid}); unmount with: plumeria umount {shown}"
@@ -106,46 +93,6 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     output
         .json(&serde_json::json!({"mountpoint": shown, "pid": pid, "log": log.to_string_lossy()}));
     Ok(())
-}
-
-async fn serve(
-    world: &World,
-    plan: &Plan,
-    of_dev: bool,
-    timeout: Duration,
-    output: Output,
-) -> Outcome {
-    let Plan { options, source, client, mountpoint, exposed } = plan;
-    let endpoints = Endpoints::start(world, options.http.as_ref(), *exposed).await?;
-    world::raise_descriptor_limit();
-    let remote = Remote::new(world, client, wire::Role::Mount, 0)?;
-    let access = remote.access(world);
-    let identity = ClientIdentity::mount(mountpoint, of_dev);
-    let report_ready = || {
-        launch::report_ready();
-        if !launch::is_background() {
-            output.line(&format!("mounted on {}; Ctrl-C unmounts", mountpoint.display()));
-        }
-    };
-    if options.snapshot.is_some() || options.follow.is_some() {
-        let connector = identity.connector(world, &access, true, timeout).await?;
-        let ready = |mount: &mount::Mount| {
-            endpoints.attach(&role::snapshot_reporter(world, mount));
-            report_ready();
-        };
-        let place = (&**source, &**mountpoint, options);
-        return role::serve_snapshot(world, &connector, place, timeout, ready).await;
-    }
-    let (mounted, mut shutdown) =
-        Mounted::start(world, &access, source, mountpoint, identity, options, timeout).await?;
-    endpoints.attach(&mounted.reporter());
-    report_ready();
-    tokio::select! {
-        biased;
-        () = shutdown.requested() => {}
-        () = mounted.unmounted() => {}
-    }
-    mounted.stop(timeout).await
 }
 
 /// Replaces the flags of an existing mount. The daemon reads the new flags from the mount table.

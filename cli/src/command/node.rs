@@ -2,7 +2,6 @@
 
 mod drain;
 mod list;
-mod state;
 
 use std::time::Duration;
 
@@ -12,14 +11,13 @@ use client::{
 };
 use nodes::{Catalog, NodeRecord};
 use serde_json::json;
+use server::admin::{self, cluster_state::ClusterState, raft_admin};
 use world::World;
 
-use self::state::ClusterState;
 use super::default_cluster;
 use crate::{
     args::node::{NodeCommand, NodeTarget},
     output::Output,
-    role,
 };
 
 pub(crate) async fn run(
@@ -59,7 +57,7 @@ impl<'a> Target<'a> {
         let me = tls.certificate()?.1.principal;
         me.require(wire::rights::OPERATORS, "remove or revoke nodes")
             .map_err(|denied| Failure::new(Kind::Failed, denied.to_string()))?;
-        let catalog = role::catalog(world, &client, timeout)?;
+        let catalog = admin::catalog(world, &client, timeout)?;
         let record = select(catalog.nodes().await?, &target.node)?;
         let title = format!("node {} ({})", record.node, record.machine.name);
         if record.node == me.node {
@@ -92,7 +90,7 @@ impl<'a> Target<'a> {
             let state = ClusterState::read(world, client, *timeout).await?;
             state.check_majority_without(id, true).map_err(refusal)?;
             if state.coordinators.contains_key(&id) {
-                role::remove_coordinator(world, client, id, *timeout).await?;
+                raft_admin::remove_coordinator(world, client, id, *timeout).await?;
                 output.line(&format!("removed coordinator {id}"));
             }
         }

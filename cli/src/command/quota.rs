@@ -17,14 +17,12 @@ use fs::{
 };
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
+use server::{mounts::control, process::signals, session::ClientIdentity};
 use world::World;
 
 use crate::{
     args::quota::{QuotaCommand, SetQuota},
-    control,
     output::{self, Output},
-    role::ClientIdentity,
-    signals,
 };
 
 /// A path inside a mount.

@@ -9,13 +9,16 @@ use client::{
 };
 use replica::{GroupId, Role as State};
 use serde_json::{Value, json};
+use server::admin::{
+    raft_admin::{Group, RaftAdmin},
+    raft_groups::groups,
+};
 use wire::NodeId;
 use world::World;
 
 use crate::{
     args::{Raft, RaftAdd, RaftGroup, RaftNode},
     output::Output,
-    role::{Group, RaftAdmin, groups},
 };
 
 pub(crate) async fn run(

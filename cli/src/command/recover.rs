@@ -1,168 +1,96 @@
-//! `plumeria recover`: brings a cluster back after a majority of its coordinators was lost.
-//!
-//! The command runs in place of one coordinator. It collects the block servers' chains, serves the
-//! rebuilt map from memory while it replays the journals, and writes the coordinator's directory
-//! last. No lock service runs until then, so no client sees the volume before the replay.
+//! `plumeria recover`: brings a cluster back after a disaster, and decides about lost journals.
 
-mod directory;
-mod loss;
-mod numbers;
-mod plan;
-mod record;
-mod report;
-mod survey;
-mod target;
-mod volume;
+mod terminal;
 
 use std::time::Duration;
 
-use blockstore::rebuild::{Settings, Survey};
-use client::failure::{Failure, Kind, Outcome};
+use blockstore::map::JournalLoss;
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
+use serde_json::{Value, json};
+use server::{
+    recover::{
+        self, Options,
+        loss::{self, AcceptedLoss, Session},
+    },
+    shell::quoted,
+};
 use world::World;
 
-use self::{directory::Survivor, numbers::Numbers, plan::Proposal, record::Record, target::Target};
+use self::terminal::Terminal;
 use crate::{
-    args::{Recover, RecoverOptions},
-    output::Output,
-    role::{self, BlockServer},
+    args::{LossTarget, Recover},
+    output::{self, Output},
 };
-
-/// The inputs of one run.
-struct Recovery<'a> {
-    world: &'a World,
-    options: &'a RecoverOptions,
-    target: Target,
-    survivor: Option<Survivor>,
-    timeout: Duration,
-    output: Output,
-}
 
 pub(crate) async fn run(
     world: &World,
     command: &Recover,
-    (exposed, timeout): (bool, Duration),
+    exposed: bool,
+    timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let options = match command {
-        Recover::FromSurvivor(options) | Recover::FromBlocks(options) => options,
-        Recover::AcceptLoss(target) => {
-            return loss::Session::new(world, target, timeout)?.accept_loss(output).await;
-        }
+    let flags = match command {
+        Recover::FromSurvivor(flags) | Recover::FromBlocks(flags) => flags,
+        Recover::AcceptLoss(target) => return accept_loss(world, target, timeout, output).await,
         Recover::AcknowledgeLoss(target) => {
-            return loss::Session::new(world, target, timeout)?.acknowledge_loss(output).await;
+            return acknowledge_loss(world, target, timeout, output).await;
         }
     };
-    let world = &world.with_private_files();
-    let target = Target::open(world, &options.target, exposed).await?;
-    let has_survivor = matches!(command, Recover::FromSurvivor(_));
-    let survivor = has_survivor.then(|| Survivor::read(world, &target)).transpose()?;
-    target.check_no_leader(world, survivor.iter().flat_map(Survivor::addresses)).await?;
-    let mut block_servers = Vec::new();
-    let recovery = Recovery { world, options, target, survivor, timeout, output };
-    let mut outcome = recovery.run(&mut block_servers).await;
-    for server in block_servers {
-        outcome = outcome.and(server.stop().await);
-    }
-    outcome
+    let mut options = Options::default();
+    options.has_survivor = matches!(command, Recover::FromSurvivor(_));
+    options.without.extend(&flags.without);
+    options.accept_data_loss = flags.accept_data_loss;
+    options.dry_run = flags.dry_run;
+    options.is_confirmed = flags.yes;
+    options.exposed = exposed;
+    let terminal = Terminal { output, is_dry_run: flags.dry_run };
+    recover::run(world, &flags.target, &options, timeout, &terminal).await
 }
 
-impl Recovery<'_> {
-    /// Adds the block servers that it starts to `block_servers`.
-    async fn run(&self, block_servers: &mut Vec<BlockServer>) -> Outcome {
-        let (world, config) = (self.world, self.target.coordinator());
-        // No coordinator has a quorum, so no session lasts beyond this time.
-        let leases_end = world.clock.now() + config.client.lease;
-        let mut record = Record::load(world, &config.dir)?;
-        record.without.extend(&self.options.without);
-        let Some(proposal) = self.agree_on_plan(&record, block_servers).await? else {
-            return Ok(());
-        };
-
-        let old_locks = self.survivor.as_ref().map(|survivor| &survivor.locks);
-        let numbers = Numbers::after(&proposal.plan, old_locks, record.generation)?;
-        record.begin(numbers.generation, &proposal.plan);
-        directory::begin(world, &self.target)?;
-        record.store(world, &config.dir)?;
-        let restore = volume::Restore {
-            world,
-            target: &self.target,
-            accept_data_loss: self.options.accept_data_loss,
-            timeout: self.timeout,
-            output: self.output,
-        };
-        let restored = restore.run(&proposal.plan, numbers, &mut record).await;
-        let restored = restored.map_err(|failure| {
-            failure.context(
-                "the recovery is unfinished; remove the cause and run the same command again",
-            )
-        })?;
-
-        let left = leases_end.since(world.clock.now());
-        if left >= Duration::from_secs(1) {
-            let left = crate::output::seconds(left);
-            self.output.line(&format!("waiting {left} for the leases of the old mounts to end"));
+/// Lets the recovery of a session continue, and fails with the description of the loss.
+async fn accept_loss(
+    world: &World,
+    target: &LossTarget,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let number = target.session;
+    let session = Session::new(world, &Client::find(&target.cluster)?, number, timeout)?;
+    let AcceptedLoss { loss, client, is_recovered, .. } = session.accept_loss().await?;
+    let mut report = loss_json(&loss);
+    (report["client"], report["recovered"]) = (json!(client), json!(is_recovered));
+    output.json(&report);
+    let client = client.map(|it| format!(" ({})", output::printable(&it))).unwrap_or_default();
+    output.line(&match is_recovered {
+        true => format!("recovered session {number}{client} from the remaining replicas"),
+        false => {
+            format!("session {number}{client} is not recovered yet: see `plumeria health`")
         }
-        world.clock.sleep_until(leases_end).await;
-        let empty = lockservice::Table::new();
-        let registry = old_locks.unwrap_or(&empty);
-        directory::install(
-            world,
-            &self.target,
-            numbers,
-            (&restored.map, registry, restored.session),
-        )?;
-        self.target.forget_block_servers(&record.without)?;
-        let report =
-            report::Report::new(&proposal, &record, restored.findings, &self.target, numbers);
-        directory::finish(world, &self.target, numbers, &report.json())?;
-        report.print(&self.target, self.output)
-    }
+    });
+    output.line(&format!(
+            "next: check the files that it wrote last, then run `plumeria recover acknowledge-loss {} {number}`",
+            quoted(&target.cluster)
+        ));
+    Err(Failure::new(Kind::Damage, loss::describe(&loss)))
+}
 
-    /// Surveys the block servers, shows the plan and asks for confirmation. Returns `None` after a
-    /// dry run.
-    async fn agree_on_plan(
-        &self,
-        record: &Record,
-        block_servers: &mut Vec<BlockServer>,
-    ) -> Outcome<Option<Proposal>> {
-        let (world, options, output) = (self.world, self.options, self.output);
-        let service = Survey::new(world);
-        let listener = self.target.serve(world, service.clone()).await?;
-        let agree = async {
-            self.target.start_block_servers(world, &record.without, block_servers).await?;
-            output.line(&format!("waiting for the block servers at {}", self.target.address));
-            let config = role::map_config(self.target.coordinator());
-            let survivor = self.survivor.as_ref();
-            let survey = survey::Collector {
-                world,
-                service: &service,
-                settings: Settings { config: &config, survivor: survivor.map(|state| &state.map) },
-                without: &record.without,
-                accept_data_loss: options.accept_data_loss,
-                timeout: self.timeout,
-            };
-            let proposal = survey.collect().await?;
-            proposal.print(&self.target, survivor, output);
-            if options.dry_run {
-                output.json(&proposal.json());
-            }
-            proposal.check()?;
-            if options.dry_run {
-                output.line("dry run: nothing was changed");
-                return Ok(None);
-            }
-            if !options.yes {
-                plan::confirm(world).await?;
-                if survey.collect().await?.plan != proposal.plan {
-                    let message = "the block servers have changed since the plan was shown; nothing \
-                                   was changed: run the command again";
-                    return Err(Failure::new(Kind::Failed, message));
-                }
-            }
-            Ok(Some(proposal))
-        };
-        let agreed = agree.await;
-        target::stop_serving(world, listener).await;
-        agreed
-    }
+async fn acknowledge_loss(
+    world: &World,
+    target: &LossTarget,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let number = target.session;
+    let session = Session::new(world, &Client::find(&target.cluster)?, number, timeout)?;
+    output.json(&loss_json(&session.acknowledge_loss().await?));
+    output.line(&format!("`plumeria health` no longer reports the loss of session {number}"));
+    Ok(())
+}
+
+fn loss_json(loss: &JournalLoss) -> Value {
+    let servers: Vec<u64> = loss.servers.iter().map(|server| server.0).collect();
+    json!({"session": loss.session.0, "volume": loss.volume, "servers": servers})
 }

@@ -12,9 +12,10 @@ use lockservice::{
     registry::{ChangeKind, CreateOptions, Node, NodePath, Scope, Stat},
 };
 use serde_json::{Value, json};
+use server::session::ClientIdentity;
 use world::World;
 
-use crate::{args, output::Output, role::ClientIdentity};
+use crate::{args, output::Output};
 
 /// Runs a subcommand in a temporary session.
 pub(crate) async fn run(

@@ -1,37 +1,16 @@
-//! `plumeria run`: supervises the servers of a node directory, one child process for each role
-//! file, and has the cluster admit those that are new.
+//! `plumeria run`: runs the servers of a node directory.
 
-mod child;
+use std::time::Duration;
 
-use std::{collections::BTreeMap, time::Duration};
-
-use client::{
-    config::Client,
-    failure::{Failure, Kind, Outcome},
-    remote::Remote,
-    tls::{self, renewal},
-};
-use nodes::{Agent, EnrollmentClient, Machine, NodeDir, NodeSettings};
-use sd_notify::NotifyState;
+use client::failure::Outcome;
+use nodes::NodeSettings;
 use serde_json::json;
-use tokio::sync::oneshot;
-use wire::{
-    ClusterId,
-    auth::{Grant, GrantKind},
-};
+use server::node::servers;
+use wire::auth::Grant;
 use world::World;
 
-use self::child::Child;
 use super::default_cluster;
-use crate::{args::node::RunNode, output::Output, signals::Shutdown};
-
-/// How often the children are checked.
-const TICK: Duration = Duration::from_millis(100);
-/// The limits on the pause between two attempts at an admission or at the first renewal.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// How long each of the three kinds of server may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+use crate::{args::node::RunNode, output::Output};
 
 pub(crate) async fn run(
     world: &World,
@@ -39,192 +18,11 @@ pub(crate) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let dir = NodeDir::new(world, &default_cluster::locate(run.dir.as_deref())?);
-    let shown = dir.path().display();
-    let incomplete = || {
-        Failure::usage(format!(
-            "{shown} is not a complete node directory: run `plumeria init` or `plumeria join` first"
-        ))
+    let announce = |settings: &NodeSettings, status: &str, running: &[Grant]| {
+        let NodeSettings { node, machine, .. } = settings;
+        let grants: Vec<String> = running.iter().map(ToString::to_string).collect();
+        output.line(&format!("node {node} ({}) is {status}", machine.name));
+        output.json(&json!({ "node": node, "name": machine.name, "running": grants }));
     };
-    dir.settings()?.ok_or_else(incomplete)?;
-    let _lock = dir.lock()?;
-    let settings = dir.settings()?.ok_or_else(incomplete)?;
-    let children: Vec<Child> =
-        dir.roles()?.into_iter().map(|(grant, file)| Child::new(grant, file, timeout)).collect();
-    if children.is_empty() {
-        return Err(Failure::usage(format!(
-            "node {} has no server role, so there is nothing to run: a client only needs \
-             `plumeria mount {shown} MOUNTPOINT`",
-            settings.node
-        )));
-    }
-    let client = Client::find(dir.client_file())?;
-    let mut shutdown = Shutdown::listen()?;
-    let admissions = BTreeMap::new();
-    let mut node = Node { world: world.clone(), dir, client, settings, children, admissions };
-    let result = tokio::select! {
-        biased;
-        () = shutdown.requested() => Ok(()),
-        result = node.supervise(timeout, output) => result,
-    };
-    notify(&[NotifyState::Stopping]);
-    result.and(node.stop().await)
-}
-
-/// Sends a notification to systemd, if it started this process.
-fn notify(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "cannot notify systemd");
-    }
-}
-
-/// A running node.
-struct Node {
-    world: World,
-    dir: NodeDir,
-    client: Client,
-    settings: NodeSettings,
-    children: Vec<Child>,
-    /// The admissions in progress. Each channel receives a message on success.
-    admissions: BTreeMap<Grant, oneshot::Receiver<()>>,
-}
-
-impl Node {
-    /// Keeps the children running. Returns only if the node cannot continue.
-    async fn supervise(&mut self, timeout: Duration, output: Output) -> Outcome {
-        self.enable_tls().await?;
-        // Keeps the node's list of the coordinators current, for servers that have lost their own.
-        let _members = Remote::new(&self.world, &self.client, wire::Role::Tool, 0)?;
-        let ready_by = self.world.clock.now() + timeout;
-        let (mut last_status, mut notified, mut announced) = (String::new(), false, false);
-        loop {
-            renewal::agent()?.check_not_revoked().map_err(|e| Failure::usage(e.to_string()))?;
-            self.tick()?;
-            let is_running =
-                |child: &&Child| child.is_ready() && !self.settings.pending.contains(&child.grant);
-            let (running, waiting): (Vec<&Child>, Vec<&Child>) =
-                self.children.iter().partition(is_running);
-            let status = match waiting[..] {
-                [] => format!("running {}", names(&running)),
-                _ => format!("waiting for {}", names(&waiting)),
-            };
-            let (node, name) = (self.settings.node, &self.settings.machine.name);
-            if waiting.is_empty() && !std::mem::replace(&mut announced, true) {
-                let grants: Vec<String> = running.iter().map(|c| c.grant.to_string()).collect();
-                output.line(&format!("node {node} ({name}) is {status}"));
-                output.json(&json!({ "node": node, "name": name, "running": grants }));
-            }
-            if status != last_status {
-                notify(&[NotifyState::Status(&status)]);
-            }
-            // A wait for a disk or for other machines must not make systemd give up on this one.
-            let lacks_disk = waiting.iter().any(|child| child.waits_for_disk());
-            if !notified && (announced || lacks_disk || self.world.clock.now() >= ready_by) {
-                notified = true;
-                notify(&[NotifyState::Ready]);
-                if !announced && !lacks_disk {
-                    tracing::warn!("node {node} is still {status}; are the other machines up?");
-                }
-            }
-            last_status = status;
-            self.world.clock.sleep(TICK).await;
-        }
-    }
-
-    /// Loads the certificate. If it has expired, waits until the cluster renews it.
-    async fn enable_tls(&self) -> Outcome {
-        loop {
-            match tls::enable(&self.world, &self.client) {
-                Err(failure) if failure.kind == Kind::Unreachable => {
-                    tracing::warn!("{failure:#}; retrying");
-                    let status = "waiting for the renewal of the certificate";
-                    notify(&[NotifyState::Status(status), NotifyState::Ready]);
-                    self.world.clock.sleep(MIN_RETRY_INTERVAL).await;
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Starts the children that are due, and advances their admission.
-    fn tick(&mut self) -> Outcome {
-        for child in &mut self.children {
-            let grant = child.grant.clone();
-            let is_pending = self.settings.pending.contains(&grant);
-            // A block server may register only after its admission, whereas a coordinator must be
-            // running to be admitted.
-            let is_block = grant.kind() == GrantKind::Block;
-            if !(is_pending && is_block) {
-                child.tick(self.world.clock.now());
-            }
-            if !is_pending || !(is_block || child.is_ready()) {
-                continue;
-            }
-            let admission = self.admissions.entry(grant.clone()).or_insert_with(|| {
-                spawn_admission(&self.world, &self.client, grant.clone(), &self.settings.machine)
-            });
-            if admission.try_recv().is_ok() {
-                self.settings.pending.remove(&grant);
-                // A stale file only repeats the admission at the next start.
-                if let Err(error) = self.dir.store_settings(&self.settings) {
-                    tracing::warn!(%error, "cannot record the admission of {grant}");
-                }
-            }
-        }
-        if self.children.iter().all(Child::is_abandoned) {
-            return Err(Failure::usage("no server of this node can start: see the errors above"));
-        }
-        Ok(())
-    }
-
-    /// Stops the worker first, so that it can still write back, and the coordinator last.
-    async fn stop(&mut self) -> Outcome {
-        let mut killed = Vec::new();
-        for kind in [GrantKind::Worker, GrantKind::Block, GrantKind::Coordinator] {
-            let deadline = self.world.clock.now() + STOP_TIMEOUT;
-            let children = self.children.iter_mut().filter(|child| child.grant.kind() == kind);
-            let stops = children.map(|child| child.stop(&self.world, deadline));
-            killed.extend(futures_util::future::join_all(stops).await.into_iter().flatten());
-        }
-        if killed.is_empty() {
-            return Ok(());
-        }
-        let message = format!("{} did not stop in time and was killed", killed.join(", "));
-        Err(Failure::new(Kind::Failed, message))
-    }
-}
-
-fn names(children: &[&Child]) -> String {
-    let name = |child: &&Child| match child.waits_for_disk() {
-        true => format!("the disk of {}", child.name()),
-        false => child.name(),
-    };
-    children.iter().map(name).collect::<Vec<_>>().join(", ")
-}
-
-/// Asks the cluster to admit a server, until it does.
-fn spawn_admission(
-    world: &World,
-    client: &Client,
-    grant: Grant,
-    machine: &Machine,
-) -> oneshot::Receiver<()> {
-    let (done, admitted) = oneshot::channel();
-    let (task_world, machine) = (world.clone(), machine.clone());
-    let cluster_id = ClusterId(client.cluster);
-    world.spawn("admission", async move {
-        let mut pause = MIN_RETRY_INTERVAL;
-        loop {
-            let addresses = renewal::agent().map(Agent::coordinators).unwrap_or_default();
-            let mut cluster = EnrollmentClient::new(&task_world, cluster_id, &addresses);
-            match cluster.admit(&grant, &machine).await {
-                Ok(()) => break,
-                Err(error) => tracing::warn!(%error, "{grant} is not admitted yet; retrying"),
-            }
-            task_world.clock.sleep(pause).await;
-            pause = (pause * 2).min(MAX_RETRY_INTERVAL);
-        }
-        let _ = done.send(());
-    });
-    admitted
+    servers::run(world, &default_cluster::locate(run.dir.as_deref())?, timeout, announce).await
 }

@@ -15,6 +15,10 @@ use client::{
     remote::Remote,
 };
 use futures_util::future::join_all;
+use server::{
+    admin::{self, rows::ServerRow},
+    process::signals,
+};
 use wire::bulk;
 use world::World;
 
@@ -22,8 +26,6 @@ use self::report::Row;
 use crate::{
     args::check::Scrub,
     output::{self, Output},
-    role::{self, ServerRow},
-    signals,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -121,14 +123,15 @@ async fn targets(
     timeout: Duration,
 ) -> Outcome<Vec<Target>> {
     let me = Remote::new(world, client, wire::Role::Tool, 0)?.me;
-    let mut servers = role::servers(world, client, timeout).await?;
+    let mut servers = admin::servers(world, client, timeout).await?;
     if let Some(node) = wanted.iter().find(|node| servers.iter().all(|it| it.0.server.0 != **node))
     {
         let message = format!("there is no block server {node}: see `plumeria server ls`");
         return Err(Failure::usage(message));
     }
     servers.retain(|row| wanted.is_empty() || wanted.contains(&row.0.server.0));
-    let target = |ServerRow(info)| {
+    let target = |row: ServerRow| {
+        let info = row.0;
         let may_be_up = !matches!(info.state, ServerState::Down | ServerState::Expected);
         let address = info.address.filter(|_| may_be_up);
         let connection = address.map(|address| bulk::Client::new(world, me, address));

@@ -4,19 +4,23 @@ use std::{path::Path, time::Duration};
 
 use blockstore::{
     ids::ServerId,
-    map::{Change, ServerInfo, ServerState},
+    map::{Change, ServerState},
 };
 use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
+use server::{
+    admin::{self, rows::ServerRow},
+    dev::datadir,
+    session,
+};
 use world::World;
 
 use crate::{
     args::{ServerAdd, ServerCommand, ServerName, ServerSet, ServerTarget},
-    datadir,
+    cells,
     output::{self, Output},
-    role::{self, ServerRow},
 };
 
 /// How often the progress of a drain or backfill is polled.
@@ -31,7 +35,7 @@ pub(crate) async fn run(
     match command {
         ServerCommand::Ls(cluster) => {
             let client = Client::find(&cluster.cluster)?;
-            let servers = role::servers(world, &client, timeout).await?;
+            let servers = admin::servers(world, &client, timeout).await?;
             output.json(&serde_json::json!({
                 "block_servers": servers.iter().map(ServerRow::json).collect::<Vec<_>>(),
             }));
@@ -62,13 +66,13 @@ fn table(output: Output, servers: &[ServerRow]) {
             "total",
             "address",
         ],
-        servers.iter().map(ServerRow::placement).collect(),
+        servers.iter().map(cells::placement).collect(),
     );
 }
 
 async fn add(world: &World, add: &ServerAdd, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&add.cluster)?;
-    role::add_block_server(world, &client, add.server, add.weight, &add.domain, timeout).await?;
+    admin::add_block_server(world, &client, add.server, add.weight, &add.domain, timeout).await?;
     let dev = datadir::record_server(Path::new(&add.cluster), add.server, true)?;
     output.json(&serde_json::json!({"server": add.server, "starts": dev}));
     if dev {
@@ -90,9 +94,9 @@ async fn add(world: &World, add: &ServerAdd, timeout: Duration, output: Output) 
 async fn set(world: &World, set: &ServerSet, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&set.cluster)?;
     let (server, weight, domain) = (ServerId(set.server), set.weight, set.domain.clone());
-    role::change(world, &client, Change::Set { server, weight, domain }, timeout).await?;
-    let servers = role::servers(world, &client, timeout).await?;
-    let Some(ServerRow(row)) = servers.iter().find(|row| row.0.server == server) else {
+    admin::change(world, &client, Change::Set { server, weight, domain }, timeout).await?;
+    let servers = admin::servers(world, &client, timeout).await?;
+    let Some(row) = servers.iter().map(|row| &row.0).find(|row| row.server == server) else {
         return Err(Failure::new(Kind::Failed, format!("block server {server} was removed")));
     };
     output.json(&serde_json::json!({
@@ -115,7 +119,7 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
     let client = Client::find(&target.cluster)?;
     start_drain(world, &client, target.server, (timeout, output)).await?;
     let poll = async || {
-        let servers = role::servers(world, &client, timeout).await?;
+        let servers = admin::servers(world, &client, timeout).await?;
         let Some(row) = servers.iter().find(|row| row.0.server.0 == target.server) else {
             return Err(Failure::new(
                 Kind::Failed,
@@ -162,7 +166,7 @@ async fn wait_for_journals(
     output: Output,
 ) -> Outcome<u64> {
     let on_main = client.clone().on_volume(Some(wire::rights::MAIN_VOLUME));
-    let connector = role::tool_connector(world, &on_main, "drain", timeout).await?;
+    let connector = session::tool_connector(world, &on_main, "drain", timeout).await?;
     let (deadline, mut shown) = (world.clock.now() + timeout, None);
     loop {
         let journals = match connector.journals_on(ServerId(target.server)).await {
@@ -202,8 +206,8 @@ async fn start_drain(
     let (deadline, mut announced) = (world.clock.now() + timeout, false);
     loop {
         // Listed first, because the new server may register just after the refusal.
-        let servers = role::servers(world, client, timeout).await?;
-        let result = role::change(world, client, Change::Drain(ServerId(server)), timeout).await;
+        let servers = admin::servers(world, client, timeout).await?;
+        let result = admin::change(world, client, Change::Drain(ServerId(server)), timeout).await;
         let Err(refusal) = result else { return Ok(()) };
         if refusal.kind != Kind::Failed || world.clock.now() >= deadline {
             return Err(refusal);
@@ -221,7 +225,7 @@ async fn start_drain(
 /// Cancels a drain, without waiting for the rebalance.
 async fn undrain(world: &World, target: &ServerName, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&target.cluster)?;
-    role::change(world, &client, Change::Undrain(ServerId(target.server)), timeout).await?;
+    admin::change(world, &client, Change::Undrain(ServerId(target.server)), timeout).await?;
     output.json(&serde_json::json!({"server": target.server}));
     output.line(&format!(
         "block server {} is not draining; it gets its share of the replicas in the background \
@@ -229,11 +233,6 @@ async fn undrain(world: &World, target: &ServerName, timeout: Duration, output: 
         target.server
     ));
     Ok(())
-}
-
-/// Whether a block server holds a lease.
-pub(super) fn is_up(server: &ServerInfo) -> bool {
-    matches!(server.state, ServerState::Up | ServerState::Equalizing | ServerState::Draining)
 }
 
 /// The number of bytes that remain to be copied.
@@ -285,7 +284,7 @@ async fn remove(
 ) -> Outcome {
     let client = Client::find(&target.cluster)?;
     let on_wait = |reason: &str| output.line(&format!("waiting: {}", output::printable(reason)));
-    role::remove_block_server(world, &client, (ServerId(target.server), timeout), on_wait).await?;
+    admin::remove_block_server(world, &client, ServerId(target.server), timeout, on_wait).await?;
     datadir::record_server(Path::new(&target.cluster), target.server, false)?;
     output.json(&serde_json::json!({"server": target.server}));
     output.line(&format!(

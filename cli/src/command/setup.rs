@@ -1,121 +1,39 @@
 //! `plumeria init` and `plumeria join`: create a node directory.
-//!
-//! Both write `node.toml` last. Until then a repeated command starts over with the same key, and
-//! afterwards it changes nothing.
-
-mod files;
-mod plan;
-mod preflight;
 
 use std::{
-    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use client::{
-    config,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-};
-use nodes::{Application, ClusterSettings, EnrollmentClient, NodeDir, NodeSettings, Token};
+use client::failure::Outcome;
+use nodes::{NodeSettings, Token};
 use serde_json::json;
-use wire::{
-    ClusterId, NodeId,
-    auth::{Grant, GrantKind, Principal},
-    pki::{Authority, SigningRequest},
-};
-use world::World;
-
-use self::plan::Plan;
-use crate::{
-    args::node::{Init, Join},
-    command::cert::read_input,
-    output::Output,
+use server::{
+    node::setup::{self, MachineOptions, SERVER_ROLES, Setup},
     shell::quoted,
 };
+use wire::auth::GrantKind;
+use world::World;
 
-/// The number of the node that creates a cluster.
-const FIRST_NODE: u64 = 1;
-const DEFAULT_LEASE: Duration = Duration::from_secs(30);
-const DEFAULT_REPLICAS: u8 = 3;
+use super::cert::read_input;
+use crate::{
+    args::node::{Init, Join, MachineFlags},
+    output::Output,
+};
+
 /// The directory that the systemd unit runs.
 const UNIT_DIR: &str = "/var/lib/plumeria";
 
 pub(crate) async fn init(world: &World, init: &Init, output: Output) -> Outcome {
-    let dir = NodeDir::new(world, &plan::absolute(&init.dir)?);
-    let mut roles = BTreeSet::from([GrantKind::Coordinator, GrantKind::Block]);
-    roles.extend((!init.no_worker).then_some(GrantKind::Worker));
-    let existing = dir.settings()?;
-    let plan = Plan::new(&dir, &init.machine, roles, existing.as_ref()).await?;
-    if let Some(settings) = existing {
-        check_unchanged(&dir, init, &plan, &settings)?;
-        return report(&dir, &settings, false, output);
-    }
-    let (cluster, now) = (ClusterId::random(world.rng()), world.clock.wall());
-    let authority = match (&init.ca_cert, &init.ca_key) {
-        (Some(certificate), Some(key)) => {
-            Authority::from_pem(&read_input(certificate)?, &read_input(key)?)
-                .or_fail(Kind::Usage, || "cannot use --ca-cert and --ca-key".into())?
-        }
-        _ => Authority::create(cluster, now).map_err(nodes::Error::from)?,
-    };
-    preflight::check_directory(&dir, &plan)?;
-    let _lock = lock_unchanged(&dir, None)?;
-    let listeners = preflight::check_machine(world, &plan, None).await?;
-    preflight::warn_if_unreachable(world, &listeners).await;
-
-    let grants = nodes::grants_for(FIRST_NODE, &plan.roles, plan.disks.len(), None);
-    let principal = Principal::new(cluster, FIRST_NODE, grants);
-    let tls = dir.tls();
-    let issue = || -> Result<_, nodes::Error> {
-        let request = SigningRequest::from_pem(&tls.ensure_key()?.signing_request()?)?;
-        let certificate = authority.issue(&request, &principal, now, init.cert_lifetime)?;
-        tls.store_authority(&authority)?;
-        tls.install(&authority.certificate_pem(), &certificate)
-    };
-    issue()?;
-    let address = plan.machine.address_of(&Grant::Coordinator(NodeId(FIRST_NODE)))?;
-    let cluster_settings = ClusterSettings {
-        coordinators: vec![(FIRST_NODE, address)],
-        lease: init.lease.unwrap_or(DEFAULT_LEASE),
-        lock_shards: init.lock_shards.unwrap_or(1),
-        replicas: init.replicas.unwrap_or(DEFAULT_REPLICAS),
-    };
-    let settings = plan.into_settings(&principal, None, None);
-    files::write(&dir, &settings, &settings.grants, (cluster, &cluster_settings))?;
-    dir.store_settings(&settings)?;
-    report(&dir, &settings, true, output)
-}
-
-/// Refuses a repeated `init` whose flags ask for another cluster than the existing one.
-fn check_unchanged(dir: &NodeDir, init: &Init, plan: &Plan, settings: &NodeSettings) -> Outcome {
-    let shown = dir.path().display();
-    let file = dir.role_file(&Grant::Coordinator(NodeId(FIRST_NODE))).unwrap_or_default();
-    if settings.node != FIRST_NODE || !file.is_file() {
-        return Err(Failure::usage(format!(
-            "{shown} is already node {} of a cluster: choose another directory for a new cluster",
-            settings.node
-        )));
-    }
-    if plan.disks != settings.disks {
-        return Err(Failure::usage(format!(
-            "{shown} is already set up: add a disk with `plumeria join {shown} TOKEN --disk PATH`"
-        )));
-    }
-    let found: config::Coordinator = config::read(&file)?;
-    let ca = init.ca_cert.as_deref().map(read_input).transpose()?;
-    let own_ca = dir.tls().ca()?;
-    let words = |pem: &str| pem.split_whitespace().collect::<String>();
-    let same = [
-        ("--replicas", init.replicas.is_none_or(|n| n == found.replicas)),
-        ("--lease", init.lease.is_none_or(|lease| lease == found.client.lease)),
-        ("--lock-shards", init.lock_shards.is_none_or(|n| n == found.client.lock_shards)),
-        ("--ca-cert", ca.is_none_or(|ca| words(&ca).contains(&words(&own_ca)))),
-    ];
-    match same.iter().find(|(_, same)| !same) {
-        Some((flag, _)) => Err(plan::conflict(dir, flag)),
-        None => Ok(()),
-    }
+    let mut request =
+        setup::Init::new(init.dir.clone(), machine(&init.machine), init.cert_lifetime);
+    request.no_worker = init.no_worker;
+    request.replicas = init.replicas;
+    request.lease = init.lease;
+    request.lock_shards = init.lock_shards;
+    request.ca_cert.clone_from(&init.ca_cert);
+    request.ca_key.clone_from(&init.ca_key);
+    report(&setup::init(world, &request, read_input).await?, output)
 }
 
 pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: Output) -> Outcome {
@@ -125,65 +43,24 @@ pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: 
         _ => read_input(Path::new("-"))?,
     }
     .parse()?;
-    let dir = NodeDir::new(world, &plan::absolute(&join.dir)?);
-    let (tls, existing) = (dir.tls(), dir.settings()?);
-    if existing.is_some() && tls.certificate()?.1.principal.cluster != token.cluster {
-        return Err(Failure::usage(format!(
-            "{} belongs to another cluster than the token: choose another directory",
-            dir.path().display()
-        )));
-    }
-    let plan = Plan::new(&dir, &join.machine, token.roles.clone(), existing.as_ref()).await?;
-    if let Some(settings) = &existing
-        && settings.token == Some(token.id())
-        && settings.disks == plan.disks
-    {
-        return report(&dir, settings, false, output);
-    }
-    if existing.is_none() {
-        preflight::check_directory(&dir, &plan)?;
-    }
-    let _lock = lock_unchanged(&dir, existing.as_ref())?;
-    let listeners = preflight::check_machine(world, &plan, existing.as_ref()).await?;
-    let application = Application {
-        key: &tls.ensure_key()?,
-        machine: &plan.machine,
-        disks: plan.disks.len(),
-        addresses: &listeners.addresses,
-    };
-    let joined = EnrollmentClient::anonymous(world, token.cluster, token.ca, &token.coordinators)
-        .join(&token, &application, world.clock.now() + timeout)
-        .await
-        .map_err(|error| Failure::from(error).context("cannot join"))?;
-
-    let principal = tls.install(&joined.ca, &joined.certificate)?.principal;
-    if let Some(key) = &joined.ca_key {
-        tls.store_authority(&Authority::from_pem(&joined.ca, key).map_err(nodes::Error::from)?)?;
-    }
-    tls.store_revoked(&(&joined.revoked | &tls.revoked()?))?;
-    let old_grants = existing.as_ref().map(|settings| settings.grants.clone()).unwrap_or_default();
-    let settings = plan.into_settings(&principal, Some(token.id()), existing);
-    let new_grants = &settings.grants - &old_grants;
-    files::write(&dir, &settings, &new_grants, (token.cluster, &joined.settings))?;
-    dir.store_settings(&settings)?;
-    report(&dir, &settings, true, output)
+    let node = setup::join(world, &join.dir, &token, &machine(&join.machine), timeout).await?;
+    report(&node, output)
 }
 
-/// Locks the directory, and checks that no other command has changed it since it was read.
-fn lock_unchanged(
-    dir: &NodeDir,
-    read: Option<&NodeSettings>,
-) -> Outcome<std::sync::Arc<dyn world::File>> {
-    let lock = dir.lock()?;
-    if dir.settings()?.as_ref() != read {
-        let message = format!("another command has changed {}: try again", dir.path().display());
-        return Err(Failure::new(Kind::Failed, message));
-    }
-    Ok(lock)
+fn machine(flags: &MachineFlags) -> MachineOptions {
+    let mut machine = MachineOptions::default();
+    machine.advertise.clone_from(&flags.advertise);
+    machine.disks.clone_from(&flags.disks);
+    machine.name.clone_from(&flags.name);
+    machine.domain.clone_from(&flags.domain);
+    machine.port = flags.port;
+    machine.listen = flags.listen;
+    machine
 }
 
 /// Prints what the directory is, and the next command.
-fn report(dir: &NodeDir, settings: &NodeSettings, changed: bool, output: Output) -> Outcome {
+fn report(node: &Setup, output: Output) -> Outcome {
+    let Setup { dir, settings, changed, .. } = node;
     let cluster = dir.tls().certificate()?.1.principal.cluster;
     let grants: Vec<String> = settings.grants.iter().map(ToString::to_string).collect();
     let next = next_command(dir.path(), settings);
@@ -200,7 +77,7 @@ fn report(dir: &NodeDir, settings: &NodeSettings, changed: bool, output: Output)
     output.line(&format!(
         "{} is {} node {} of cluster {cluster}: {}",
         settings.machine.name,
-        if changed { "now" } else { "already" },
+        if *changed { "now" } else { "already" },
         settings.node,
         grants.join(", ")
     ));
@@ -220,9 +97,9 @@ fn next_command(dir: &Path, settings: &NodeSettings) -> String {
         .any(|base| PathBuf::from(base).join("systemd/system/plumeria.service").is_file());
     let is_unit_dir = dir == Path::new(UNIT_DIR);
     let dir = quoted(dir);
-    if has(&plan::SERVER_ROLES) && has_unit && is_unit_dir {
+    if has(&SERVER_ROLES) && has_unit && is_unit_dir {
         "systemctl enable --now plumeria".to_owned()
-    } else if has(&plan::SERVER_ROLES) {
+    } else if has(&SERVER_ROLES) {
         format!("plumeria run {dir}")
     } else if has(&[GrantKind::Mount, GrantKind::Admin]) {
         format!("plumeria mount {dir} MOUNTPOINT --detach")

@@ -12,12 +12,12 @@ use blockstore::{
 use client::{Connector, config::Client, failure::Outcome, format_time, remote::Remote};
 use futures_util::future::join_all;
 use serde_json::json;
+use server::{admin, dev::embedded::Embedded};
 use world::World;
 
 use crate::{
     args::snapshot::{self as args, List, Named, SnapshotCommand},
     output::{self, Output},
-    role::{self, Embedded},
 };
 
 pub(crate) use self::target::{Target, find_client};
@@ -121,7 +121,7 @@ async fn measure(
     timeout: Duration,
 ) -> Outcome<(Usage, u32)> {
     let me = Remote::new(world, client, wire::Role::Tool, 0)?.me;
-    let view = role::map_view(world, client, timeout).await?;
+    let view = admin::map_view(world, client, timeout).await?;
     let heads = view.chains.iter().filter_map(|chain| chain.members.first());
     let heads: std::collections::BTreeSet<_> = heads.map(|head| &head.address).collect();
     let deadline = world.clock.now() + timeout;

@@ -11,15 +11,18 @@ use client::{
 };
 use monitor::{ClusterState, Health, Role, Server, Verdict};
 use serde_json::{Value, json};
+use server::admin::{
+    membership::Registration,
+    observer::{Contents, LEADER_TIMEOUT, Observation, Observer},
+    rows::{CoordinatorRow, ServerRow, SessionRow},
+};
 use world::World;
 
 use crate::{
     args::Cluster,
+    cells::Cells as _,
+    exit,
     output::{self, Output},
-    role::{
-        Contents, CoordinatorRow, LEADER_TIMEOUT, Observation, Observer, Registration, ServerRow,
-        SessionRow,
-    },
     unreachable,
 };
 
@@ -46,9 +49,9 @@ pub(crate) async fn status(
     let mut json = status_json(&client, &observation);
     match result {
         Err(failure) if output.json => {
-            merge(&mut json, crate::exit::json(&failure));
+            merge(&mut json, exit::json(&failure));
             output.json(&json);
-            Err(crate::exit::reported(failure.kind))
+            Err(exit::reported(failure.kind))
         }
         result => result.inspect(|()| output.json(&json)),
     }
@@ -68,8 +71,8 @@ pub(crate) async fn health(
     output.json(&json!(health));
     match health.state {
         Verdict::Healthy => Ok(()),
-        Verdict::Degraded => Err(crate::exit::reported(Kind::Failed)),
-        Verdict::Unavailable => Err(crate::exit::reported(Kind::Unreachable)),
+        Verdict::Degraded => Err(exit::reported(Kind::Failed)),
+        Verdict::Unavailable => Err(exit::reported(Kind::Unreachable)),
     }
 }
 

@@ -7,9 +7,10 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use rustix::process::Signal;
+use server::{admin, dev::datadir, process::launch};
 use world::World;
 
-use crate::{args::Stop, datadir, launch, output::Output, role};
+use crate::{args::Stop, output::Output};
 
 pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: Output) -> Outcome {
     let shown = stop.dir.display();
@@ -50,7 +51,7 @@ pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: O
 /// Fails if the cluster has other live mounts, which would lose their disk.
 async fn refuse_other_mounts(world: &World, dir: &Path, timeout: Duration) -> Outcome {
     let client = Client::find(dir)?;
-    let Ok(sessions) = role::sessions(world, &client, timeout).await else {
+    let Ok(sessions) = admin::sessions(world, &client, timeout).await else {
         // No mount can write to an unreachable cluster anyway.
         return Ok(());
     };

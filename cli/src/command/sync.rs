@@ -13,8 +13,9 @@ use rustix::{
     fs::{Mode, OFlags, open, syncfs},
     io::Errno,
 };
+use server::mounts::control;
 
-use crate::{args::SyncMounts, control, output::Output};
+use crate::{args::SyncMounts, output::Output};
 
 pub(crate) fn run(sync: &SyncMounts, timeout: Duration, output: Output) -> Outcome {
     let everything = sync.paths.is_empty();

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use client::failure::{Failure, Kind, Outcome};
 use nodes::{Token, TokenRecord};
 use serde_json::{Value, json};
+use server::admin;
 use wire::{ClusterId, auth::GrantKind, pki};
 use world::World;
 
@@ -15,7 +16,6 @@ use super::{
 use crate::{
     args::node::{TokenCommand, TokenCreate},
     output::Output,
-    role,
 };
 
 pub(crate) async fn run(
@@ -28,7 +28,7 @@ pub(crate) async fn run(
         TokenCommand::Create(request) => create(world, request, timeout, output).await,
         TokenCommand::Ls(cluster) => {
             let (client, _) = default_cluster::connect(world, cluster)?;
-            let tokens = role::catalog(world, &client, timeout)?.tokens().await?;
+            let tokens = admin::catalog(world, &client, timeout)?.tokens().await?;
             output.json(&json!({ "tokens": tokens.iter().map(to_json).collect::<Vec<_>>() }));
             let cells = |token: &TokenRecord| {
                 vec![
@@ -52,7 +52,7 @@ pub(crate) async fn run(
         TokenCommand::Revoke { cluster, id } => {
             let (client, _) = default_cluster::connect(world, cluster)?;
             let id = id.parse::<Token>().map_or_else(|_| id.clone(), |token| token.id());
-            if !role::catalog(world, &client, timeout)?.revoke_token(&id).await? {
+            if !admin::catalog(world, &client, timeout)?.revoke_token(&id).await? {
                 let message = format!("there is no token {id}; `plumeria token ls` lists them");
                 return Err(Failure::new(Kind::Failed, message));
             }
@@ -83,13 +83,13 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
     }
     let (client, tls) = default_cluster::connect(world, &create.cluster)?;
     let ca = pki::ca_fingerprint(&tls.ca()?).map_err(nodes::Error::from)?;
-    let current = role::current_client(world, &client, timeout).await?;
+    let current = admin::current_client(world, &client, timeout).await?;
     let addresses = current.coordinators.into_iter().map(|peer| peer.address).collect();
     let token = Token::generate(world.rng(), ClusterId(client.cluster), ca, addresses, wanted);
     let expires_at = world.clock.wall().seconds + create.ttl.as_secs().cast_signed();
     let mut record = TokenRecord::new(&token, create.user.clone(), expires_at, create.uses);
     record.volumes.extend(create.volume.iter().cloned());
-    role::catalog(world, &client, timeout)?.add_token(&record).await?;
+    admin::catalog(world, &client, timeout)?.add_token(&record).await?;
 
     let mut value = to_json(&record);
     value["token"] = token.to_string().into();

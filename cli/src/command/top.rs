@@ -4,13 +4,12 @@ use std::{io::IsTerminal as _, sync::Arc};
 
 use client::{config::Client, failure::Outcome};
 use monitor::{Load, Overview, Process, Sampler, format};
+use server::{admin::observer::Observer, process::signals};
 use world::World;
 
 use crate::{
     args::monitor::Top,
     output::{self, Output},
-    role::Observer,
-    signals,
 };
 
 pub(crate) async fn run(world: &World, top: &Top, output: Output) -> Outcome {

@@ -11,10 +11,13 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::Mounted;
+use server::{
+    mounts::{control, mountpoint},
+    process::launch,
+};
 
 use crate::{
     args::{Umount, UmountCall},
-    control, launch, mountpoint,
     output::{self, Output},
 };
 

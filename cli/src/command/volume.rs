@@ -7,14 +7,16 @@ use std::{path::Path, time::Duration};
 
 use blockstore::map::{Change, MapView};
 use client::{VolumeRef, config::Client, failure::Outcome};
+use server::{
+    admin::{self, redundancy},
+    dev::datadir,
+};
 use world::World;
 
-use super::server::{self, backlog_bytes, wait_for_backfill};
+use super::server::{backlog_bytes, wait_for_backfill};
 use crate::{
     args::{VolumeCommand, VolumeReplicas},
-    datadir,
     output::{self, Output},
-    role,
 };
 
 pub(crate) async fn run(
@@ -36,14 +38,14 @@ pub(crate) async fn run(
 }
 
 async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -> Outcome {
-    let view = role::map_view(world, client, timeout).await?;
-    let servers = role::servers(world, client, timeout).await?;
+    let view = admin::map_view(world, client, timeout).await?;
+    let servers = admin::servers(world, client, timeout).await?;
     let copies = u64::from(view.replication.max(1));
     let stored = copies.min(servers.len() as u64).max(1);
     let free = servers.iter().map(|row| row.0.space.free).sum::<u64>() / stored;
-    let is_up = |id| servers.iter().any(|row| row.0.server == id && server::is_up(&row.0));
+    let is_up = |id| servers.iter().any(|row| row.0.server == id && admin::is_up(&row.0));
     let (groups, incomplete) =
-        (view.bits.groups(), role::count_incomplete(&view, |id| is_up(id).then_some(id)));
+        (view.bits.groups(), redundancy::count_incomplete(&view, |id| is_up(id).then_some(id)));
     let catalog = lifecycle::connector(world, client, timeout).await?.catalog().await?;
     let snapshots = |volume: &VolumeRef| -> Vec<&str> {
         let complete = catalog.snapshots(volume.handle).iter().filter(|it| it.is_complete);
@@ -104,11 +106,11 @@ async fn replicas(
     output: Output,
 ) -> Outcome {
     let client = Client::find(&request.cluster)?;
-    role::change(world, &client, Change::Replicate(request.copies), timeout).await?;
+    admin::change(world, &client, Change::Replicate(request.copies), timeout).await?;
     datadir::record_replicas(Path::new(&request.cluster), request.copies)?;
     let poll = async || {
-        let view = role::map_view(world, &client, timeout).await?;
-        Ok((count_unsettled(&view), backlog_bytes(&role::servers(world, &client, timeout).await?)))
+        let view = admin::map_view(world, &client, timeout).await?;
+        Ok((count_unsettled(&view), backlog_bytes(&admin::servers(world, &client, timeout).await?)))
     };
     let replicas = output::count(request.copies, "replica");
     let stall_message = |left: u32| {

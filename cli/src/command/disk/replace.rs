@@ -10,12 +10,10 @@ use client::{
 };
 use nodes::NodeDir;
 use serde_json::json;
+use server::{admin, role::disk};
 use world::World;
 
-use crate::{
-    output::Output,
-    role::{self, disk},
-};
+use crate::output::Output;
 
 /// How long one request for the replacement is retried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,7 +84,7 @@ pub(super) async fn coordinator(
         );
         return Err(Failure::new(Kind::Failed, message));
     }
-    let current = role::current_client(world, client, timeout).await.map_err(|failure| {
+    let current = admin::current_client(world, client, timeout).await.map_err(|failure| {
         failure.context(
             "only a majority of the other coordinators can rebuild this one; start them, or see \
              `plumeria recover --help`",

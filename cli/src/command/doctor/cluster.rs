@@ -6,13 +6,14 @@ use client::{config::Client, failure::Failure};
 use futures_util::future::join_all;
 use metrics::catalog;
 use monitor::{Health, Process, Report, Server, Verdict, format};
+use server::{
+    admin::observer::{LEADER_TIMEOUT, Observer},
+    doctor::check::Check,
+    reporting::{self, VERSION},
+};
 use world::World;
 
-use super::check::Check;
-use crate::{
-    command::{cert, status},
-    role::{self, LEADER_TIMEOUT, Observer},
-};
+use crate::command::{cert, status};
 
 /// A larger difference between clocks confuses `make` and similar tools.
 const MAX_CLOCK_SKEW_SECONDS: f64 = 2.0;
@@ -53,9 +54,9 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
     checks.extend(health(observation.health()));
     let running = observation.state.servers.iter().filter(|server| server.up);
     let answers = join_all(running.map(async |server| {
-        let before = role::wall_seconds(world);
+        let before = reporting::wall_seconds(world);
         let report = observer.fetch_report(server.role, &server.address).await;
-        Answer { server, report, between: (before, role::wall_seconds(world)) }
+        Answer { server, report, between: (before, reporting::wall_seconds(world)) }
     }))
     .await;
     if !answers.is_empty() {
@@ -125,7 +126,7 @@ fn connections(answers: &[Answer<'_>]) -> Vec<Check> {
 fn releases(answers: &[Answer<'_>]) -> Check {
     let reports = answers.iter().filter_map(|answer| answer.report.as_ref().ok());
     let versions = reports.map(|report| report.as_ref().map_or("an earlier one", |it| &it.version));
-    let versions: BTreeSet<&str> = versions.chain([role::VERSION]).collect();
+    let versions: BTreeSet<&str> = versions.chain([VERSION]).collect();
     let is_mixed = versions.len() > 1;
     Check::ok("releases", Vec::from_iter(versions).join(", "))
         .warning_if(is_mixed, "finish the upgrade; some features wait for it")

@@ -17,12 +17,10 @@ use fs::{
 };
 use lockservice::{Clerk, Locks as _, clerk::NoopHolder};
 use serde_json::{Value, json};
+use server::session::ClientIdentity;
 use world::World;
 
-use crate::{
-    output::{self, Output},
-    role::ClientIdentity,
-};
+use crate::output::{self, Output};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use fs::layout::geometry::{self, InodeNo};
 use lockservice::{Name, Namespace, SessionId, Span, message::LockRow};
 use monitor::{ClusterState, ContendedFile};
-
-use crate::role::{self, SessionRow};
+use server::{
+    admin::{observer, rows::SessionRow},
+    session::writer_lock::LOCK_RAW_WRITER,
+};
 
 /// The names that were current at one listing of the sessions.
 pub(crate) struct Names {
@@ -21,7 +23,7 @@ pub(crate) struct Names {
 impl Names {
     pub(crate) fn new(sessions: Vec<lockservice::message::SessionRow>) -> Self {
         let rows: Vec<SessionRow> = sessions.into_iter().map(SessionRow::from).collect();
-        let sessions = rows.iter().filter_map(role::session).collect();
+        let sessions = rows.iter().filter_map(observer::session).collect();
         Self {
             cluster: ClusterState { sessions, ..ClusterState::default() },
             clients: rows.into_iter().map(|row| (row.session, row.location)).collect(),
@@ -73,7 +75,7 @@ impl Names {
             (geometry::LOCK_JOURNALS, _) if segment > 0 => "(snapshots)".to_owned(),
             (fs::layout::quota::LOCK_QUOTAS, _) => "(a directory quota)".to_owned(),
             (geometry::LOCK_JOURNALS, _) => format!("(journal {index})"),
-            _ if first == role::LOCK_RAW_WRITER => "(export of a raw volume)".to_owned(),
+            _ if first == LOCK_RAW_WRITER => "(export of a raw volume)".to_owned(),
             _ => "(the whole volume)".to_owned(),
         }
     }

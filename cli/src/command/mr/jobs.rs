@@ -9,13 +9,13 @@ use client::{
 };
 use mapreduce::{JobInfo, Peers, WorkerAddress};
 use serde_json::json;
+use server::admin::workers;
 use world::World;
 
 use super::kind;
 use crate::{
     args::{JobName, Mr},
     output::{self, Output},
-    role,
 };
 
 /// How long the registry is waited for if the client's file lists workers too.
@@ -36,7 +36,7 @@ impl Workers {
         let client = Client::find(cluster)?;
         let timeout =
             if client.workers.is_empty() { timeout } else { REGISTRY_TIMEOUT.min(timeout / 2) };
-        let addresses = match role::worker_addresses(world, &client, timeout).await {
+        let addresses = match workers::worker_addresses(world, &client, timeout).await {
             // Workers answer for their jobs without the coordinators.
             Err(_)
                 if !client.workers.is_empty() && client.volume() == wire::rights::MAIN_VOLUME =>

@@ -14,8 +14,7 @@ use client::{
     mount_table,
 };
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
-
-use crate::control;
+use server::mounts::control;
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);

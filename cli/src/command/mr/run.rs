@@ -18,6 +18,7 @@ use mapreduce::{
     JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Watch, Worker,
     WorkerAddress, WorkerOptions,
 };
+use server::{admin::workers, process::signals, session::ClientIdentity};
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
@@ -29,8 +30,6 @@ use super::{
 use crate::{
     args::{Job, JobOptions},
     output::Output,
-    role::{self, ClientIdentity},
-    signals,
 };
 
 /// The default number of workers of a local job.
@@ -240,7 +239,8 @@ async fn substitute_workers(
     timeout: Duration,
 ) -> Outcome<Option<u32>> {
     let volume = client.volume();
-    if volume == MAIN_VOLUME || !role::known_workers_of(world, client, timeout).await?.is_empty() {
+    if volume == MAIN_VOLUME || !workers::known_workers_of(world, client, timeout).await?.is_empty()
+    {
         return Ok(None);
     }
     tracing::warn!("volume {volume} has no workers, so the job runs in this process");
@@ -319,7 +319,7 @@ async fn on_cluster(
         if JobRegistry::builtin().build(name, arguments).is_err());
     let discovers = local_workers.is_none() && (!is_custom || addresses.is_empty());
     if discovers {
-        addresses = role::worker_addresses(world, client, timeout).await?;
+        addresses = workers::worker_addresses(world, client, timeout).await?;
     }
     let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
     submission.spec.user = super::user::submitter(world);

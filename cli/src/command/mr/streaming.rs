@@ -16,7 +16,7 @@ use super::{
     report,
     run::{self, Monitoring, Target},
 };
-use crate::output::Output;
+use crate::{exit, output::Output};
 
 pub(super) async fn run(
     world: &World,
@@ -35,7 +35,7 @@ pub(super) async fn run(
         && !output.json
         && arguments.iter().any(|argument| argument == "--json")
     {
-        output.or_json(true).json(&crate::exit::json(&failure));
+        output.or_json(true).json(&exit::json(failure));
     }
     result
 }

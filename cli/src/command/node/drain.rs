@@ -11,12 +11,12 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use indicatif::{HumanDuration, ProgressBar};
+use server::admin::{self, is_up};
 use world::World;
 
 use crate::{
-    command::server::{describe_backlog, is_up},
+    command::server::describe_backlog,
     output::{self, Output},
-    role,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ pub(super) async fn remove_block_servers(
         spinner.suspend(|| output.line(&format!("waiting: {}", output::printable(reason))));
     };
     loop {
-        let rows = role::servers(world, client, timeout).await?;
+        let rows = admin::servers(world, client, timeout).await?;
         let all: Vec<ServerInfo> = rows.into_iter().map(|row| row.0).collect();
         let mut groups = None;
         for server in all.iter().filter(|server| ids.contains(&server.server.0)) {
@@ -88,11 +88,11 @@ async fn step(
     let id: ServerId = server.server;
     let is_drained = server.state == ServerState::Draining && server.groups == 0;
     if is_drained || matches!(server.state, ServerState::Down | ServerState::Expected) {
-        role::remove_block_server(world, client, (id, timeout), on_wait).await?;
+        admin::remove_block_server(world, client, id, timeout, on_wait).await?;
         return Ok(true);
     }
     if is_up(server) && server.state != ServerState::Draining {
-        role::change(world, client, Change::Drain(id), timeout).await?;
+        admin::change(world, client, Change::Drain(id), timeout).await?;
     }
     Ok(false)
 }

@@ -5,17 +5,13 @@ use std::time::Duration;
 use client::{config::Client, failure::Outcome};
 use nodes::NodeRecord;
 use serde_json::json;
+use server::admin::{self, cluster_state::ClusterState, is_up};
 use wire::auth::Grant;
 use world::World;
 
-use super::state::ClusterState;
 use crate::{
-    command::{
-        cert::{time_left, timestamp},
-        server::is_up,
-    },
+    command::cert::{time_left, timestamp},
     output::Output,
-    role,
 };
 
 pub(super) async fn run(
@@ -25,7 +21,7 @@ pub(super) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let catalog = role::catalog(world, client, timeout)?;
+    let catalog = admin::catalog(world, client, timeout)?;
     let (records, revoked) = tokio::try_join!(catalog.nodes(), catalog.revoked())?;
     let cluster = ClusterState::read(world, client, timeout).await?;
     let (mut rows, mut values) = (Vec::new(), Vec::new());

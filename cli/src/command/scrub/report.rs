@@ -14,12 +14,13 @@ use client::{
 };
 use monitor::format;
 use serde_json::{Value, json};
+use server::{
+    reporting,
+    session::{self, reader},
+};
 use world::World;
 
-use crate::{
-    output::{self, Output},
-    role,
-};
+use crate::output::{self, Output};
 
 /// The most paths that the terminal shows. The JSON has all.
 const MAX_SHOWN: usize = 100;
@@ -97,7 +98,7 @@ pub(super) async fn damaged_files(
     if blocks.is_empty() {
         return Ok(Vec::new());
     }
-    let catalog = role::tool_connector(world, client, "scrub", timeout).await?.catalog().await?;
+    let catalog = session::tool_connector(world, client, "scrub", timeout).await?.catalog().await?;
     let mut paths = Vec::new();
     for volume in VolumeRef::all(&catalog) {
         // A clone shares blocks with its source.
@@ -111,7 +112,7 @@ pub(super) async fn damaged_files(
             continue;
         }
         let client = client.clone().on_volume(Some(&volume.name));
-        let found = role::read_volume(world, &client, ("scrub", timeout), async |disk, locks| {
+        let found = reader::read_volume(world, &client, "scrub", timeout, async |disk, locks| {
             fs::check::write_back_all(disk, locks).await?;
             fs::salvage::find_files_with_pages(disk, &pages).await
         });
@@ -133,7 +134,7 @@ pub(super) fn print(
         "block_servers": rows.iter().map(Row::json).collect::<Value>(),
         "damaged_files": paths,
     }));
-    let now = role::wall_seconds(world) as u64;
+    let now = reporting::wall_seconds(world) as u64;
     output.table(
         &["node", "scrub", "checked", "repaired", "lost", "conflicts"],
         rows.iter().map(|row| row.cells(now)).collect(),

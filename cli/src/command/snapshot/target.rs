@@ -8,13 +8,13 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
+use server::{
+    process::signals,
+    session::{self, writer_lock::WriterLock},
+};
 use world::World;
 
-use crate::{
-    args::volume::ClusterVolume,
-    role::{self, WriterLock},
-    signals,
-};
+use crate::args::volume::ClusterVolume;
 
 /// The configuration that a command's cluster and `--volume` select.
 pub(crate) fn find_client(target: &ClusterVolume) -> Outcome<Client> {
@@ -32,7 +32,7 @@ pub(crate) struct Target<'a> {
 impl<'a> Target<'a> {
     /// Looks up the volume of `client`.
     pub(crate) async fn open(world: &'a World, client: Client, timeout: Duration) -> Outcome<Self> {
-        let connector = role::tool_connector(world, &client, "command", timeout).await?;
+        let connector = session::tool_connector(world, &client, "command", timeout).await?;
         Ok(Self { world, client, connector, timeout })
     }
 
@@ -87,7 +87,8 @@ impl<'a> Target<'a> {
             session.close().await;
             result
         };
-        let volume = (&self.client, &self.connector);
-        WriterLock::excluding_writer(self.world, volume, self.timeout, run).await
+
+        WriterLock::excluding_writer(self.world, &self.client, &self.connector, self.timeout, run)
+            .await
     }
 }

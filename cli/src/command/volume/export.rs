@@ -13,13 +13,15 @@ use lockservice::Locks as _;
 use nbd::{Access, Device};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use rustix::{fs::Mode, process::umask};
+use server::{
+    process::signals::Shutdown,
+    session::{self, writer_lock::WriterLock},
+};
 use world::{Address, Listener, World};
 
 use crate::{
     args::volume::Export,
     output::{self, Output},
-    role::{self, WriterLock},
-    signals::Shutdown,
 };
 
 /// The bytes of a socket's path that are escaped in a URI.
@@ -32,7 +34,7 @@ pub(super) async fn run(
     output: Output,
 ) -> Outcome {
     let client = Client::find(&request.cluster)?.on_volume(Some(&request.name));
-    let connector = role::tool_connector(world, &client, "export", timeout).await?;
+    let connector = session::tool_connector(world, &client, "export", timeout).await?;
     let volume = connector.volume();
     let size = volume.size.filter(|size| *size <= nbd::MAX_SIZE).ok_or_else(|| {
         let message = format!("volume {} is a file system, not a raw disk: mount it", volume.name);
@@ -50,7 +52,7 @@ pub(super) async fn run(
     if request.read_only {
         return export.serve(&export.open(Fence::default(), Access::ReadOnly).await?, None).await;
     }
-    let lock = WriterLock::acquire(world, (&client, &connector), timeout).await?;
+    let lock = WriterLock::acquire(world, &client, &connector, timeout).await?;
     let device = export.open(Fence(lock.clerk.session().0), Access::ReadWrite).await?;
     let served = export.serve(&device, Some(&lock)).await;
     // After a failed flush the lock stays, so that the session is fenced before the next writer.

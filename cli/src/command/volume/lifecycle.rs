@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::{Connector, VolumeRef, config::Client, failure::Outcome};
 use serde_json::json;
+use server::session;
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
@@ -11,7 +12,6 @@ use crate::{
     args::volume::{CloneVolume, Create, Delete},
     command::snapshot::Target,
     output::{self, Output},
-    role,
 };
 
 /// A connector that does not need the client's own volume to exist.
@@ -20,7 +20,7 @@ pub(super) async fn connector(
     client: &Client,
     timeout: Duration,
 ) -> Outcome<Connector> {
-    role::tool_connector(world, &client.clone().on_volume(Some(MAIN_VOLUME)), "volume", timeout)
+    session::tool_connector(world, &client.clone().on_volume(Some(MAIN_VOLUME)), "volume", timeout)
         .await
 }
 

@@ -1,0 +1,169 @@
+//! Administrative requests to a running cluster: listing its nodes and sessions, and changing the
+//! volume map.
+
+pub mod cluster_state;
+pub mod membership;
+pub mod observer;
+pub mod raft_admin;
+pub mod raft_groups;
+pub mod redundancy;
+pub mod rows;
+pub mod workers;
+
+use std::time::Duration;
+
+use blockstore::{
+    ids::ServerId,
+    map::{Change, MapError, MapView, ServerInfo, ServerState},
+};
+use client::{
+    config::{Client, Peer},
+    coordinators::survey::Survey,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
+use nodes::Catalog;
+use wire::{NodeId, Role};
+use world::World;
+
+use self::rows::{CoordinatorRow, ServerRow, SessionRow};
+
+const UNREACHABLE: &str = "the cluster is unreachable";
+/// How long a removal waits before it says why.
+const SILENT_WAIT: Duration = Duration::from_secs(3);
+
+/// Lists the sessions of the lock service with their latest stats.
+pub async fn sessions(
+    world: &World,
+    client: &Client,
+    timeout: Duration,
+) -> Outcome<Vec<SessionRow>> {
+    let access = Remote::new(world, client, Role::Tool, 0)?.access(world);
+    let rows = access
+        .services
+        .locks
+        .sessions(world.clock.now() + timeout)
+        .await
+        .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    Ok(rows.into_iter().map(SessionRow::from).collect())
+}
+
+/// Lists the block servers.
+pub async fn servers(world: &World, client: &Client, timeout: Duration) -> Outcome<Vec<ServerRow>> {
+    let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
+    let rows = map
+        .servers(world.clock.now() + timeout)
+        .await
+        .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    Ok(rows.into_iter().map(ServerRow).collect())
+}
+
+/// Reads the clients' view of the volume map.
+pub async fn map_view(world: &World, client: &Client, timeout: Duration) -> Outcome<MapView> {
+    let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
+    let view = match map.view(0, world.clock.now() + timeout).await {
+        Err(MapError::Refused(reason)) => return Err(Failure::new(Kind::Failed, reason)),
+        view => view.or_fail(Kind::Unreachable, || UNREACHABLE.into())?,
+    };
+    view.ok_or_else(|| Failure::new(Kind::Unreachable, UNREACHABLE))
+}
+
+/// Changes the set of block servers or the number of replicas.
+pub async fn change(world: &World, client: &Client, change: Change, timeout: Duration) -> Outcome {
+    let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
+    map.change(change, world.clock.now() + timeout).await.map_err(|error| match error {
+        MapError::Refused(reason) => Failure::new(Kind::Failed, reason),
+        _ => Failure::new(Kind::Unreachable, UNREACHABLE),
+    })
+}
+
+/// Removes a block server. Waits up to `timeout` while a journal has a replica there, and calls
+/// `on_wait` with the reason.
+pub async fn remove_block_server(
+    world: &World,
+    client: &Client,
+    server: ServerId,
+    timeout: Duration,
+    on_wait: impl FnOnce(&str),
+) -> Outcome {
+    let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
+    let remove = |deadline| map.change(Change::Remove(server), deadline);
+    let (started, mut waits_for) = (world.clock.now(), None);
+    let mut result = remove(started + SILENT_WAIT.min(timeout)).await;
+    if let Err(MapError::NotYet(reason)) = &result {
+        on_wait(waits_for.insert(reason.clone()).as_str());
+    }
+    if !matches!(result, Ok(()) | Err(MapError::Refused(_))) {
+        result = remove(started + timeout).await;
+    }
+    result.map_err(|error| match (error, waits_for) {
+        (MapError::Refused(reason), _) => Failure::new(Kind::Failed, reason),
+        (MapError::NotYet(reason), _) | (_, Some(reason)) => {
+            Failure::new(Kind::Failed, format!("{reason}; see `plumeria health`, and try again"))
+        }
+        (_, None) => Failure::new(Kind::Unreachable, UNREACHABLE),
+    })
+}
+
+/// Allows a block server to join, or sets the weight and domain of one that has. Refuses a
+/// coordinator's number, and that of a removed server.
+pub async fn add_block_server(
+    world: &World,
+    client: &Client,
+    node: u64,
+    weight: u32,
+    domain: &str,
+    timeout: Duration,
+) -> Outcome {
+    let server = ServerId(node);
+    if !servers(world, client, timeout).await?.iter().any(|row| row.0.server == server) {
+        let remote = Remote::new(world, client, Role::Tool, 0)?;
+        if remote.survey(world.clock.now() + timeout).await.members().contains(&NodeId(node)) {
+            let message =
+                format!("{node} is the number of a coordinator; give the block server another");
+            return Err(Failure::new(Kind::Failed, message));
+        }
+    }
+    change(world, client, Change::Add { server, weight, domain: domain.to_owned() }, timeout).await
+}
+
+/// A copy of `client` with the cluster's current coordinators, lease and number of lock shards.
+pub async fn current_client(world: &World, client: &Client, timeout: Duration) -> Outcome<Client> {
+    let remote = Remote::new(world, client, Role::Tool, 0)?;
+    let deadline = world.clock.now() + timeout;
+    // Waits for a leader, without which the membership may be out of date.
+    remote.map(world).servers(deadline).await.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    let survey = remote.survey(deadline).await;
+    let peer = |node: NodeId| Some(Peer::new(node.0, survey.address(node)?.clone()));
+    let mut current = client.without_members_file();
+    current.coordinators = survey.members().into_iter().filter_map(peer).collect();
+    current.lease = survey.lease().unwrap_or(client.lease);
+    current.lock_shards = survey.lock_shards().unwrap_or(client.lock_shards);
+    Ok(current)
+}
+
+/// Lists each member's replica of each Raft group. Unreachable members are listed as down.
+pub(crate) fn coordinators(client: &Client, survey: &Survey) -> Vec<CoordinatorRow> {
+    let groups = raft_groups::groups(survey.lock_shards().unwrap_or(client.lock_shards));
+    let mut rows = Vec::new();
+    for node in survey.members() {
+        rows.extend(groups.iter().map(|(group, name)| CoordinatorRow {
+            node: node.0,
+            address: survey.address_text(node),
+            group: name.clone(),
+            status: survey.status(node, *group).cloned(),
+        }));
+    }
+    rows
+}
+
+/// The nodes and tokens of the cluster.
+pub fn catalog(world: &World, client: &Client, timeout: Duration) -> Outcome<Catalog> {
+    let locks = Remote::new(world, client, Role::Tool, 0)?.access(world).services.locks;
+    Ok(Catalog::new(world, locks, timeout))
+}
+
+/// Whether a block server holds a lease.
+pub fn is_up(server: &ServerInfo) -> bool {
+    matches!(server.state, ServerState::Up | ServerState::Equalizing | ServerState::Draining)
+}

@@ -1,0 +1,271 @@
+//! Reads the state of a whole cluster, for `status`, `health`, `top`, `doctor` and the dashboard.
+
+mod jobs;
+mod model;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::OnceLock,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use blockstore::{
+    map::{MapError, MapView},
+    protocol::identity::MapStatus,
+};
+use client::{
+    config::Client,
+    coordinators::survey::Survey,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::{Access, Remote},
+    tls,
+};
+use futures_util::future::join_all;
+use metrics::catalog::COORDINATOR_DISK_MISSING;
+use monitor::{ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Source, rpc};
+use nodes::{Catalog, NodeRecord};
+use parking_lot::Mutex;
+use world::{Time, World};
+
+use super::{
+    membership::{self, Registration},
+    rows::{CoordinatorRow, ServerRow, SessionRow},
+    workers::{self, KnownWorker},
+};
+use crate::admin;
+
+pub use self::model::session;
+
+/// How long monitoring waits for a leader. That is longer than an election, and leaves time within
+/// Prometheus's default timeout of 10 s.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
+/// The timeout of a request to one server.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for a coordinator that has already failed to answer the survey.
+const WAITING_COORDINATOR_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What only a majority of the coordinators can tell.
+#[non_exhaustive]
+pub struct Contents {
+    /// The block servers.
+    pub servers: Vec<ServerRow>,
+    /// The status of the volume map.
+    pub map: MapStatus,
+    /// `None` while the map is suspended.
+    view: Option<MapView>,
+    /// The sessions of the lock service.
+    pub sessions: Vec<SessionRow>,
+    /// The mounts and workers in the registry.
+    pub registered: Vec<Registration>,
+    workers: Vec<KnownWorker>,
+    /// The machines of a secured cluster, without the revoked ones.
+    nodes: Vec<NodeRecord>,
+}
+
+/// A cluster at one moment.
+#[non_exhaustive]
+pub struct Observation {
+    /// The model of the `monitor` crate.
+    pub state: ClusterState,
+    pub(crate) conditions: Conditions,
+    /// The replies of the coordinators.
+    pub survey: Survey,
+    /// Each coordinator's replica of each group.
+    pub coordinators: Vec<CoordinatorRow>,
+    /// Fails without a majority of the coordinators.
+    pub contents: Outcome<Contents>,
+}
+
+impl Observation {
+    /// The verdict and its reasons.
+    pub fn health(&self) -> Health {
+        Health::with_conditions(&self.state, &self.conditions)
+    }
+
+    /// Makes the commands in remedies refer to the cluster as `name`.
+    pub fn named(mut self, name: &Path) -> Self {
+        self.conditions.cluster_argument = Some(crate::shell::quoted(name));
+        self
+    }
+}
+
+/// Observes one cluster, and keeps its connections between observations.
+#[non_exhaustive]
+pub struct Observer {
+    world: World,
+    client: Client,
+    /// Created at the first use, so that an unused dashboard has no connections.
+    handles: OnceLock<(Remote, Access)>,
+    connections: Mutex<BTreeMap<(Role, String), rpc::Client>>,
+}
+
+impl Observer {
+    /// Enables TLS, without contacting the cluster yet.
+    pub fn new(world: &World, client: &Client) -> Outcome<Self> {
+        tls::enable_as(world, client, wire::Role::Tool, 0)?;
+        let (world, client) = (world.clone(), client.clone());
+        Ok(Self { world, client, handles: OnceLock::new(), connections: Mutex::default() })
+    }
+
+    /// The configuration of the cluster.
+    pub const fn client(&self) -> &Client {
+        &self.client
+    }
+
+    fn handles(&self) -> &(Remote, Access) {
+        self.handles.get_or_init(|| {
+            let remote = Remote::with_tls_enabled(&self.world, &self.client, wire::Role::Tool, 0);
+            let access = remote.access(&self.world);
+            (remote, access)
+        })
+    }
+
+    /// Waits up to `timeout` for a leader. Without one, asks the servers themselves.
+    pub async fn observe(&self, timeout: Duration) -> Observation {
+        let (remote, started) = (&self.handles().0, self.world.clock.now());
+        let (contents, mut survey) =
+            tokio::join!(self.contents(started + timeout), remote.survey(Time::NEVER));
+        let is_old = self.world.clock.now().since(started) > LEADER_TIMEOUT + SERVER_TIMEOUT;
+        if is_old || (contents.is_ok() && !survey.has_leaders()) {
+            survey = remote.survey(Time::NEVER).await;
+        }
+        let coordinators = admin::coordinators(&self.client, &survey);
+        let mut state = model::cluster(&self.client, &coordinators, contents.as_ref().ok());
+        let mut conditions = contents.as_ref().map(model::conditions).unwrap_or_default();
+        conditions.waiting_coordinators = self.waiting_coordinators(&state).await;
+        if contents.is_err() {
+            let others = self.probe_peers(&state.servers).await;
+            state.servers.extend(others);
+        }
+        self.connections.lock().retain(|(role, address), _| {
+            state.servers_of(*role).any(|server| server.address == *address)
+        });
+        Observation { state, conditions, survey, coordinators, contents }
+    }
+
+    async fn contents(&self, deadline: Time) -> Outcome<Contents> {
+        let client::Cluster { map, locks, .. } = &self.handles().1.services;
+        let unreachable = || "the cluster is unreachable".to_owned();
+        let servers = map.servers(deadline).await.or_fail(Kind::Unreachable, unreachable)?;
+        // A leader that appeared just before the deadline gets the time to answer.
+        let deadline = deadline.max(self.world.clock.now() + SERVER_TIMEOUT);
+        let (status, view, sessions, registered, nodes) = tokio::join!(
+            map.status(deadline),
+            map.view(0, deadline),
+            locks.sessions(deadline),
+            membership::read(&**locks, deadline),
+            self.nodes(deadline),
+        );
+        let view = match view {
+            Err(MapError::Refused(_)) => None,
+            Ok(None) => return Err(Failure::new(Kind::Unreachable, unreachable())),
+            view => view.or_fail(Kind::Unreachable, unreachable)?,
+        };
+        let sessions = sessions.or_fail(Kind::Unreachable, unreachable)?;
+        let registered = registered.or_fail(Kind::Unreachable, unreachable)?;
+        Ok(Contents {
+            servers: servers.into_iter().map(ServerRow).collect(),
+            map: status.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?,
+            view,
+            sessions: sessions.into_iter().map(SessionRow::from).collect(),
+            workers: workers::known_workers(&self.client, &registered),
+            registered,
+            nodes: nodes.unwrap_or_default(),
+        })
+    }
+
+    async fn nodes(&self, deadline: Time) -> Option<Vec<NodeRecord>> {
+        self.client.tls.as_ref()?;
+        let (locks, timeout) =
+            (&self.handles().1.services.locks, deadline.since(self.world.clock.now()));
+        let catalog = Catalog::new(&self.world, locks.clone(), timeout);
+        let (mut nodes, revoked) = tokio::try_join!(catalog.nodes(), catalog.revoked()).ok()?;
+        nodes.retain(|record| !record.removed && !revoked.contains(&record.node));
+        Some(nodes)
+    }
+
+    /// Asks the coordinators that are down whether they wait for their disks.
+    async fn waiting_coordinators(&self, cluster: &ClusterState) -> BTreeMap<u64, String> {
+        let deadline = self.world.clock.now() + WAITING_COORDINATOR_TIMEOUT;
+        let ask = |server: &Server| {
+            let (node, address) = (server.node, server.address.clone());
+            async move {
+                let report = self.fetch_report(Role::Coordinator, &address);
+                let report = self.world.until(deadline, report).await.ok()?.ok()??;
+                report.metrics.number(&COORDINATOR_DISK_MISSING, &node.to_string())?;
+                Some((node, report.not_ready?))
+            }
+        };
+        let down = cluster.servers_of(Role::Coordinator).filter(|server| !server.up);
+        join_all(down.map(ask).collect::<Vec<_>>()).await.into_iter().flatten().collect()
+    }
+
+    /// Calls each block server and worker that a running coordinator or the client's file knows.
+    async fn probe_peers(&self, coordinators: &[Server]) -> Vec<Server> {
+        let running = coordinators.iter().filter(|server| server.up);
+        let reports = join_all(running.map(|server| self.report(server))).await;
+        let reported = reports.into_iter().flatten().flat_map(|report| report.peers);
+        let listed = self.client.workers.iter().map(|worker| Peer {
+            role: Role::Worker,
+            node: worker.node,
+            address: worker.address.to_string(),
+        });
+        let mut seen = BTreeSet::new();
+        let peers: BTreeSet<Peer> =
+            reported.chain(listed).filter(|peer| seen.insert((peer.role, peer.node))).collect();
+        let probe = async |peer: Peer| {
+            let up = self.fetch_report(peer.role, &peer.address).await.is_ok();
+            model::server(peer.role, peer.node, peer.address, up)
+        };
+        join_all(peers.into_iter().map(probe)).await
+    }
+
+    /// Returns `None` from a server that answers but has no report.
+    pub async fn fetch_report(&self, role: Role, address: &str) -> Result<Option<Report>, String> {
+        let parsed = address.parse().map_err(|_| format!("the {role} has not registered"))?;
+        let connect = || rpc::Client::new(&self.world, self.handles().0.me, role, &parsed);
+        let client = self
+            .connections
+            .lock()
+            .entry((role, address.to_owned()))
+            .or_insert_with(connect)
+            .clone();
+        let report = client.report(self.world.clock.now() + SERVER_TIMEOUT).await;
+        report.map_err(|error| error.to_string())
+    }
+}
+
+#[async_trait]
+impl Source for Observer {
+    async fn cluster(&self) -> ClusterState {
+        self.observe(LEADER_TIMEOUT).await.state
+    }
+
+    async fn cluster_with_conditions(&self) -> (ClusterState, Conditions) {
+        let observation = self.observe(LEADER_TIMEOUT).await;
+        (observation.state, observation.conditions)
+    }
+
+    async fn report(&self, server: &Server) -> Result<Report, String> {
+        let report = self.fetch_report(server.role, &server.address).await?;
+        report.ok_or_else(|| format!("{server} runs a release without metrics"))
+    }
+
+    async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job> {
+        let listed = jobs::list(&self.handles().1.peers, cluster, finished);
+        self.world.until(self.world.clock.now() + SERVER_TIMEOUT, listed).await.unwrap_or_default()
+    }
+
+    async fn job_page(
+        &self,
+        cluster: &ClusterState,
+        job: u64,
+        base: &str,
+        page: &str,
+    ) -> Option<(&'static str, String)> {
+        let rendered = jobs::page(&self.handles().1.peers, cluster, job, base, page);
+        self.world.until(self.world.clock.now() + 2 * LEADER_TIMEOUT, rendered).await.ok()?
+    }
+}

@@ -1,0 +1,165 @@
+//! Converts the replies of the services into the model of the `monitor` crate.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blockstore::{
+    Space,
+    ids::ServerId,
+    map::{MapView, ServerInfo, ServerState},
+    protocol::link::{Chain, ReplicaState},
+};
+use client::config::Client;
+use monitor::{
+    ClusterState, Conditions, JournalLoss, MissingDisk, Role, Server, Session, Storage, Volume,
+};
+use wire::{NodeId, auth::Grant};
+
+use super::Contents;
+use crate::admin::{
+    redundancy::count_incomplete,
+    rows::{CoordinatorRow, ServerRow, SessionRow},
+};
+
+/// Without `contents`, the result has only the coordinators.
+pub(super) fn cluster(
+    client: &Client,
+    coordinators: &[CoordinatorRow],
+    contents: Option<&Contents>,
+) -> ClusterState {
+    let mut state = ClusterState {
+        id: format!("{:032x}", client.cluster),
+        is_leaderless: contents.is_none(),
+        servers: coordinators.chunk_by(|a, b| a.node == b.node).map(coordinator).collect(),
+        ..ClusterState::default()
+    };
+    let Some(contents) = contents else { return state };
+    state.servers.extend(contents.servers.iter().map(block_server));
+    for worker in &contents.workers {
+        let address = worker.address.to_string();
+        state.servers.push(server(Role::Worker, worker.node, address, worker.is_registered));
+    }
+    add_machines(&mut state.servers, contents);
+    state.sessions = contents.sessions.iter().filter_map(session).collect();
+    state.volume = contents.view.as_ref().map(|view| volume(&contents.servers, view));
+    state.slow_servers = contents.map.slow.iter().map(|server| server.0).collect();
+    state.refusals = contents.map.refusals.iter().map(|refusal| refusal.reason.clone()).collect();
+    state
+}
+
+pub(super) fn conditions(contents: &Contents) -> Conditions {
+    let mut conditions = Conditions::default();
+    for waiting in &contents.map.waiting {
+        let (found, risk) = (waiting.found.clone(), waiting.risk.clone());
+        conditions.missing_disks.push(MissingDisk::new(waiting.server.0, found, risk));
+    }
+    for loss in &contents.map.journal_losses {
+        let servers = loss.servers.iter().map(|server| server.0).collect();
+        let (volume, accepted_at) =
+            (loss.volume.clone(), loss.accepted_at.map(client::format_time));
+        conditions.journal_losses.push(JournalLoss::new(
+            loss.session.0,
+            volume,
+            servers,
+            accepted_at,
+        ));
+    }
+    conditions
+}
+
+/// A server of which nothing else is known.
+pub(super) fn server(role: Role, node: u64, address: String, up: bool) -> Server {
+    let state = if up { "up" } else { "down" }.to_owned();
+    Server { role, node, address, domain: String::new(), up, state, storage: None }
+}
+
+/// Summarizes the rows of one coordinator by the most notable of their states.
+fn coordinator(groups: &[CoordinatorRow]) -> Server {
+    let has = |state: &&str| groups.iter().any(|row| row.state() == *state);
+    let state = ["down", "rebuilding", "candidate", "leader"].into_iter().find(has);
+    let (first, state) = (&groups[0], state.unwrap_or("follower"));
+    let plain = server(Role::Coordinator, first.node, first.address.clone(), state != "down");
+    Server { state: state.to_owned(), ..plain }
+}
+
+fn block_server(row: &ServerRow) -> Server {
+    let info = &row.0;
+    Server {
+        role: Role::Block,
+        node: info.server.0,
+        address: info.address.as_ref().map(ToString::to_string).unwrap_or_default(),
+        domain: info.domain.clone(),
+        up: matches!(info.state, ServerState::Up | ServerState::Equalizing | ServerState::Draining),
+        state: row.state_cell(),
+        storage: Some(Storage {
+            total_bytes: info.space.total,
+            free_bytes: info.space.free,
+            repairing_groups: info.missing.saturating_add(info.unequal),
+            backlog_bytes: info.owed,
+            bytes_per_second: info.pace,
+        }),
+    }
+}
+
+/// Gives coordinators and workers the domains of their machines, and adds the workers that a
+/// machine should run and that have no registration.
+fn add_machines(servers: &mut Vec<Server>, contents: &Contents) {
+    for record in contents.nodes.iter().filter(|record| !record.machine.host.is_empty()) {
+        for grant in &record.grants {
+            let (role, NodeId(node)) = match grant {
+                Grant::Coordinator(id) => (Role::Coordinator, *id),
+                Grant::Worker(id) => (Role::Worker, *id),
+                _ => continue,
+            };
+            let is_this = |server: &Server| (server.role, server.node) == (role, node);
+            if role == Role::Worker && !servers.iter().any(is_this) {
+                let address = record.machine.address_of(grant).map(|it| it.to_string());
+                servers.push(server(role, node, address.unwrap_or_default(), false));
+            }
+            if let Some(server) = servers.iter_mut().find(|server| is_this(server)) {
+                server.domain.clone_from(&record.machine.domain);
+            }
+        }
+    }
+    servers.sort_by_key(|server| (server.role, server.node));
+}
+
+/// Returns `None` for the session of a command.
+pub fn session(row: &SessionRow) -> Option<Session> {
+    let role = [Role::Mount, Role::Worker].into_iter().find(|role| role.key() == row.kind)?;
+    let (name, state, latest) = (row.location.clone(), row.state(), row.latest.clone());
+    Some(Session { id: row.session, role, name, state, latest })
+}
+
+fn volume(servers: &[ServerRow], view: &MapView) -> Volume {
+    let servers: BTreeMap<ServerId, &ServerInfo> =
+        servers.iter().map(|row| (row.0.server, &row.0)).collect();
+    // A server without a named domain fails independently.
+    let domain_of =
+        |info: &ServerInfo| (info.domain.clone(), info.domain.is_empty().then_some(info.server));
+    // A suspect server still counts, because a new leader suspects all until they have called it.
+    let running_domain = |server: ServerId| {
+        servers.get(&server).filter(|info| info.state != ServerState::Down).map(|it| domain_of(it))
+    };
+    let is_available = |chain: &&Chain| {
+        let mut with_data = chain.members.iter().filter(|it| it.standing <= ReplicaState::Stale);
+        // A chain without data yet is served as soon as its new members have compared their blocks.
+        with_data.clone().next().is_none()
+            || with_data.any(|it| running_domain(it.server).is_some())
+    };
+    let (copies, groups) = (usize::from(view.replication), view.bits.groups());
+    let unavailable_groups =
+        groups.saturating_sub(view.chains.iter().filter(is_available).count() as u32);
+    let stored = copies.clamp(1, servers.len().max(1)) as u64;
+    let sum = |of: fn(&Space) -> u64| {
+        servers.values().fold(0, |sum: u64, info| sum.saturating_add(of(&info.space))) / stored
+    };
+    Volume {
+        copies: view.replication.into(),
+        domains: servers.values().map(|info| domain_of(info)).collect::<BTreeSet<_>>().len() as u32,
+        total_bytes: sum(|space| space.total),
+        free_bytes: sum(Space::grantable),
+        groups,
+        degraded_groups: count_incomplete(view, running_domain).saturating_sub(unavailable_groups),
+        unavailable_groups,
+    }
+}

@@ -1,0 +1,194 @@
+//! Changes the members and leaders of the coordinators' Raft groups.
+
+use std::time::Duration;
+
+use client::{
+    config::Client,
+    coordinators::survey::Survey,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
+use replica::{AdminCommand, Change, GroupId, Status};
+use wire::{NodeId, Role, Version};
+use world::{Address, Time, World};
+
+use super::raft_groups::groups;
+
+/// The pause between two attempts to find the leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a leader that is to be removed gets to hand over.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
+/// The first version that understands host names.
+const HOST_NAME_VERSION: Version = Version(5);
+
+/// A Raft group and its name.
+pub type Group = (GroupId, String);
+
+/// Adds a coordinator to all groups. It must be running with `joining = true`. Idempotent.
+pub(crate) async fn add_coordinator(
+    world: &World,
+    client: &Client,
+    node: u64,
+    address: &Address,
+    timeout: Duration,
+) -> Outcome {
+    let admin = RaftAdmin::new(world, client, timeout)?;
+    for group in admin.groups().await {
+        admin.add(&group, NodeId(node), address).await?;
+    }
+    Ok(())
+}
+
+/// Removes a coordinator from all groups. Idempotent.
+pub async fn remove_coordinator(
+    world: &World,
+    client: &Client,
+    node: u64,
+    timeout: Duration,
+) -> Outcome {
+    let admin = RaftAdmin::new(world, client, timeout)?;
+    for group in admin.groups().await {
+        admin.remove(&group, NodeId(node)).await?;
+    }
+    Ok(())
+}
+
+/// Sends administrative requests to the coordinators of one cluster, within one deadline.
+#[non_exhaustive]
+pub struct RaftAdmin<'a> {
+    world: &'a World,
+    remote: Remote,
+    configured_shards: u32,
+    deadline: Time,
+}
+
+impl<'a> RaftAdmin<'a> {
+    /// All requests must end within `timeout` from now.
+    pub fn new(world: &'a World, client: &Client, timeout: Duration) -> Outcome<Self> {
+        let remote = Remote::new(world, client, Role::Tool, 0)?;
+        let deadline = world.clock.now() + timeout;
+        Ok(Self { world, remote, configured_shards: client.lock_shards, deadline })
+    }
+
+    /// Queries the status of all coordinators.
+    pub async fn survey(&self) -> Survey {
+        self.remote.survey(self.deadline).await
+    }
+
+    /// The cluster's groups. Waits until a coordinator replies.
+    pub async fn groups(&self) -> Vec<Group> {
+        while self.world.clock.now() < self.deadline {
+            if let Some(shards) = self.survey().await.lock_shards() {
+                return groups(shards);
+            }
+            self.world.clock.sleep(RETRY_INTERVAL).await;
+        }
+        groups(self.configured_shards)
+    }
+
+    /// Makes `node` a member of `group`.
+    pub async fn add(&self, group: &Group, node: NodeId, address: &Address) -> Outcome {
+        if address.is_wildcard() {
+            return Err(Failure::usage(format!(
+                "other machines cannot connect to {address}: give the coordinator's host name or \
+                 IP address"
+            )));
+        }
+        let request = |survey: &Survey, leader: &Status| {
+            let mut replies = survey.replies();
+            if let Some((other, ..)) = replies.find(|x| x.0 != node && x.1 == address) {
+                return Err(format!("{address} is the address of coordinator {other}"));
+            }
+            if matches!(address, Address::Name { .. }) && leader.version < HOST_NAME_VERSION {
+                return Err("host names need all coordinators to be upgraded".to_owned());
+            }
+            Ok(Some(AdminCommand::Change(Change::Add { node, address: address.to_string() })))
+        };
+        self.execute(group, self.deadline, request).await
+    }
+
+    /// Removes `node`. A leader hands over first, which saves the group an election timeout.
+    pub async fn remove(&self, group: &Group, node: NodeId) -> Outcome {
+        let hand_over = |survey: &Survey, leader: &Status| {
+            let followers = leader.followers.iter().filter(|follower| {
+                follower.voter && !follower.rebuilding && survey.has_replied(follower.node)
+            });
+            let successor = followers.max_by_key(|follower| follower.matched);
+            let successor = successor.filter(|_| leader.me == node);
+            Ok(successor.map(|follower| AdminCommand::Transfer(follower.node)))
+        };
+        let now = self.world.clock.now();
+        let limit = now + HANDOVER_TIMEOUT.min(self.deadline.since(now) / 2);
+        if let Err(failure) = self.execute(group, limit, hand_over).await {
+            tracing::debug!(error = %failure, "leadership transfer before a removal failed");
+        }
+        let remove = |_: &Survey, _: &Status| Ok(Some(AdminCommand::Change(Change::Remove(node))));
+        self.execute(group, self.deadline, remove).await
+    }
+
+    /// Makes `node` the leader of `group`.
+    pub async fn transfer(&self, group: &Group, node: NodeId) -> Outcome {
+        let request = |_: &Survey, leader: &Status| {
+            if !leader.voters.contains(&node) {
+                let voters: Vec<_> = leader.voters.iter().map(ToString::to_string).collect();
+                let voters = voters.join(", ");
+                return Err(format!("coordinator {node} is not a voter; the voters are {voters}"));
+            }
+            Ok((leader.me != node).then_some(AdminCommand::Transfer(node)))
+        };
+        self.execute(group, self.deadline, request).await
+    }
+
+    /// Sends a command to the leader of a group, and retries during elections and other changes.
+    /// `request` gets the leader's status, and returns the command, `None` if none is needed, or a
+    /// refusal.
+    async fn execute(
+        &self,
+        (group, name): &Group,
+        deadline: Time,
+        request: impl Fn(&Survey, &Status) -> Result<Option<AdminCommand>, String>,
+    ) -> Outcome {
+        let refused = |reason| Failure::new(Kind::Failed, format!("group {name}: {reason}"));
+        let (world, me, mut last_error) = (self.world, self.remote.me, None);
+        let mut busy = None;
+        while world.clock.now() < deadline {
+            let survey = self.remote.survey(deadline).await;
+            if let Some(leader) = survey.leader(*group)
+                && let Some(address) = survey.address(leader.me)
+            {
+                let Some(command) = request(&survey, leader).map_err(refused)? else {
+                    return Ok(());
+                };
+                let message = (*group, command);
+                match replica::send_admin_command(world, me, address, message, deadline).await {
+                    Ok(Ok(())) => {
+                        // Stores the new list for later commands.
+                        self.remote.survey(world.clock.now() + RETRY_INTERVAL).await;
+                        return Ok(());
+                    }
+                    Ok(Err(replica::Error::NotLeader { .. })) => {}
+                    Ok(Err(error)) if is_busy(&error) => busy = Some(error),
+                    Ok(Err(error)) => return Err(refused(error.to_string())),
+                    Err(error @ wire::Error::Refused { .. }) => {
+                        return Err(refused(error.to_string()));
+                    }
+                    // The request may have been applied. It is idempotent, so retry.
+                    Err(error) => last_error = Some(error),
+                }
+            }
+            world.clock.sleep(RETRY_INTERVAL).await;
+        }
+        let context = || format!("group {name} has no leader, or the request timed out");
+        match (busy, last_error) {
+            (_, Some(error)) => Err(error).or_fail(Kind::Unreachable, context),
+            (Some(error), None) => Err(refused(error.to_string())),
+            (None, None) => Err(Failure::new(Kind::Unreachable, context())),
+        }
+    }
+}
+
+/// Whether the leader refused only for the moment, as just after its election or during another
+/// change. A reply carries only the text of [`replica::Error::Busy`].
+fn is_busy(error: &replica::Error) -> bool {
+    error.to_string().ends_with(&replica::Error::Busy("").to_string())
+}

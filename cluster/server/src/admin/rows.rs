@@ -1,0 +1,203 @@
+//! The rows that `plumeria status` shows for each role. State names are JSON values too, so they must
+//! not change.
+
+use std::time::Duration;
+
+use blockstore::map::{ServerInfo, ServerState};
+use lockservice::{Name, Namespace};
+use monitor::{ClientReport, SessionState};
+use serde_json::{Value, json};
+
+/// The key of the [`ClientReport`] in the stats of a lease renewal.
+pub(crate) const MONITOR_KEY: &str = "monitor";
+
+/// A coordinator's replica of one group.
+#[non_exhaustive]
+pub struct CoordinatorRow {
+    /// The coordinator's node ID.
+    pub node: u64,
+    /// Its address, for display.
+    pub address: String,
+    /// The name of the group.
+    pub group: String,
+    /// `None` if the coordinator is unreachable.
+    pub status: Option<replica::Status>,
+}
+
+impl CoordinatorRow {
+    /// The state to display.
+    pub fn state(&self) -> &'static str {
+        match self.status.as_ref().map(|status| status.role) {
+            Some(replica::Role::Leader { .. }) => "leader",
+            Some(_) if self.status.as_ref().is_some_and(|status| status.rebuilding) => "rebuilding",
+            Some(replica::Role::Follower { .. }) => "follower",
+            Some(replica::Role::Candidate) => "candidate",
+            Some(replica::Role::Stopped) | None => "down",
+        }
+    }
+
+    /// The row as JSON.
+    pub fn json(&self) -> Value {
+        let status = self.status.as_ref();
+        json!({
+            "node": self.node,
+            "group": self.group,
+            "address": self.address,
+            "state": self.state(),
+            "leader": status.and_then(|status| status.leader).map(|node| node.0),
+            "term": status.map(|status| status.term.0),
+            "commit": status.map(|status| status.commit.0),
+            "applied": status.map(|status| status.applied.0),
+            "stopped": status.and_then(|status| status.stopped.clone()),
+            "version": status.map(|status| status.version.0),
+            "newest_version": status.map(|status| status.versions.newest.0),
+        })
+    }
+}
+
+/// A block server.
+#[non_exhaustive]
+pub struct ServerRow(pub ServerInfo);
+
+impl ServerRow {
+    fn state(&self) -> &'static str {
+        match self.0.state {
+            ServerState::Expected => "never seen",
+            ServerState::Up => "up",
+            ServerState::Equalizing => "equalizing",
+            ServerState::Suspect => "suspect",
+            ServerState::Draining => "draining",
+            ServerState::Down => "down",
+        }
+    }
+
+    /// JSON keeps the name that release 0.1.0 had for a resync.
+    pub fn state_cell(&self) -> String {
+        let is_resyncing = self.0.state == ServerState::Equalizing;
+        if is_resyncing { "resyncing" } else { self.state() }.to_owned()
+    }
+
+    /// The address, for display.
+    pub fn address(&self) -> String {
+        self.0.address.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)
+    }
+
+    /// The row as JSON.
+    pub fn json(&self) -> Value {
+        json!({
+            "node": self.0.server.0,
+            "address": self.address(),
+            "state": self.state(),
+            "incarnation": self.0.incarnation.0,
+            "lease_left_ms": millis(self.0.lease_left),
+            "total_bytes": self.0.space.total,
+            "free_bytes": self.0.space.free,
+            "dirty_bytes": self.0.dirty_bytes,
+            "groups": self.0.groups,
+            "heads": self.0.heads,
+            "unequal_groups": self.0.unequal,
+            "missing_groups": self.0.missing,
+            "missing_bytes": self.0.owed,
+            "bytes_per_second": self.0.pace,
+            "weight": self.0.weight,
+            "domain": self.0.domain,
+        })
+    }
+}
+
+/// A session of the lock service: a mount, a worker or a tool.
+#[non_exhaustive]
+pub struct SessionRow {
+    /// The session ID.
+    pub session: u64,
+    /// The kind of client, such as `mount`.
+    pub kind: String,
+    /// The host and the mount point or owner name.
+    pub location: String,
+    /// False while the session awaits recovery.
+    pub live: bool,
+    /// The rest of the lease.
+    pub lease_left: Duration,
+    /// The number of lock spans held.
+    pub locks: u64,
+    /// The stats from the session's latest lease renewal.
+    pub stats: Value,
+    /// The metrics and paths from that renewal.
+    pub latest: ClientReport,
+}
+
+impl From<lockservice::message::SessionRow> for SessionRow {
+    fn from(row: lockservice::message::SessionRow) -> Self {
+        let mut stats: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
+        let latest = stats.as_object_mut().and_then(|stats| stats.remove(MONITOR_KEY));
+        let latest = latest.and_then(|latest| serde_json::from_value(latest).ok());
+        let (mut latest, mut suffix, mut owner) =
+            (latest.unwrap_or_default(), String::new(), &*row.client.owner);
+        if let Some((namespace, volume, rest)) = row.client.split_owner() {
+            (latest, suffix, owner) =
+                (qualify(latest, namespace, volume), format!(" (volume {volume})"), rest);
+        }
+        let name = stats["mountpoint"].as_str().unwrap_or(owner);
+        Self {
+            session: row.session.0,
+            kind: row.client.kind.to_string(),
+            location: format!("{}:{name}{suffix}", row.client.host),
+            live: row.live,
+            lease_left: row.lease_left,
+            locks: row.spans,
+            stats,
+            latest,
+        }
+    }
+}
+
+/// Makes the files in the report of a named volume's client unique in the cluster. An inode gets the
+/// number that the lock service has for it.
+fn qualify(report: ClientReport, namespace: Namespace, volume: &str) -> ClientReport {
+    let number = |inode| namespace.translate(Name(inode)).0;
+    let paths =
+        report.paths.iter().map(|(inode, path)| (number(*inode), format!("{volume}:{path}")));
+    ClientReport {
+        revocations: report.revocations.iter().map(|(it, count)| (number(*it), *count)).collect(),
+        paths: paths.collect(),
+        report: report.report,
+    }
+}
+
+impl SessionRow {
+    /// The state to display.
+    pub fn state(&self) -> SessionState {
+        match (self.live, self.lease_left.is_zero()) {
+            (true, false) => SessionState::Live,
+            (true, true) => SessionState::Silent,
+            (false, _) => SessionState::Expired,
+        }
+    }
+
+    /// Whether this is a mount that may still have changes to write back.
+    pub fn is_live_mount(&self) -> bool {
+        self.live && self.kind == "mount"
+    }
+
+    /// Whether `plumeria dev` manages this client.
+    pub fn is_managed_by_dev(&self) -> bool {
+        self.stats["dev"].as_bool().unwrap_or(false)
+    }
+
+    /// The row as JSON.
+    pub fn json(&self) -> Value {
+        json!({
+            "session": self.session,
+            "kind": self.kind,
+            "place": self.location,
+            "state": self.state().name(),
+            "lease_left_ms": millis(self.lease_left),
+            "locks": self.locks,
+            "numbers": self.stats,
+        })
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

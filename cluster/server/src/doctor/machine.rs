@@ -1,0 +1,77 @@
+//! The checks of this machine.
+
+use std::{fs::File, time::Duration};
+
+use client::mount_table::{self, MountEntry};
+use fuse::KernelVersion;
+use rustix::process::{Resource, geteuid, getrlimit};
+
+use super::check::Check;
+use crate::mounts::control;
+
+/// The oldest kernel on which the tests run.
+const OLDEST_KERNEL: KernelVersion = KernelVersion(6, 1);
+const MIN_OPEN_FILES: u64 = 4096;
+/// Enough for a mount with the default cache.
+const MIN_MEMORY_BYTES: u64 = 1 << 30;
+/// The time that a mount's daemon has to describe itself.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Checks the kernel, FUSE, the limits and the mounts.
+pub fn checks() -> Vec<Check> {
+    let mounts = mount_table::all().unwrap_or_default();
+    let general = [kernel(), fuse(), open_files()].into_iter().chain(memory());
+    general.chain(mounts.iter().map(mount)).collect()
+}
+
+fn kernel() -> Check {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    let version = KernelVersion::parse(&release).unwrap_or_default();
+    Check::ok("kernel", format!("Linux {release}"))
+        .warning_if(version < OLDEST_KERNEL, "mounts are tested on Linux 6.1 and later")
+}
+
+/// A machine that runs only servers needs no FUSE, so its absence is a warning.
+fn fuse() -> Check {
+    if let Err(error) = File::options().read(true).write(true).open("/dev/fuse") {
+        return Check::ok("FUSE", format!("/dev/fuse: {error}"))
+            .warning("to mount, run `modprobe fuse`, or give the container the device");
+    }
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let has_helper = std::env::split_paths(&path).any(|dir| dir.join("fusermount3").is_file());
+    if geteuid().is_root() || has_helper {
+        return Check::ok("FUSE", "this user can mount");
+    }
+    Check::ok("FUSE", "fusermount3 is missing").warning("install fuse3, or mount as root")
+}
+
+fn open_files() -> Check {
+    let limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    Check::ok("open files", format!("the hard limit is {limit}")).warning_if(
+        limit < MIN_OPEN_FILES,
+        "raise it with `ulimit -Hn` or LimitNOFILE=, or servers will close idle clients",
+    )
+}
+
+fn memory() -> Option<Check> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    let bytes = line.split_whitespace().next()?.parse::<u64>().ok()? << 10;
+    let check = Check::ok("memory", format!("{} available", monitor::format::bytes(bytes)));
+    Some(check.warning_if(bytes < MIN_MEMORY_BYTES, "lower `mib` in the [cache] table of mounts"))
+}
+
+fn mount(mount: &MountEntry) -> Check {
+    let shown = mount.mountpoint.display();
+    let found = |detail: &dyn std::fmt::Display| Check::ok("mount", format!("{shown}: {detail}"));
+    match control::daemon(&mount.mountpoint, MOUNT_TIMEOUT) {
+        Ok(_) => found(&"its daemon answers"),
+        Err(control::Error::Denied) => found(&"belongs to another user, and was not checked"),
+        Err(control::Error::Unsupported) => {
+            found(&"its daemon is from an earlier release").warning("unmount and mount again")
+        }
+        Err(control::Error::Timeout(_)) => found(&"its daemon does not answer")
+            .error("continue the daemon if it is stopped; `plumeria umount --force` ends it"),
+        Err(error) => found(&error).error("mount again on the same path"),
+    }
+}

@@ -1,0 +1,25 @@
+//! Runs and administers the servers and mounts of a cluster.
+//!
+//! [`role`] and [`mounts`] assemble one role each from the library crates. [`dev`] runs a whole
+//! cluster, and [`node`] the servers of one machine. [`admin`] reads and changes a running cluster, and
+//! [`recover`] rebuilds one that has lost its coordinators.
+//!
+//! The crate neither parses arguments nor prints. Progress reaches the caller through values and
+//! callbacks. Child processes run the current program, which must accept the subcommands of
+//! `plumeria`.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "this crate manages configuration files and processes directly"
+)]
+
+pub mod admin;
+pub mod dev;
+pub mod doctor;
+pub mod mounts;
+pub mod node;
+pub mod process;
+pub mod recover;
+pub mod reporting;
+pub mod role;
+pub mod session;
+pub mod shell;

@@ -1,0 +1,147 @@
+//! Requests to the daemon of a mount, sent through the mount itself. Each has a timeout.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+/// Large enough for a [`Daemon`] as JSON, and for the layout of a file.
+const MAX_VALUE_BYTES: usize = 4096;
+
+/// Why a request failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The daemon did not answer within this time.
+    #[error(
+        "no answer within {}: the daemon is stopped, the cluster is unreachable, or write-back needs a longer --timeout",
+        humantime::format_duration(*.0)
+    )]
+    Timeout(Duration),
+    /// The kernel connection has ended.
+    #[error(
+        "the daemon has died or was disconnected, and changes it had not written back are lost"
+    )]
+    Dead,
+    /// The file system of the daemon has failed.
+    #[error("the mount has failed (see its log), and changes it had not written back are lost")]
+    Failed,
+    /// The daemon does not know the request.
+    #[error("the daemon is from an earlier release, which cannot write back on request")]
+    Unsupported,
+    /// The kernel refused this user.
+    #[error("the mount belongs to another user and was made without allow_other")]
+    Denied,
+    /// The root of a `subdir` mount cannot be found.
+    #[error("the mounted directory was removed, or the cluster is unreachable")]
+    SubdirGone,
+    /// The mount has no session.
+    #[error(
+        "the mount shows a snapshot or is a read replica; use an ordinary mount, which has snapshots in .snapshots"
+    )]
+    Snapshot,
+    /// The daemon returned this error.
+    #[error("write-back failed: {0}")]
+    WriteBack(Errno),
+}
+
+impl From<Errno> for Error {
+    fn from(errno: Errno) -> Self {
+        match errno {
+            Errno::NOTCONN | Errno::CONNABORTED => Self::Dead,
+            Errno::SHUTDOWN => Self::Failed,
+            Errno::OPNOTSUPP | Errno::NODATA => Self::Unsupported,
+            Errno::ACCESS => Self::Denied,
+            other => Self::WriteBack(other),
+        }
+    }
+}
+
+/// What a daemon reports about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Daemon {
+    pid: u32,
+    pid_namespace: Option<PathBuf>,
+    /// The mount has the `sync` option.
+    pub synchronous: bool,
+}
+
+impl Daemon {
+    /// The description of this process, as JSON.
+    pub(crate) fn describe_self(synchronous: bool) -> String {
+        let daemon = Self { pid: std::process::id(), pid_namespace: pid_namespace(), synchronous };
+        serde_json::to_string(&daemon).unwrap_or_default()
+    }
+
+    /// The process id, if the daemon runs in this PID namespace.
+    pub fn local_pid(&self) -> Option<u32> {
+        (self.pid_namespace == pid_namespace()).then_some(self.pid)
+    }
+}
+
+fn pid_namespace() -> Option<PathBuf> {
+    std::fs::read_link("/proc/self/ns/pid").ok()
+}
+
+/// Asks the daemon of `mountpoint` to describe itself. Does not involve the cluster.
+pub fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Error> {
+    let value = read_attribute(mountpoint, mount::control::DAEMON, timeout).map_err(|error| {
+        // An earlier release looks the name up as a stored attribute, which can fail with EIO.
+        if matches!(error, Error::WriteBack(_)) { Error::Unsupported } else { error }
+    })?;
+    serde_json::from_slice(&value).map_err(|_| Error::Unsupported)
+}
+
+/// Makes the daemon of `mountpoint` write back its whole cache.
+pub fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
+    read_attribute(mountpoint, mount::control::SYNC, timeout).map(drop)
+}
+
+/// The directory of the volume that `mountpoint` shows, or `None` if it shows the whole volume.
+pub fn subdir(mountpoint: &Path, timeout: Duration) -> Result<Option<String>, Error> {
+    match read_attribute(mountpoint, mount::control::SUBDIR, timeout) {
+        Ok(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
+        Err(Error::WriteBack(Errno::STALE)) => Err(Error::SubdirGone),
+        Err(Error::WriteBack(Errno::ROFS)) => Err(Error::Snapshot),
+        // An earlier release looks the name up as a stored attribute, which can fail with EIO.
+        Err(Error::Unsupported | Error::WriteBack(Errno::IO)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Asks where the file `path` is stored. A symbolic link is not followed.
+pub fn layout(path: &Path, timeout: Duration) -> Result<fs::FileLayout, Error> {
+    let path = path.to_owned();
+    let value = with_timeout(timeout, move || {
+        let mut value = vec![0; MAX_VALUE_BYTES];
+        let length = rustix::fs::lgetxattr(&path, mount::control::LAYOUT, &mut value[..])?;
+        Ok::<_, Errno>(mount::control::decode_layout(&value[..length]))
+    });
+    value??.ok_or(Error::Unsupported)
+}
+
+fn read_attribute(path: &Path, name: &'static str, timeout: Duration) -> Result<Vec<u8>, Error> {
+    let path = path.to_owned();
+    let value = with_timeout(timeout, move || {
+        let mut value = vec![0; MAX_VALUE_BYTES];
+        let length = rustix::fs::getxattr(&path, name, &mut value[..])?;
+        value.truncate(length);
+        Ok::<_, Errno>(value)
+    });
+    Ok(value??)
+}
+
+/// Runs a call that may block on a mount. After `timeout` its thread is abandoned; the kernel
+/// interrupts the call when this process exits.
+pub fn with_timeout<T: Send + 'static>(
+    timeout: Duration,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+    std::thread::spawn(move || drop(sender.send(call())));
+    receiver.recv_timeout(timeout).map_err(|_| Error::Timeout(timeout))
+}

@@ -1,0 +1,241 @@
+//! Parses mount options in the syntax of `mount(8)` and `/etc/fstab`.
+
+use std::{ops::RangeInclusive, path::Path, time::Duration};
+
+use client::{
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
+};
+use mount::{ExtraOptions, Restriction};
+use world::Address;
+
+/// The default of the option `log_slow`.
+const SLOW_OPERATION: Duration = Duration::from_secs(1);
+
+/// The default and the range of the option `follow`.
+const MAX_LAG: Duration = Duration::from_secs(60);
+const MAX_LAG_RANGE: RangeInclusive<Duration> =
+    Duration::from_secs(3)..=Duration::from_secs(21_600);
+
+/// The range of the option `keep_deleted`.
+const KEEP_DELETED_RANGE: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
+
+/// The parsed options of a mount.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MountOptions {
+    /// The option `ro`.
+    pub read_only: bool,
+    /// The option `sync`.
+    pub synchronous: bool,
+    /// Change the flags of an existing mount.
+    pub remount: bool,
+    /// Do not warn about a mount point that is not empty.
+    pub nonempty: bool,
+    /// Where to serve `/metrics`, `/livez` and `/readyz`.
+    pub(crate) http: Option<Address>,
+    /// The volume to mount instead of the configuration's.
+    pub volume: Option<String>,
+    /// The snapshot to mount instead of the volume.
+    pub snapshot: Option<String>,
+    /// Set for a read replica: the bound on its lag.
+    pub follow: Option<Duration>,
+    /// How long a read replica keeps an open file readable after its deletion, unless the default.
+    pub keep_deleted: Option<Duration>,
+    /// The directory of the volume to mount instead of its root.
+    pub(crate) subdir: Option<String>,
+    /// The features that `nosuid`, `nodev` and `noexec` disable.
+    without: Vec<Restriction>,
+    extra: ExtraOptions,
+}
+
+impl Default for MountOptions {
+    fn default() -> Self {
+        let mut extra = ExtraOptions::default();
+        extra.fuseblk = true;
+        extra.log_slower_than = Some(SLOW_OPERATION);
+        Self {
+            read_only: false,
+            synchronous: false,
+            remount: false,
+            nonempty: false,
+            http: None,
+            volume: None,
+            snapshot: None,
+            follow: None,
+            keep_deleted: None,
+            subdir: None,
+            without: Vec::new(),
+            extra,
+        }
+    }
+}
+
+impl MountOptions {
+    /// Later options win over earlier ones, as with `mount(8)`. With `sloppy`, unknown options are
+    /// ignored.
+    pub fn read(options: &[String], sloppy: bool) -> Outcome<Self> {
+        let mut read = Self::default();
+        for option in options {
+            if !read.apply(option)
+                && !read.apply_value(option)?
+                && !has_no_effect(option)
+                && !sloppy
+            {
+                return Err(Failure::usage(format!(
+                    "unknown mount option {option:?}; `plumeria mount --help` lists the options, and -s ignores unknown ones"
+                )));
+            }
+        }
+        Ok(read)
+    }
+
+    /// The options for a mount of the cluster whose configuration file is `source`.
+    pub fn for_kernel(&self, source: &Path) -> (mount::Options, ExtraOptions) {
+        let options = mount::Options {
+            source: mount_table::encode_source(source),
+            read_only: self.read_only || self.snapshot.is_some() || self.follow.is_some(),
+            synchronous: self.synchronous,
+            without: self.without.clone(),
+            hide: true,
+            ..mount::Options::default()
+        };
+        (options, self.extra)
+    }
+
+    /// Opens the directory that the option `subdir` names.
+    pub(crate) async fn open_subdir(&self, fs: &fs::Fs) -> Outcome<Option<mount::Ino>> {
+        let Some(subdir) = &self.subdir else { return Ok(None) };
+        let root = mount::open_subdir(fs, subdir).await;
+        let kind = match root {
+            Err(fs::Error::NotFound | fs::Error::NotDirectory) => Kind::Usage,
+            _ => Kind::Failed,
+        };
+        let cannot = || format!("cannot mount the directory {subdir:?} of the volume");
+        root.map(Some).or_fail(kind, cannot)
+    }
+
+    /// Returns whether `option` is one that changes a setting.
+    fn apply(&mut self, option: &str) -> bool {
+        match option {
+            "ro" | "rw" => self.read_only = option == "ro",
+            "sync" | "dirsync" | "async" => self.synchronous = option != "async",
+            "nosuid" | "suid" => self.deny(Restriction::Suid, option == "nosuid"),
+            "nodev" | "dev" => self.deny(Restriction::Devices, option == "nodev"),
+            "noexec" | "exec" => self.deny(Restriction::Programs, option == "noexec"),
+            "noatime" | "atime" => self.extra.no_atime = option == "noatime",
+            "nodiratime" | "diratime" => self.extra.no_dir_atime = option == "nodiratime",
+            "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
+            "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
+            "allow_other" => self.extra.allow_other = true,
+            "follow" => self.follow = Some(MAX_LAG),
+            "remount" => self.remount = true,
+            "nonempty" => self.nonempty = true,
+            "user" | "users" | "owner" | "group" => {
+                self.deny(Restriction::Suid, true);
+                self.deny(Restriction::Devices, true);
+                if option.starts_with("user") {
+                    self.deny(Restriction::Programs, true);
+                }
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns whether `option` is one that has a value.
+    fn apply_value(&mut self, option: &str) -> Outcome<bool> {
+        let invalid = || format!("invalid mount option {option:?}");
+        match option.split_once('=') {
+            Some(("http", address)) => {
+                self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
+            }
+            Some(("volume", name)) => {
+                let checked = wire::auth::check_volume_name(name);
+                checked.map_err(|rule| Failure::usage(format!("{}: {rule}", invalid())))?;
+                self.volume = Some(name.to_owned());
+            }
+            Some(("snapshot", name)) => self.snapshot = Some(name.to_owned()),
+            Some(("follow", max_lag)) => {
+                let max_lag = humantime::parse_duration(max_lag).or_fail(Kind::Usage, invalid)?;
+                if !MAX_LAG_RANGE.contains(&max_lag) {
+                    return Err(Failure::usage(format!("{}: use 3s to 6h", invalid())));
+                }
+                self.follow = Some(max_lag);
+            }
+            Some(("keep_deleted", keep)) => {
+                let keep = humantime::parse_duration(keep).or_fail(Kind::Usage, invalid)?;
+                if !KEEP_DELETED_RANGE.contains(&keep) {
+                    return Err(Failure::usage(format!("{}: use 1s to 365d", invalid())));
+                }
+                self.keep_deleted = Some(keep);
+            }
+            Some(("subdir", "")) => {
+                return Err(Failure::usage(format!(
+                    "{}: name a directory of the volume",
+                    invalid()
+                )));
+            }
+            Some(("subdir", path)) => self.subdir = Some(path.to_owned()),
+            Some(("log_slow", "off")) => self.extra.log_slower_than = None,
+            Some(("log_slow", limit)) => {
+                let limit = humantime::parse_duration(limit).or_fail(Kind::Usage, invalid)?;
+                self.extra.log_slower_than = Some(limit);
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn deny(&mut self, feature: Restriction, denied: bool) {
+        self.without.retain(|other| *other != feature);
+        if denied {
+            self.without.push(feature);
+        }
+    }
+}
+
+/// Options that are accepted and change nothing.
+fn has_no_effect(option: &str) -> bool {
+    // Read by `mount(8)` and systemd themselves.
+    let for_mount = ["", "defaults", "auto", "noauto", "nofail", "_netdev", "nouser", "nousers"];
+    // Always in force. As in the kernel, `relatime` does not cancel `noatime`.
+    let always = ["relatime", "default_permissions", "nostrictatime", "nomand", "noiversion"];
+    // On a remount, `mount(8)` repeats the last three from the mount table.
+    let prefixes = ["x-", "X-", "comment=", "user=", "user_id=", "group_id=", "blksize="];
+    for_mount.contains(&option)
+        || always.contains(&option)
+        || prefixes.iter().any(|prefix| option.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, MountOptions, Restriction};
+
+    fn read(text: &str) -> Option<MountOptions> {
+        MountOptions::read(&text.split(',').map(str::to_owned).collect::<Vec<_>>(), false).ok()
+    }
+
+    #[test]
+    fn parses_fstab_options_last_one_wins() {
+        let strict = read("defaults,_netdev,nofail,x-systemd.automount,ro,sync,nosuid,nodev,suid");
+        let strict = strict.unwrap();
+        assert!(strict.read_only && strict.synchronous);
+        assert_eq!(strict.without, [Restriction::Devices]);
+        assert_eq!(read("ro,sync,rw,async"), Some(MountOptions::default()));
+        assert_eq!(read("quota"), None);
+        assert_eq!((read("follow=1m"), read("follow=1s")), (read("follow"), None));
+        assert_eq!(read("keep_deleted=2h").unwrap().keep_deleted, Some(Duration::from_secs(7200)));
+        assert_eq!(read("keep_deleted=0s"), None);
+        assert_eq!(read("log_slow=off,log_slow=1s"), Some(MountOptions::default()));
+        assert_eq!((read("log_slow=5"), read("http=9100")), (None, None));
+    }
+
+    #[test]
+    fn user_implies_nosuid_nodev_noexec() {
+        assert_eq!(read("user"), read("nosuid,nodev,noexec"));
+        assert_eq!(read("user,exec"), read("nosuid,nodev"));
+        assert_eq!(read("owner"), read("nosuid,nodev"));
+    }
+}

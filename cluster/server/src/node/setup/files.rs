@@ -1,0 +1,124 @@
+//! Generates the client and role configuration files of a node directory.
+//!
+//! Operators may edit these files. An existing file therefore keeps all its keys, except that it
+//! gets the current coordinators.
+
+use std::{collections::BTreeSet, net::SocketAddr, path::Path};
+
+use client::{config, failure::Outcome};
+use nodes::{ClusterSettings, NodeDir, NodeSettings};
+use toml::{Table, Value};
+use wire::{ClusterId, auth::Grant};
+
+/// Writes `client.toml` and a file for each server in `new_grants`, and updates the other files.
+pub(super) fn write(
+    dir: &NodeDir,
+    node: &NodeSettings,
+    new_grants: &BTreeSet<Grant>,
+    cluster: ClusterId,
+    settings: &ClusterSettings,
+) -> Outcome {
+    let mut client = client_table(dir, cluster, settings);
+    client.extend(default_volume(&node.grants).map(|name| ("volume".to_owned(), name.into())));
+    let is_new_node = *new_grants == node.grants;
+    let update = |table: &mut Table| {
+        table.insert("coordinators".to_owned(), client["coordinators"].clone());
+    };
+    for grant in &node.grants {
+        let Some(file) = dir.role_file(grant) else { continue };
+        if new_grants.contains(grant) {
+            let mut role = role_table(dir, node, grant, settings)?;
+            role.insert("client".to_owned(), client.clone().into());
+            dir.store(&file, &role)?;
+        } else if file.is_file() && !matches!(grant, Grant::Coordinator(_)) {
+            // A coordinator has the members in its Raft log.
+            let mut role: Table = config::read(&file)?;
+            role.get_mut("client").and_then(Value::as_table_mut).map(update);
+            dir.store(&file, &role)?;
+        }
+    }
+    let file = dir.client_file();
+    let mut table =
+        if is_new_node || !file.is_file() { client.clone() } else { config::read(&file)? };
+    update(&mut table);
+    Ok(dir.store(&file, &table)?)
+}
+
+/// The first volume of a node that may not use the main one.
+fn default_volume(grants: &BTreeSet<Grant>) -> Option<&str> {
+    let mut names = grants.iter().filter_map(|grant| match grant {
+        Grant::Volume(right) => Some(right.name.as_str()),
+        _ => None,
+    });
+    let may_use_main = names.clone().any(|name| name == wire::rights::MAIN_VOLUME);
+    names.next().filter(|_| !may_use_main)
+}
+
+fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {
+    entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+fn number(id: u64) -> Value {
+    Value::Integer(id.cast_signed())
+}
+
+fn path(path: &Path) -> Value {
+    path.to_string_lossy().as_ref().into()
+}
+
+fn client_table(dir: &NodeDir, cluster: ClusterId, settings: &ClusterSettings) -> Table {
+    let peers = settings.coordinators.iter().map(|(id, address)| {
+        table([("node", number(*id)), ("address", address.to_string().into())])
+    });
+    table([
+        ("cluster", cluster.to_string().into()),
+        ("lease", humantime::format_duration(settings.lease).to_string().into()),
+        ("lock_shards", settings.lock_shards.into()),
+        ("coordinators", peers.collect::<Vec<_>>().into()),
+        ("tls", table([("dir", path(dir.tls().path()))]).into()),
+    ])
+}
+
+/// The keys of a role's file, without the `[client]` table.
+fn role_table(
+    dir: &NodeDir,
+    node: &NodeSettings,
+    grant: &Grant,
+    settings: &ClusterSettings,
+) -> Outcome<Table> {
+    let advertise = node.machine.address_of(grant)?;
+    let listen = SocketAddr::new(node.listen, node.machine.port_of(grant).unwrap_or_default());
+    let mut role =
+        table([("listen", listen.to_string().into()), ("advertise", advertise.to_string().into())]);
+    let blocks = || (0..node.disks.len()).map(|disk| nodes::block_id(node.node, disk));
+    match grant {
+        Grant::Coordinator(id) => {
+            let joining = node.pending.contains(grant);
+            let servers: Vec<Value> =
+                blocks().filter(|_| !joining).map(|id| number(id.0)).collect();
+            role.extend(table([
+                ("node", number(id.0)),
+                ("dir", path(&dir.path().join("coordinator"))),
+                ("replicas", settings.replicas.into()),
+                ("servers", servers.into()),
+                ("domain", node.machine.domain.as_str().into()),
+                ("joining", joining.into()),
+            ]));
+        }
+        Grant::Block(id) => {
+            let disk = blocks().zip(&node.disks).find(|(block, _)| block == id);
+            role.insert("node".to_owned(), number(id.0));
+            role.extend(disk.map(|(_, disk)| ("dir".to_owned(), path(disk))));
+        }
+        Grant::Worker(id) => {
+            let slots = std::thread::available_parallelism().map_or(1, usize::from);
+            role.extend(table([
+                ("node", number(id.0)),
+                ("scratch", path(&dir.path().join("worker"))),
+                ("slots", number(slots.div_ceil(2) as u64)),
+            ]));
+        }
+        _ => {}
+    }
+    Ok(role)
+}

@@ -1,0 +1,172 @@
+//! Checks the directory, disks, ports and FUSE before `init` or `join` changes the cluster.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
+use nodes::{NodeDir, NodeSettings};
+use wire::auth::GrantKind;
+use world::{Address, Listener, OpenMode, World};
+
+use super::plan::Plan;
+
+/// The free space that a disk needs for a block server's journal, its reserve and some data.
+const MIN_FREE_BYTES: u64 = 512 << 20;
+/// The file with which a disk is tested.
+const PROBE_FILE: &str = ".plumeria-probe";
+const PROBE_BYTES: u64 = 1 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Holds the node's ports open, so that their reachability can be tested.
+pub(super) struct Listeners {
+    /// The advertised address of each.
+    pub(super) addresses: Vec<Address>,
+    open: Vec<Box<dyn Listener>>,
+}
+
+/// Refuses a directory without `node.toml` that holds foreign files or a node's data.
+pub(super) fn check_directory(dir: &NodeDir, plan: &Plan) -> Outcome {
+    let (path, shown) = (dir.path(), dir.path().display());
+    if path.join("coordinator").exists() && dir.is_claimed() {
+        return Err(Failure::usage(format!(
+            "{shown} holds a coordinator's data but no node.toml: restore that file, or choose \
+             another directory"
+        )));
+    }
+    let is_disk = |entry: &PathBuf| plan.disks.iter().any(|disk| disk.starts_with(entry));
+    if !dir.is_claimed()
+        && let Some(entry) = entries(path)?.iter().find(|entry| !is_disk(entry))
+    {
+        return Err(Failure::usage(format!(
+            "{shown} is neither empty nor a node directory (it contains {}): choose another one",
+            entry.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Checks the new disks, FUSE and the ports.
+pub(super) async fn check_machine(
+    world: &World,
+    plan: &Plan,
+    existing: Option<&NodeSettings>,
+) -> Outcome<Listeners> {
+    let old_disks = existing.map_or(0, |old| old.disks.len());
+    plan.disks[old_disks..].iter().try_for_each(|disk| check_disk(world, disk))?;
+    check_disks_differ(&plan.disks, old_disks)?;
+    check_fuse(plan)?;
+    let mut listeners = Listeners { addresses: Vec::new(), open: Vec::new() };
+    // The ports do not depend on the node number.
+    for grant in nodes::grants_for(0, &plan.roles, plan.disks.len(), None) {
+        if super::plan::SERVER_ROLES.contains(&grant.kind()) {
+            let advertised = plan.machine.address_of(&grant)?;
+            let port = plan.machine.port_of(&grant).unwrap_or_default();
+            let listen = Address::Tcp(SocketAddr::new(plan.listen, port));
+            let listener = wire::listen(world, &listen).await.or_fail(Kind::Failed, || {
+                format!(
+                    "the port for the {} role is unusable (see --port and --listen)",
+                    grant.kind()
+                )
+            })?;
+            listeners.open.push(listener);
+            listeners.addresses.push(advertised);
+        }
+    }
+    Ok(listeners)
+}
+
+/// Warns if this machine cannot reach itself at its advertised address. That is not an error,
+/// because the address may belong to a router that forwards only connections from outside.
+pub(super) async fn warn_if_unreachable(world: &World, listeners: &Listeners) {
+    let Some(address) = listeners.addresses.first() else { return };
+    let deadline = world.clock.now() + CONNECT_TIMEOUT;
+    if !matches!(world.until(deadline, world.net.connect(address)).await, Ok(Ok(_))) {
+        tracing::warn!(
+            "this machine cannot connect to itself at {address}, which its servers must; check \
+             --advertise and the firewall"
+        );
+    }
+}
+
+/// The entries of a directory, without those that a new file system or a probe leaves.
+fn entries(dir: &Path) -> Outcome<Vec<PathBuf>> {
+    if !dir.exists() {
+        return Ok(Vec::new());
+    }
+    let entries = fs::read_dir(dir)
+        .or_fail(Kind::Usage, || format!("cannot read {} as a directory", dir.display()))?;
+    let counts =
+        |entry: &fs::DirEntry| ["lost+found", PROBE_FILE].iter().all(|n| entry.file_name() != *n);
+    Ok(entries.flatten().filter(counts).map(|entry| entry.path()).collect())
+}
+
+fn check_disk(world: &World, disk: &Path) -> Outcome {
+    let shown = disk.display();
+    if let Some(entry) = entries(disk)?.first() {
+        return Err(Failure::usage(format!(
+            "the disk {shown} is not empty (it contains {}): pass a new directory on it",
+            entry.display()
+        )));
+    }
+    let created = world.disk.create_private_dir(disk, &[PROBE_FILE]);
+    created.or_fail(Kind::Failed, || format!("cannot create {shown}"))?;
+    let free = world.disk.space(disk).or_fail(Kind::Failed, || format!("cannot use {shown}"))?.free;
+    if free < MIN_FREE_BYTES {
+        return Err(Failure::usage(format!(
+            "the disk {shown} has {} free, but a block server needs at least {}",
+            monitor::format::bytes(free),
+            monitor::format::bytes(MIN_FREE_BYTES)
+        )));
+    }
+    let probe = disk.join(PROBE_FILE);
+    let file = world.disk.open(&probe, OpenMode::Create);
+    let file = file.or_fail(Kind::Failed, || format!("cannot write to the disk {shown}"))?;
+    let tested = file.allocate(0, PROBE_BYTES).and_then(|()| file.sync());
+    let _ = world.disk.remove(&probe);
+    tested.or_fail(Kind::Usage, || {
+        format!("the disk {shown} needs a file system with fallocate, such as ext4 or XFS")
+    })
+}
+
+/// Refuses two names of one directory, and warns about a new disk that shares a file system.
+fn check_disks_differ(disks: &[PathBuf], old_disks: usize) -> Outcome {
+    let identity = |disk: &Path| Some((disk.canonicalize().ok()?, disk.metadata().ok()?.dev()));
+    for (index, disk) in disks.iter().enumerate().skip(old_disks) {
+        let Some((path, device)) = identity(disk) else { continue };
+        for other in &disks[..index] {
+            let Some((other_path, other_device)) = identity(other) else { continue };
+            let pair = format!("the disks {} and {}", other.display(), disk.display());
+            if path.starts_with(&other_path) || other_path.starts_with(&path) {
+                return Err(Failure::usage(format!("{pair} overlap: pass separate directories")));
+            }
+            if device == other_device {
+                tracing::warn!("{pair} are on one file system, so they share space and failures");
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_fuse(plan: &Plan) -> Outcome {
+    let is_mount = |role: &GrantKind| matches!(role, GrantKind::Mount | GrantKind::MountReadOnly);
+    if !plan.roles.iter().any(is_mount) {
+        return Ok(());
+    }
+    let Err(error) = fs::File::options().read(true).write(true).open("/dev/fuse") else {
+        return Ok(());
+    };
+    let message = format!(
+        "this machine cannot mount: /dev/fuse: {error}; load the module with `modprobe fuse`, \
+         give a container the device, or run as root"
+    );
+    if plan.roles.iter().all(is_mount) {
+        return Err(Failure::new(Kind::Failed, message));
+    }
+    tracing::warn!("{message}");
+    Ok(())
+}

@@ -1,0 +1,8 @@
+//! Starting, supervising and stopping the processes of a cluster on this machine.
+
+pub mod child;
+pub mod launch;
+pub mod log_file;
+pub mod logs;
+pub mod signals;
+pub mod supervisor;

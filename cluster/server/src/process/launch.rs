@@ -1,0 +1,257 @@
+//! What a process needs to run in the background: its program, its reports to the parent, pid files
+//! and signals.
+//!
+//! A child writes one line to its standard output: `ready`, or an exit code and an error message.
+//! Before that, it may write lines with `waiting` and a reason. Its log goes to a file.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    io::Write as _,
+    os::unix::{ffi::OsStrExt as _, process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use client::failure::{Failure, Kind};
+use fuse::watchdog::HeartbeatSender;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::log_file;
+
+/// Environment variable, set in a child that must report its readiness on standard output.
+pub(crate) const REPORT_ENV: &str = "PLUMERIA_REPORT";
+/// Environment variable, set in a child that must exit with its parent. The parent holds the other
+/// end of the child's standard input.
+pub(crate) const TIED_ENV: &str = "PLUMERIA_TIED";
+
+/// The start of a line with which a child says why it is not ready yet.
+pub(crate) const WAITING: &str = "waiting ";
+
+/// A log file in `dir` that no running process uses: `NAME.log`, or else `NAME-2.log` and so on.
+/// Names under which a user's file would be overwritten are skipped.
+pub(crate) fn unused_log(dir: &Path, name: &str) -> PathBuf {
+    let taken = |log: &Path| {
+        let pid_file = log.with_extension("pid");
+        let has_other_data = || pid_file.metadata().is_ok_and(|found| found.len() > 0);
+        read_pid(&pid_file).map_or_else(has_other_data, is_alive)
+            || log_file::endangered_by_rotation(log).is_some()
+    };
+    let more = (2_u32..).map(|number| dir.join(format!("{name}-{number}.log")));
+    let mut all = std::iter::once(dir.join(format!("{name}.log"))).chain(more);
+    all.find(|log| !taken(log)).unwrap_or_else(|| dir.join(name))
+}
+
+/// Finds the `plumeria mount` process that serves `mountpoint` by scanning command lines. Used only
+/// when the daemon cannot be queried.
+pub fn find_daemon(mountpoint: &Path) -> Option<u32> {
+    let entries = fs::read_dir("/proc").ok()?.flatten();
+    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.find(|pid| serves(&PathBuf::from(format!("/proc/{pid}")), mountpoint))
+}
+
+fn serves(process: &Path, mountpoint: &Path) -> bool {
+    let line = fs::read(process.join("cmdline")).unwrap_or_default();
+    let mut words = line.split(|byte| *byte == 0).map(OsStr::from_bytes);
+    let program = words.next().and_then(|word| Path::new(word).file_name()).unwrap_or_default();
+    if !program.as_bytes().starts_with(b"plumeria") || !words.any(|word| word == "mount") {
+        return false;
+    }
+    let cwd = fs::read_link(process.join("cwd")).unwrap_or_default();
+    let rest: Vec<&OsStr> = words.collect();
+    // A process with `--detach` only waits for the daemon that it has started.
+    !rest.contains(&OsStr::new("--detach")) && rest.iter().any(|word| cwd.join(word) == mountpoint)
+}
+
+/// A command that runs this program as `plumeria`, even if its file is named as a mount helper.
+pub fn own_command() -> std::io::Result<Command> {
+    let program = program()?;
+    let mut command = Command::new(&program);
+    if has_helper_name(&program) {
+        command.arg0("plumeria");
+    }
+    command.env_remove(REPORT_ENV).env_remove(TIED_ENV).env_remove("NOTIFY_SOCKET");
+    Ok(command)
+}
+
+/// The path of this program. If the file was replaced after this process started, this is the new
+/// file, so that a server restarted after an upgrade runs the new release.
+fn program() -> std::io::Result<PathBuf> {
+    Ok(strip_deleted_suffix(std::env::current_exe()?))
+}
+
+/// Strips the kernel's ` (deleted)` suffix from a program path if a file has replaced the deleted
+/// one.
+fn strip_deleted_suffix(found: PathBuf) -> PathBuf {
+    let original = found.as_os_str().as_bytes().strip_suffix(b" (deleted)");
+    let original = original.map(|path| PathBuf::from(OsStr::from_bytes(path)));
+    original.filter(|path| path.exists() && !found.exists()).unwrap_or(found)
+}
+
+/// A watchdog process. Dropping this kills the process.
+pub(crate) struct WatchdogProcess {
+    pub(crate) heartbeats: HeartbeatSender,
+    child: Child,
+}
+
+/// Starts a watchdog for the kernel connection `connection`. It shares this process's log.
+pub(crate) fn watchdog(connection: u32) -> std::io::Result<WatchdogProcess> {
+    let mut child = own_command()?
+        .args(["watchdog", &connection.to_string()])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        // A signal from the daemon's terminal must not kill the watchdog first.
+        .process_group(0)
+        .spawn()?;
+    let pipe = child.stdin.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
+    Ok(WatchdogProcess { heartbeats: HeartbeatSender::new(pipe.into())?, child })
+}
+
+impl WatchdogProcess {
+    /// Whether a signal killed the process. If it exited by itself, a restart would not help.
+    pub(crate) fn was_killed(mut self) -> bool {
+        self.child.wait().is_ok_and(|status| status.code().is_none())
+    }
+}
+
+impl Drop for WatchdogProcess {
+    fn drop(&mut self) {
+        // While the daemon lives the watchdog only reads heartbeats, so killing it is safe.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Whether this process was started by another `plumeria` process.
+pub fn is_background() -> bool {
+    std::env::var_os(REPORT_ENV).is_some()
+}
+
+/// If this process is tied to its parent, exits as soon as the parent does. The rest of the cluster
+/// sees a crash of this role, which loses no flushed data.
+pub fn exit_with_parent() {
+    if std::env::var_os(TIED_ENV).is_none() {
+        return;
+    }
+    std::thread::spawn(|| {
+        let mut byte = [0; 1];
+        let _ = std::io::Read::read(&mut std::io::stdin(), &mut byte);
+        std::process::exit(1);
+    });
+}
+
+/// Reports readiness to systemd, or to the parent if this process was started by another `plumeria` process.
+pub fn report_ready() {
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::warn!(%error, "cannot report readiness to the service manager");
+    }
+    if is_background() {
+        // Leaves the caller's terminal. Fails, harmlessly, in a child that leads a process group.
+        let _ = rustix::process::setsid();
+    }
+    report("ready");
+}
+
+/// Tells the parent why this process is not ready yet, if it was started by another `plumeria` process.
+pub(crate) fn report_waiting(reason: &str) {
+    report(&format!("{WAITING}{reason}").replace('\n', " "));
+}
+
+/// Like [`report_waiting`], for a server. The wait may last long, so the start ends for systemd.
+pub(crate) fn report_started_but_waiting(reason: &str) {
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    report_waiting(reason);
+}
+
+/// Reports a startup failure to the parent, if this process was started by another `plumeria` process.
+pub fn report_failure(failure: &Failure) {
+    report(&format!("{} {failure:#}", exit_code(failure.kind)).replace('\n', " "));
+}
+
+fn report(line: &str) {
+    if is_background() {
+        let mut out = std::io::stdout().lock();
+        let _ = writeln!(out, "{line}");
+        let _ = out.flush();
+    }
+}
+
+/// Sends a signal, and ignores a process that no longer exists.
+pub fn signal(pid: u32, signal: Signal) {
+    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
+        let _ = kill_process(pid, signal);
+    }
+}
+
+/// Whether the process is running, or is exiting and still has open files. A zombie is not alive.
+pub fn is_alive(pid: u32) -> bool {
+    let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
+    // The format is `pid (name) state ...`, and the name may contain any character.
+    let Some((_, rest)) = stat.rsplit_once(") ") else { return false };
+    // The main thread may exit first, but files are closed only when the last thread exits.
+    let threads = rest.split(' ').nth(17).and_then(|count| count.parse().ok()).unwrap_or(1);
+    !rest.starts_with(['Z', 'X']) || threads > 1
+}
+
+/// Reads a pid file.
+pub fn read_pid(path: &Path) -> Option<u32> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+/// Polls `done` every 10 ms for up to `timeout`. Returns whether it became true.
+pub fn wait(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
+    let step = Duration::from_millis(10);
+    let mut left = timeout;
+    loop {
+        if done() {
+            return true;
+        }
+        let Some(rest) = left.checked_sub(step) else { return false };
+        std::thread::sleep(step);
+        left = rest;
+    }
+}
+
+/// The exit code of a process that ends with a failure of `kind`.
+pub const fn exit_code(kind: Kind) -> u8 {
+    match kind {
+        Kind::Usage => 2,
+        Kind::Unreachable => 3,
+        Kind::Damage => 4,
+        // Shells report the same code for SIGINT.
+        Kind::Interrupted => 130,
+        _ => 1,
+    }
+}
+
+/// Whether a program with this path acts as a mount helper.
+pub fn has_helper_name(program: &Path) -> bool {
+    program
+        .file_name()
+        .is_some_and(|name| name == "mount.plumeria" || name == "mount.fuse.plumeria")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::strip_deleted_suffix;
+
+    #[test]
+    fn replaced_program_resolves_to_new_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let current = dir.path().join("plumeria");
+        let deleted = PathBuf::from(format!("{} (deleted)", current.display()));
+        assert_eq!(strip_deleted_suffix(deleted.clone()), deleted, "no replacement exists");
+        std::fs::write(&current, "").unwrap();
+        assert_eq!(strip_deleted_suffix(deleted.clone()), current);
+        assert_eq!(strip_deleted_suffix(current.clone()), current);
+        std::fs::write(&deleted, "").unwrap();
+        assert_eq!(
+            strip_deleted_suffix(deleted.clone()),
+            deleted,
+            "the suffix is part of the real name"
+        );
+    }
+}

@@ -1,0 +1,48 @@
+//! The signals that ask a daemon to shut down or a command to stop.
+
+use client::failure::{Kind, OrFail as _, Outcome};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Listens for SIGTERM, SIGINT and SIGHUP. A signal that arrives after [`Shutdown::listen`] is
+/// kept until [`Shutdown::requested`] is awaited.
+#[non_exhaustive]
+pub struct Shutdown(Vec<Signal>);
+
+impl Shutdown {
+    /// Starts listening.
+    pub fn listen() -> Outcome<Self> {
+        let hangup = (!is_hangup_ignored()).then(SignalKind::hangup);
+        let kinds = [SignalKind::terminate(), SignalKind::interrupt()].into_iter().chain(hangup);
+        let signals = kinds.map(signal).collect::<Result<_, _>>();
+        signals.map(Self).or_fail(Kind::Failed, || "cannot wait for signals".into())
+    }
+
+    /// Waits for a signal.
+    pub async fn requested(&mut self) {
+        let signals = self.0.iter_mut().map(|signal| Box::pin(signal.recv()));
+        futures_util::future::select_all(signals).await;
+    }
+}
+
+/// Waits for SIGINT or SIGTERM.
+pub async fn interrupted() -> Outcome {
+    let context = || "cannot wait for signals".to_owned();
+    let mut terminate = signal(SignalKind::terminate()).or_fail(Kind::Failed, context)?;
+    let mut interrupt = signal(SignalKind::interrupt()).or_fail(Kind::Failed, context)?;
+    tokio::select! {
+        biased;
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    Ok(())
+}
+
+/// Whether the process was started with SIGHUP ignored, as `nohup` does.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read("/proc/self/status").unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // SIGHUP is signal 1, the lowest bit of the mask.
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & 1 != 0)
+}

@@ -1,0 +1,227 @@
+//! Starts, restarts and stops the services of a node or of a `dev` cluster, each in a child process.
+
+use std::{ffi::OsString, path::PathBuf, process::ExitStatus, time::Duration};
+
+use client::failure::{Failure, Kind, Outcome};
+use world::{Time, World};
+
+use super::{
+    child::{self, Lifetime, Process, Progress},
+    launch,
+};
+
+/// The limits on the pause before a restart. The pause doubles with each failure.
+const MIN_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// A process that was ready and has run this long restarts with the minimum pause.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// The position of a service in the order of stopping.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tier {
+    /// Mounts and workers stop first, so that they can still write back.
+    Client,
+    Block,
+    Coordinator,
+}
+
+/// What follows the end of a service's process.
+pub(crate) enum Restart {
+    Never,
+    Immediately,
+    /// After a growing pause, unless the process has refused this configuration file.
+    WithBackoff(PathBuf),
+}
+
+/// How a service is run.
+pub(crate) struct Spec {
+    /// The subject of log messages, such as `block 101`.
+    pub(crate) name: String,
+    pub(crate) tier: Tier,
+    /// The command line, starting with the subcommand.
+    pub(crate) arguments: Vec<OsString>,
+    /// Without a log, the process shares this one's standard error.
+    pub(crate) log: Option<PathBuf>,
+    pub(crate) restart: Restart,
+    /// If set, a process that is not ready after this time is killed.
+    pub(crate) start_timeout: Option<Duration>,
+}
+
+/// A supervised service. Its owner recognizes it by `id`.
+pub(crate) struct Service<Id> {
+    pub(crate) id: Id,
+    pub(crate) spec: Spec,
+    backoff: Duration,
+    state: State,
+}
+
+enum State {
+    /// The process will be started at this time.
+    Waiting(Time),
+    Running {
+        process: Process,
+        since: Time,
+    },
+    /// The process is not started again.
+    Ended,
+}
+
+/// Why a service has no process.
+enum End {
+    Exited(ExitStatus),
+    NotStarted(Failure),
+}
+
+impl<Id> Service<Id> {
+    /// A service that starts at its first [`tick`](Self::tick).
+    pub(crate) const fn new(id: Id, spec: Spec) -> Self {
+        Self { id, spec, backoff: MIN_BACKOFF, state: State::Waiting(Time::ZERO) }
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        match &self.state {
+            State::Running { process, .. } => Some(process.progress()),
+            State::Waiting(_) | State::Ended => None,
+        }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.progress() == Some(Progress::Ready)
+    }
+
+    pub(crate) fn waits_for_disk(&self) -> bool {
+        matches!(self.progress(), Some(Progress::Waiting(_)))
+    }
+
+    pub(crate) const fn has_ended(&self) -> bool {
+        matches!(self.state, State::Ended)
+    }
+
+    /// Notices the end of the process, and starts a new one if that is due. Never waits, because one
+    /// service may not get ready before another has been restarted.
+    pub(crate) fn tick(&mut self, now: Time) {
+        if let Some(end) = self.poll(now) {
+            self.state = self.state_after(&end, now);
+        }
+        if matches!(self.state, State::Waiting(until) if until <= now)
+            && let Err(failure) = self.spawn(now)
+        {
+            self.state = self.state_after(&End::NotStarted(failure), now);
+        }
+    }
+
+    fn spawn(&mut self, now: Time) -> Outcome {
+        let Spec { arguments, log, .. } = &self.spec;
+        let process = Process::spawn(arguments, log.as_deref(), Lifetime::TiedToParent)?;
+        self.state = State::Running { process, since: now };
+        Ok(())
+    }
+
+    /// Whether the process is ready. Fails if its start has failed or timed out.
+    fn poll_start(&mut self, now: Time) -> Outcome<bool> {
+        let State::Running { process, since } = &mut self.state else { return Ok(false) };
+        let timeout = self.spec.start_timeout.unwrap_or(Duration::MAX);
+        let polled = process.poll_start(now.since(*since), timeout);
+        polled.inspect_err(|_| self.state = State::Ended)
+    }
+
+    fn poll(&mut self, now: Time) -> Option<End> {
+        if self.spec.start_timeout.is_some() {
+            match self.poll_start(now) {
+                Ok(true) => {}
+                Ok(false) => return None,
+                Err(failure) => return Some(End::NotStarted(failure)),
+            }
+        }
+        let State::Running { process, since } = &mut self.state else { return None };
+        let status = process.exit_status()?;
+        if process.progress() == Progress::Ready && now.since(*since) >= STABLE_AFTER {
+            self.backoff = MIN_BACKOFF;
+        }
+        Some(End::Exited(status))
+    }
+
+    fn state_after(&mut self, end: &End, now: Time) -> State {
+        let name = &self.spec.name;
+        let usage_code = i32::from(launch::exit_code(Kind::Usage));
+        match (&self.spec.restart, end) {
+            (Restart::Never, _) => State::Ended,
+            (Restart::Immediately, _) => {
+                if let End::NotStarted(failure) = end {
+                    tracing::error!("{failure:#}");
+                }
+                tracing::warn!("{name} has exited; restarting it");
+                State::Waiting(now)
+            }
+            (Restart::WithBackoff(config), End::Exited(status))
+                if status.code() == Some(usage_code) =>
+            {
+                tracing::error!(
+                    "{name} cannot run with {} and is not restarted; correct the error above, then \
+                     restart `plumeria run`",
+                    config.display()
+                );
+                State::Ended
+            }
+            (Restart::WithBackoff(_), _) => {
+                let reason = match end {
+                    End::Exited(status) => format!("has exited ({status})"),
+                    End::NotStarted(failure) => format!("cannot start: {failure:#}"),
+                };
+                let pause = self.backoff;
+                tracing::warn!(
+                    "{name} {reason}; restarting it in {}",
+                    humantime::format_duration(pause)
+                );
+                self.backoff = (pause * 2).min(MAX_BACKOFF);
+                State::Waiting(now + pause)
+            }
+        }
+    }
+
+    /// Returns the service's name if its process was killed at `deadline`.
+    async fn stop(&mut self, world: &World, deadline: Time) -> Option<String> {
+        let is_clean = match std::mem::replace(&mut self.state, State::Ended) {
+            State::Running { process, .. } => process.stop(world, deadline).await,
+            State::Waiting(_) | State::Ended => true,
+        };
+        child::remove_pid_file(self.spec.log.as_deref());
+        (!is_clean).then(|| self.spec.name.clone())
+    }
+}
+
+/// Starts the services and waits until all are ready. Restarts none, and returns the first failure.
+///
+/// The servers start together, because each needs a Raft quorum to get ready. The clients start
+/// afterwards, so that a server's failure is reported without waiting for a client's timeout.
+pub(crate) async fn start_all<Id>(world: &World, services: &mut [Service<Id>]) -> Outcome {
+    for is_client in [false, true] {
+        let is_next = |service: &&mut Service<Id>| (service.spec.tier == Tier::Client) == is_client;
+        for service in services.iter_mut().filter(is_next) {
+            service.spawn(world.clock.now())?;
+        }
+        for service in services.iter_mut().filter(is_next) {
+            while !service.poll_start(world.clock.now())? {
+                world.clock.sleep(child::POLL_INTERVAL).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Stops the services, and gives each tier `timeout`. Returns the names of those that were killed.
+pub(crate) async fn stop_all<Id>(
+    world: &World,
+    services: &mut [Service<Id>],
+    timeout: Duration,
+) -> Vec<String> {
+    let mut killed = Vec::new();
+    for tier in [Tier::Client, Tier::Block, Tier::Coordinator] {
+        let deadline = world.clock.now() + timeout;
+        let members = services.iter_mut().filter(|service| service.spec.tier == tier);
+        let stops = members.map(|service| service.stop(world, deadline));
+        killed.extend(futures_util::future::join_all(stops).await.into_iter().flatten());
+    }
+    killed
+}

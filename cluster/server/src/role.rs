@@ -1,0 +1,16 @@
+//! Assembles the coordinator, the block server and the worker from the library crates. A client uses
+//! the same interface for a service in its own process (function calls) and a remote one (RPC).
+
+pub mod block;
+pub(crate) mod coordinator;
+mod coordinator_peers;
+mod coordinator_report;
+pub mod daemon;
+pub mod disk;
+pub(crate) mod endpoint;
+mod enrollment;
+pub mod exit_watcher;
+pub(crate) mod generation;
+mod publisher;
+mod task_user;
+pub(crate) mod worker;

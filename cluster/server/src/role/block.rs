@@ -1,0 +1,157 @@
+//! The block server role: a storage engine on one directory, served on one listener.
+
+use std::{sync::Arc, time::Duration};
+
+use blockstore::{
+    engine::{Engine, EngineConfig},
+    ids::ServerId,
+    protocol::{
+        bulk::{BulkService, ConnectionPool},
+        link::MapLink,
+    },
+    scrub::{ScrubConfig, Scrubber, rpc::ScrubService},
+    server::{Server, ServerConfig},
+    store::Store,
+    usage::UsageService,
+};
+use client::{
+    config,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    identity,
+};
+use monitor::{Reporter, rpc::ReportService};
+use wire::{NodeId, Role, bulk::Extended};
+use world::{Task, World};
+
+use crate::{reporting, role::endpoint::Endpoint};
+
+/// How long a shutdown waits for writes in flight.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a shutdown waits for its chains to have enough other members.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A running block server.
+pub(crate) struct BlockServer {
+    node: u64,
+    server: Arc<Server>,
+    serving: wire::ServerHandle,
+    scrubber: Arc<Scrubber>,
+    scrub_task: Task,
+    world: World,
+    pub(crate) reporter: Arc<dyn Reporter>,
+}
+
+impl BlockServer {
+    /// Determines where the server listens, and checks that it may.
+    pub(crate) async fn endpoint(
+        world: &World,
+        config: &config::Block,
+        exposed: bool,
+    ) -> Outcome<Endpoint> {
+        let endpoint = Endpoint::of_block_server(config).await?;
+        endpoint.check_exposure(world, "block server", exposed)?;
+        Ok(endpoint)
+    }
+
+    /// Starts the server, and formats its directory if that is empty; see [`super::disk`].
+    ///
+    /// The server reaches its peers through `block_pool`, and attaches itself there so that other
+    /// users of `block_pool` in this process call it directly.
+    pub(crate) async fn start(
+        world: &World,
+        config: &config::Block,
+        link: Arc<dyn MapLink>,
+        block_pool: &ConnectionPool,
+        endpoint: Endpoint,
+    ) -> Outcome<Self> {
+        let cannot = || format!("block server {} cannot start", config.node);
+        let id = ServerId(config.node);
+        let mut settings = EngineConfig::new(config.dir.clone(), config.client.cluster, id);
+        settings.versions = identity::versions();
+        world::raise_descriptor_limit();
+        let engine_world = world.clone();
+        let opened = world.blocking(move || Engine::open(&engine_world, settings)).await;
+        let engine = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
+        let store: Arc<dyn Store> = engine.clone();
+        if store.usage().space.total == 0 {
+            let dir = config.dir.display();
+            let reason = format!("the file system of {dir} reports a size of zero to statvfs");
+            return Err(Failure::new(Kind::Failed, format!("{}: {reason}; use another", cannot())));
+        }
+        // Bind before registering, because the map advertises the bound port.
+        let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
+        let address = endpoint.advertised(&listener.address());
+        let settings = ServerConfig::new(id, address.clone());
+        let server = Server::start(world, settings, store, link, Arc::new(block_pool.clone()))
+            .await
+            .or_fail(Kind::Failed, cannot)?;
+        block_pool.attach(id, server.clone());
+        let me = config.client.identity(NodeId(config.node), Role::Block);
+        let config::Scrub { period, rate, .. } = config.scrub;
+        let scrub = ScrubConfig { period, rate, file: config.dir.join("scrub") };
+        let scrubber = Scrubber::new(world, server.clone(), scrub).await;
+        let scrub_task = world.spawn("scrub", scrubber.clone().run());
+        let reporter = reporter(world.clone(), server.clone(), engine, scrubber.clone());
+        let service = BulkService::new(world, server.clone());
+        let service = Extended { service, extension: ScrubService(scrubber.clone()) };
+        let service = Extended { service, extension: UsageService::new(world, server.clone()) };
+        let service = Arc::new(Extended { service, extension: ReportService(reporter.clone()) });
+        let serving = wire::bulk::serve(world, me, listener, service);
+        let (node, version) = (config.node, reporting::VERSION);
+        tracing::info!(node, %address, dir = ?config.dir, version, "block server started");
+        Ok(Self { node, server, serving, scrubber, scrub_task, world: world.clone(), reporter })
+    }
+
+    /// Waits until the server has stopped because of an error.
+    pub(crate) async fn failed(&self) -> Failure {
+        let reason = self.server.failure().await;
+        Failure::new(Kind::Failed, format!("block server {} has stopped: {reason}", self.node))
+    }
+
+    /// Hands the server's chains over to their other members, if those can continue without it.
+    pub(crate) async fn hand_over(&self) {
+        if self.server.hand_over(HANDOVER_TIMEOUT).await {
+            tracing::info!(node = self.node, "block server handed over its chains");
+        }
+    }
+
+    /// The server's current incarnation.
+    pub(crate) fn incarnation(&self) -> blockstore::ids::Incarnation {
+        self.server.incarnation()
+    }
+
+    /// Shuts the server down cleanly.
+    pub(crate) async fn stop(self) -> Outcome {
+        self.scrub_task.abort();
+        self.scrubber.save().await;
+        let stopped = self.server.stop(SHUTDOWN_TIMEOUT).await;
+        self.serving.stop(self.world.clock.now() + Duration::from_millis(200)).await;
+        let clean = stopped
+            .or_fail(Kind::Failed, || format!("block server {} did not stop cleanly", self.node))?;
+        if !clean {
+            tracing::warn!(
+                "block server {} stopped with writes in flight; it will resync at its next start",
+                self.node
+            );
+        }
+        tracing::info!(node = self.node, "block server stopped");
+        Ok(())
+    }
+}
+
+fn reporter(
+    world: World,
+    server: Arc<Server>,
+    engine: Arc<Engine>,
+    scrubber: Arc<Scrubber>,
+) -> Arc<dyn Reporter> {
+    reporting::reporter(move || {
+        let not_ready = (!server.has_lease()).then(|| "no lease from the coordinators".to_owned());
+        reporting::report(&world, not_ready, |into| {
+            server.collect_metrics(into);
+            engine.collect_metrics(into);
+            scrubber.collect_metrics(into);
+        })
+    })
+}

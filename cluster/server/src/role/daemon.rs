@@ -1,0 +1,94 @@
+//! Runs one role from a configuration file in this process, until a shutdown signal arrives.
+
+use std::{path::Path, time::Duration};
+
+use client::{
+    config, coordinators::members_file::stored_in, diagnose, failure::Outcome, remote::Remote, tls,
+};
+use world::World;
+
+use super::{block::BlockServer, coordinator::Coordinator, worker::Worker};
+use crate::{
+    process::{launch, signals::Shutdown},
+    reporting::Endpoints,
+    role::{
+        disk::{self, NodeServer},
+        exit_watcher::ExitWatcher,
+    },
+};
+
+/// Runs a coordinator. With `exposed`, it may listen on any address without TLS.
+pub async fn coordinator(world: &World, file: &Path, exposed: bool) -> Outcome {
+    let (config, node) = disk::load_coordinator(world, file, exposed).await?;
+    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
+    let coordinator = Coordinator::start_serving(world, &config, exposed).await?;
+    node.iter().for_each(NodeServer::record_formatted);
+    endpoints.attach(&coordinator.reporter);
+    let mut shutdown = Shutdown::listen()?;
+    launch::report_ready();
+    tokio::select! {
+        biased;
+        () = shutdown.requested() => {}
+        failure = coordinator.failed() => return Err(failure),
+    }
+    coordinator.stop().await;
+    Ok(())
+}
+
+/// Runs a block server. With `exposed`, it may listen on any address without TLS.
+pub async fn block(world: &World, file: &Path, exposed: bool) -> Outcome {
+    let (config, node) = disk::load_block(world, file)?;
+    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
+    let client = stored_in(&config.client, &config.dir);
+    tls::enable_as(world, &client, wire::Role::Block, config.node)?;
+    let endpoint = BlockServer::endpoint(world, &config, exposed).await?;
+    disk::wait_for_block_disk(world, &config, node.as_ref(), &endpoint).await?;
+    let remote = Remote::new(world, &client, wire::Role::Block, config.node)?;
+    let block_pool = blockstore::protocol::bulk::ConnectionPool::new(world, remote.me);
+    let server =
+        BlockServer::start(world, &config, remote.link(world), &block_pool, endpoint).await?;
+    node.iter().for_each(NodeServer::record_formatted);
+    endpoints.attach(&server.reporter);
+    let mut shutdown = Shutdown::listen()?;
+    let mut watcher = ExitWatcher::start(file);
+    launch::report_ready();
+    tokio::select! {
+        biased;
+        () = shutdown.requested() => {}
+        failure = server.failed() => return Err(failure),
+        () = watcher.follow(world, || server.incarnation()) => {}
+    }
+    watcher.dismiss();
+    server.hand_over().await;
+    server.stop().await
+}
+
+/// Runs a worker. With `exposed`, it may listen on any address without TLS.
+pub async fn worker(
+    world: &World,
+    file: &Path,
+    programs: mapreduce::JobRegistry,
+    exposed: bool,
+    timeout: Duration,
+) -> Outcome {
+    let config: config::Worker = config::load(file)?;
+    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
+    let client = stored_in(&config.client, &config.scratch);
+    let remote = Remote::new(world, &client, wire::Role::Worker, config.node)?;
+    let access = remote.access(world);
+    let start = Worker::start(world, &config, &access, programs, exposed, timeout);
+    let worker = diagnose::explain_failure(world, &config.client, start).await?;
+    endpoints.attach(&worker.reporter);
+    let mut shutdown = Shutdown::listen()?;
+    launch::report_ready();
+    tokio::select! {
+        biased;
+        () = shutdown.requested() => {}
+        failure = worker.failed() => return Err(failure),
+        failure = worker.too_many_hung_tasks() => {
+            worker.stop(timeout).await?;
+            return Err(failure);
+        }
+    }
+    worker.stop(timeout).await
+}

@@ -1,0 +1,122 @@
+//! The part of a coordinator that only a secured cluster has: the enrollment service, and the
+//! expiry of revoked nodes' sessions.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use client::{
+    config,
+    coordinators::follower::Follower,
+    failure::{Failure, Kind, Outcome},
+};
+use nodes::{ClusterSettings, Enrollment, Error, Membership, TlsDir};
+use wire::{Identity, tls::Credentials};
+use world::{Address, World};
+
+use crate::admin::{self, raft_admin};
+
+/// The timeout of one request that the service makes on behalf of a caller.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a new coordinator may take to copy the replicated state in one attempt.
+const ADD_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(80);
+/// The weight of a new block server.
+const DEFAULT_WEIGHT: u32 = 100;
+/// How often known revocations are passed to the lock service.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A new server, with the enrollment service if the coordinator has a certificate.
+pub(crate) fn server(
+    world: &World,
+    me: Identity,
+    config: &config::Coordinator,
+    follower: &Arc<Follower>,
+    home: &Arc<lockservice::Server>,
+) -> Outcome<wire::Server> {
+    let server = wire::Server::new(world, me);
+    let (Some(credentials), Some(tls)) = (wire::tls::credentials(world), &config.client.tls) else {
+        return Ok(server);
+    };
+    world.spawn("expire revoked", expire_revoked(world.clone(), credentials.clone(), home.clone()));
+    let membership = Arc::new(Servers {
+        world: world.clone(),
+        config: config.clone(),
+        follower: follower.clone(),
+    });
+    let catalog = admin::catalog(world, &membership.client(), REQUEST_TIMEOUT)?;
+    let keys = (credentials, TlsDir::new(world, &tls.dir));
+    Ok(Enrollment::new(world, keys, catalog, membership, config.client.lease).add_to(server))
+}
+
+async fn expire_revoked(world: World, credentials: Credentials, home: Arc<lockservice::Server>) {
+    let mut done = BTreeSet::new();
+    loop {
+        for node in credentials.revoked() {
+            if done.insert(node) {
+                home.expire_node_sessions(node);
+            }
+        }
+        world.clock.sleep(EXPIRY_INTERVAL).await;
+    }
+}
+
+/// Lists and adds servers with this coordinator's rights.
+struct Servers {
+    world: World,
+    config: config::Coordinator,
+    follower: Arc<Follower>,
+}
+
+impl Servers {
+    /// The client configuration with the coordinators that this one knows now.
+    fn client(&self) -> config::Client {
+        let mut client = self.config.client.without_members_file();
+        client.coordinators = self.follower.directory().current();
+        client
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+fn to_error(failure: Failure) -> Error {
+    let message = format!("{failure:#}");
+    match failure.kind {
+        Kind::Unreachable => Error::Unreachable(message),
+        _ => Error::Refused(message),
+    }
+}
+
+#[async_trait]
+impl Membership for Servers {
+    fn known_coordinators(&self) -> Vec<Address> {
+        self.follower.directory().current().into_iter().map(|peer| peer.address).collect()
+    }
+
+    async fn settings(&self) -> Result<ClusterSettings, Error> {
+        let current = admin::current_client(&self.world, &self.client(), REQUEST_TIMEOUT).await;
+        let client = current.map_err(to_error)?;
+        Ok(ClusterSettings {
+            coordinators: client.coordinators.into_iter().map(|p| (p.node, p.address)).collect(),
+            lease: client.lease,
+            lock_shards: client.lock_shards,
+            replicas: self.config.replicas,
+        })
+    }
+
+    async fn block_servers(&self) -> Result<Vec<u64>, Error> {
+        let servers = admin::servers(&self.world, &self.client(), REQUEST_TIMEOUT).await;
+        Ok(servers.map_err(to_error)?.iter().map(|row| row.0.server.0).collect())
+    }
+
+    async fn add_coordinator(&self, id: u64, address: &Address) -> Result<(), Error> {
+        let (world, client) = (&self.world, &self.client());
+        let added =
+            raft_admin::add_coordinator(world, client, id, address, ADD_COORDINATOR_TIMEOUT);
+        added.await.map_err(to_error)
+    }
+
+    async fn add_block_server(&self, id: u64, domain: &str) -> Result<(), Error> {
+        let (world, client) = (&self.world, &self.client());
+        let added =
+            admin::add_block_server(world, client, id, DEFAULT_WEIGHT, domain, REQUEST_TIMEOUT);
+        added.await.map_err(to_error)
+    }
+}

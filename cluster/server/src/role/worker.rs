@@ -1,0 +1,238 @@
+//! The MapReduce worker role. It reads and writes through the file system library, without the
+//! kernel.
+
+use std::{sync::Arc, time::Duration};
+
+use client::{
+    Connection, config,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
+    remote::Access,
+};
+use fs::Fs;
+use lockservice::Registry;
+use mapreduce::{JobRegistry, WorkerOptions};
+use monitor::Reporter;
+use serde_json::json;
+use wire::{NodeId, Role, ServerHandle};
+use world::{File, World};
+
+use crate::{
+    admin::{membership, workers},
+    mounts::control,
+    reporting,
+    role::{coordinator::lock_dir, endpoint::Endpoint, task_user},
+    session::ClientIdentity,
+};
+
+/// After user code has crashed with a signal, how long the process stays up to report the record
+/// that caused it, and its own departure, to the job coordinators.
+const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
+
+/// How long a worker that a revert has stopped tries to close its session.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A running worker.
+pub(crate) struct Worker {
+    world: World,
+    serving: ServerHandle,
+    worker: Arc<mapreduce::Worker>,
+    /// `None` if the worker shares the file system of this process's mount.
+    connection: Option<Connection>,
+    /// Takes scheduled snapshots, if the worker has its own connection.
+    schedule_task: Option<world::Task>,
+    pub(crate) reporter: Arc<dyn Reporter>,
+    _lock: Arc<dyn File>,
+}
+
+impl Worker {
+    /// Starts a worker with its own session.
+    pub(crate) async fn start(
+        world: &World,
+        config: &config::Worker,
+        access: &Access,
+        programs: JobRegistry,
+        exposed: bool,
+        timeout: Duration,
+    ) -> Outcome<Self> {
+        let lock = lock_dir(world, &config.scratch)?;
+        let host = Endpoint::of_worker(config).await?.advertise.host();
+        workers::check_not_running(world, access, config.node, timeout).await?;
+        let identity = ClientIdentity::worker(config.node, Some(host));
+        let connector = identity.connector(world, access, false, timeout).await?;
+        let connection = connector.connect().await?;
+        let registry = connection.clerk().registry();
+        let client = (connection.fs().clone(), &registry);
+        let settings = Settings { programs, exposed, has_own_fs: true };
+        let (worker, serving, reporter) = serve(world, config, access, client, settings).await?;
+        Ok(Self {
+            world: world.clone(),
+            serving,
+            worker,
+            connection: Some(connection),
+            schedule_task: Some(world.spawn("snapshot schedule", client::run_schedule(connector))),
+            reporter,
+            _lock: lock,
+        })
+    }
+
+    /// Starts a worker on the file system of this process's mount, so that both share one cache.
+    pub(crate) async fn start_on(
+        world: &World,
+        config: &config::Worker,
+        access: &Access,
+        client: (Arc<Fs>, &Registry),
+        exposed: bool,
+    ) -> Outcome<Self> {
+        let lock = lock_dir(world, &config.scratch)?;
+        let settings = Settings { programs: JobRegistry::builtin(), exposed, has_own_fs: false };
+        let (worker, serving, reporter) = serve(world, config, access, client, settings).await?;
+        Ok(Self {
+            world: world.clone(),
+            serving,
+            worker,
+            connection: None,
+            schedule_task: None,
+            reporter,
+            _lock: lock,
+        })
+    }
+
+    /// Waits until the worker has lost its lease. It does not reconnect, because a restart loses
+    /// only its running tasks.
+    pub(crate) async fn failed(&self) -> Failure {
+        match &self.connection {
+            Some(connection) => connection.wait_until_failed(&self.world, CLOSE_TIMEOUT).await,
+            None => std::future::pending().await,
+        }
+        Failure::new(
+            Kind::Unreachable,
+            "the lease is lost, or the volume was reverted or deleted: the worker is exiting and must be restarted",
+        )
+    }
+
+    /// Waits until hung user code holds so many threads that the process should be restarted.
+    pub(crate) async fn too_many_hung_tasks(&self) -> Failure {
+        self.worker.wait_for_hung_threads().await;
+        Failure::new(
+            Kind::Failed,
+            "too many job functions never return, and only exiting frees their memory: the \
+             worker is exiting and must be restarted",
+        )
+    }
+
+    /// Stops the worker. Its running tasks are abandoned and run again elsewhere.
+    pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
+        self.worker.leave();
+        self.schedule_task.iter().for_each(world::Task::abort);
+        self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
+        match self.connection {
+            Some(connection) => Ok(connection.close(&self.world, timeout).await?),
+            None => Ok(()),
+        }
+    }
+}
+
+struct Settings {
+    programs: JobRegistry,
+    exposed: bool,
+    /// The file system is not a mount's, so the worker reports its metrics.
+    has_own_fs: bool,
+}
+
+async fn serve(
+    world: &World,
+    config: &config::Worker,
+    access: &Access,
+    (fs, registry): (Arc<Fs>, &Registry),
+    Settings { programs, exposed, has_own_fs }: Settings,
+) -> Outcome<(Arc<mapreduce::Worker>, ServerHandle, Arc<dyn Reporter>)> {
+    let endpoint = Endpoint::of_worker(config).await?;
+    endpoint.check_exposure(world, "worker", exposed)?;
+    world::raise_descriptor_limit();
+    let world = &world.with_private_files();
+    let cannot = || format!("worker {} cannot start", config.node);
+    let me = config.client.identity(NodeId(config.node), Role::Worker);
+    let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
+    let address = endpoint.advertised(&listener.address());
+    let place = mapreduce::WorkerAddress::from(&address);
+    let settings = mapreduce::Config {
+        place,
+        dir: config.scratch.join("maps"),
+        slots: config.slots,
+        memory: config.task_mib << 20,
+        programs,
+    };
+    let (cluster, options) =
+        (access.cluster(fs.clone(), registry.clone()), options(world, config).await?);
+    let worker = mapreduce::Worker::open_with(world, &cluster, settings, options)
+        .await
+        .or_fail(Kind::Failed, cannot)?;
+    world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));
+    let server =
+        wire::Server::new(world, me).service(mapreduce::server(&worker)).rules(mapreduce::rules());
+    let reporter = reporter(world.clone(), worker.clone(), fs, has_own_fs);
+    let serving = monitor::rpc::add_to(server, reporter.clone()).serve_on(listener);
+    let info = json!({ "what": address.to_string(), "volume": access.volume });
+    let node = config.node.to_string();
+    // Jobs find the worker only through its registration.
+    let registered = membership::try_register(world, registry, membership::WORKERS, &node, info);
+    registered.await.or_fail(Kind::Unreachable, cannot)?;
+    tracing::info!(node = config.node, %address, version = reporting::VERSION, "worker started");
+    Ok((worker, serving, reporter))
+}
+
+fn reporter(
+    world: World,
+    worker: Arc<mapreduce::Worker>,
+    fs: Arc<Fs>,
+    has_own_fs: bool,
+) -> Arc<dyn Reporter> {
+    reporting::reporter(move || {
+        reporting::report(&world, fs.failure().map(|error| error.to_string()), |into| {
+            worker.collect_metrics(into);
+            if has_own_fs {
+                fs.collect_metrics(into);
+            }
+        })
+    })
+}
+
+async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOptions> {
+    let (cluster, volume) = (config.client.cluster, config.client.volume().to_owned());
+    let mut options = WorkerOptions::default().with_volume(&volume).with_mounts(move || {
+        let mounts = mount_table::all().unwrap_or_default().into_iter();
+        let own = mounts.filter(|mount| {
+            config::Client::of_source(&mount.source)
+                .is_ok_and(|it| it.cluster == cluster && it.volume() == volume)
+                && shows_whole_volume(&mount.mountpoint)
+        });
+        own.map(|mount| mount.mountpoint).collect()
+    });
+    if config.client.tls.is_some() {
+        options = options.secured();
+    }
+    Ok(match task_user::prepare(world, config).await? {
+        Some((user, dir)) => options.with_task_user(user, dir),
+        None => options,
+    })
+}
+
+/// Whether a mount answers in time and was made without the option `subdir`.
+fn shows_whole_volume(mountpoint: &std::path::Path) -> bool {
+    let subdir = control::subdir(mountpoint, Duration::from_secs(2));
+    // The task's user may be able to use a mount that the worker cannot ask.
+    matches!(subdir, Ok(None) | Err(control::Error::Denied))
+}
+
+/// Aborts the process after user code has crashed with a signal. Its memory may be corrupted, so
+/// nothing in the cache may be written back.
+async fn abort_after_crash(world: World, worker: Arc<mapreduce::Worker>) {
+    worker.wait_for_crash().await;
+    worker.leave();
+    tracing::error!(
+        "user code crashed with a signal: the worker is aborting and must be restarted"
+    );
+    world.clock.sleep_until(world.clock.now() + CRASH_REPORT_GRACE).await;
+    std::process::abort();
+}

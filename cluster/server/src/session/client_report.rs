@@ -1,0 +1,73 @@
+//! The metrics and paths that a mount or worker sends with its lease renewals.
+
+use std::collections::BTreeMap;
+
+use fs::Fs;
+use monitor::{ClientReport, Report};
+use serde_json::{Value, json};
+use world::World;
+
+use crate::{admin::rows::MONITOR_KEY, reporting};
+
+/// The most contended, awaited and advisory-locked files that are named, of each kind.
+const MAX_FILES: usize = 16;
+/// A longer path loses its beginning.
+const MAX_PATH_BYTES: usize = 300;
+/// The lock service refuses a renewal with more than 64 KiB of stats, which would end the session.
+const MAX_STATS_BYTES: usize = 48 << 10;
+
+/// The report of a mount.
+pub(crate) fn of_mount(world: &World, fs: &Fs, kernel: &mount::Monitor) -> Report {
+    reporting::report(world, fs.failure().map(|error| error.to_string()), |into| {
+        fs.collect_metrics(into);
+        kernel.collect_metrics(into);
+    })
+}
+
+/// `kernel` is `None` unless the client is a mount.
+pub(crate) fn collect(world: &World, fs: &Fs, kernel: Option<&mount::Monitor>) -> ClientReport {
+    let activity = fs.lock_activity(MAX_FILES);
+    let revocations: Vec<_> =
+        activity.most_revoked.iter().map(|(ino, count)| (ino.0, *count)).collect();
+    let mut paths = BTreeMap::new();
+    if let Some(kernel) = kernel {
+        let revoked = revocations.iter().map(|(inode, _)| *inode);
+        let others = activity.in_use.iter().map(|ino| ino.0).chain([fs::InodeNo::ROOT.0]);
+        let inodes = revoked.chain(others).chain(kernel.recent_inodes());
+        paths.extend(inodes.filter_map(|inode| Some((inode, shorten(kernel.path(inode)?)))));
+    }
+    ClientReport { report: kernel.map(|kernel| of_mount(world, fs, kernel)), revocations, paths }
+}
+
+fn shorten(path: String) -> String {
+    match path.len().checked_sub(MAX_PATH_BYTES) {
+        Some(excess @ 1..) => format!("...{}", &path[path.ceil_char_boundary(excess)..]),
+        _ => path,
+    }
+}
+
+/// Adds `report` to the JSON object `stats`, without its paths if they do not fit.
+pub(crate) fn encode(mut stats: Value, mut report: ClientReport) -> String {
+    stats[MONITOR_KEY] = json!(report);
+    let text = stats.to_string();
+    if text.len() <= MAX_STATS_BYTES {
+        return text;
+    }
+    report.paths.clear();
+    stats[MONITOR_KEY] = json!(report);
+    stats.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// JSON needs six bytes for a control character.
+    #[test]
+    fn hostile_paths_cannot_exceed_the_limit() {
+        let path = |inode| (inode, shorten(format!("{}\u{e9}", "\u{1}\u{e9}\u{1}".repeat(5000))));
+        let report = ClientReport { paths: (0..80).map(path).collect(), ..ClientReport::default() };
+        assert!(report.paths[&0].len() <= MAX_PATH_BYTES + 3);
+        assert!(encode(json!({}), report).len() <= MAX_STATS_BYTES);
+    }
+}
