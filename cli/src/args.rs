@@ -164,7 +164,7 @@ pub(crate) enum Command {
     /// Show the lock service's sessions: mounts, workers and tools.
     #[command(after_long_help = legend::SESSIONS)]
     Sessions(Cluster),
-    /// Print the program's version.
+    /// Print the release, and the wire and disk version.
     #[command(display_order = 1000)]
     Version,
     /// Print a shell's completion script.

@@ -17,7 +17,9 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub(crate) fn version(output: Output) -> Outcome {
     output.line(&format!("plumeria {VERSION}"));
-    output.json(&json!({ "version": VERSION }));
+    let wire::Versions { oldest, newest } = client::identity::versions();
+    output.line(&format!("wire and disk version {newest} (oldest supported: {oldest})"));
+    output.json(&json!({ "version": VERSION, "format_version": newest.0, "oldest_format_version": oldest.0 }));
     Ok(())
 }
 

@@ -125,7 +125,20 @@ fn usage_errors_are_json_on_request() {
 
 #[test]
 fn help_and_version_are_commands() {
-    assert_eq!(plumeria(&["version"]).stdout, plumeria(&["--version"]).stdout);
+    let release = env!("CARGO_PKG_VERSION");
+    let wire::Versions { oldest, newest } = wire::VERSIONS;
+    let stdout = |arguments: &[&str]| String::from_utf8(plumeria(arguments).stdout).unwrap();
+    assert_eq!(stdout(&["--version"]), format!("plumeria {release}\n"));
+    assert_eq!(
+        stdout(&["version"]),
+        format!(
+            "plumeria {release}\nwire and disk version {newest} (oldest supported: {oldest})\n"
+        )
+    );
+    assert_eq!(
+        serde_json::from_str::<Value>(&stdout(&["version", "--json"])).unwrap(),
+        serde_json::json!({ "version": release, "format_version": newest.0, "oldest_format_version": oldest.0 })
+    );
     let output = plumeria(&["registry", "get", "--help"]);
     assert!(describe(&output).contains("PLUMERIA_CLUSTER"));
     let help = |line: &str| String::from_utf8(with_default("", line).stdout).unwrap();
