@@ -1,4 +1,10 @@
-//! The client side of a cluster: connecting, formatting on first use, and reconnecting.
+//! The client side of a cluster.
+//!
+//! [`Client::open`] connects to a cluster, and offers its files with an interface like that of
+//! [`std::fs`]. Most programs need nothing else.
+//!
+//! Below that, [`config`] reads the configuration, [`tls`] applies its credentials, and [`remote`]
+//! builds handles to the services, which follow the [`coordinators`].
 //!
 //! A [`Connector`] opens a lock-service session, opens the virtual disk under that session's fence,
 //! formats the volume if it is new, and starts a file system on both. The result is a
@@ -7,7 +13,7 @@
 //! that [`run_publisher`] takes. A connector works on the main volume
 //! unless it is [given another](Connector::on_volume).
 //!
-//! All I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
+//! From the connector down, all I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
 //! simulator runs the same code as the `plumeria` binary.
 
 mod access;
@@ -20,6 +26,7 @@ pub mod diagnose;
 mod error;
 pub mod failure;
 mod fences;
+mod files;
 mod follow;
 mod hooks;
 pub mod identity;
@@ -49,9 +56,11 @@ pub use cluster::{Cluster, LockServiceFactory, open_volume};
 pub use connect::{Config, Connection, Connector};
 pub use error::Error;
 pub use fences::fence_watermark;
+pub use files::{Client, ClientOptions, DirEntry, File, Metadata, OpenOptions};
 pub use follow::ReadReplica;
 pub use hooks::{Hooks, NoHooks};
 pub use journals::{ActiveJournal, guard_journals};
+pub use mapreduce::User;
 pub use publisher::run_publisher;
 pub use reconnect::{Frontend, keep_connected};
 pub use recoverer::run_recoverer;

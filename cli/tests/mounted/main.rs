@@ -48,6 +48,7 @@ mod registry;
 mod released;
 mod repair;
 mod resources;
+mod rust_client;
 mod scrub;
 mod secured_jobs;
 mod security;

@@ -1,0 +1,31 @@
+//! Runs the example of the Rust guide against a cluster that requires TLS.
+
+use std::{fs, process::Command};
+
+use super::machines::Machines;
+use crate::harness::{describe, program};
+
+#[test]
+fn example_uses_a_secured_cluster() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
+    cluster.start("a");
+    let token = cluster.token("a", "mount", 1);
+    cluster.join("b", 2, &token);
+
+    let example = program().with_file_name("examples").join("hello");
+    let output = Command::new(example).arg(cluster.path("b")).output().unwrap();
+    assert!(output.status.success(), "{}", describe(&output));
+    assert_eq!(output.stdout, b"Hello, Plumeria!\n");
+
+    cluster.run(&["mount", &cluster.text("b"), &cluster.text("mnt"), "--detach"]);
+    assert_eq!(fs::read(cluster.path("mnt/greetings/hello.txt")).unwrap(), output.stdout);
+    cluster.run(&["umount", &cluster.text("mnt")]);
+}
+
+#[test]
+fn guide_shows_the_example() {
+    let (_, code) =
+        include_str!("../../../../client/examples/hello.rs").split_once("\n\n").unwrap();
+    assert!(include_str!("../../../../docs/guide/rust.md").contains(code));
+}
