@@ -8,9 +8,11 @@ pub type Programs = mapreduce::JobRegistry;
 const MOVED_LOG_TARGETS: &[(&str, &str)] = &[
     ("command::dev", "server::dev"),
     ("command::dev", "server::process::supervisor"),
+    ("command::mr::run", "server::jobs"),
     ("command::run", "server::node::servers"),
     ("command::run", "server::process::supervisor"),
     ("command::setup", "server::node::setup"),
+    ("command::snapshot::target", "server::session::snapshots"),
     ("config", "client::config"),
     ("datadir", "server::dev::datadir"),
     ("diagnose", "client::diagnose"),

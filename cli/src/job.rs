@@ -134,7 +134,7 @@ async fn dispatch(arguments: Arguments, programs: JobRegistry, output: Output) -
             };
             let local_workers = (!remote).then_some(workers);
             let native_job = NativeJob { name, arguments, programs, local_workers };
-            command::mr::run_custom(&world, native_job, &native, (timeout, output)).await
+            command::mr::run_custom(&world, native_job, &native, timeout, output).await
         }
     }
 }

@@ -1,7 +1,5 @@
 //! `plumeria disk`: manages the disks of a machine while it serves.
 
-mod replace;
-
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -13,6 +11,8 @@ use client::{
     failure::{Failure, Outcome},
 };
 use nodes::NodeDir;
+use serde_json::json;
+use server::node::replace_disk;
 use wire::auth::Grant;
 use world::World;
 
@@ -30,11 +30,26 @@ pub(crate) async fn run(
     let client = Client::find(&cluster)?;
     let node = NodeDir::new(world, &cluster);
     match Owner::of(&node, &target.disk)? {
-        Owner::Block(server) => replace::block(world, &client, server, timeout, output).await,
+        Owner::Block(server) => {
+            let on_wait = |reason: &str| output.line(&format!("waiting: {reason}"));
+            replace_disk::block(world, &client, server, timeout, on_wait).await?;
+            output.json(&json!({ "role": "block", "node": server.0 }));
+            output.line(&format!(
+        "block server {server} has started, and is backfilled in the background (see `plumeria \
+         server ls`)"
+    ));
+        }
         Owner::Coordinator(file) => {
-            replace::coordinator(world, &client, (&node, &file), timeout, output).await
+            let config::Coordinator { node: id, dir, .. } =
+                replace_disk::coordinator(world, &client, &node, &file, timeout).await?;
+            output.json(&json!({ "role": "coordinator", "node": id }));
+            output.line(&format!(
+        "coordinator {id} starts on {}, and the others rebuild it (see `plumeria raft status`)",
+        dir.display()
+    ));
         }
     }
+    Ok(())
 }
 
 /// The server that uses a disk.

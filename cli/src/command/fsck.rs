@@ -3,8 +3,6 @@
 //! The check holds shared locks on everything it reads. So live mounts write back their changes,
 //! dead mounts are recovered, and writers wait until the check of the metadata ends.
 
-mod repair;
-
 use std::{cell::Cell, sync::Arc, time::Duration};
 
 use blockstore::VirtualDisk;
@@ -14,11 +12,14 @@ use fs::{
     check::{Counts, Report},
 };
 use lockservice::Locks;
-use server::{dev::embedded::Embedded, session::reader};
+use server::{
+    dev::embedded::Embedded,
+    repair::{self, Repaired, Step},
+    session::{reader, snapshots::Target},
+};
 use world::World;
 
-use self::repair::Repaired;
-use super::snapshot::{Target, find_client};
+use super::snapshot::find_client;
 use crate::{
     args::check::Fsck,
     output::{self, Output, count},
@@ -78,8 +79,9 @@ async fn repair_and_check(
     output: Output,
 ) -> Outcome {
     let client = find_client(&fsck.target)?;
-    let Repaired { mut report, json } =
-        repair::run(world, &client, (timeout, has_own_servers), output).await?;
+    let Repaired { mut report, json, .. } =
+        repair::run(world, &client, timeout, has_own_servers, &|step| print_step(step, output))
+            .await?;
     let mut contents = None;
     if fsck.data {
         let read = async |disk: &_, _: &dyn Locks| read_contents(disk, &mut report, output).await;
@@ -201,4 +203,23 @@ fn print_report(checked: &Checked, repair: Option<&serde_json::Value>, output: O
     if report.is_clean() {
         output.line("clean");
     }
+}
+
+fn print_step(step: Step<'_>, output: Output) {
+    output.line(&match step {
+        Step::AwaitingLeases(lease) => format!("waiting for the leases of killed clients ({})", output::seconds(lease)),
+        Step::FoundNothing => "nothing to repair".to_owned(),
+        Step::Found(finding) => format!("found: {finding}"),
+        Step::TookSnapshot(volume, name) => {
+            let flag = if volume.is_main() { String::new() } else { format!(" --volume {}", volume.name) };
+            format!(
+                "took snapshot {name}; `plumeria snapshot revert CLUSTER {name}{flag}` undoes the repair"
+            )
+        }
+        Step::Applied(action, path) => {
+            let suffix = path.map(|path| format!(" ({})", output::printable(path)));
+            format!("repair: {action}{}", suffix.unwrap_or_default())
+        }
+        _ => return,
+    });
 }

@@ -6,7 +6,6 @@ mod paths;
 mod report;
 mod run;
 mod streaming;
-mod user;
 
 use std::time::Duration;
 
@@ -28,14 +27,5 @@ pub(crate) async fn run(world: &World, command: &Mr, timeout: Duration, output: 
                 world.until(world.clock.now() + timeout, jobs::run(world, others, timeout, output));
             query.await.or_fail(Kind::Unreachable, || "the workers did not answer".into())?
         }
-    }
-}
-
-/// Maps a job's error to an exit code.
-fn kind(error: &mapreduce::Error) -> Kind {
-    match error {
-        mapreduce::Error::Spec(_) | mapreduce::Error::NoJob(_) => Kind::Usage,
-        mapreduce::Error::NoWorkers(_) => Kind::Unreachable,
-        _ => Kind::Failed,
     }
 }

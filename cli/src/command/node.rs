@@ -1,24 +1,26 @@
 //! `plumeria node`: lists, removes and revokes the machines of a secured cluster.
 
-mod drain;
 mod list;
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
-use client::{
-    config::Client,
-    failure::{Failure, Kind, Outcome},
-};
-use nodes::{Catalog, NodeRecord};
+use client::failure::Outcome;
+use indicatif::{HumanDuration, ProgressBar};
 use serde_json::json;
-use server::admin::{self, cluster_state::ClusterState, raft_admin};
+use server::{
+    drain::{Step, describe_backlog},
+    node::removal::Target,
+};
 use world::World;
 
 use super::default_cluster;
 use crate::{
     args::node::{NodeCommand, NodeTarget},
-    output::Output,
+    output::{self, Output},
 };
+
+/// The minimum time between two lines of progress, when there is no terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(
     world: &World,
@@ -32,123 +34,68 @@ pub(crate) async fn run(
             list::run(world, &client, *all, timeout, output).await
         }
         NodeCommand::Remove { target, force } => {
-            Target::find(world, target, timeout).await?.remove(*force, output).await
+            remove(world, &find(world, target, timeout).await?, *force, output).await
         }
         NodeCommand::Revoke { target, force } => {
-            Target::find(world, target, timeout).await?.revoke(*force, output).await
+            revoke(&find(world, target, timeout).await?, *force, output).await
         }
     }
 }
 
-/// The node that a command acts on.
-struct Target<'a> {
-    world: &'a World,
-    client: Client,
-    catalog: Catalog,
-    record: NodeRecord,
-    /// For example, `node 2 (host2)`.
-    title: String,
-    timeout: Duration,
+async fn find<'a>(world: &'a World, target: &NodeTarget, timeout: Duration) -> Outcome<Target<'a>> {
+    let (client, tls) = default_cluster::connect(world, &target.cluster)?;
+    Target::find(world, client, &tls, &target.node, timeout).await
 }
 
-impl<'a> Target<'a> {
-    async fn find(world: &'a World, target: &NodeTarget, timeout: Duration) -> Outcome<Self> {
-        let (client, tls) = default_cluster::connect(world, &target.cluster)?;
-        let me = tls.certificate()?.1.principal;
-        me.require(wire::rights::OPERATORS, "remove or revoke nodes")
-            .map_err(|denied| Failure::new(Kind::Failed, denied.to_string()))?;
-        let catalog = admin::catalog(world, &client, timeout)?;
-        let record = select(catalog.nodes().await?, &target.node)?;
-        let title = format!("node {} ({})", record.node, record.machine.name);
-        if record.node == me.node {
-            return Err(Failure::usage(format!(
-                "{title} is this machine: run the command on another that has the admin role"
-            )));
-        }
-        Ok(Self { world, client, catalog, record, title, timeout })
-    }
-
-    /// Empties and removes the block servers, removes the coordinator, and revokes the node.
-    async fn remove(&self, force: bool, output: Output) -> Outcome {
-        let Self { world, client, record, title, timeout, .. } = self;
-        let state = ClusterState::read(world, client, *timeout).await?;
-        let is_revoked = self.catalog.revoked().await?.contains(&record.node);
-        let mounts = state.mounts_of(record.node);
-        if !mounts.is_empty() && !force && !is_revoked {
-            return Err(refusal(format!(
-                "{title} has mounted {}: unmount first, or pass --force, which loses the changes \
-                 that are not written back",
-                mounts.join(", ")
-            )));
-        }
-        let check = state.check_removal(record).and_then(|()| state.check_copies(record));
-        check.map_err(|reason| refusal(format!("cannot remove {title}: {reason}")))?;
-        drain::remove_block_servers(world, client, &record.block_servers(), *timeout, output)
-            .await?;
-        if let Some(id) = record.coordinator() {
-            // A drain can take hours, in which other coordinators may have failed.
-            let state = ClusterState::read(world, client, *timeout).await?;
-            state.check_majority_without(id, true).map_err(refusal)?;
-            if state.coordinators.contains_key(&id) {
-                raft_admin::remove_coordinator(world, client, id, *timeout).await?;
-                output.line(&format!("removed coordinator {id}"));
+async fn remove(world: &World, target: &Target<'_>, force: bool, output: Output) -> Outcome {
+    let spinner = if output.json { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
+    let print = |text: &str| spinner.suspend(|| output.line(text));
+    let print_at = Cell::new(world.clock.now());
+    let on_step = |step: Step<'_>| match step {
+        Step::Draining { groups, bytes, rate } => {
+            let text = describe(groups, bytes, rate);
+            if !spinner.is_hidden() {
+                spinner.set_message(text);
+            } else if world.clock.now() >= print_at.get() {
+                output.line(&text);
+                print_at.set(world.clock.now() + LINE_INTERVAL);
             }
         }
-        self.catalog.remove(record).await?;
-        output
-            .json(&json!({ "node": record.node, "name": record.machine.name, "state": "removed" }));
-        let key = if record.coordinator().is_some() { ", which holds the CA's key," } else { "" };
-        let disks = if record.block_servers().is_empty() { "" } else { " and its disks" };
-        output.line(&format!("removed {title}; its node directory{key}{disks} can be deleted"));
-        Ok(())
-    }
-
-    async fn revoke(&self, force: bool, output: Output) -> Outcome {
-        let Self { world, client, record, title, timeout, .. } = self;
-        let has_servers = record.coordinator().is_some() || !record.block_servers().is_empty();
-        if has_servers && !force {
-            let state = ClusterState::read(world, client, *timeout).await?;
-            let majority =
-                record.coordinator().map_or(Ok(()), |id| state.check_majority_without(id, false));
-            majority.and_then(|()| state.check_other_copy(record)).map_err(|reason| {
-                refusal(format!(
-                    "cannot revoke {title}: {reason}; use `plumeria node remove`, or pass --force"
-                ))
-            })?;
-        }
-        self.catalog.revoke(record.node).await?;
-        output
-            .json(&json!({ "node": record.node, "name": record.machine.name, "state": "revoked" }));
-        output.line(&format!("revoked {title}; it is cut off within one lease"));
-        if has_servers && !record.removed {
-            output.line(&format!("next: plumeria node remove {}", record.node));
-        }
-        if record.coordinator().is_some() {
-            output.line("the machine still has the CA's key: replace the CA if it was stolen");
-        }
-        Ok(())
-    }
+        Step::Waiting(reason) => print(&format!("waiting: {}", output::printable(reason))),
+        Step::RemovedBlockServer(id) => print(&format!("removed block server {id}")),
+        Step::RemovedCoordinator(id) => print(&format!("removed coordinator {id}")),
+        _ => {}
+    };
+    target.remove(force, on_step).await?;
+    spinner.finish_and_clear();
+    let Target { record, title, .. } = target;
+    output.json(&json!({ "node": record.node, "name": record.machine.name, "state": "removed" }));
+    let key = if record.coordinator().is_some() { ", which holds the CA's key," } else { "" };
+    let disks = if record.block_servers().is_empty() { "" } else { " and its disks" };
+    output.line(&format!("removed {title}; its node directory{key}{disks} can be deleted"));
+    Ok(())
 }
 
-fn refusal(message: String) -> Failure {
-    Failure::new(Kind::Failed, message)
+fn describe(groups: u32, bytes: u64, rate: u64) -> String {
+    let mut text = format!("draining: {}", describe_backlog(groups, bytes));
+    if let Some(seconds) = bytes.checked_div(rate).filter(|_| bytes > 0) {
+        let left = HumanDuration(Duration::from_secs(seconds));
+        text += &format!(" at {}/s, about {left} left", output::bytes(rate));
+    }
+    text
 }
 
-/// Finds a node by number, or else by name. A removed node yields its name to a later one.
-fn select(nodes: Vec<NodeRecord>, wanted: &str) -> Outcome<NodeRecord> {
-    if let Some(record) = nodes.iter().find(|record| wanted.parse() == Ok(record.node)) {
-        return Ok(record.clone());
+async fn revoke(target: &Target<'_>, force: bool, output: Output) -> Outcome {
+    target.revoke(force).await?;
+    let Target { record, title, .. } = target;
+    let has_servers = record.coordinator().is_some() || !record.block_servers().is_empty();
+    output.json(&json!({ "node": record.node, "name": record.machine.name, "state": "revoked" }));
+    output.line(&format!("revoked {title}; it is cut off within one lease"));
+    if has_servers && !record.removed {
+        output.line(&format!("next: plumeria node remove {}", record.node));
     }
-    let named = nodes.into_iter().filter(|record| record.machine.name == wanted);
-    let (mut removed, mut present): (Vec<_>, Vec<_>) = named.partition(|record| record.removed);
-    if present.len() > 1 {
-        let numbers: Vec<String> = present.iter().map(|record| record.node.to_string()).collect();
-        let numbers = numbers.join(", ");
-        return Err(Failure::usage(format!(
-            "nodes {numbers} are all named {wanted}: pass a number"
-        )));
+    if record.coordinator().is_some() {
+        output.line("the machine still has the CA's key: replace the CA if it was stolen");
     }
-    present.pop().or_else(|| removed.pop()).ok_or_else(|| {
-        Failure::usage(format!("there is no node {wanted}; `plumeria node ls` lists the nodes"))
-    })
+    Ok(())
 }

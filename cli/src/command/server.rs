@@ -2,18 +2,16 @@
 
 use std::{path::Path, time::Duration};
 
-use blockstore::{
-    ids::ServerId,
-    map::{Change, ServerState},
-};
+use blockstore::{ids::ServerId, map::Change};
 use client::{
+    ActiveJournal,
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
 use server::{
     admin::{self, rows::ServerRow},
     dev::datadir,
-    session,
+    drain,
 };
 use world::World;
 
@@ -117,7 +115,9 @@ async fn set(world: &World, set: &ServerSet, timeout: Duration, output: Output) 
 /// Moves all replicas off a server and shows the progress.
 async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&target.cluster)?;
-    start_drain(world, &client, target.server, (timeout, output)).await?;
+    let on_wait =
+        |new: ServerId| output.line(&format!("waiting for block server {new} to register"));
+    drain::start(world, &client, target.server, timeout, on_wait).await?;
     let poll = async || {
         let servers = admin::servers(world, &client, timeout).await?;
         let Some(row) = servers.iter().find(|row| row.0.server.0 == target.server) else {
@@ -141,7 +141,13 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
     let left = wait_for_backfill(world, stall_timeout, output, poll, stall_message).await?;
     let server = target.server;
     let journals = match left {
-        0 => Some(wait_for_journals(world, &client, target, timeout, output).await?),
+        0 => {
+            let on_wait = |journal: &ActiveJournal| output.line(&format!("waiting: {journal}"));
+            Some(
+                drain::wait_for_journals(world, &client, server, target.no_wait, timeout, on_wait)
+                    .await?,
+            )
+        }
         _ => None,
     };
     output.json(&serde_json::json!({"server": server, "groups": left, "journals": journals}));
@@ -154,72 +160,6 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
         None => draining(output::count(left, "chunk group")),
     });
     Ok(())
-}
-
-/// Waits until no journal has a replica on a server that has left its chains. Returns the number of
-/// those that remain, which is zero unless `target` says not to wait.
-async fn wait_for_journals(
-    world: &World,
-    client: &Client,
-    target: &ServerTarget,
-    timeout: Duration,
-    output: Output,
-) -> Outcome<u64> {
-    let on_main = client.clone().on_volume(Some(wire::rights::MAIN_VOLUME));
-    let connector = session::tool_connector(world, &on_main, "drain", timeout).await?;
-    let (deadline, mut shown) = (world.clock.now() + timeout, None);
-    loop {
-        let journals = match connector.journals_on(ServerId(target.server)).await {
-            // A chain may be stalled until a server's lease ends.
-            Err(_) if !target.no_wait && world.clock.now() < deadline => {
-                world.clock.sleep(POLL_INTERVAL).await;
-                continue;
-            }
-            journals => journals?,
-        };
-        let Some(journal) = journals.first().filter(|_| !target.no_wait) else {
-            return Ok(journals.len() as u64);
-        };
-        if world.clock.now() >= deadline {
-            let message = format!(
-                "block server {} is not empty yet, because {journal}; see `plumeria health`, and \
-                 try again",
-                target.server
-            );
-            return Err(Failure::new(Kind::Failed, message));
-        }
-        if shown.replace(journal.clone()).as_ref() != Some(journal) {
-            output.line(&format!("waiting: {journal}"));
-        }
-        world.clock.sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Requests the drain. Retries a refusal while a newly added server, which could take the replicas,
-/// has yet to register.
-async fn start_drain(
-    world: &World,
-    client: &Client,
-    server: u64,
-    (timeout, output): (Duration, Output),
-) -> Outcome {
-    let (deadline, mut announced) = (world.clock.now() + timeout, false);
-    loop {
-        // Listed first, because the new server may register just after the refusal.
-        let servers = admin::servers(world, client, timeout).await?;
-        let result = admin::change(world, client, Change::Drain(ServerId(server)), timeout).await;
-        let Err(refusal) = result else { return Ok(()) };
-        if refusal.kind != Kind::Failed || world.clock.now() >= deadline {
-            return Err(refusal);
-        }
-        let exists = servers.iter().any(|row| row.0.server.0 == server);
-        let expected = servers.iter().find(|row| row.0.state == ServerState::Expected);
-        let Some(expected) = expected.filter(|_| exists) else { return Err(refusal) };
-        if !std::mem::replace(&mut announced, true) {
-            output.line(&format!("waiting for block server {} to register", expected.0.server));
-        }
-        world.clock.sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Cancels a drain, without waiting for the rebalance.
@@ -240,15 +180,6 @@ pub(super) fn backlog_bytes(servers: &[ServerRow]) -> u64 {
     servers.iter().map(|row| row.0.owed).sum()
 }
 
-/// Describes the remaining work. Servers report no bytes for a group until its copy has begun.
-pub(super) fn describe_backlog(groups: u32, bytes: u64) -> String {
-    let left = output::count(groups, "chunk group");
-    match bytes {
-        0 => format!("{left} left"),
-        bytes => format!("{left} left, {} to copy", output::bytes(bytes)),
-    }
-}
-
 /// Polls `poll`, which returns the groups and bytes that remain, and prints the progress until no
 /// group remains. Returns the number of remaining groups.
 ///
@@ -266,7 +197,7 @@ pub(super) async fn wait_for_backfill(
         let (groups, backlog) = poll().await?;
         let Some(stall_timeout) = stall_timeout.filter(|_| groups > 0) else { return Ok(groups) };
         if last_state != Some((groups, backlog)) {
-            output.line(&describe_backlog(groups, backlog));
+            output.line(&drain::describe_backlog(groups, backlog));
             (last_state, last_progress) = (Some((groups, backlog)), world.clock.now());
         }
         if world.clock.now().since(last_progress) > stall_timeout {

@@ -1,7 +1,5 @@
 //! `plumeria snapshot`: takes, lists and deletes snapshots, reverts to one, and sets their schedule.
 
-mod target;
-
 use std::time::Duration;
 
 use blockstore::{
@@ -12,15 +10,16 @@ use blockstore::{
 use client::{Connector, config::Client, failure::Outcome, format_time, remote::Remote};
 use futures_util::future::join_all;
 use serde_json::json;
-use server::{admin, dev::embedded::Embedded};
+use server::{admin, dev::embedded::Embedded, session::snapshots::Target};
 use world::World;
 
 use crate::{
-    args::snapshot::{self as args, List, Named, SnapshotCommand},
+    args::{
+        snapshot::{self as args, List, Named, SnapshotCommand},
+        volume::ClusterVolume,
+    },
     output::{self, Output},
 };
-
-pub(crate) use self::target::{Target, find_client};
 
 pub(crate) async fn run(
     world: &World,
@@ -81,7 +80,7 @@ fn describe(snapshot: &Snapshot) -> serde_json::Value {
 }
 
 async fn ls(target: &Target<'_>, list: &List, output: Output) -> Outcome {
-    let Target { world, client, connector, timeout } = target;
+    let Target { world, client, connector, timeout, .. } = target;
     let (catalog, volume) = (connector.catalog().await?, connector.volume().handle);
     let snapshots = catalog.snapshots(volume);
     let usage = match list.no_space || snapshots.is_empty() {
@@ -152,4 +151,9 @@ async fn schedule(connector: &Connector, request: &args::Schedule, output: Outpu
         false => format!("keeping {hourly} hourly, {daily} daily and {weekly} weekly snapshots"),
     });
     Ok(())
+}
+
+/// The configuration that a command's cluster and `--volume` select.
+pub(crate) fn find_client(target: &ClusterVolume) -> Outcome<Client> {
+    Ok(Client::find(&target.cluster)?.on_volume(target.volume.as_deref()))
 }

@@ -15,10 +15,13 @@
 pub mod admin;
 pub mod dev;
 pub mod doctor;
+pub mod drain;
+pub mod jobs;
 pub mod mounts;
 pub mod node;
 pub mod process;
 pub mod recover;
+pub mod repair;
 pub mod reporting;
 pub mod role;
 pub mod session;

@@ -6,7 +6,7 @@ pub(crate) mod coordinator;
 mod coordinator_peers;
 mod coordinator_report;
 pub mod daemon;
-pub mod disk;
+pub(crate) mod disk;
 pub(crate) mod endpoint;
 mod enrollment;
 pub mod exit_watcher;

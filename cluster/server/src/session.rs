@@ -3,6 +3,7 @@
 
 pub(crate) mod client_report;
 pub mod reader;
+pub mod snapshots;
 pub mod writer_lock;
 
 use std::{

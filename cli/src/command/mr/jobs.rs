@@ -9,10 +9,9 @@ use client::{
 };
 use mapreduce::{JobInfo, Peers, WorkerAddress};
 use serde_json::json;
-use server::admin::workers;
+use server::{admin::workers, jobs::error_kind};
 use world::World;
 
-use super::kind;
 use crate::{
     args::{JobName, Mr},
     output::{self, Output},
@@ -55,7 +54,7 @@ impl Workers {
 }
 
 fn failure(error: mapreduce::Error) -> Failure {
-    Failure::from_error(kind(&error), error)
+    Failure::from_error(error_kind(&error), error)
 }
 
 pub(super) async fn run(world: &World, command: &Mr, timeout: Duration, output: Output) -> Outcome {

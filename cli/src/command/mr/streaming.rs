@@ -7,14 +7,14 @@ use mapreduce::{
     FileToShip, JobRegistry, STREAMING_USAGE, ShippedFile, Submission, Upload, pack_directory,
     streaming_options, upload_path,
 };
+use server::jobs::{Target, error_kind};
 use world::World;
 
 use super::{
     hdfs::Volume,
-    kind,
     paths::{self, JobPaths, Place},
     report,
-    run::{self, Monitoring, Target},
+    run::{self, Monitoring},
 };
 use crate::{exit, output::Output};
 
@@ -55,8 +55,8 @@ fn to_words(arguments: &[OsString]) -> Vec<String> {
 }
 
 async fn submit(world: &World, arguments: &[String], timeout: Duration, output: Output) -> Outcome {
-    let options =
-        streaming_options(arguments).map_err(|error| Failure::from_error(kind(&error), error))?;
+    let options = streaming_options(arguments)
+        .map_err(|error| Failure::from_error(error_kind(&error), error))?;
     if !options.ignored.is_empty() {
         let names = options.ignored.join(", ");
         tracing::warn!("these properties have no effect, but are passed to the programs: {names}");

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use client::{Connector, VolumeRef, config::Client, failure::Outcome};
 use serde_json::json;
-use server::session;
+use server::session::{self, snapshots::Target};
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
 use crate::{
     args::volume::{CloneVolume, Create, Delete},
-    command::snapshot::Target,
     output::{self, Output},
 };
 

@@ -63,7 +63,7 @@ impl ClusterState {
 
     /// Checks that the coordinators keep a majority without coordinator `id`, which either stays a
     /// member or `leaves`.
-    pub fn check_majority_without(&self, id: u64, leaves: bool) -> Result<(), String> {
+    pub(crate) fn check_majority_without(&self, id: u64, leaves: bool) -> Result<(), String> {
         if !self.coordinators.contains_key(&id) {
             return Ok(());
         }
@@ -79,7 +79,7 @@ impl ClusterState {
     }
 
     /// Checks that the coordinator and the block servers of a node can all be removed.
-    pub fn check_removal(&self, record: &NodeRecord) -> Result<(), String> {
+    pub(crate) fn check_removal(&self, record: &NodeRecord) -> Result<(), String> {
         record.coordinator().map_or(Ok(()), |id| self.check_majority_without(id, true))?;
         let own = record.block_servers();
         let (own, others): (Vec<&ServerInfo>, Vec<&ServerInfo>) = self
@@ -101,14 +101,14 @@ impl ClusterState {
 
     /// Checks that no group has its only current replicas on those of a node's servers that are
     /// down.
-    pub fn check_copies(&self, record: &NodeRecord) -> Result<(), String> {
+    pub(crate) fn check_copies(&self, record: &NodeRecord) -> Result<(), String> {
         let mut down = record.block_servers();
         down.retain(|id| !self.servers.iter().any(|row| row.server.0 == *id && is_up(row)));
         self.check_copy_outside(&down).map_err(|reason| format!("{reason}; start it again"))
     }
 
     /// Checks that every group has a current replica on another node.
-    pub fn check_other_copy(&self, record: &NodeRecord) -> Result<(), String> {
+    pub(crate) fn check_other_copy(&self, record: &NodeRecord) -> Result<(), String> {
         self.check_copy_outside(&record.block_servers())
     }
 

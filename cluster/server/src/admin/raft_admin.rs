@@ -40,7 +40,7 @@ pub(crate) async fn add_coordinator(
 }
 
 /// Removes a coordinator from all groups. Idempotent.
-pub async fn remove_coordinator(
+pub(crate) async fn remove_coordinator(
     world: &World,
     client: &Client,
     node: u64,

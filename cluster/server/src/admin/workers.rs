@@ -17,12 +17,11 @@ use super::membership::{self, Registration};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A worker, as far as the registry and the client's file know it.
-#[non_exhaustive]
-pub struct KnownWorker {
+pub(crate) struct KnownWorker {
     /// The node ID.
-    pub node: u64,
+    pub(crate) node: u64,
     /// Where jobs reach the worker.
-    pub address: Address,
+    pub(crate) address: Address,
     /// Whether the worker has a live session.
     pub(crate) is_registered: bool,
     /// The volume whose jobs the worker runs.
@@ -48,7 +47,7 @@ pub(crate) fn known_workers(client: &Client, registered: &[Registration]) -> Vec
 }
 
 /// The known workers of the client's volume.
-pub async fn known_workers_of(
+pub(crate) async fn known_workers_of(
     world: &World,
     client: &Client,
     timeout: Duration,

@@ -22,7 +22,7 @@ use super::{endpoint::Endpoint, generation::UNFINISHED_RECOVERY};
 use crate::{process::launch, reporting, shell::quoted};
 
 /// The subdirectory with a coordinator's log and checkpoints.
-pub const COORDINATOR_STATE: &str = "raft";
+pub(crate) const COORDINATOR_STATE: &str = "raft";
 /// How often a waiting coordinator checks its directory.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -125,7 +125,7 @@ pub(crate) async fn wait_for_block_disk(
 }
 
 /// Whether a coordinator's directory has state, or an operator's consent to start without.
-pub fn is_coordinator_formatted(dir: &Path) -> bool {
+pub(crate) fn is_coordinator_formatted(dir: &Path) -> bool {
     [COORDINATOR_STATE, UNFINISHED_RECOVERY].iter().any(|name| dir.join(name).exists())
 }
 

@@ -84,7 +84,7 @@ impl WriterLock {
     }
 
     /// Runs `work`. For a raw volume, holds the lock meanwhile.
-    pub async fn excluding_writer<T>(
+    pub(crate) async fn excluding_writer<T>(
         world: &World,
         client: &Client,
         connector: &Connector,

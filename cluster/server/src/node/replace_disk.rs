@@ -1,4 +1,4 @@
-//! `plumeria disk replace`: an operator's consent that a server starts on an empty directory.
+//! An operator's consent that a server starts on an empty directory.
 
 use std::{path::Path, time::Duration};
 
@@ -9,11 +9,9 @@ use client::{
     remote::Remote,
 };
 use nodes::NodeDir;
-use serde_json::json;
-use server::{admin, role::disk};
 use world::World;
 
-use crate::output::Output;
+use crate::{admin, role::disk};
 
 /// How long one request for the replacement is retried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,12 +19,12 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Repeats the consent until the block server has registered.
-pub(super) async fn block(
+pub async fn block(
     world: &World,
     client: &Client,
     server: ServerId,
     timeout: Duration,
-    output: Output,
+    on_wait: impl Fn(&str),
 ) -> Outcome {
     let map = Remote::new(world, client, wire::Role::Tool, 0)?.map(world);
     let incarnation = async || {
@@ -50,7 +48,7 @@ pub(super) async fn block(
             Ok(()) => obstacle = format!("block server {server} has not started; see its log"),
             Err(MapError::Refused(reason)) => return Err(Failure::new(Kind::Failed, reason)),
             Err(MapError::NotYet(reason)) if reason != obstacle => {
-                output.line(&format!("waiting: {reason}"));
+                on_wait(&reason);
                 obstacle = reason;
             }
             Err(_) => {}
@@ -60,24 +58,21 @@ pub(super) async fn block(
         }
         world.clock.sleep(POLL_INTERVAL).await;
     }
-    output.json(&json!({ "role": "block", "node": server.0 }));
-    output.line(&format!(
-        "block server {server} has started, and is backfilled in the background (see `plumeria \
-         server ls`)"
-    ));
     Ok(())
 }
 
-/// Lets the node's coordinator, whose configuration is `file`, be rebuilt by the others.
-pub(super) async fn coordinator(
+/// Lets the node's coordinator, whose configuration is `file`, be rebuilt by the others. Returns
+/// that configuration as it was before.
+pub async fn coordinator(
     world: &World,
     client: &Client,
-    (node, file): (&NodeDir, &Path),
+    node: &NodeDir,
+    file: &Path,
     timeout: Duration,
-    output: Output,
-) -> Outcome {
-    let config::Coordinator { node: id, dir, .. } = config::load(file)?;
-    if disk::is_coordinator_formatted(&dir) {
+) -> Outcome<config::Coordinator> {
+    let config: config::Coordinator = config::load(file)?;
+    let config::Coordinator { node: id, dir, .. } = &config;
+    if disk::is_coordinator_formatted(dir) {
         let message = format!(
             "{} holds the state of coordinator {id}; stop it and mount the empty disk first",
             dir.display()
@@ -102,12 +97,7 @@ pub(super) async fn coordinator(
     // The consent is on the new disk, so that it does not apply to a later start without that disk.
     let files = world.with_private_files().disk;
     let created = files.create_dir_all(&dir.join(disk::COORDINATOR_STATE));
-    let synced = created.and_then(|()| files.sync_dir(&dir));
+    let synced = created.and_then(|()| files.sync_dir(dir));
     synced.or_fail(Kind::Failed, || format!("cannot write to {}", dir.display()))?;
-    output.json(&json!({ "role": "coordinator", "node": id }));
-    output.line(&format!(
-        "coordinator {id} starts on {}, and the others rebuild it (see `plumeria raft status`)",
-        dir.display()
-    ));
-    Ok(())
+    Ok(config)
 }

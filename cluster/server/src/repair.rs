@@ -1,10 +1,10 @@
-//! `plumeria fsck --repair`: takes a snapshot, repairs the volume, and checks it again.
+//! Takes a snapshot, repairs the volume, and checks it again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use blockstore::VirtualDisk;
 use client::{
-    Connector,
+    Connector, VolumeRef,
     config::Client,
     failure::{Kind, OrFail as _, Outcome},
     remote::Remote,
@@ -17,19 +17,35 @@ use fs::{
 };
 use lockservice::{Clerk, Locks as _, clerk::NoopHolder};
 use serde_json::{Value, json};
-use server::session::ClientIdentity;
 use world::World;
 
-use crate::output::{self, Output};
+use crate::session::ClientIdentity;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// What a repair is doing, or has just done.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Step<'a> {
+    /// Waiting for leases of this length to end.
+    AwaitingLeases(Duration),
+    /// The volume needs no change.
+    FoundNothing,
+    /// One finding of the first check.
+    Found(&'a str),
+    /// Took the snapshot of this volume, with this name, that undoes the repair.
+    TookSnapshot(&'a VolumeRef, &'a str),
+    /// Applied an action, to the file with this path if there is one.
+    Applied(&'a Action, Option<&'a str>),
+}
+
 /// What a repair did.
-pub(super) struct Repaired {
+#[non_exhaustive]
+pub struct Repaired {
     /// The check after the repair.
-    pub(super) report: Report,
+    pub report: Report,
     /// The description of the repair for `--json`.
-    pub(super) json: Value,
+    pub json: Value,
 }
 
 struct Repair<'a> {
@@ -40,14 +56,16 @@ struct Repair<'a> {
     timeout: Duration,
     /// The servers were started for this command, so the leases of killed clients started anew.
     has_own_servers: bool,
-    output: Output,
+    on_step: &'a dyn Fn(Step<'_>),
 }
 
-pub(super) async fn run(
+/// Repairs the volume of `client`. With `has_own_servers`, waits for the leases of killed clients.
+pub async fn run(
     world: &World,
     client: &Client,
-    (timeout, has_own_servers): (Duration, bool),
-    output: Output,
+    timeout: Duration,
+    has_own_servers: bool,
+    on_step: &dyn Fn(Step<'_>),
 ) -> Outcome<Repaired> {
     let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
     let run = async {
@@ -57,7 +75,7 @@ pub(super) async fn run(
         let (clerk, disk) = connector.open_tool().await?;
         clerk
             .attach(Arc::new(NoopHolder), Some(TolerantRecovery::new(world.clone(), disk.clone())));
-        Repair { world, connector, clerk: &clerk, disk, timeout, has_own_servers, output }
+        Repair { world, connector, clerk: &clerk, disk, timeout, has_own_servers, on_step }
             .run_and_close()
             .await
     };
@@ -92,8 +110,7 @@ impl Repair<'_> {
                 result => return result,
             }
             if std::mem::take(&mut is_first) {
-                let lease = output::seconds(lease);
-                self.output.line(&format!("waiting for the leases of killed clients ({lease})"));
+                (self.on_step)(Step::AwaitingLeases(lease));
             }
             clock.sleep(RETRY_INTERVAL).await;
         }
@@ -106,11 +123,11 @@ impl Repair<'_> {
         let plan = plan.await.or_fail(Kind::Failed, || "cannot check the volume".into())?;
         let found: Vec<String> = plan.found().findings.iter().map(ToString::to_string).collect();
         if plan.actions().is_empty() {
-            self.output.line("nothing to repair");
+            (self.on_step)(Step::FoundNothing);
             let json = json!({"snapshot": null, "findings": found, "actions": []});
             return Ok(Repaired { report: plan.found().clone(), json });
         }
-        found.iter().for_each(|finding| self.output.line(&format!("found: {finding}")));
+        found.iter().for_each(|finding| (self.on_step)(Step::Found(finding)));
         let taken = self.take_snapshot().await;
         let snapshot =
             taken.map_err(|it| it.context("nothing was repaired: cannot take a snapshot"))?;
@@ -123,8 +140,7 @@ impl Repair<'_> {
         let mut actions = Vec::new();
         for action in plan.actions() {
             let path = action.inode().and_then(|ino| paths.get(&ino));
-            let suffix = path.map(|path| format!(" ({})", output::printable(path)));
-            self.output.line(&format!("repair: {action}{}", suffix.unwrap_or_default()));
+            (self.on_step)(Step::Applied(action, path.map(String::as_str)));
             actions.push(json!({"action": action.to_string(), "path": path}));
         }
         let json = json!({"snapshot": snapshot, "findings": found, "actions": actions});
@@ -137,11 +153,7 @@ impl Repair<'_> {
         let (catalog, now) = (connector.catalog().await?, self.world.clock.wall().seconds);
         let name = client::unused_name(&catalog, volume.handle, "before-repair", now);
         connector.snapshot_idle_volume((self.clerk, &self.disk), &name).await?;
-        let flag =
-            if volume.is_main() { String::new() } else { format!(" --volume {}", volume.name) };
-        self.output.line(&format!(
-            "took snapshot {name}; `plumeria snapshot revert CLUSTER {name}{flag}` undoes the repair"
-        ));
+        (self.on_step)(Step::TookSnapshot(volume, &name));
         Ok(name)
     }
 }

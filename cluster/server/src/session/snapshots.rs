@@ -8,42 +8,39 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
-use server::{
-    process::signals,
-    session::{self, writer_lock::WriterLock},
-};
 use world::World;
 
-use crate::args::volume::ClusterVolume;
-
-/// The configuration that a command's cluster and `--volume` select.
-pub(crate) fn find_client(target: &ClusterVolume) -> Outcome<Client> {
-    Ok(Client::find(&target.cluster)?.on_volume(target.volume.as_deref()))
-}
+use super::writer_lock::WriterLock;
+use crate::{process::signals, session};
 
 /// A volume that a command works on.
-pub(crate) struct Target<'a> {
-    pub(super) world: &'a World,
-    pub(super) client: Client,
-    pub(crate) connector: Connector,
-    pub(super) timeout: Duration,
+#[non_exhaustive]
+pub struct Target<'a> {
+    /// The environment.
+    pub world: &'a World,
+    /// The configuration.
+    pub client: Client,
+    /// The connector for the volume.
+    pub connector: Connector,
+    /// The limit on each step.
+    pub timeout: Duration,
 }
 
 impl<'a> Target<'a> {
     /// Looks up the volume of `client`.
-    pub(crate) async fn open(world: &'a World, client: Client, timeout: Duration) -> Outcome<Self> {
+    pub async fn open(world: &'a World, client: Client, timeout: Duration) -> Outcome<Self> {
         let connector = session::tool_connector(world, &client, "command", timeout).await?;
         Ok(Self { world, client, connector, timeout })
     }
 
     /// Takes a snapshot.
-    pub(super) async fn create(&self, name: &str) -> Outcome<Snapshot> {
+    pub async fn create(&self, name: &str) -> Outcome<Snapshot> {
         self.in_session(async |session| session.create(name).await).await
     }
 
     /// Runs `work` on the snapshot `name`. Without a name, takes a snapshot whose name starts with
     /// `prefix`, and deletes it afterwards.
-    pub(crate) async fn with_snapshot<T>(
+    pub async fn with_snapshot<T>(
         &self,
         name: Option<&str>,
         prefix: &str,
@@ -70,7 +67,7 @@ impl<'a> Target<'a> {
     }
 
     /// Runs `work`, and closes its session even after a signal, because writers wait for that.
-    pub(crate) async fn in_session<T>(
+    pub async fn in_session<T>(
         &self,
         work: impl AsyncFnOnce(&mut SnapshotSession) -> Result<T, client::Error>,
     ) -> Outcome<T> {
