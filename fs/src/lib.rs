@@ -26,8 +26,7 @@
 //! | [`clients`] | Who uses the volume, apart from the cluster's own sessions |
 //! | [`follow`] | A read replica, which steps from snapshot to snapshot |
 //! | `cache_token` | The page that makes read replicas drop their caches |
-//! | [`repair`] | The repair of a damaged volume that no client uses |
-//! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
+//! | `fsck` | [`check`], [`repair`] and [`salvage`] |
 //! | `monitoring` | Metrics, contended files and file layouts, for operators |
 //! | `background` | The periodic tasks |
 //!
@@ -43,7 +42,6 @@ mod background;
 pub mod bug;
 mod cache;
 mod cache_token;
-pub mod check;
 pub mod clients;
 mod coherence;
 mod compat;
@@ -55,6 +53,7 @@ mod features;
 pub mod follow;
 pub mod freeze;
 mod fs;
+mod fsck;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod journal;
@@ -67,8 +66,6 @@ pub mod orphans;
 pub mod path;
 pub mod quota;
 mod remount;
-pub mod repair;
-pub mod salvage;
 mod search;
 mod slots;
 mod space;
@@ -84,6 +81,7 @@ pub use cache::snapshots::SnapshotSource;
 pub use config::{Config, Stats};
 pub use error::Error;
 pub use fs::Fs;
+pub use fsck::{check, repair, salvage};
 pub use journal::recover::Recovery;
 pub use kernel::{CurrentSize, KernelCache, MAX_IO_PAUSE};
 pub use lockservice::{

@@ -11,8 +11,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::journals::describe_damage;
 use crate::{
-    check::tree::{FoundEntry, scan_directory},
     error::Error,
+    fsck::check::tree::{FoundEntry, scan_directory},
     layout::{
         geometry::{ALLOCATION_MAP_BYTES, EXTENTS_PER_INODE, INODE_BYTES, InodeNo, extent_start},
         hash::HashKey,

@@ -34,8 +34,8 @@ use self::{apply::Stage, planner::Planner, tolerant_disk::TolerantDisk};
 use crate::{
     bug::{self, Bug},
     cache_token,
-    check::{Finding, Report, check},
     error::Error,
+    fsck::check::{Finding, Report, check},
     layout::inode::Timestamp,
     mkfs::{Root, superblock},
 };

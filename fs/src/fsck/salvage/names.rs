@@ -8,7 +8,7 @@ use std::{
 use blockstore::{Offset, PAGE, VirtualDisk};
 
 use super::walk::{Visit, label_paths};
-use crate::{check::Finding, error::Error, layout::geometry::InodeNo};
+use crate::{error::Error, fsck::check::Finding, layout::geometry::InodeNo};
 
 /// The inodes that a finding of damage concerns.
 #[must_use]

@@ -10,8 +10,8 @@ use super::{
     planner::{MAX_CONCURRENT_REQUESTS, Node, Planner, features_of},
 };
 use crate::{
-    check::xattrs::is_intact,
     error::Error,
+    fsck::check::xattrs::is_intact,
     layout::{
         features::Features,
         geometry::{ALLOCATION_MAP_BYTES, InodeNo},

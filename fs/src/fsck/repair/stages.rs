@@ -18,9 +18,9 @@ use super::{
     planner::Planner,
 };
 use crate::{
-    check::{Finding, Report},
     error::Error,
     features,
+    fsck::check::{Finding, Report},
     layout::geometry::{InodeNo, JOURNAL_SLOT_BYTES, journal_start},
     slots,
 };
