@@ -2,8 +2,3 @@
 //! data and its eviction are in `state::cache`.
 
 pub(crate) mod load;
-mod prefetch;
-pub(crate) mod retained;
-pub(crate) mod snapshot_list;
-pub(crate) mod snapshot_locks;
-pub(crate) mod snapshots;

@@ -3,13 +3,5 @@
 //! a new session after a lost lease.
 
 mod advisory;
-mod appends;
-mod barrier;
-mod idle;
 mod invalidate;
-mod loans;
-pub(crate) mod message;
 mod open_files;
-mod peer;
-mod reconnect;
-mod revoke;

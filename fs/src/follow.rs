@@ -23,9 +23,8 @@ use lockservice::{Holder as _, Locks as _, Mode, Name};
 use world::{Time, World};
 
 use self::current_disk::CurrentDisk;
-pub use crate::cache::retained::DEFAULT_KEEP_DELETED;
+pub use crate::snapshots::retained::DEFAULT_KEEP_DELETED;
 use crate::{
-    cache::{retained::Snapshot, snapshot_locks::SnapshotLocks},
     cache_token::{self, CacheToken},
     config::Config,
     error::Error,
@@ -36,6 +35,7 @@ use crate::{
         inode::Inode,
         version::{Version, version_of},
     },
+    snapshots::{locks::SnapshotLocks, retained::Snapshot},
     span::covering_spans,
     state::replica_files::Identity,
 };

@@ -17,7 +17,6 @@ use parking_lot::{Mutex, RwLock};
 use world::World;
 
 use crate::{
-    cache::{retained::Retained, snapshots::Snapshots},
     config::{Config, Stats},
     error::Error,
     journal::{Journal, Trim},
@@ -27,6 +26,7 @@ use crate::{
         geometry::{JOURNAL_SLOTS, MAX_JOURNAL_SLOTS, journal_lock},
     },
     mkfs, slots,
+    snapshots::{open::Snapshots, retained::Retained},
     state::State,
     sync::{Mutexes, Signals},
 };

@@ -6,11 +6,6 @@ use prost::Message as _;
 use world::fuzz::{Decoder, resized};
 
 use crate::{
-    coherence::message::{
-        Body, Request,
-        append::Reply,
-        loan::{Borrow, LentInode, LentPage},
-    },
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,
@@ -27,6 +22,11 @@ use crate::{
         xattrs::{self, Xattrs, overflow::Index},
     },
     ops::acl::Acl,
+    sharing::message::{
+        Body, Request,
+        append::Reply,
+        loan::{Borrow, LentInode, LentPage},
+    },
     state::{cache::allocation_map::AllocationMap, loans::Want},
 };
 

@@ -7,7 +7,6 @@
 
 mod checkpoint;
 mod commit;
-mod inline;
 pub(crate) mod recover;
 mod replicas;
 pub(crate) mod ring;

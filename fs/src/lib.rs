@@ -39,6 +39,7 @@
 //!   earlier writes durable.
 
 mod background;
+mod barrier;
 pub mod bug;
 mod cache;
 mod cache_token;
@@ -46,6 +47,7 @@ pub mod clients;
 mod coherence;
 mod compat;
 mod config;
+mod dir;
 pub mod dirty_segments;
 mod disk;
 mod error;
@@ -64,11 +66,17 @@ mod monitoring;
 mod ops;
 pub mod orphans;
 pub mod path;
+mod prefetch;
 pub mod quota;
+mod reclaim;
 mod remount;
+mod revoke;
 mod search;
+mod sharing;
 mod slots;
+mod snapshots;
 mod space;
+mod space_grant;
 mod span;
 mod state;
 mod sync;
@@ -77,7 +85,6 @@ mod txn;
 mod types;
 mod writeback;
 
-pub use cache::snapshots::SnapshotSource;
 pub use config::{Config, Stats};
 pub use error::Error;
 pub use fs::Fs;
@@ -89,6 +96,7 @@ pub use lockservice::{
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
 pub use monitoring::{ExtentInfo, FileLayout, LockActivity};
+pub use snapshots::open::SnapshotSource;
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, InodeFlags, InodeNo, Kind, Lookup, Node,
     RenameMode, SetAttributes, SetTime, Statfs, Statx, XattrMode,

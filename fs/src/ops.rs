@@ -4,13 +4,13 @@
 pub(crate) mod acl;
 mod attr;
 mod create;
-pub(crate) mod dir;
 mod fallocate;
 pub(crate) mod file;
 mod flags;
 mod handle;
 mod lookup;
 mod readdir;
+mod reconnect;
 mod remove;
 mod rename;
 mod snapshots;

@@ -3,6 +3,4 @@
 
 mod alloc;
 pub(crate) mod census;
-mod grant;
 mod holes;
-mod reclaim;

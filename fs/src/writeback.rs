@@ -6,6 +6,7 @@
 
 mod backpressure;
 pub(crate) mod extent_pool;
+mod inline;
 mod intents;
 mod job;
 mod pipeline;

@@ -84,7 +84,7 @@ impl Fs {
 
     /// Invalidates exactly `inos`. A page of another inode may be held by a read that waits for a
     /// lock, and waiting for it could deadlock two mounts.
-    pub(super) async fn invalidate_inodes(&self, kernel: &dyn KernelCache, inos: Vec<InodeNo>) {
+    pub(crate) async fn invalidate_inodes(&self, kernel: &dyn KernelCache, inos: Vec<InodeNo>) {
         let invalidate = |ino| async move {
             let kind = {
                 let state = self.state.lock();

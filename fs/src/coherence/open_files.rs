@@ -97,7 +97,7 @@ impl Fs {
 
     /// Releases the open lock of `ino` unless the file is open. An exclusive one is released only
     /// with `even_exclusive`.
-    pub(super) fn give_up_open_lock(&self, ino: InodeNo, even_exclusive: bool) {
+    pub(crate) fn give_up_open_lock(&self, ino: InodeNo, even_exclusive: bool) {
         let open_lock = self.locks.held(ino.open_lock(), Mode::Shared);
         if open_lock.is_some_and(|held| held.mode == Mode::Shared || even_exclusive)
             && let Some(fs) = self.weak_self.upgrade()

@@ -7,6 +7,7 @@ use lockservice::{Mode, Span};
 
 use super::{PERMISSIONS, SETGID, SETUID, type_of};
 use crate::{
+    dir::check_name,
     error::Error,
     fs::Fs,
     layout::{
@@ -15,7 +16,7 @@ use crate::{
         inode::{Body, FileType, Inode, InodeBlock, InodeFlags, MAX_SHORT_TARGET},
         text::{TEXT_CAPACITY, TextPage},
     },
-    ops::{dir::check_name, flags::protects},
+    ops::flags::protects,
     state::cache::entry::Content,
     txn::{Effect, Need, Stop, Tx},
     types::{Caller, Entry, Kind, Node},

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use lockservice::Mode;
 
 use crate::{
+    dir::check_name,
     error::Error,
     fs::Fs,
     layout::{
@@ -13,7 +14,7 @@ use crate::{
         inode::{Body, FileType},
         text::TEXT_CAPACITY,
     },
-    ops::{create::MAX_TARGET, dir::check_name, kind_of},
+    ops::{create::MAX_TARGET, kind_of},
     txn::{Access, Effect},
     types::{Entry, Kind, Lookup, SetAttributes},
 };

@@ -3,10 +3,10 @@
 use lockservice::Mode;
 
 use crate::{
+    dir::check_name,
     error::Error,
     fs::Fs,
     layout::{features::Features, geometry::InodeNo, inode::FileType},
-    ops::dir::check_name,
     txn::{Effect, Need, Stop, Tx},
     types::{Caller, Kind, Node, RenameMode},
 };

@@ -15,10 +15,10 @@ use world::Wall;
 
 use crate::{
     bug::{self, Bug},
-    cache::snapshot_list::SeenList,
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
+    snapshots::list::SeenList,
     types::{Attributes, DirEntry, Entry, InodeFlags, Kind, Lookup, Statx},
 };
 

@@ -71,7 +71,7 @@ impl Tx<'_> {
 impl Fs {
     /// The map areas to discard for files that lose extents. Each file comes with a flag that says
     /// whether its inode is freed too.
-    pub(super) fn unused_allocation_maps(
+    pub(crate) fn unused_allocation_maps(
         &self,
         files: impl Iterator<Item = (InodeNo, bool)>,
     ) -> Vec<(Offset, u64)> {

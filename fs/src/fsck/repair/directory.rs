@@ -8,6 +8,7 @@ use blockstore::{Offset, PAGE, SECTOR};
 
 use super::planner::Planner;
 use crate::{
+    dir::check_name,
     error::Error,
     layout::{
         dirpage::{DirPage, Entry, Full},
@@ -16,7 +17,6 @@ use crate::{
         inode::{Body, FileType, InodeBlock},
         version::{Kind, Version, read_header},
     },
-    ops::dir::check_name,
 };
 
 /// The entries of a directory, by name.

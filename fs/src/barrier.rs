@@ -5,6 +5,8 @@
 //! again, and so waits for the end of the snapshot. To keep that pause short, the snapshot first
 //! revokes [`LOCK_BEFORE_BARRIER`] from all mounts.
 
+mod idle;
+
 use std::time::Duration;
 
 use lockservice::{Mode, Name, Span};
@@ -76,7 +78,7 @@ impl Fs {
     }
 
     /// Flushes most changes while the writers continue at a reduced speed.
-    pub(super) async fn prepare_for_barrier(&self) -> Result<(), Error> {
+    pub(crate) async fn prepare_for_barrier(&self) -> Result<(), Error> {
         let started = self.world.clock.now();
         {
             let mut state = self.state.lock();
@@ -96,7 +98,7 @@ impl Fs {
     }
 
     /// Writes back, commits and checkpoints the changes so far, while the writers continue.
-    pub(super) async fn flush_once(&self) -> Result<(), Error> {
+    pub(crate) async fn flush_once(&self) -> Result<(), Error> {
         self.write_dirty_files().await?;
         self.commit_journal().await?;
         self.checkpoint(Trim::Now).await
@@ -122,7 +124,7 @@ impl Fs {
 
     /// Stops all changes, and flushes those that were made. If the disk stalls, the writers resume
     /// until it has recovered. That happens only once, so that a slow disk cannot prevent a snapshot.
-    pub(super) async fn release_barrier(&self) {
+    pub(crate) async fn release_barrier(&self) {
         let started = self.world.clock.now();
         let mut result =
             self.until_stalled(started, STALL_TIMEOUT, "the virtual disk", self.drain()).await;
@@ -197,7 +199,7 @@ impl Fs {
 
     /// Stops the file system as a lost lease would, because the volume is about to be reverted or
     /// deleted, and closes the session. A mount then reconnects, and a worker restarts.
-    pub(super) async fn leave_for_revert(&self) {
+    pub(crate) async fn leave_for_revert(&self) {
         {
             let state = self.state.lock();
             if state.status.is_closing() || state.status.is_stopped() {

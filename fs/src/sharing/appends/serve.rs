@@ -6,13 +6,13 @@ use lockservice::SessionId;
 use super::MAX_RECORD_BYTES;
 use crate::{
     bug::{self, Bug},
-    coherence::message::append::{Append, Reply},
     error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_JOURNAL_SLOTS, receipt_address},
         receipt::{AppendId, Receipt},
     },
+    sharing::message::append::{Append, Reply},
     state::{
         appends::served::{Arrival, Outcome, ReceiptStage},
         cache::write_data::WriteData,
@@ -26,7 +26,7 @@ const BUSY_APPENDS: u64 = 4;
 impl Fs {
     /// Answers a request of another mount. A mount that has stopped gives no reply, because it no
     /// longer knows which requests it has performed.
-    pub(in crate::coherence) async fn serve_append(
+    pub(in crate::sharing) async fn serve_append(
         &self,
         from: SessionId,
         request: &Append,

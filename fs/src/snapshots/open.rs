@@ -10,7 +10,7 @@ use blockstore::VirtualDisk;
 use parking_lot::Mutex;
 use world::{Time, World};
 
-use super::{snapshot_list::SeenList, snapshot_locks::SnapshotLocks};
+use super::{list::SeenList, locks::SnapshotLocks};
 use crate::{config::Config, error::Error, fs::Fs, layout::geometry::InodeNo};
 
 /// Limit on the snapshots that are open at a time. Others are opened again when they are used.

@@ -8,13 +8,13 @@ use prost::Message as _;
 
 use crate::{
     bug::{self, Bug},
-    coherence::message::{
-        Body,
-        loan::{Borrow, Loans},
-    },
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
+    sharing::message::{
+        Body,
+        loan::{Borrow, Loans},
+    },
     state::{
         gates::{GateId, Stage},
         loans::{

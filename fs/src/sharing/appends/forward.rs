@@ -11,15 +11,15 @@ use prost::Message as _;
 
 use super::MAX_RECORD_BYTES;
 use crate::{
-    coherence::message::{
-        Body,
-        append::{Append, Reply},
-    },
     error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, journal_lock, receipt_address},
         receipt::{AppendId, Receipt},
+    },
+    sharing::message::{
+        Body,
+        append::{Append, Reply},
     },
     state::appends::{forwarded::Holder, served::Outcome},
     txn::cancel::check_cancelled,

@@ -8,14 +8,14 @@ use lockservice::{SessionId, Span};
 
 use crate::{
     bug::{self, Bug},
-    coherence::message::{
-        Body,
-        loan::{self, Borrow, LentInode, LentPage, Loans},
-    },
     error::Error,
     fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash},
     ops::file::gather,
+    sharing::message::{
+        Body,
+        loan::{self, Borrow, LentInode, LentPage, Loans},
+    },
     span::inodes_in,
     state::{
         State,
@@ -41,7 +41,7 @@ const MAX_RECALL_INODES: usize = 16_384;
 
 impl Fs {
     /// Answers a request for a loan from memory.
-    pub(in crate::coherence) fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
+    pub(in crate::sharing) fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
         let mut state = self.state.lock();
         let term = self.locks.valid_until().since(self.world.clock.now()).min(TERM);
         let may_lend = state.status.check().is_ok() && !state.status.is_closing() && term > GRACE;

@@ -12,7 +12,7 @@ const IDLE_TIME: Duration = Duration::from_millis(250);
 
 impl Fs {
     /// Starts a task that flushes and releases the barrier at the next pause between changes.
-    pub(super) fn release_barrier_when_idle(&self) {
+    pub(crate) fn release_barrier_when_idle(&self) {
         let mut seen = {
             let mut state = self.state.lock();
             if std::mem::replace(&mut state.is_waiting_for_idle, true) {

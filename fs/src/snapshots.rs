@@ -1,0 +1,8 @@
+//! What a mount keeps to read from snapshots: those that are open under `.snapshots` (`open`), when
+//! their list changed (`list`), those that a read replica keeps for deleted files (`retained`), and
+//! the locks of a file system on a snapshot (`locks`).
+
+pub(crate) mod list;
+pub(crate) mod locks;
+pub(crate) mod open;
+pub(crate) mod retained;
