@@ -7,18 +7,20 @@
 
 mod idle;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use lockservice::{Mode, Name, Span};
+use tokio::sync::Mutex;
 
 use crate::{
     bug::{self, Bug},
+    context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
     error::Error,
-    fs::Fs,
-    journal::Trim,
+    journal::{JournalWriter, Trim},
     layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE, LOCK_UNCHANGED},
-    state::{State, barrier::Barrier, throttle::Throttle},
+    state::{State, barrier::BarrierState, throttle::Throttle},
+    writeback::Writeback,
 };
 
 /// All locks.
@@ -33,64 +35,86 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Up to this many dirty files may go into the journal whether they are in use or not.
 const MAX_UNUSED_INLINE_FILES: usize = 64;
 
-impl Fs {
-    /// Waits until the mount holds the barrier.
-    pub(crate) async fn acquire_barrier(&self) -> Result<(), Error> {
-        let _guard = self.mutexes.barrier.lock().await;
-        let mut is_held = false;
-        self.wait_until(|state| {
-            is_held = state.barrier == Barrier::Held;
-            state.barrier != Barrier::Draining
+/// A mount's hold on the snapshot barrier.
+pub(crate) struct Barrier {
+    ctx: Arc<Context>,
+    journal: Arc<JournalWriter>,
+    writeback: Arc<Writeback>,
+    weak_self: WeakOwner<Self>,
+    /// Held while the barrier is acquired.
+    barrier_mutex: Mutex<()>,
+}
+
+impl Barrier {
+    pub(crate) fn new(
+        ctx: &Arc<Context>,
+        journal: &Arc<JournalWriter>,
+        writeback: &Arc<Writeback>,
+    ) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            journal: Arc::clone(journal),
+            writeback: Arc::clone(writeback),
+            weak_self,
+            barrier_mutex: Mutex::default(),
         })
-        .await?;
+    }
+
+    /// Waits until the mount holds the barrier.
+    pub(crate) async fn acquire(&self) -> Result<(), Error> {
+        let _guard = self.barrier_mutex.lock().await;
+        let mut is_held = false;
+        self.ctx
+            .wait_until(|state| {
+                is_held = state.barrier == BarrierState::Held;
+                state.barrier != BarrierState::Draining
+            })
+            .await?;
         if is_held {
             return Ok(());
         }
         let span = Span::one(LOCK_BARRIER);
-        let _pin = self.locks.acquire(span, span, Mode::Shared).await?;
+        let _pin = self.ctx.locks.acquire(span, span, Mode::Shared).await?;
         // Without this lock the next pause is longer, and nothing else changes.
-        let notice = self.locks.try_acquire(Span::one(LOCK_BEFORE_BARRIER), Mode::Shared);
-        let (_, (), has_snapshots) =
-            futures_util::future::join3(notice, self.announce_change(), self.disk.has_snapshots())
-                .await;
-        let mut state = self.state.lock();
+        let notice = self.ctx.locks.try_acquire(Span::one(LOCK_BEFORE_BARRIER), Mode::Shared);
+        let (_, (), has_snapshots) = futures_util::future::join3(
+            notice,
+            self.announce_change(),
+            self.ctx.disk.has_snapshots(),
+        )
+        .await;
+        let mut state = self.ctx.state.lock();
         // Without an answer, overwrites are charged as if there were snapshots.
         state.credit.set_has_snapshots(has_snapshots.unwrap_or(true));
-        state.barrier = Barrier::Held;
+        state.barrier = BarrierState::Held;
         Ok(())
     }
 
     /// Takes [`LOCK_UNCHANGED`] from the publisher, if there is one, without waiting for it.
     async fn announce_change(&self) {
         let span = Span::one(LOCK_UNCHANGED);
-        if !matches!(self.locks.try_acquire(span, Mode::Shared).await, Ok(Some(_))) {
-            let locks = std::sync::Arc::clone(&self.locks);
+        if !matches!(self.ctx.locks.try_acquire(span, Mode::Shared).await, Ok(Some(_))) {
+            let locks = Arc::clone(&self.ctx.locks);
             // After an error the publisher notices the change only when it publishes unconditionally.
             let request = async move { drop(locks.acquire(span, span, Mode::Shared).await) };
-            self.world.spawn("announce a change", request);
+            self.ctx.world.spawn("announce a change", request);
         }
     }
 
-    /// Lets a write-back or commit proceed. Only a retry after a failure finds the barrier released.
-    pub(crate) async fn wait_for_snapshot(&self) -> Result<(), Error> {
-        let is_released = self.state.lock().barrier == Barrier::Released;
-        if is_released { Box::pin(self.acquire_barrier()).await } else { Ok(()) }
-    }
-
     /// Flushes most changes while the writers continue at a reduced speed.
-    pub(crate) async fn prepare_for_barrier(&self) -> Result<(), Error> {
-        let started = self.world.clock.now();
+    pub(crate) async fn prepare(&self) -> Result<(), Error> {
+        let started = self.ctx.world.clock.now();
         {
-            let mut state = self.state.lock();
-            if state.barrier != Barrier::Held || state.status.is_closing() {
+            let mut state = self.ctx.state.lock();
+            if state.barrier != BarrierState::Held || state.status.is_closing() {
                 return Ok(());
             }
             state.throttle.start_shrinking(started + MAX_SHRINKING);
         }
         loop {
             self.flush_once().await?;
-            let is_late = self.world.clock.now() >= started + MAX_PREPARATION;
-            let state = self.state.lock();
+            let is_late = self.ctx.world.clock.now() >= started + MAX_PREPARATION;
+            let state = self.ctx.state.lock();
             if is_late || !Throttle::can_shrink(state.dirty_cost()) || writable(&state).is_empty() {
                 return Ok(());
             }
@@ -98,99 +122,99 @@ impl Fs {
     }
 
     /// Writes back, commits and checkpoints the changes so far, while the writers continue.
-    pub(crate) async fn flush_once(&self) -> Result<(), Error> {
+    async fn flush_once(&self) -> Result<(), Error> {
         self.write_dirty_files().await?;
-        self.commit_journal().await?;
-        self.checkpoint(Trim::Now).await
+        self.journal.commit().await?;
+        self.journal.checkpoint(Trim::Now).await
     }
 
     /// Writes the dirty files back. Small changes that a sync may soon need go into the next record
     /// instead, because that sync would wait for a write-back, and so for a stalled chain.
     async fn write_dirty_files(&self) -> Result<(), Error> {
         let (candidates, mut files): (Vec<_>, Vec<_>) = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             let are_few = state.writeback.len() <= MAX_UNUSED_INLINE_FILES;
             let is_in_use = |ino| state.open_files.is_open(ino) || state.journal.waits_for(ino);
             writable(&state).into_iter().partition(|ino| are_few || is_in_use(*ino))
         };
         for ino in candidates {
             // An error recurs in the write-back, which keeps it with the file.
-            if !self.try_inline(ino).await.unwrap_or(false) {
+            if !self.writeback.try_inline(ino).await.unwrap_or(false) {
                 files.push(ino);
             }
         }
-        self.write_back(files).await
+        self.writeback.write_back(files).await
     }
 
     /// Stops all changes, and flushes those that were made. If the disk stalls, the writers resume
     /// until it has recovered. That happens only once, so that a slow disk cannot prevent a snapshot.
-    pub(crate) async fn release_barrier(&self) {
-        let started = self.world.clock.now();
+    pub(crate) async fn release(&self) {
+        let started = self.ctx.world.clock.now();
         let mut result =
-            self.until_stalled(started, STALL_TIMEOUT, "the virtual disk", self.drain()).await;
+            self.ctx.until_stalled(started, STALL_TIMEOUT, "the virtual disk", self.drain()).await;
         if matches!(result, Err(Error::Late(_))) {
             self.resume_writers();
             // The drain repeats what fails here.
-            let _ = self.prepare_for_barrier().await;
+            let _ = self.prepare().await;
             result = self.drain().await;
         }
         if let Err(error) = result {
-            self.fail(error);
+            self.ctx.fail(error);
         }
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
     }
 
     /// Ends a drain early. The mount still holds the barrier, because the revocation has not returned.
     fn resume_writers(&self) {
-        let mut state = self.state.lock();
-        if state.barrier == Barrier::Draining {
-            state.barrier = Barrier::Held;
+        let mut state = self.ctx.state.lock();
+        if state.barrier == BarrierState::Draining {
+            state.barrier = BarrierState::Held;
         }
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
     }
 
     async fn drain(&self) -> Result<(), Error> {
         {
-            let mut state = self.state.lock();
-            if state.barrier == Barrier::Released || state.status.is_stopped() {
+            let mut state = self.ctx.state.lock();
+            if state.barrier == BarrierState::Released || state.status.is_stopped() {
                 return Ok(());
             }
-            state.barrier = Barrier::Draining;
+            state.barrier = BarrierState::Draining;
             state.throttle.stop_shrinking();
         }
         // The disk may have space again.
-        let failed = failed_files(&self.state.lock());
+        let failed = failed_files(&self.ctx.state.lock());
         if !failed.is_empty() && !bug::is_enabled(Bug::SnapshotSkipsFailedFiles) {
-            self.write_back(failed).await?;
+            self.writeback.write_back(failed).await?;
         }
         loop {
             if !bug::is_enabled(Bug::SnapshotUnwritten) {
                 self.write_dirty_files().await?;
             }
-            self.wait_until(|state| state.is_idle(EVERYTHING)).await?;
-            match self.commit_journal().await {
+            self.ctx.wait_until(|state| state.is_idle(EVERYTHING)).await?;
+            match self.journal.commit().await {
                 Ok(()) | Err(Error::NoSpace) => {}
                 Err(error) => return Err(error),
             }
             if !bug::is_enabled(Bug::SnapshotUnflushed) {
-                self.checkpoint(Trim::Now).await?;
+                self.journal.checkpoint(Trim::Now).await?;
             }
             {
-                let state = &mut *self.state.lock();
+                let state = &mut *self.ctx.state.lock();
                 if self.is_drained(state) {
                     state.writeback.require_new_versions(&mut state.cache);
-                    state.barrier = Barrier::Released;
+                    state.barrier = BarrierState::Released;
                     return Ok(());
                 }
             }
-            self.world.clock.sleep(RETRY_INTERVAL / 20).await;
+            self.ctx.world.clock.sleep(RETRY_INTERVAL / 20).await;
         }
     }
 
     fn is_drained(&self, state: &State) -> bool {
         let is_written = writable(state).is_empty() || bug::is_enabled(Bug::SnapshotUnwritten);
         let is_checkpointed = !state.needs_checkpoint(EVERYTHING)
-            && self.journal.get().is_none_or(|journal| journal.is_empty());
+            && self.journal.ring().is_none_or(|journal| journal.is_empty());
         is_written
             && state.is_idle(EVERYTHING)
             && state.journal.is_committed()
@@ -201,26 +225,26 @@ impl Fs {
     /// deleted, and closes the session. A mount then reconnects, and a worker restarts.
     pub(crate) async fn leave_for_revert(&self) {
         {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             if state.status.is_closing() || state.status.is_stopped() {
                 return;
             }
         }
         tracing::warn!("the volume is being reverted or deleted; dropping all cached state");
-        self.release_barrier().await;
-        let is_checkpointed = self.state.lock().status.check().is_ok();
-        self.fail(Error::Expired);
+        self.release().await;
+        let is_checkpointed = self.ctx.state.lock().status.check().is_ok();
+        self.ctx.fail(Error::Expired);
         // Recovering this session would write to these segments, possibly during the revert.
-        let held = self.locks.all_held().into_iter().map(|held| held.span);
+        let held = self.ctx.locks.all_held().into_iter().map(|held| held.span);
         for span in held.filter(|span| span.start().kind() == LOCK_SPACE) {
-            if self.locks.give_up(span).await.is_err() {
-                return self.locks.abandon();
+            if self.ctx.locks.give_up(span).await.is_err() {
+                return self.ctx.locks.abandon();
             }
         }
         if is_checkpointed {
             // Closing waits for this revocation. If it fails, the session expires with its lease.
-            let locks = std::sync::Arc::clone(&self.locks);
-            self.world.spawn("close after eviction", async move { drop(locks.close().await) });
+            let locks = Arc::clone(&self.ctx.locks);
+            self.ctx.world.spawn("close after eviction", async move { drop(locks.close().await) });
         }
     }
 }

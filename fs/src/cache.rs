@@ -1,4 +1,5 @@
-//! Fills the cache from the disk, on demand (`load`) and speculatively (`prefetch`). The cached
-//! data and its eviction are in `state::cache`.
+//! Fills the cache from the disk (`load`), and reads file data from it (`read`). The cached data
+//! and its eviction are in `state::cache`.
 
 pub(crate) mod load;
+pub(crate) mod read;

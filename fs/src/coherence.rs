@@ -1,7 +1,6 @@
-//! Keeps mounts coherent: lock revocation, loans, record append, invalidation of the kernel's caches,
-//! files that are open on several mounts, advisory locks, the snapshot barrier, and the handover to
-//! a new session after a lost lease.
+//! Keeps the users of a file coherent across mounts: invalidation of the kernel's caches, files
+//! that are open on several mounts, and advisory locks. `revoke` and `sharing` build on these.
 
-mod advisory;
-mod invalidate;
-mod open_files;
+pub(crate) mod advisory;
+pub(crate) mod invalidate;
+pub(crate) mod open_files;

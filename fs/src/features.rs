@@ -9,19 +9,19 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{Durability, PAGE, VirtualDisk};
 use bytes::Bytes;
 use lockservice::{Locks, Mode, Span, message::SessionRow};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use world::World;
 
 use crate::{
     clients,
+    context::{Context, owner::WeakOwner},
     error::Error,
-    fs::Fs,
     layout::{
         features::{Features, LOCK_KNOWS_FEATURES, LOCK_SUPERBLOCK},
         geometry::{MAX_JOURNAL_SLOTS, SUPERBLOCK},
         superblock::{self, FORMAT, FORMAT_WITH_FEATURES},
     },
-    txn::{Stop, Tx},
+    txn::{Stop, Tx, driver::Driver},
 };
 
 /// How long a session without [`LOCK_KNOWS_FEATURES`] gets to take the lock or to end. A current
@@ -78,37 +78,55 @@ pub(crate) async fn check_no_version_4(world: &World, locks: &dyn Locks) -> Resu
 
 impl Tx<'_> {
     /// Stops the attempt unless `feature` is known to be enabled. Only for attempts that
-    /// [`Fs::run_with_feature`] runs.
+    /// [`VolumeFeatures::run_with_feature`] runs.
     pub(crate) fn require(&self, feature: Features) -> Result<(), Stop> {
-        let enabled = self.fs.features.lock().contains(feature);
+        let enabled = self.ctx.features.lock().contains(feature);
         if enabled { Ok(()) } else { Err(Error::NotSupported.into()) }
     }
 }
 
-impl Fs {
+/// Reads the volume's features, and makes a mount's changes to the superblock.
+pub(crate) struct VolumeFeatures {
+    ctx: Arc<Context>,
+    driver: Arc<Driver>,
+    weak_self: WeakOwner<Self>,
+    /// Held while the superblock is changed.
+    superblock_mutex: Mutex<()>,
+}
+
+impl VolumeFeatures {
+    pub(crate) fn new(ctx: &Arc<Context>, driver: &Arc<Driver>) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            driver: Arc::clone(driver),
+            weak_self,
+            superblock_mutex: Mutex::default(),
+        })
+    }
+
     /// Takes the locks that block unknown features, then checks the features that are enabled.
-    pub(crate) async fn check_features(&self, write: bool) -> Result<(), Error> {
+    pub(crate) async fn check(&self, write: bool) -> Result<(), Error> {
         for span in Features::client_locks(write) {
             // Only a revert revokes one of these locks. The others stay until the session ends.
-            drop(self.locks.acquire(span, span, Mode::Shared).await?);
+            drop(self.ctx.locks.acquire(span, span, Mode::Shared).await?);
         }
-        let features = read(&self.disk).await?;
-        *self.features.lock() = features;
+        let features = read(&self.ctx.disk).await?;
+        *self.ctx.features.lock() = features;
         check_supported(features, write)
     }
 
-    /// As [`Fs::run`]. If `op` [requires](Tx::require) `feature`, enables it and runs `op` again.
+    /// As `Driver::run`. If `op` [requires](Tx::require) `feature`, enables it and runs `op` again.
     pub(crate) async fn run_with_feature<T: Send>(
         &self,
         feature: Features,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        match self.run(&mut op).await {
+        match self.driver.run(&mut op).await {
             Err(Error::NotSupported) => {}
             result => return result,
         }
-        match Box::pin(self.enable_features(feature)).await {
-            Ok(()) => self.run(op).await,
+        match Box::pin(self.enable(feature)).await {
+            Ok(()) => self.driver.run(op).await,
             // An errno cannot carry the reason and the remedy.
             Err(Error::Format(reason)) => {
                 tracing::warn!(%feature, reason, "cannot enable a volume feature");
@@ -118,49 +136,44 @@ impl Fs {
         }
     }
 
-    /// Enables `wanted` on the volume permanently. Operations do this themselves at the first use.
-    /// Afterwards, programs that do not know the features refuse the volume.
-    ///
-    /// # Errors
-    /// [`Error::Format`], which names the clients, while such a program is connected;
-    /// [`Error::Invalid`] for a feature that this program does not know; [`Error::ReadOnly`].
-    pub async fn enable_features(&self, wanted: Features) -> Result<(), Error> {
+    /// Implements [`crate::Fs::enable_features`].
+    pub(crate) async fn enable(&self, wanted: Features) -> Result<(), Error> {
         if !Features::KNOWN.contains(wanted) {
             return Err(Error::Invalid);
         }
-        if self.journal.get().is_none() {
+        if !self.ctx.has_journal() {
             return Err(Error::ReadOnly);
         }
-        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = oneshot::channel();
         // A task of its own: the locks must not be released while a superblock write is in flight,
         // even if the caller is interrupted.
-        self.world.spawn("enable features", async move {
-            let _ = sender.send(fs.enable_under_locks(wanted).await);
+        self.ctx.world.spawn("enable features", async move {
+            let _ = sender.send(this.enable_under_locks(wanted).await);
         });
-        let deadline = self.new_deadline();
+        let deadline = self.ctx.new_deadline();
         let result = async { receiver.await.unwrap_or(Err(Error::Closed)) };
-        self.with_deadline(deadline, "the superblock update", result).await
+        self.ctx.with_deadline(deadline, "the superblock update", result).await
     }
 
     /// Doubles the journal slots if the volume still has `seen` of them. Returns the new number.
     pub(crate) async fn add_journal_slots(&self, seen: u32) -> Result<u32, Error> {
-        self.check_features(true).await?;
-        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        self.check(true).await?;
+        let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = oneshot::channel();
         // A task of its own, as in `enable_features`.
-        self.world.spawn("add journal slots", async move {
-            let _ = sender.send(fs.add_slots_under_lock(seen).await);
+        self.ctx.world.spawn("add journal slots", async move {
+            let _ = sender.send(this.add_slots_under_lock(seen).await);
         });
         receiver.await.unwrap_or(Err(Error::Closed))
     }
 
     async fn add_slots_under_lock(&self, seen: u32) -> Result<u32, Error> {
         self.enable_under_locks(Features::MANY_MOUNTS).await?;
-        let _guard = self.mutexes.superblock.lock().await;
+        let _guard = self.superblock_mutex.lock().await;
         let span = Span::one(LOCK_SUPERBLOCK);
-        let pin = self.locks.acquire(span, span, Mode::Exclusive).await?;
-        let mut page = self.disk.read(SUPERBLOCK, PAGE).await?.to_vec();
+        let pin = self.ctx.locks.acquire(span, span, Mode::Exclusive).await?;
+        let mut page = self.ctx.disk.read(SUPERBLOCK, PAGE).await?.to_vec();
         let mut slots = superblock::Superblock::decode(&page)?.map_or(seen, |it| it.log_slots);
         if slots == seen {
             slots = (seen * 2).min(MAX_JOURNAL_SLOTS);
@@ -170,29 +183,29 @@ impl Fs {
             tracing::info!(slots, "added journal slots to the volume");
         }
         drop(pin);
-        self.locks.give_up(span).await?;
+        self.ctx.locks.give_up(span).await?;
         Ok(slots)
     }
 
     async fn enable_under_locks(&self, wanted: Features) -> Result<(), Error> {
-        let _guard = self.mutexes.superblock.lock().await;
-        if self.features.lock().contains(wanted) {
+        let _guard = self.superblock_mutex.lock().await;
+        if self.ctx.features.lock().contains(wanted) {
             return Ok(());
         }
         let span = Span::one(LOCK_SUPERBLOCK);
-        let pin = self.locks.acquire(span, span, Mode::Exclusive).await?;
+        let pin = self.ctx.locks.acquire(span, span, Mode::Exclusive).await?;
         let updated = self.update_superblock(wanted).await;
         drop(pin);
         for name in wanted.locks().chain([LOCK_SUPERBLOCK]) {
-            self.locks.give_up(Span::one(name)).await?;
+            self.ctx.locks.give_up(Span::one(name)).await?;
         }
-        *self.features.lock() = updated?;
+        *self.ctx.features.lock() = updated?;
         Ok(())
     }
 
     /// Adds `wanted` to the superblock, whose lock is held. Returns all enabled features.
     async fn update_superblock(&self, wanted: Features) -> Result<Features, Error> {
-        let page = self.disk.read(SUPERBLOCK, PAGE).await?;
+        let page = self.ctx.disk.read(SUPERBLOCK, PAGE).await?;
         let enabled = superblock::features(&page)?;
         let all = enabled.union(wanted);
         if all == enabled {
@@ -200,7 +213,7 @@ impl Fs {
         }
         let mut pins = Vec::new();
         for name in wanted.locks() {
-            let pin = self.locks.try_acquire(Span::one(name), Mode::Exclusive).await?;
+            let pin = self.ctx.locks.try_acquire(Span::one(name), Mode::Exclusive).await?;
             pins.push(pin.ok_or_else(|| {
                 Error::Format(format!(
                     "a connected client does not know the feature {wanted}: upgrade or unmount \
@@ -221,9 +234,9 @@ impl Fs {
     /// A client opens its session before it reads the superblock. The second check therefore finds
     /// any client that read the old format after the first check.
     async fn exclude_version_4(&self, page: &[u8]) -> Result<(), Error> {
-        check_no_version_4(&self.world, &*self.locks).await?;
+        check_no_version_4(&self.ctx.world, &*self.ctx.locks).await?;
         self.write_superblock(page, FORMAT_WITH_FEATURES, Features::NONE).await?;
-        let checked = check_no_version_4(&self.world, &*self.locks).await;
+        let checked = check_no_version_4(&self.ctx.world, &*self.ctx.locks).await;
         if checked.is_err() {
             self.write_superblock(page, FORMAT, Features::NONE).await?;
         }
@@ -237,6 +250,8 @@ impl Fs {
         features: Features,
     ) -> Result<(), Error> {
         let sector = Bytes::copy_from_slice(&superblock::updated(page, format, features)?);
-        self.retry_io(|| self.disk.write(SUPERBLOCK, vec![sector.clone()], Durability::Now)).await
+        self.ctx
+            .retry_io(|| self.ctx.disk.write(SUPERBLOCK, vec![sector.clone()], Durability::Now))
+            .await
     }
 }

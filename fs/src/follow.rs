@@ -76,9 +76,9 @@ impl Follower {
         let locks = Arc::new(SnapshotLocks::revocable(world.clone(), expiry));
         let disk = Arc::new(CurrentDisk::new(snapshot));
         let fs = Fs::new(world, disk.clone(), locks.clone(), Config { read_only: true, ..config });
-        fs.is_snapshot.store(true, Ordering::Relaxed);
+        fs.ctx.is_snapshot.store(true, Ordering::Relaxed);
         fs.disable_loans();
-        fs.max_lag.get_or_init(|| max_lag);
+        fs.ctx.max_lag.get_or_init(|| max_lag);
         fs.start().await?;
         let token = cache_token::read(&*disk).await?;
         Ok(Self { fs, locks, disk, versions: Versions::new(), token, handle: None })
@@ -104,7 +104,7 @@ impl Follower {
     pub fn fail(&self, reason: &str) {
         tracing::error!(reason, "the read replica has stopped, and all calls fail: unmount it");
         // The bound on the lag is the replica's lease. Its end loses nothing, so unmounting succeeds.
-        self.fs.fail(Error::Expired);
+        self.fs.ctx.fail(Error::Expired);
         self.locks.abandon();
     }
 
@@ -132,7 +132,7 @@ impl Follower {
         let mut is_gone = BTreeMap::new();
         self.find_deleted(&kept, &*snapshot, &mut is_gone).await?;
 
-        self.fs.state.lock().replica_files.set_stepping(true);
+        self.fs.ctx.state.lock().replica_files.set_stepping(true);
         let all = self.locks.stop_granting();
         if may_keep {
             let late: Vec<Name> =
@@ -144,14 +144,14 @@ impl Follower {
         self.revoke(&changed).await;
         // From here on, the kernel can get new references only to the inodes that are kept.
         if let Err(error) = self.find_deleted(&kept, &*snapshot, &mut is_gone).await {
-            self.fs.state.lock().replica_files.set_stepping(false);
+            self.fs.ctx.state.lock().replica_files.set_stepping(false);
             self.locks.resume_granting();
             return Err(error);
         }
 
         self.retain_deleted(&is_gone);
         self.disk.switch(snapshot);
-        (*self.fs.features.lock(), self.versions, self.token) = (features, kept, token);
+        (*self.fs.ctx.features.lock(), self.versions, self.token) = (features, kept, token);
         self.locks.renew(expiry);
         self.locks.resume_granting();
         Ok(())
@@ -165,7 +165,7 @@ impl Follower {
         next: &dyn VirtualDisk,
         is_gone: &mut BTreeMap<InodeNo, bool>,
     ) -> Result<(), Error> {
-        let mut known: Vec<_> = self.fs.state.lock().replica_files.known().collect();
+        let mut known: Vec<_> = self.fs.ctx.state.lock().replica_files.known().collect();
         known.retain(|(ino, _)| !kept.contains_key(&ino.lock()) && !is_gone.contains_key(ino));
         let inodes: Vec<InodeNo> = known.iter().map(|(ino, _)| *ino).collect();
         let identify =
@@ -183,8 +183,8 @@ impl Follower {
     fn retain_deleted(&mut self, is_gone: &BTreeMap<InodeNo, bool>) {
         let gone: Vec<InodeNo> = is_gone.iter().filter(|it| *it.1).map(|it| *it.0).collect();
         let snapshot = Snapshot { disk: self.disk.current(), handle: self.handle.take() };
-        let (mut retained, mut guard) = (self.fs.retained.lock(), self.fs.state.lock());
-        let (state, now) = (&mut *guard, self.fs.world.clock.now());
+        let (mut retained, mut guard) = (self.fs.retained.lock(), self.fs.ctx.state.lock());
+        let (state, now) = (&mut *guard, self.fs.ctx.world.clock.now());
         let step = state.replica_files.finish_step(&gone, &mut state.open_files, now);
         if !gone.is_empty() {
             retained.snapshots.insert(step, snapshot);
@@ -195,7 +195,7 @@ impl Follower {
     async fn unchanged(&self, names: &[Name], next: &dyn VirtualDisk) -> Result<Versions, Error> {
         let mut cached = Vec::new();
         for names in names.chunks(INODES_PER_READ as usize) {
-            let state = self.fs.state.lock();
+            let state = self.fs.ctx.state.lock();
             let is_cached = |ino: &InodeNo| {
                 state.cache.inode(*ino).is_some() || state.open_files.is_referenced(*ino)
             };
@@ -218,7 +218,7 @@ impl Follower {
         let revoke = |span| async move {
             self.fs.revoke(span, None).await;
             self.locks.release(span);
-            self.fs.state.lock().gates.lift(span, Mode::Shared);
+            self.fs.ctx.state.lock().gates.lift(span, Mode::Shared);
         };
         let spans = stream::iter(covering_spans(names, 1));
         spans.for_each_concurrent(MAX_CONCURRENT_REVOCATIONS, revoke).await;
@@ -250,31 +250,4 @@ async fn read_inodes<T: Send>(
     };
     let reads = stream::iter(groups).map(read).buffer_unordered(MAX_CONCURRENT_READS);
     Ok(reads.try_concat().await?.into_iter().collect())
-}
-
-impl Fs {
-    /// For a read replica, the age of the oldest change that it may lack.
-    #[must_use]
-    pub fn lag(&self) -> Option<Duration> {
-        let max_lag = *self.max_lag.get()?;
-        Some((self.world.clock.now() + max_lag).since(self.locks.valid_until()))
-    }
-
-    /// Whether this is a read replica.
-    #[must_use]
-    pub fn is_follower(&self) -> bool {
-        self.max_lag.get().is_some()
-    }
-
-    /// The generation of `ino`. Does not wait for a revocation while the inode is cached.
-    ///
-    /// # Errors
-    /// [`Error::Stale`] if the inode was freed.
-    pub async fn generation(&self, ino: InodeNo) -> Result<u64, Error> {
-        let cached = self.state.lock().cache.inode(ino).map(|cached| cached.inode.generation);
-        match cached {
-            Some(generation) => Ok(generation.into()),
-            None => Ok(self.getattr(ino).await?.attributes.generation),
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! Holds a volume still, for a snapshot or a revert. `coherence::barrier` is the side of the mounts.
+//! Holds a volume still, for a snapshot or a revert. `barrier` is the side of the mounts.
 
 use lockservice::{
     Locks, Mode, Name, Pin, Span,

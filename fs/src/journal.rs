@@ -13,9 +13,23 @@ pub(crate) mod ring;
 pub(crate) mod seal;
 mod stale_extents;
 
+use std::sync::{
+    Arc, OnceLock, Weak,
+    atomic::{AtomicBool, Ordering},
+};
+
+use async_trait::async_trait;
+use blockstore::quorum::Quorum;
+use tokio::sync::Mutex;
+
 pub use self::{
     replicas::replica_sets,
     ring::{AppendError, Journal, Purpose, RING_BYTES},
+};
+use crate::{
+    context::{Context, owner::WeakOwner},
+    disk::RETRY_INTERVAL,
+    error::Error,
 };
 
 /// A checkpoint starts early when more than this many bytes of the journal are in use.
@@ -31,4 +45,99 @@ pub(crate) enum Trim {
     /// Only if the journal is long enough to justify a write that other mounts would wait behind.
     /// This suffices for a revocation, because replay ignores changes under a released grant.
     IfWorthwhile,
+}
+
+/// What a commit may have to wait for. The owners of that work commit themselves, so the
+/// [`JournalWriter`] reaches them through this trait.
+#[async_trait]
+pub(crate) trait Prerequisites: Send + Sync {
+    /// Waits until the mount holds the snapshot barrier.
+    async fn acquire_barrier(&self) -> Result<(), Error>;
+
+    /// Writes back the files that were renamed while dirty. `round` counts the earlier calls for
+    /// the same commit.
+    async fn write_back_renamed(&self, round: u32) -> Result<(), Error>;
+}
+
+/// Commits a mount's changes to its journal, and checkpoints them.
+pub(crate) struct JournalWriter {
+    ctx: Arc<Context>,
+    weak_self: WeakOwner<Self>,
+    prerequisites: Weak<dyn Prerequisites>,
+    /// Unset while the mount is read-only.
+    ring: OnceLock<Arc<Journal>>,
+    /// Unset if the journal commits only through its chain.
+    quorum: OnceLock<Quorum>,
+    /// A sync waits for the next commit.
+    is_sync_waiting: AtomicBool,
+    /// Held during a checkpoint and the trim that follows it.
+    checkpoint_mutex: Mutex<()>,
+    /// Held from appending a record until the record is durable. A checkpoint holds it while it
+    /// takes its batch, so the batch contains only durable changes.
+    commit_mutex: Mutex<()>,
+}
+
+impl JournalWriter {
+    pub(crate) fn new(ctx: &Arc<Context>, prerequisites: Weak<dyn Prerequisites>) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            weak_self,
+            prerequisites,
+            ring: OnceLock::new(),
+            quorum: OnceLock::new(),
+            is_sync_waiting: AtomicBool::new(false),
+            checkpoint_mutex: Mutex::default(),
+            commit_mutex: Mutex::default(),
+        })
+    }
+
+    /// Starts the journal in `slot`, whose lock is held.
+    pub(crate) async fn start(&self, slot: u32) -> Result<(), Error> {
+        let journal =
+            Journal::start(Arc::clone(&self.ctx.disk), self.ctx.locks.session(), slot).await?;
+        // If the caller starts the file system twice, the first journal stays in use.
+        let _ = self.ring.set(Arc::new(journal));
+        self.ctx.has_journal.store(true, Ordering::Release);
+        self.ctx.signals.journal_replicas.notify_one();
+        Ok(())
+    }
+
+    /// The journal on the disk, unless the mount is read-only.
+    pub(crate) fn ring(&self) -> Option<&Journal> {
+        self.ring.get().map(Arc::as_ref)
+    }
+
+    /// Makes syncs commit on a quorum of block servers. Only the first call has an effect.
+    pub(crate) fn use_quorum(&self, quorum: Quorum) {
+        self.quorum.get_or_init(|| quorum);
+    }
+
+    pub(crate) fn uses_quorum(&self) -> bool {
+        self.quorum.get().is_some()
+    }
+
+    /// Removes the replicas of the empty journal of a closing mount.
+    pub(crate) async fn close_replicas(&self) {
+        let Some(journal) = self.ring.get() else { return };
+        loop {
+            match journal.close_replicas().await {
+                // The header must not arrive after the slot has passed to another mount.
+                Err(Error::Disk(
+                    blockstore::Error::Stalled { .. } | blockstore::Error::Unreachable,
+                )) => {
+                    self.ctx.world.clock.sleep(RETRY_INTERVAL).await;
+                }
+                // The journal is empty, so replicas that stay only take space.
+                _ => return,
+            }
+        }
+    }
+
+    /// Reviews which block servers hold the journal's replicas.
+    pub(crate) async fn maintain_replicas(&self) {
+        let (Some(journal), Some(quorum)) = (self.ring.get(), self.quorum.get()) else { return };
+        if let Err(error) = journal.maintain_replicas(*quorum).await {
+            tracing::debug!(%error, "cannot update the journal's replicas; will retry");
+        }
+    }
 }

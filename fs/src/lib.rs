@@ -6,29 +6,74 @@
 //!
 //! # Structure
 //!
-//! `state` holds everything that a mount keeps in memory, and performs no I/O. The following
-//! modules add methods to [`Fs`] and to its transactions, by role:
+//! [`Fs`] has the public operations and the life cycle of a mount. The work behind them belongs to
+//! *owners*: types with private fields, each of which holds the owners that it calls. A module of
+//! this table uses only those before it.
+//!
+//! | Module | Owner | Role |
+//! |---|---|---|
+//! | `state` | | Everything under the one state mutex. Performs no I/O |
+//! | `context` | | The disk, the clerk, the state mutex, signals and deadlines |
+//! | `txn` | `Driver` | Transactions, and their retries |
+//! | `features` | `VolumeFeatures` | Feature bits, and changes of the superblock |
+//! | `cache` | `Loader` | Loading from the disk |
+//! | `space` | `SegmentAllocator`, `InodeCensus` | Allocation, holes, and the count of inodes |
+//! | `dir` | | Directory entries within a transaction |
+//! | `prefetch` | `Prefetcher` | Taking locks and loading ahead of use |
+//! | [`journal`] | `JournalWriter` | Commit, checkpoint and recovery |
+//! | `writeback` | `Writeback` | Making dirty file data durable |
+//! | `barrier` | `Barrier` | Standing still for a snapshot |
+//! | `coherence` | `Invalidator`, `OpenLocks`, `Advisory` | Kernel caches, open and locked files |
+//! | `reclaim` | `Reclaim` | Freeing deleted and truncated files |
+//! | `space_grant` | `SpaceGrant` | Space from the volume map |
+//! | [`quota`] | `Quotas` | Directory quotas |
+//! | `sharing` | `Sharing`, `Policy` | Loans, forwarded appends, turns, and the choice among them |
+//! | `journal_slot` | `JournalSlot` | Making a mount writable |
+//! | `revoke` | `Revoker` | The steps of a lock revocation |
+//! | `needs` | `NeedProvider` | Providing what a transaction lacks |
+//! | `snapshots` | | The snapshots that a mount has open |
+//! | `fs` | | Creates and connects the owners |
+//! | `background` | | The periodic tasks |
+//! | `ops`, `admin`, `monitoring` | | The methods of [`Fs`] |
+//! | [`follow`] | | A read replica, which steps from snapshot to snapshot |
+//!
+//! An owner reaches a later one through a signal (`context::signals`), or through one of four
+//! traits: `txn::retry::Provider`, `txn::loans::LoanPolicy`, `journal::Prerequisites` and
+//! `sharing::appends::AppendTarget`.
+//!
+//! These modules work on a volume without a mount:
 //!
 //! | Module | Role |
 //! |---|---|
-//! | `ops` | The POSIX operations, each written as a transaction |
-//! | `txn` | Transactions, and the driver that fetches what they lack and retries them |
-//! | `cache` | Loading and prefetching from the disk |
-//! | `writeback` | Writing dirty file data to its extents |
-//! | [`journal`] | Commit, checkpoint and recovery |
-//! | `space` | Allocation, space grants and reclaim |
+//! | `fsck` | [`check`], [`repair`] and [`salvage`] |
 //! | [`orphans`] | Finding the deleted files that no mount will free |
 //! | [`truncations`] | Finding the truncated files whose extents no mount will free |
 //! | [`dirty_segments`] | Space segments whose free extents may hold data |
-//! | [`quota`] | Directory quotas |
-//! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`clients`] | Who uses the volume, apart from the cluster's own sessions |
-//! | [`follow`] | A read replica, which steps from snapshot to snapshot |
 //! | `cache_token` | The page that makes read replicas drop their caches |
-//! | `fsck` | [`check`], [`repair`] and [`salvage`] |
-//! | `monitoring` | Metrics, contended files and file layouts, for operators |
-//! | `background` | The periodic tasks |
+//!
+//! # Lock order
+//!
+//! An owner has an async mutex for each task that runs once at a time. A task that holds one may
+//! wait only for later ones, whether it locks them itself or waits for a task that does:
+//!
+//! 1. `Reclaim::reclaim_mutex`
+//! 2. `SegmentAllocator::inode_segment_mutex`: taking a segment revokes this mount's shared locks
+//!    in it, and the resulting write-back may need a space segment.
+//! 3. `SegmentAllocator::space_segment_mutex`
+//! 4. `JournalWriter::checkpoint_mutex`
+//! 5. `JournalWriter::commit_mutex`: a commit releases it before it waits for a checkpoint or for
+//!    write-back.
+//! 6. The two mutexes inside [`journal::Journal`], `trim_mutex` first.
+//!
+//! The holders of the mutexes of `SpaceGrant`, `VolumeFeatures`, `Barrier`, `Writeback` and
+//! `InodeCensus` wait only for the disk and the lock service. The holder of that of `JournalSlot`
+//! may also wait for those of `VolumeFeatures` and `Barrier`.
+//!
+//! The synchronous `Context::state` comes after all of these and is never held across an await.
+//! Under it, code may lock `Context::features` and `Context::kernel`, and call the synchronous
+//! methods of the journal and the clerk.
 //!
 //! # Terms for writing
 //!
@@ -38,6 +83,7 @@
 //! - *Flush* a file or a span of locks: do all three, in this order. To flush *the disk* is to make
 //!   earlier writes durable.
 
+mod admin;
 mod background;
 mod barrier;
 pub mod bug;
@@ -47,6 +93,7 @@ pub mod clients;
 mod coherence;
 mod compat;
 mod config;
+mod context;
 mod dir;
 pub mod dirty_segments;
 mod disk;
@@ -59,17 +106,18 @@ mod fsck;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod journal;
+mod journal_slot;
 mod kernel;
 pub mod layout;
 pub mod mkfs;
 mod monitoring;
+mod needs;
 mod ops;
 pub mod orphans;
 pub mod path;
 mod prefetch;
 pub mod quota;
 mod reclaim;
-mod remount;
 mod revoke;
 mod search;
 mod sharing;
@@ -79,7 +127,6 @@ mod space;
 mod space_grant;
 mod span;
 mod state;
-mod sync;
 pub mod truncations;
 mod txn;
 mod types;

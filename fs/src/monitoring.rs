@@ -1,8 +1,10 @@
 //! What a mount tells operators: metrics, contended files, and where a file is stored.
 
 use metrics::{Snapshot, catalog, waits::Cause};
+use world::Time;
 
 use crate::{
+    config::Stats,
     error::Error,
     fs::Fs,
     layout::geometry::{InodeNo, extent_start},
@@ -41,15 +43,15 @@ impl Fs {
     /// Adds the metrics of the cache, the locks, the journal and the virtual disk.
     pub fn collect_metrics(&self, into: &mut Snapshot) {
         let (hits, misses) = {
-            let counters = &self.state.lock().counters;
+            let counters = &self.ctx.state.lock().counters;
             (counters.operations - counters.cache_misses, counters.cache_misses)
         };
-        let (stats, traffic) = (self.stats(), self.disk.traffic());
+        let (stats, traffic) = (self.stats(), self.ctx.disk.traffic());
         for (metric, label, value) in [
             (catalog::CACHE_HITS, "", hits),
             (catalog::CACHE_MISSES, "", misses),
             (catalog::CACHE_USED, "", stats.cached_bytes),
-            (catalog::CACHE_LIMIT, "", self.config.cache_bytes),
+            (catalog::CACHE_LIMIT, "", self.ctx.config.cache_bytes),
             (catalog::CACHE_DIRTY, "data", stats.dirty_bytes),
             (catalog::CACHE_DIRTY, "metadata", stats.dirty_metadata),
             (catalog::LOCK_REVOCATIONS, "", stats.revocations),
@@ -62,7 +64,7 @@ impl Fs {
         if let Some(lag) = self.lag() {
             into.set_seconds(&catalog::FOLLOW_LAG, lag.as_secs_f64());
         }
-        let latencies = &self.latencies;
+        let latencies = &self.ctx.latencies;
         for (cause, histogram) in Cause::ALL.iter().zip(&latencies.waits) {
             into.set_histogram(&catalog::WAIT_DURATION, cause.name(), histogram);
         }
@@ -73,14 +75,14 @@ impl Fs {
     /// The error with which every call fails, if the file system has failed or is closed.
     #[must_use]
     pub fn failure(&self) -> Option<Error> {
-        self.state.lock().status.check().err()
+        self.ctx.state.lock().status.check().err()
     }
 
     /// At most `limit` files of each kind.
     #[must_use]
     pub fn lock_activity(&self, limit: usize) -> LockActivity {
-        let mut state = self.state.lock();
-        let most_revoked = state.contention.most_revoked(limit, self.world.clock.now());
+        let mut state = self.ctx.state.lock();
+        let most_revoked = state.contention.most_revoked(limit, self.ctx.world.clock.now());
         let awaited = state.contention.awaited().take(limit);
         let in_use = awaited.chain(state.advisory.files().take(limit)).collect();
         LockActivity { most_revoked, in_use }
@@ -91,19 +93,43 @@ impl Fs {
     /// # Errors
     /// [`Error::Stale`] and the general errors.
     pub async fn file_layout(&self, ino: InodeNo) -> Result<FileLayout, Error> {
-        self.run(|tx| {
-            let ino = tx.state.replica_files.current(ino)?;
-            let inode = tx.live(ino)?;
-            let extents = inode.extents().map(|(index, extent)| ExtentInfo {
-                offset: extent_start(inode.first_class, index),
-                length: extent.bytes(),
-                address: extent.address().0,
-            });
-            let extents = extents.collect();
-            let cached = tx.state.cache.inode(ino);
-            let dirty_bytes = cached.map_or(0, |cached| cached.data.dirty_bytes());
-            Ok(FileLayout { extents, dirty_bytes })
-        })
-        .await
+        self.driver
+            .run(|tx| {
+                let ino = tx.state.replica_files.current(ino)?;
+                let inode = tx.live(ino)?;
+                let extents = inode.extents().map(|(index, extent)| ExtentInfo {
+                    offset: extent_start(inode.first_class, index),
+                    length: extent.bytes(),
+                    address: extent.address().0,
+                });
+                let extents = extents.collect();
+                let cached = tx.state.cache.inode(ino);
+                let dirty_bytes = cached.map_or(0, |cached| cached.data.dirty_bytes());
+                Ok(FileLayout { extents, dirty_bytes })
+            })
+            .await
+    }
+
+    /// The mount's current statistics.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let state = self.ctx.state.lock();
+        Stats {
+            dirty_bytes: state.cache.dirty_bytes(),
+            dirty_metadata: state.journal.dirty_bytes(),
+            cached_bytes: state.memory(),
+            operations: state.counters.operations,
+            waits: state.counters.waits,
+            pushes: state.counters.commits,
+            revocations: state.counters.revocations,
+            lock_messages: self.ctx.locks.messages(),
+        }
+    }
+
+    /// When write-back last brought file data to stable storage. A call that waits for write-back
+    /// is slow rather than stuck as long as this advances.
+    #[must_use]
+    pub fn last_write_back_progress(&self) -> Option<Time> {
+        self.ctx.last_write_back_progress()
     }
 }

@@ -1,24 +1,30 @@
-//! The POSIX operations. Each is a transaction (see `txn`) that first reads and then changes, so
-//! other mounts see it entirely or not at all. The driver does the waiting and the disk I/O.
+//! The public operations of [`crate::Fs`]. Each POSIX operation is a transaction (see `txn`) that
+//! first reads and then changes, so other mounts see it entirely or not at all. The driver does the
+//! waiting and the disk I/O.
 
 pub(crate) mod acl;
 mod attr;
 mod create;
 mod fallocate;
-pub(crate) mod file;
+mod file;
 mod flags;
 mod handle;
+mod lifecycle;
 mod lookup;
+mod open_files;
 mod readdir;
 mod reconnect;
 mod remove;
 mod rename;
+mod replica;
+mod settings;
+mod sharing;
+mod snapshot_tree;
 mod snapshots;
 mod statfs;
 mod sync;
 mod xattr;
 
-use lockservice::Mode;
 use world::{Time, Wall};
 
 use crate::{
@@ -132,7 +138,7 @@ impl Tx<'_> {
         self.unlink_from_quota(ino)?;
         let is_busy = self.state.cache.is_busy(ino);
         let is_open = self.state.open_files.is_open(ino);
-        if has_no_extents && !is_busy && !is_open && self.fs.is_sole_user(ino) {
+        if has_no_extents && !is_busy && !is_open && self.ctx.is_sole_user(ino) {
             return self.free_inode(ino);
         }
         self.set_orphan(ino, true)
@@ -150,20 +156,6 @@ impl Tx<'_> {
     fn add_link(&mut self, ino: InodeNo) -> Result<(), Stop> {
         let inode = self.inode_mut(ino)?;
         inode.links = inode.links.checked_add(1).ok_or(Error::TooManyLinks)?;
-        Ok(())
-    }
-
-    /// Frees an inode that has no extents left.
-    pub(crate) fn free_inode(&mut self, ino: InodeNo) -> Result<(), Stop> {
-        let (segment, lock) = (ino.segment(), ino.segment().inode_map_lock());
-        self.hold(ino.lock(), Mode::Exclusive)?;
-        self.bitmap_mut(segment.inode_map(), lock)?.put(ino.index(), false);
-        if self.bitmap(segment.orphan_map(), lock)?.get(ino.index()) {
-            self.bitmap_mut(segment.orphan_map(), lock)?.put(ino.index(), false);
-        }
-        let inode = self.inode_mut(ino)?;
-        *inode = Inode::freed(inode.version, inode.generation).into();
-        self.effects.push(Effect::Freed(ino));
         Ok(())
     }
 }

@@ -7,16 +7,16 @@
 
 mod region;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use blockstore::{Offset, PAGE};
 use futures_util::{FutureExt, StreamExt, stream};
 use lockservice::{Mode, Name, Span};
 
 use crate::{
-    cache::load::{CacheAs, MAX_CONCURRENT_LOADS, MAX_INODES_PER_READ},
+    cache::load::{CacheAs, Loader, MAX_CONCURRENT_LOADS, MAX_INODES_PER_READ},
+    context::{Context, owner::WeakOwner},
     error::Error,
-    fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash, inode::FileType},
     span::covering_spans,
     state::{State, cache::entry::CachedInode, prefetch::MAX_PREFETCH_INODES},
@@ -53,12 +53,28 @@ const MAX_SMALL_FILE_BYTES: u64 = 64 << 10;
 const MAX_SMALL_FILES: usize = 128;
 const MAX_SMALL_FILE_DISTANCE: u64 = 64;
 
-impl Fs {
+/// Takes locks and loads objects before an operation needs them.
+pub(crate) struct Prefetcher {
+    ctx: Arc<Context>,
+    loader: Arc<Loader>,
+    weak_self: WeakOwner<Self>,
+}
+
+impl Prefetcher {
+    pub(crate) fn new(ctx: &Arc<Context>, loader: &Arc<Loader>) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            loader: Arc::clone(loader),
+            weak_self,
+        })
+    }
+
     /// The lock of the entry `found` is missing. Acquires it together with the locks of nearby
     /// entries. Errors are ignored: they recur for the operation that needs the lock.
     pub(crate) async fn prefetch_entry_locks(&self, found: Found, mode: Mode) {
         let ino = found.ino;
-        let window = self.state.lock().prefetch.entry_locks.record(ino, self.world.clock.now());
+        let window =
+            self.ctx.state.lock().prefetch.entry_locks.record(ino, self.ctx.world.clock.now());
         if window == 1 {
             return;
         }
@@ -89,17 +105,17 @@ impl Fs {
     ) -> Option<Vec<InodeNo>> {
         let is_call = matches!(access, Access::Operation | Access::Io);
         let ino = InodeNo::of_lock(name).filter(|_| is_call)?;
-        let mut state = self.state.lock();
+        let mut state = self.ctx.state.lock();
         if !state.open_files.is_open(ino) {
             return None;
         }
-        let window = state.prefetch.open_file_locks.record(ino, self.world.clock.now());
+        let window = state.prefetch.open_file_locks.record(ino, self.ctx.world.clock.now());
         if window == 1 {
             return None;
         }
         let after = state.open_files.open_in(ino..).take(window);
         let before = state.open_files.open_in(..ino).rev().take(window);
-        let is_missing = |other: &InodeNo| self.locks.held(other.lock(), mode).is_none();
+        let is_missing = |other: &InodeNo| self.ctx.locks.held(other.lock(), mode).is_none();
         let mut files: Vec<InodeNo> = after.chain(before).filter(is_missing).collect();
         files.sort_unstable_by_key(|other| (other.0.abs_diff(ino.0), *other));
         files.truncate(window);
@@ -118,7 +134,8 @@ impl Fs {
         dir: InodeNo,
         entries: &[InodeNo],
     ) -> Result<(), Error> {
-        let window = self.state.lock().prefetch.entry_locks.record(dir, self.world.clock.now());
+        let window =
+            self.ctx.state.lock().prefetch.entry_locks.record(dir, self.ctx.world.clock.now());
         if let Some(first) =
             self.missing_inodes(entries, Mode::Shared).first().filter(|_| window > 1)
         {
@@ -137,8 +154,8 @@ impl Fs {
     /// Fetches up to `limit` inodes with their locks: those below `dir`, level by level, then those
     /// below its parent, and so on. A tree walk would otherwise wait at each directory.
     async fn prefetch_tree(&self, dir: InodeNo, mode: Mode, limit: usize) {
-        let deadline = self.world.clock.now() + TREE_TIMEOUT;
-        let _ = self.world.until(deadline, self.prefetch_levels(dir, mode, limit)).await;
+        let deadline = self.ctx.world.clock.now() + TREE_TIMEOUT;
+        let _ = self.ctx.world.until(deadline, self.prefetch_levels(dir, mode, limit)).await;
     }
 
     async fn prefetch_levels(&self, dir: InodeNo, mode: Mode, limit: usize) -> Result<(), Error> {
@@ -155,7 +172,7 @@ impl Fs {
                 remaining -= missing.len();
                 self.fetch_inodes(&missing, mode).await?;
             }
-            let parent = self.state.lock().cache.inode(top).map(|cached| cached.inode.parent);
+            let parent = self.ctx.state.lock().cache.inode(top).map(|cached| cached.inode.parent);
             match parent {
                 Some(parent) if parent != top && remaining > 0 && scan_budget > 0 => top = parent,
                 _ => break,
@@ -168,13 +185,13 @@ impl Fs {
     fn children(&self, dirs: &[InodeNo], limit: usize) -> Vec<InodeNo> {
         let mut children = Vec::new();
         for ino in dirs {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             let is_directory =
                 |cached: &CachedInode| cached.inode.file_type() == Some(FileType::Directory);
             if !state.cache.inode(*ino).is_some_and(is_directory) {
                 continue;
             }
-            let mut tx = Tx::new(self, &mut state, Access::Operation);
+            let mut tx = Tx::new(&self.ctx, &mut state, Access::Operation);
             let remaining = limit.saturating_sub(children.len());
             let names = tx.list(*ino, &mut NameHash(0), remaining).unwrap_or_default();
             children.extend(names.iter().map(|name| name.ino));
@@ -184,10 +201,10 @@ impl Fs {
 
     /// Those of `inos` that are not cached, or whose locks are not usable in `mode`.
     fn missing_inodes(&self, inos: &[InodeNo], mode: Mode) -> Vec<InodeNo> {
-        let state = self.state.lock();
+        let state = self.ctx.state.lock();
         let is_usable = |ino: &InodeNo| {
             state.cache.has_inode(*ino)
-                && self.locks.held(ino.lock(), mode).is_some()
+                && self.ctx.locks.held(ino.lock(), mode).is_some()
                 && !state.gates.blocks(ino.lock(), mode)
         };
         inos.iter().filter(|ino| !is_usable(ino)).copied().collect()
@@ -217,7 +234,7 @@ impl Fs {
         self.fetch_spans(inos, mode, MIN_CONTENDED_SPAN).await
     }
 
-    /// As [`Fs::fetch_inodes`]. Takes only spans of at least `min_span` locks from other mounts,
+    /// As [`Self::fetch_inodes`]. Takes only spans of at least `min_span` locks from other mounts,
     /// and the locks in the gaps only if they are free.
     async fn fetch_spans(
         &self,
@@ -234,11 +251,11 @@ impl Fs {
     /// Loads those of `inos` whose locks are held, and the first pages of the directories.
     async fn load_locked(&self, mut inos: Vec<InodeNo>) -> Result<(), Error> {
         {
-            let state = self.state.lock();
-            let is_held = |ino: &InodeNo| self.locks.held(ino.lock(), Mode::Shared).is_some();
+            let state = self.ctx.state.lock();
+            let is_held = |ino: &InodeNo| self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
             inos.retain(|ino| !state.cache.has_inode(*ino) && is_held(ino));
         }
-        self.load_inodes(inos.clone()).await?;
+        self.loader.load_inodes(inos.clone()).await?;
         self.load_first_pages(&inos).await;
         Ok(())
     }
@@ -250,12 +267,12 @@ impl Fs {
         access: Access,
     ) -> Result<(), Error> {
         let scale = self.record_metadata_miss(ino, access);
-        self.load_inode(ino, scale as u32, access).await?;
+        self.loader.load_inode(ino, scale as u32, access).await?;
         self.load_nearby_first_pages(ino, scale).await;
         Ok(())
     }
 
-    /// As [`Fs::load_inode_with_prefetch`], for a metadata page. After misses in several
+    /// As [`Self::load_inode_with_prefetch`], for a metadata page. After misses in several
     /// directories, loads the first pages of the directories nearby.
     pub(crate) async fn load_page_with_prefetch(
         &self,
@@ -273,15 +290,15 @@ impl Fs {
                 self.load_nearby_first_pages(dir, scale).await;
                 Ok(())
             }
-            _ => self.load_page(at, lock, kind, access).await,
+            _ => self.loader.load_page(at, lock, kind, access).await,
         }
     }
 
     /// Records a metadata miss for `ino`. Returns the factor by which to enlarge the load.
     fn record_metadata_miss(&self, ino: InodeNo, access: Access) -> usize {
-        let now = self.world.clock.now();
+        let now = self.ctx.world.clock.now();
         match access {
-            Access::Operation => self.state.lock().prefetch.metadata.record_nearby(
+            Access::Operation => self.ctx.state.lock().prefetch.metadata.record_nearby(
                 ino,
                 2 * MAX_INODES_PER_READ as u64,
                 now,
@@ -295,16 +312,16 @@ impl Fs {
         let around = InodeNo(ino.0.saturating_sub(distance))..InodeNo(ino.0 + distance);
         if scale > 1 {
             let nearby: Vec<InodeNo> =
-                self.state.lock().cache.inodes_in(around).map(|(ino, _)| ino).collect();
+                self.ctx.state.lock().cache.inodes_in(around).map(|(ino, _)| ino).collect();
             self.load_first_pages(&nearby).await;
         }
     }
 
     /// Loads the first pages of the directories among `inos`, which a tree walk reads next.
     /// Directories that were created together are adjacent on the disk.
-    pub(crate) async fn load_first_pages(&self, inos: &[InodeNo]) {
+    async fn load_first_pages(&self, inos: &[InodeNo]) {
         let mut first_pages: Vec<(Offset, Name)> = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             let first_page = |ino: &InodeNo| {
                 let inode = &state.cache.inode(*ino)?.inode;
                 let extent =
@@ -318,7 +335,8 @@ impl Fs {
         let load = |nearby: &[(Offset, Name)]| {
             let nearby = nearby.to_vec();
             async move {
-                let loaded = self.load_pages(&nearby, PageKind::Directory, Access::Operation).await;
+                let loaded =
+                    self.loader.load_pages(&nearby, PageKind::Directory, Access::Operation).await;
                 // An error recurs for the operation that needs the page.
                 loaded.unwrap_or_default();
             }
@@ -333,7 +351,7 @@ impl Fs {
     /// loads the data of its small neighbours in the background.
     pub(crate) fn prefetch_small_files(&self, ino: InodeNo) {
         let nearby: Vec<(InodeNo, u64)> = {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             let is_small = |cached: &CachedInode| {
                 cached.is_regular() && (1..=MAX_SMALL_FILE_BYTES).contains(&cached.size)
             };
@@ -343,7 +361,7 @@ impl Fs {
             let window = state
                 .prefetch
                 .small_files
-                .record_nearby(ino, MAX_SMALL_FILE_DISTANCE, self.world.clock.now())
+                .record_nearby(ino, MAX_SMALL_FILE_DISTANCE, self.ctx.world.clock.now())
                 .min(MAX_SMALL_FILES);
             if window == 1 {
                 return;
@@ -356,12 +374,14 @@ impl Fs {
             let unread = state.cache.inodes_in(range).filter(is_unread);
             unread.take(window).map(|(ino, cached)| (ino, cached.size.div_ceil(PAGE))).collect()
         };
-        let Some(fs) = self.weak_self.upgrade() else { return };
-        self.world.spawn("prefetch small files", async move {
+        let Some(this) = self.weak_self.upgrade() else { return };
+        self.ctx.world.spawn("prefetch small files", async move {
             let read = |(ino, pages)| {
-                let fs = &fs;
+                let this = &this;
                 // An error recurs for the read that needs the data.
-                async move { fs.load_data(ino, 0..pages, CacheAs::Pages).await.unwrap_or_default() }
+                async move {
+                    this.loader.load_data(ino, 0..pages, CacheAs::Pages).await.unwrap_or_default();
+                }
             };
             stream::iter(nearby).for_each_concurrent(MAX_CONCURRENT_LOADS, read).await;
         });
@@ -372,8 +392,8 @@ impl Fs {
     async fn neighbouring_entries(&self, found: Found) -> Vec<InodeNo> {
         for _ in 0..MAX_DIRECTORY_PAGES {
             let (at, lock, kind) = {
-                let mut state = self.state.lock();
-                let mut tx = Tx::new(self, &mut state, Access::Operation);
+                let mut state = self.ctx.state.lock();
+                let mut tx = Tx::new(&self.ctx, &mut state, Access::Operation);
                 let (mut position, mut start) = (found.hash, NameHash(0));
                 let listed =
                     tx.list(found.dir, &mut position, MAX_CANDIDATES).and_then(|mut listed| {
@@ -387,7 +407,7 @@ impl Fs {
                     Err(_) => break,
                 }
             };
-            if self.load_page(at, lock, kind, Access::Operation).await.is_err() {
+            if self.loader.load_page(at, lock, kind, Access::Operation).await.is_err() {
                 break;
             }
         }
@@ -397,16 +417,16 @@ impl Fs {
     /// Keeps those of the sorted `names` that are not usable in `mode`. A lock that was revoked and
     /// granted again may still be behind the old gate. Pinning it lifts the gate and does not wait.
     fn retain_missing(&self, names: &mut Vec<Name>, mode: Mode) {
-        let is_held = |name: &Name| self.locks.held(*name, mode).is_some();
+        let is_held = |name: &Name| self.ctx.locks.held(*name, mode).is_some();
         let is_blocked = |state: &State, name: &Name| state.gates.blocks(*name, mode);
         let blocked: Vec<Name> = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             names.iter().filter(|name| is_held(name) && is_blocked(&state, name)).copied().collect()
         };
         for span in covering_spans(&blocked, 1) {
-            let _ = self.acquire(span, mode).now_or_never();
+            let _ = self.ctx.acquire(span, mode).now_or_never();
         }
-        let state = self.state.lock();
+        let state = self.ctx.state.lock();
         names.retain(|name| !is_held(name) || is_blocked(&state, name));
     }
 
@@ -415,7 +435,7 @@ impl Fs {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
         if !missing.is_empty() {
-            self.locks.hint(&missing, mode).await?;
+            self.ctx.locks.hint(&missing, mode).await?;
         }
         Ok(())
     }
@@ -426,11 +446,11 @@ impl Fs {
     async fn request_contended_locks(&self, inos: &[InodeNo], mode: Mode, min_span: u64) {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
-        let deadline = self.world.clock.now() + LOCK_TIMEOUT;
+        let deadline = self.ctx.world.clock.now() + LOCK_TIMEOUT;
         let request = |span: Span| async move {
             // The pin is dropped at once, because holding it while waiting for other locks could
             // deadlock.
-            let _ = self.world.until(deadline, self.acquire(span, mode)).await;
+            let _ = self.ctx.world.until(deadline, self.ctx.acquire(span, mode)).await;
         };
         let missing = covering_spans(&missing, MAX_LOCK_GAP).into_iter();
         let missing = missing.filter(|span| span.end().0 - span.start().0 >= min_span);

@@ -17,5 +17,51 @@ mod report;
 mod scan;
 mod usage;
 
+use std::sync::Arc;
+
 pub use self::report::Quota;
 pub use crate::layout::quota::Limits;
+use crate::{
+    context::Context, error::Error, features::VolumeFeatures, journal::JournalWriter,
+    layout::geometry::InodeNo, prefetch::Prefetcher, txn::driver::Driver,
+};
+
+/// Why a quota was not set.
+pub(crate) enum SetError {
+    /// This directory, above or below, has a quota.
+    Nested(InodeNo),
+    Failed(Error),
+}
+
+impl From<Error> for SetError {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Sets and reports quotas, and publishes a mount's usage.
+pub(crate) struct Quotas {
+    ctx: Arc<Context>,
+    driver: Arc<Driver>,
+    features: Arc<VolumeFeatures>,
+    prefetcher: Arc<Prefetcher>,
+    journal: Arc<JournalWriter>,
+}
+
+impl Quotas {
+    pub(crate) fn new(
+        ctx: &Arc<Context>,
+        driver: &Arc<Driver>,
+        features: &Arc<VolumeFeatures>,
+        prefetcher: &Arc<Prefetcher>,
+        journal: &Arc<JournalWriter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: Arc::clone(ctx),
+            driver: Arc::clone(driver),
+            features: Arc::clone(features),
+            prefetcher: Arc::clone(prefetcher),
+            journal: Arc::clone(journal),
+        })
+    }
+}

@@ -11,23 +11,29 @@
 //! reserved until they are discarded. The write intents list them first, so that a recovery
 //! discards them after a crash.
 
-use std::{collections::BTreeSet, time::Duration};
+mod orphan_locks;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use blockstore::Offset;
 use lockservice::{Mode, Name};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 
 use crate::{
     bug::{self, Bug},
+    coherence::open_files::OpenLocks,
+    context::{Context, owner::WeakOwner},
     error::Error,
-    fs::Fs,
-    journal::Trim,
+    journal::{JournalWriter, Trim},
     layout::{
-        geometry::{Extent, ExtentKind, InodeNo, extent_start},
+        geometry::{ALLOCATION_MAP_BYTES, Extent, ExtentKind, InodeNo, extent_start},
         inode::{Body, Inode},
         xattrs::overflow,
     },
-    txn::{Access, Effect, Stop, Tx},
+    prefetch::Prefetcher,
+    state::cache::allocation::map_entries,
+    txn::{Access, Effect, Stop, Tx, driver::Driver},
+    writeback::Writeback,
 };
 
 /// The most inodes that are freed together.
@@ -56,23 +62,52 @@ impl Victim {
     }
 }
 
-impl Fs {
-    /// Frees those of `inos` that are [orphans](crate::orphans). Returns the ones that another mount
-    /// has open.
-    ///
-    /// # Errors
-    /// The general errors.
-    pub async fn free_orphans(&self, inos: &[InodeNo]) -> Result<Vec<InodeNo>, Error> {
+/// Frees the space of a mount's deleted and truncated files.
+pub(crate) struct Reclaim {
+    ctx: Arc<Context>,
+    driver: Arc<Driver>,
+    prefetcher: Arc<Prefetcher>,
+    journal: Arc<JournalWriter>,
+    writeback: Arc<Writeback>,
+    open_locks: Arc<OpenLocks>,
+    weak_self: WeakOwner<Self>,
+    /// Held while files are freed.
+    reclaim_mutex: Mutex<()>,
+}
+
+impl Reclaim {
+    pub(crate) fn new(
+        ctx: &Arc<Context>,
+        driver: &Arc<Driver>,
+        prefetcher: &Arc<Prefetcher>,
+        journal: &Arc<JournalWriter>,
+        writeback: &Arc<Writeback>,
+        open_locks: &Arc<OpenLocks>,
+    ) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            driver: Arc::clone(driver),
+            prefetcher: Arc::clone(prefetcher),
+            journal: Arc::clone(journal),
+            writeback: Arc::clone(writeback),
+            open_locks: Arc::clone(open_locks),
+            weak_self,
+            reclaim_mutex: Mutex::default(),
+        })
+    }
+
+    /// Implements [`crate::Fs::free_orphans`].
+    pub(crate) async fn free_orphans(&self, inos: &[InodeNo]) -> Result<Vec<InodeNo>, Error> {
         {
-            let state = &mut *self.state.lock();
+            let state = &mut *self.ctx.state.lock();
             for ino in inos.iter().filter(|ino| ino.is_valid()) {
                 state.reclaim.add_unlinked(*ino, state.open_files.is_open(*ino));
             }
         }
         loop {
-            let queued = self.state.lock().reclaim.count_orphans(inos);
-            self.spawn_reclaim()?.await.unwrap_or(Err(Error::Closed))?;
-            let state = self.state.lock();
+            let queued = self.ctx.state.lock().reclaim.count_orphans(inos);
+            self.spawn()?.await.unwrap_or(Err(Error::Closed))?;
+            let state = self.ctx.state.lock();
             state.status.check()?;
             // Reclaim returns after a batch without victims, even if further ones are queued.
             let remaining = state.reclaim.count_orphans(inos);
@@ -82,39 +117,36 @@ impl Fs {
         }
     }
 
-    /// Frees the extents past the end of the [truncated](crate::truncations) files `inos`.
-    ///
-    /// # Errors
-    /// The general errors.
-    pub async fn finish_truncations(&self, inos: &[InodeNo]) -> Result<(), Error> {
+    /// Implements [`crate::Fs::finish_truncations`].
+    pub(crate) async fn finish_truncations(&self, inos: &[InodeNo]) -> Result<(), Error> {
         for batch in inos.chunks(MAX_BATCH_INODES) {
             for ino in batch.iter().filter(|ino| ino.is_valid()) {
-                self.state.lock().reclaim.add_truncated(*ino);
+                self.ctx.state.lock().reclaim.add_truncated(*ino);
             }
-            self.spawn_reclaim()?.await.unwrap_or(Err(Error::Closed))?;
+            self.spawn()?.await.unwrap_or(Err(Error::Closed))?;
         }
         Ok(())
     }
 
-    /// Runs [`Fs::reclaim`] in a separate task, so that the caller may stop waiting.
-    pub(crate) fn spawn_reclaim(&self) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
-        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+    /// Runs [`Self::run`] in a separate task, so that the caller may stop waiting.
+    pub(crate) fn spawn(&self) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+        let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = oneshot::channel();
-        self.world.spawn("reclaim for a caller", async move {
-            let _ = sender.send(fs.reclaim().await);
+        self.ctx.world.spawn("reclaim for a caller", async move {
+            let _ = sender.send(this.run().await);
         });
         Ok(receiver)
     }
 
     /// Frees all queued orphans and the extents past the end of truncated files, in batches. Must
     /// not be cancelled.
-    pub(crate) async fn reclaim(&self) -> Result<(), Error> {
-        let _guard = self.mutexes.reclaim.lock().await;
+    pub(crate) async fn run(&self) -> Result<(), Error> {
+        let _guard = self.reclaim_mutex.lock().await;
         loop {
             // Revocations wait for these extents, so the discard must precede any wait for a lock.
             self.discard_detached().await?;
             let batch: Vec<InodeNo> = {
-                let state = self.state.lock();
+                let state = self.ctx.state.lock();
                 if state.status.is_closing() {
                     return Ok(());
                 }
@@ -130,69 +162,71 @@ impl Fs {
             let truncated: Vec<InodeNo> =
                 victims.iter().filter(|it| !it.frees_inode).map(|it| it.ino).collect();
             let result = self.free_victims(&mut victims).await;
-            self.state.lock().reclaim.end_freeing();
+            self.ctx.state.lock().reclaim.end_freeing();
             self.release_victims(&victims);
             if result.is_err() {
-                let reclaim = &mut self.state.lock().reclaim;
+                let reclaim = &mut self.ctx.state.lock().reclaim;
                 truncated.into_iter().for_each(|ino| reclaim.add_truncated(ino));
             }
             result?;
-            if self.state.lock().intents.lacks_truncated() {
-                self.write_intents(false).await?;
+            if self.ctx.state.lock().intents.lacks_truncated() {
+                self.writeback.write_intents(false).await?;
             }
             if is_empty {
                 // All remaining inodes are busy. The next tick tries again.
                 return Ok(());
             }
-            self.note_progress();
+            self.ctx.note_progress();
         }
     }
 
     /// Determines what to free, under all the locks that freeing needs. Claims the inodes and the
     /// bitmaps, so that a revocation waits until the batch is done.
     async fn claim_victims(&self, batch: &[InodeNo]) -> Result<Vec<Victim>, Error> {
-        self.run(|tx| {
-            // Taking the barrier counts as a change for read replicas.
-            let is_unclaimable = |ino: &InodeNo| tx.is_open_elsewhere(*ino);
-            if !batch.iter().all(is_unclaimable) || bug::is_enabled(Bug::RecheckTakesBarrier) {
-                tx.need_barrier()?;
-            }
-            let mut victims = Vec::new();
-            for ino in batch {
-                victims.extend(tx.victim(*ino)?);
-            }
-            let locks: BTreeSet<Name> = victims
-                .iter()
-                .flat_map(Victim::extents)
-                .map(|extent| extent.segment().space_lock())
-                .collect();
-            for lock in &locks {
-                tx.hold(*lock, Mode::Exclusive)?;
-            }
-            let bitmap_locks = victims.iter().filter(|victim| victim.frees_inode);
-            let bitmap_locks = bitmap_locks.map(|victim| victim.ino.segment().inode_map_lock());
-            tx.state.reclaim.begin_freeing(locks.into_iter().chain(bitmap_locks).collect());
-            for victim in &victims {
-                if !victim.frees_inode {
-                    tx.state.reclaim.dequeue(victim.ino);
+        self.driver
+            .run(|tx| {
+                // Taking the barrier counts as a change for read replicas.
+                let is_unclaimable = |ino: &InodeNo| tx.is_open_elsewhere(*ino);
+                if !batch.iter().all(is_unclaimable) || bug::is_enabled(Bug::RecheckTakesBarrier) {
+                    tx.need_barrier()?;
                 }
-                if let Some(cached) = tx.state.cache.inode_mut(victim.ino) {
-                    tx.state.writeback.claim(cached);
+                let mut victims = Vec::new();
+                for ino in batch {
+                    victims.extend(tx.victim(*ino)?);
                 }
-            }
-            Ok(victims)
-        })
-        .await
+                let locks: BTreeSet<Name> = victims
+                    .iter()
+                    .flat_map(Victim::extents)
+                    .map(|extent| extent.segment().space_lock())
+                    .collect();
+                for lock in &locks {
+                    tx.hold(*lock, Mode::Exclusive)?;
+                }
+                let bitmap_locks = victims.iter().filter(|victim| victim.frees_inode);
+                let bitmap_locks = bitmap_locks.map(|victim| victim.ino.segment().inode_map_lock());
+                tx.state.reclaim.begin_freeing(locks.into_iter().chain(bitmap_locks).collect());
+                for victim in &victims {
+                    if !victim.frees_inode {
+                        tx.state.reclaim.dequeue(victim.ino);
+                    }
+                    if let Some(cached) = tx.state.cache.inode_mut(victim.ino) {
+                        tx.state.writeback.claim(cached);
+                    }
+                }
+                Ok(victims)
+            })
+            .await
     }
 
     fn release_victims(&self, victims: &[Victim]) {
-        self.release_inodes(&Vec::from_iter(victims.iter().map(|victim| victim.ino)), None);
+        self.writeback
+            .release_inodes(&Vec::from_iter(victims.iter().map(|victim| victim.ino)), None);
     }
 
     /// Frees or detaches the extents of `victims`. Those that stay in the list are still claimed.
     async fn free_victims(&self, victims: &mut Vec<Victim>) -> Result<(), Error> {
         if !bug::is_enabled(Bug::FreeBeforeLog) {
-            self.commit_journal().await?;
+            self.journal.commit().await?;
         }
         // An allocation map has a fixed address, so its file must wait for the discard.
         let can_detach = |victim: &mut Victim| {
@@ -206,7 +240,7 @@ impl Fs {
         let detached = self.detach(&listed).await;
         self.release_victims(&listed);
         let unlisted = unlisted.iter().flat_map(Victim::extents).collect();
-        self.state.lock().intents.set_truncated(unlisted);
+        self.ctx.state.lock().intents.set_truncated(unlisted);
         detached?;
         self.discard_and_free(victims).await
     }
@@ -214,7 +248,7 @@ impl Fs {
     /// Divides `truncated` into the victims whose extents are in the write intents, and the others.
     /// Those are queued again, because a sync of the file must not wait for the intents' chain.
     fn split_by_intents(&self, truncated: Vec<Victim>) -> (Vec<Victim>, Vec<Victim>) {
-        let state = &mut *self.state.lock();
+        let state = &mut *self.ctx.state.lock();
         state.intents.set_truncated(truncated.iter().flat_map(Victim::extents).collect());
         let is_listed = |victim: &Victim| victim.extents().all(|it| state.intents.lists(it));
         let (listed, unlisted): (Vec<_>, Vec<_>) = truncated.into_iter().partition(is_listed);
@@ -227,12 +261,13 @@ impl Fs {
     async fn detach(&self, victims: &[Victim]) -> Result<(), Error> {
         for batch in victims.chunks(MAX_INODES_PER_TRANSACTION) {
             let extents = || batch.iter().flat_map(Victim::extents);
-            self.run_as(Access::Finish, |tx| {
-                tx.reservations.extend(extents().map(|extent| (extent.map(), extent.slot())));
-                batch.iter().try_for_each(|victim| tx.free_victim(victim))
-            })
-            .await?;
-            let state = &mut *self.state.lock();
+            self.driver
+                .run_as(Access::Finish, |tx| {
+                    tx.reservations.extend(extents().map(|extent| (extent.map(), extent.slot())));
+                    batch.iter().try_for_each(|victim| tx.free_victim(victim))
+                })
+                .await?;
+            let state = &mut *self.ctx.state.lock();
             // A failure drops the intents.
             state.status.check()?;
             extents().for_each(|extent| state.intents.add_detached(extent));
@@ -243,25 +278,26 @@ impl Fs {
 
     /// Discards the detached extents and ends their reservations. After an error they stay queued.
     async fn discard_detached(&self) -> Result<(), Error> {
-        let extents = self.state.lock().reclaim.detached().to_vec();
+        let extents = self.ctx.state.lock().reclaim.detached().to_vec();
         if extents.is_empty() {
             return Ok(());
         }
         if !bug::is_enabled(Bug::ReuseUndiscarded) {
             let ranges = merged_ranges(extents.clone());
-            self.superseding_inline(&ranges, self.discard_all(&ranges)).await?;
+            self.journal.superseding_inline(&ranges, self.ctx.discard_all(&ranges)).await?;
         }
         for batch in extents.chunks(MAX_EXTENTS_PER_TRANSACTION) {
-            self.run_as(Access::Finish, |tx| {
-                tx.effects.extend(batch.iter().copied().map(Effect::Unreserve));
-                // The bits are clear already. A changed bitmap makes a revocation of the segment wait
-                // for the record that cancels the extents' inline pages.
-                batch.iter().try_for_each(|extent| tx.free_extent(*extent))
-            })
-            .await?;
-            self.state.lock().reclaim.remove_detached(batch.len());
+            self.driver
+                .run_as(Access::Finish, |tx| {
+                    tx.effects.extend(batch.iter().copied().map(Effect::Unreserve));
+                    // The bits are clear already. A changed bitmap makes a revocation of the
+                    // segment wait for the record that cancels the extents' inline pages.
+                    batch.iter().try_for_each(|extent| tx.free_extent(*extent))
+                })
+                .await?;
+            self.ctx.state.lock().reclaim.remove_detached(batch.len());
         }
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
         Ok(())
     }
 
@@ -284,21 +320,38 @@ impl Fs {
         {
             // Once these pages have a new owner, this mount's journal must hold no change to them.
             // A replay could consider that change newer than the new owner's content.
-            self.checkpoint(Trim::Required).await?;
+            self.journal.checkpoint(Trim::Required).await?;
         }
         if !data.is_empty() && !bug::is_enabled(Bug::ReuseUndiscarded) {
             let mut ranges = merged_ranges(data);
             let files = victims.iter().map(|victim| (victim.ino, victim.frees_inode));
             ranges.extend(self.unused_allocation_maps(files));
-            self.superseding_inline(&ranges, self.discard_all(&ranges)).await?;
+            self.journal.superseding_inline(&ranges, self.ctx.discard_all(&ranges)).await?;
         }
         for batch in victims.chunks(MAX_INODES_PER_TRANSACTION) {
-            self.run_as(Access::Finish, |tx| {
-                batch.iter().try_for_each(|victim| tx.free_victim(victim))
-            })
-            .await?;
+            self.driver
+                .run_as(Access::Finish, |tx| {
+                    batch.iter().try_for_each(|victim| tx.free_victim(victim))
+                })
+                .await?;
         }
         Ok(())
+    }
+
+    /// The map areas to discard for files that lose extents. Each file comes with a flag that says
+    /// whether its inode is freed too.
+    fn unused_allocation_maps(
+        &self,
+        files: impl Iterator<Item = (InodeNo, bool)>,
+    ) -> Vec<(Offset, u64)> {
+        let state = self.ctx.state.lock();
+        let unused = files.filter(|(ino, is_freed)| {
+            state.cache.inode(*ino).is_some_and(|cached| {
+                cached.has_written_map_pages()
+                    && (*is_freed || map_entries(&cached.inode).is_none())
+            })
+        });
+        unused.map(|(ino, _)| (ino.allocation_map(), ALLOCATION_MAP_BYTES)).collect()
     }
 }
 
@@ -328,7 +381,7 @@ impl Tx<'_> {
                 return Ok(None);
             }
             // The lock's previous holder may have taken the open lock only when it was revoked.
-            if !self.fs.is_sole_user(ino) {
+            if !self.ctx.is_sole_user(ino) {
                 self.defer_orphan(ino);
                 return Ok(None);
             }
@@ -354,12 +407,12 @@ impl Tx<'_> {
     fn is_open_elsewhere(&self, ino: InodeNo) -> bool {
         self.state.reclaim.is_orphan(ino)
             && !self.state.open_files.is_open(ino)
-            && !self.fs.is_sole_user(ino)
+            && !self.ctx.is_sole_user(ino)
     }
 
     /// Postpones an orphan that another mount has open.
     fn defer_orphan(&mut self, ino: InodeNo) {
-        self.state.reclaim.defer(ino, self.fs.world.clock.now() + ORPHAN_RECHECK_INTERVAL);
+        self.state.reclaim.defer(ino, self.ctx.world.clock.now() + ORPHAN_RECHECK_INTERVAL);
     }
 
     /// Clears the bits of extents that are discarded or reserved, and removes them from the inode.

@@ -37,7 +37,8 @@ impl Search {
     /// The next segment to try; `None` after all. `last` is the previous one, if any.
     pub(crate) async fn next(
         &mut self,
-        (world, disk): (&World, &dyn VirtualDisk),
+        world: &World,
+        disk: &dyn VirtualDisk,
         segments: Segments,
         last: Option<SegmentNo>,
     ) -> Result<Option<SegmentNo>, Error> {

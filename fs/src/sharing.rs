@@ -1,6 +1,56 @@
-//! How mounts share an inode without moving its lock for each access.
+//! How mounts share an inode without moving its lock for each access: `loans` for readers,
+//! forwarded `appends`, and `turns` for writers. `policy` chooses among these and the lock, and
+//! `peer` carries the requests between mounts.
 
-mod appends;
+pub(crate) mod appends;
 mod loans;
 pub(crate) mod message;
 mod peer;
+pub(crate) mod policy;
+mod turns;
+
+use std::sync::Arc;
+
+use self::policy::Policy;
+use crate::{
+    coherence::{invalidate::Invalidator, open_files::OpenLocks},
+    context::{Context, owner::WeakOwner},
+    journal::JournalWriter,
+    txn::driver::Driver,
+    writeback::Writeback,
+};
+
+/// Carries out the choices of the [`Policy`], and answers other mounts.
+pub(crate) struct Sharing {
+    ctx: Arc<Context>,
+    driver: Arc<Driver>,
+    journal: Arc<JournalWriter>,
+    writeback: Arc<Writeback>,
+    invalidator: Arc<Invalidator>,
+    open_locks: Arc<OpenLocks>,
+    policy: Arc<Policy>,
+    weak_self: WeakOwner<Self>,
+}
+
+impl Sharing {
+    pub(crate) fn new(
+        ctx: &Arc<Context>,
+        driver: &Arc<Driver>,
+        journal: &Arc<JournalWriter>,
+        writeback: &Arc<Writeback>,
+        invalidator: &Arc<Invalidator>,
+        open_locks: &Arc<OpenLocks>,
+        policy: &Arc<Policy>,
+    ) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            driver: Arc::clone(driver),
+            journal: Arc::clone(journal),
+            writeback: Arc::clone(writeback),
+            invalidator: Arc::clone(invalidator),
+            open_locks: Arc::clone(open_locks),
+            policy: Arc::clone(policy),
+            weak_self,
+        })
+    }
+}

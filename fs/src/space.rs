@@ -1,6 +1,6 @@
-//! Disk space: allocation of inodes and extents (`alloc`), space grants from the volume map
-//! (`grant`), the holes of sparse files (`holes`), freeing (`reclaim`), and counting (`census`).
+//! Disk space: allocation of inodes and extents (`alloc`), the holes of sparse files (`holes`), and
+//! counting (`census`).
 
-mod alloc;
+pub(crate) mod alloc;
 pub(crate) mod census;
 mod holes;

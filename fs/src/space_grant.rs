@@ -7,23 +7,54 @@
 
 use std::{sync::Arc, time::Duration};
 
+use blockstore::SpaceRequest;
+use tokio::sync::Mutex;
+
 use crate::{
+    context::{Context, owner::WeakOwner},
     error::Error,
-    fs::Fs,
     layout::geometry::InodeNo,
+    reclaim::Reclaim,
     state::{State, credit::TARGET_CREDIT},
+    writeback::Writeback,
 };
 
+/// How long a closing mount tries to return its space grant.
+const RETURN_GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each wait can be followed by another write-back, so one retry is not always enough.
 const MAX_RETRIES: u32 = 4;
 /// Bounds all waits of one call. Freeing may need a lock that the waiting write has pinned.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Fs {
+/// The space that the volume map has granted to a mount.
+pub(crate) struct SpaceGrant {
+    ctx: Arc<Context>,
+    writeback: Arc<Writeback>,
+    reclaim: Arc<Reclaim>,
+    weak_self: WeakOwner<Self>,
+    /// Held during a request to the volume map.
+    space_grant_mutex: Mutex<()>,
+}
+
+impl SpaceGrant {
+    pub(crate) fn new(
+        ctx: &Arc<Context>,
+        writeback: &Arc<Writeback>,
+        reclaim: &Arc<Reclaim>,
+    ) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            writeback: Arc::clone(writeback),
+            reclaim: Arc::clone(reclaim),
+            weak_self,
+            space_grant_mutex: Mutex::default(),
+        })
+    }
+
     /// Raises the space credit to at least `bytes`, or fails with [`Error::NoSpace`]. Write-back
     /// and reclaim must not call this, because it waits for them.
     pub(crate) async fn obtain_data_credit(&self, bytes: u64) -> Result<(), Error> {
-        let deadline = self.world.clock.now() + RETRY_TIMEOUT.min(self.config.patience / 2);
+        let deadline = self.ctx.world.clock.now() + RETRY_TIMEOUT.min(self.ctx.config.patience / 2);
         for _ in 0..MAX_RETRIES {
             // Checked first, because the work may end between the refusal and its arrival.
             let was_stable = self.is_free_space_stable();
@@ -31,16 +62,17 @@ impl Fs {
                 Err(Error::NoSpace) if !(was_stable && self.is_free_space_stable()) => {}
                 result => return result,
             }
-            let Ok(result) = self.world.until(deadline, self.finish_space_changes()).await else {
+            let Ok(result) = self.ctx.world.until(deadline, self.finish_space_changes()).await
+            else {
                 break;
             };
             result?;
         }
         let result = self.request_credit(bytes).await;
-        let had_snapshots = self.state.lock().credit.has_snapshots();
-        if result.is_err() && had_snapshots && self.disk.has_snapshots().await == Ok(false) {
+        let had_snapshots = self.ctx.state.lock().credit.has_snapshots();
+        if result.is_err() && had_snapshots && self.ctx.disk.has_snapshots().await == Ok(false) {
             // The last snapshot was deleted, so the write may need less.
-            self.state.lock().credit.set_has_snapshots(false);
+            self.ctx.state.lock().credit.set_has_snapshots(false);
             return Ok(());
         }
         result
@@ -50,7 +82,9 @@ impl Fs {
     /// limited number of such operations before they fail with [`Error::NoSpace`].
     pub(crate) async fn obtain_metadata_credit(&self, bytes: u64) -> Result<(), Error> {
         match self.request_credit(bytes).await {
-            Err(error) if error.is_no_space() && self.state.lock().credit.try_overdraw(bytes) => {
+            Err(error)
+                if error.is_no_space() && self.ctx.state.lock().credit.try_overdraw(bytes) =>
+            {
                 Ok(())
             }
             result => result,
@@ -58,12 +92,12 @@ impl Fs {
     }
 
     /// Called on every tick. Periodically returns the part of the grant that is not needed.
-    pub(crate) fn review_space_grant(self: &Arc<Self>) {
-        let Some(keep) = self.state.lock().credit.tick() else { return };
-        let fs = Arc::clone(self);
-        self.world.spawn("space grant", async move {
-            let _guard = fs.mutexes.space_grant.lock().await;
-            if let Err(error) = fs.renew_grant(0, keep).await {
+    pub(crate) fn review(&self) {
+        let Some(keep) = self.ctx.state.lock().credit.tick() else { return };
+        let Some(this) = self.weak_self.upgrade() else { return };
+        self.ctx.world.spawn("space grant", async move {
+            let _guard = this.space_grant_mutex.lock().await;
+            if let Err(error) = this.renew_grant(0, keep).await {
                 tracing::debug!(%error, "cannot return unused space; will retry");
             }
         });
@@ -71,9 +105,9 @@ impl Fs {
 
     /// Asks the volume map once, without waiting for write-back or reclaim.
     async fn request_credit(&self, bytes: u64) -> Result<(), Error> {
-        let _guard = self.mutexes.space_grant.lock().await;
+        let _guard = self.space_grant_mutex.lock().await;
         // Another request may have succeeded while this one waited for the mutex.
-        if self.state.lock().credit.covers(bytes) {
+        if self.ctx.state.lock().credit.covers(bytes) {
             return Ok(());
         }
         let is_granted = self.renew_grant(bytes, bytes.max(TARGET_CREDIT)).await?;
@@ -84,11 +118,11 @@ impl Fs {
     /// granted. The caller holds the `space_grant` mutex.
     async fn renew_grant(&self, min: u64, max: u64) -> Result<bool, Error> {
         let request = {
-            let state = &mut *self.state.lock();
+            let state = &mut *self.ctx.state.lock();
             state.credit.begin_request(state.cache.dirty_bytes(), min, max)
         };
-        let reply = self.disk.reserve(request).await;
-        let state = &mut *self.state.lock();
+        let reply = self.ctx.disk.reserve(request).await;
+        let state = &mut *self.ctx.state.lock();
         // After an error, the next request reports the spent bytes again.
         let granted = reply.inspect_err(|_| state.credit.record_spent(request.spent))?;
         if granted < request.least {
@@ -100,14 +134,14 @@ impl Fs {
 
     /// Whether this mount has no pending work that changes the free space.
     fn is_free_space_stable(&self) -> bool {
-        let state = self.state.lock();
+        let state = self.ctx.state.lock();
         !state.reclaim.has_work() && state.writeback.is_idle() && writable(&state).next().is_none()
     }
 
     /// Frees deleted and truncated files, and writes dirty data back.
     async fn finish_space_changes(&self) -> Result<(), Error> {
         let mut busy: Vec<InodeNo> = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             state
                 .cache
                 .inodes_in(..)
@@ -115,15 +149,29 @@ impl Fs {
                 .map(|(ino, _)| ino)
                 .collect()
         };
-        self.wait_until(|state| {
-            busy.retain(|ino| state.cache.is_busy(*ino));
-            busy.is_empty()
-        })
-        .await?;
+        self.ctx
+            .wait_until(|state| {
+                busy.retain(|ino| state.cache.is_busy(*ino));
+                busy.is_empty()
+            })
+            .await?;
         // The reclaim task retries and logs a failure.
-        let _ = self.spawn_reclaim()?.await;
-        let dirty: Vec<InodeNo> = writable(&self.state.lock()).collect();
-        self.write_back(dirty).await
+        let _ = self.reclaim.spawn()?.await;
+        let dirty: Vec<InodeNo> = writable(&self.ctx.state.lock()).collect();
+        self.writeback.write_back(dirty).await
+    }
+
+    /// Returns the whole grant of a closing mount.
+    pub(crate) async fn give_back(&self) {
+        if self.ctx.state.lock().credit.has_grant() {
+            // If this times out, the volume map expires the grant because it is not renewed.
+            let returned = self.ctx.disk.reserve(SpaceRequest::default());
+            let _ = self
+                .ctx
+                .world
+                .until(self.ctx.world.clock.now() + RETURN_GRANT_TIMEOUT, returned)
+                .await;
+        }
     }
 }
 

@@ -5,17 +5,21 @@
 //! provides what was missing and starts a new attempt.
 
 pub(crate) mod cancel;
-mod driver;
-mod loans;
-pub(crate) mod wait;
+pub(crate) mod driver;
+pub(crate) mod loans;
+mod need;
+pub(crate) mod retry;
+
+use std::sync::atomic::Ordering;
 
 use blockstore::{Offset, PAGE, SECTOR};
 use lockservice::{Mode, Name};
 use world::Wall;
 
+pub(crate) use self::need::{Found, Need, PageKind, RecalledUsage, Stop};
 use crate::{
+    context::Context,
     error::Error,
-    fs::Fs,
     layout::{
         Damaged,
         bitmap::Bitmap,
@@ -23,122 +27,16 @@ use crate::{
         geometry::{Extent, InodeNo, LOCK_INODES, LOCK_SNAPSHOT_FILES},
         hash::NameHash,
         inode::{FileType, InodeBlock, Timestamp},
-        quota::{QuotaId, UsageBySlot},
         text::TextPage,
     },
     state::{
         State,
         allocator::ExtentClass,
-        barrier::Barrier,
+        barrier::BarrierState,
         cache::entry::{CachedPage, Content},
-        gates::GateSnapshot,
-        loans::Want,
+        journal::MAX_UNCOMMITTED_BYTES,
     },
 };
-
-/// What an attempt lacks. The driver provides it and retries.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Need {
-    /// A lock.
-    Lock(Name, Mode),
-    /// The lock of an inode that was found in a directory.
-    Entry(Found, Mode),
-    /// A loan of this inode, or more of its contents. The entry is given if the inode was found in
-    /// a borrowed directory.
-    Loan(InodeNo, Want, Option<Found>),
-    /// The end of the loan that this mount has of the inode.
-    LoanEnded(InodeNo),
-    /// The end of the loans that this mount has given of the inode.
-    Recall(InodeNo),
-    /// The end of an I/O pause at the gate of this lock.
-    IoResumed(Name),
-    /// A cached inode.
-    Inode(InodeNo),
-    /// A cached metadata page: its address, its lock and its kind.
-    Page(Offset, Name, PageKind),
-    /// Cached file pages: the first page and the count.
-    Data(InodeNo, u64, u64),
-    /// The end of the I/O that makes this inode busy.
-    Idle(InodeNo),
-    /// This file's dirty data, on the disk or in the next record.
-    WrittenBack(InodeNo),
-    /// Admission by the write throttle.
-    Admission,
-    /// Less dirty metadata in memory.
-    MetadataMemory,
-    /// This many bytes of space credit for data.
-    DataCredit(u64),
-    /// This many bytes of space credit for metadata, which a full disk still allows for a while.
-    MetadataCredit(u64),
-    /// A journal, for the first change after a read-only start.
-    Journal,
-    /// The snapshot barrier.
-    Barrier,
-    /// A commit, which makes space in the next journal record.
-    Commit,
-    /// A segment with free inodes.
-    InodeSegment,
-    /// A segment with free extents.
-    SpaceSegment,
-    /// The exclusive lock of this quota, and the usage of the other mounts.
-    QuotaUsage(QuotaId),
-    /// The freeing of deleted files, on any mount, that makes room in a quota.
-    QuotaReclaim,
-}
-
-/// The answer to [`Need::QuotaUsage`]. Valid until the quota's lock is revoked.
-#[derive(Clone)]
-pub(crate) struct RecalledUsage {
-    pub quota: QuotaId,
-    pub by_slot: UsageBySlot,
-    /// The operation may still wait for [`Need::QuotaReclaim`].
-    pub may_wait: bool,
-    /// The gates before the ledgers were read.
-    pub gates: GateSnapshot,
-}
-
-/// A directory entry: the directory, the hash of the name, and the inode.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Found {
-    pub dir: InodeNo,
-    pub hash: NameHash,
-    pub ino: InodeNo,
-}
-
-/// What a metadata page holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum PageKind {
-    Directory,
-    /// A directory page that is read as part of a listing, so the following pages are prefetched.
-    Listing,
-    Bitmap,
-    Text,
-}
-
-/// Why an attempt did not complete.
-#[derive(Debug)]
-pub(crate) enum Stop {
-    Need(Need),
-    Fail(Error),
-}
-
-impl From<Error> for Stop {
-    fn from(error: Error) -> Self {
-        Self::Fail(error)
-    }
-}
-
-impl From<Need> for Stop {
-    fn from(need: Need) -> Self {
-        Self::Need(need)
-    }
-}
-
-impl From<Damaged> for Stop {
-    fn from(damaged: Damaged) -> Self {
-        Self::Fail(Error::Damaged(damaged.0.to_owned()))
-    }
-}
 
 /// A change of the state that is applied only if the attempt succeeds.
 #[derive(Clone, Copy)]
@@ -165,10 +63,6 @@ pub(crate) enum Effect {
     Inlined(InodeNo),
 }
 
-/// Operations wait for a commit once the uncommitted changes exceed this size, because all of them
-/// must fit in one journal record.
-pub(crate) const MAX_UNCOMMITTED_BYTES: u64 = 3 << 20;
-
 /// The kind of a transaction, which determines the gates that it passes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
@@ -185,7 +79,7 @@ pub(crate) enum Access {
 
 /// One attempt at an operation.
 pub(crate) struct Tx<'a> {
-    pub fs: &'a Fs,
+    pub ctx: &'a Context,
     pub state: &'a mut State,
     /// The locks that the attempt has asked for.
     used_locks: Vec<(Name, Mode)>,
@@ -205,6 +99,8 @@ pub(crate) struct Tx<'a> {
     access: Access,
     /// Set if the attempt changes nothing, and may use loans in place of shared locks.
     borrowing: Option<loans::Borrowing>,
+    /// Unset in an attempt that the driver does not run.
+    loan_policy: Option<&'a dyn loans::LoanPolicy>,
     /// The throttle has admitted this write, so the write does not wait again.
     pub admitted: bool,
     /// The usage of a quota that an earlier attempt asked for.
@@ -216,9 +112,9 @@ pub(crate) struct Tx<'a> {
 }
 
 impl<'a> Tx<'a> {
-    pub(crate) fn new(fs: &'a Fs, state: &'a mut State, access: Access) -> Self {
+    pub(crate) fn new(ctx: &'a Context, state: &'a mut State, access: Access) -> Self {
         Self {
-            fs,
+            ctx,
             state,
             used_locks: Vec::new(),
             effects: Vec::new(),
@@ -230,6 +126,7 @@ impl<'a> Tx<'a> {
             now: None,
             access,
             borrowing: None,
+            loan_policy: None,
             admitted: false,
             recalled: None,
             reservations: Vec::new(),
@@ -239,7 +136,7 @@ impl<'a> Tx<'a> {
 
     /// The wall time of this attempt.
     pub(crate) fn now(&mut self) -> Timestamp {
-        let now = *self.now.get_or_insert_with(|| self.fs.world.clock.wall());
+        let now = *self.now.get_or_insert_with(|| self.ctx.world.clock.wall());
         Timestamp { seconds: now.seconds, nanos: now.nanos }
     }
 
@@ -254,7 +151,7 @@ impl<'a> Tx<'a> {
         };
         !is_blocked
             && !self.is_blocked_by_loan(name, mode)
-            && self.fs.locks.held(name, mode).is_some()
+            && self.ctx.locks.held(name, mode).is_some()
     }
 
     /// Registers I/O that may give the kernel a page of `ino` with any revocation in progress.
@@ -450,7 +347,7 @@ impl<'a> Tx<'a> {
     /// Stops an operation while a snapshot is taken. Write-back passes, because the snapshot waits
     /// for it.
     pub(crate) fn need_barrier(&self) -> Result<(), Stop> {
-        let may_change = self.state.barrier == Barrier::Held
+        let may_change = self.state.barrier == BarrierState::Held
             || matches!(self.access, Access::Plan | Access::Finish);
         if may_change { Ok(()) } else { Err(Need::Barrier.into()) }
     }
@@ -458,8 +355,8 @@ impl<'a> Tx<'a> {
     /// Stops the attempt unless the mount is writable and the next record and the cache have space
     /// for a change.
     pub(crate) fn prepare_change(&mut self) -> Result<(), Stop> {
-        if self.fs.config.read_only {
-            self.fs.check_upgraded()?;
+        if self.ctx.config.read_only {
+            self.check_upgraded()?;
         }
         self.need_barrier()?;
         let can_wait = matches!(self.access, Access::Operation | Access::Io);
@@ -467,10 +364,21 @@ impl<'a> Tx<'a> {
         if self.state.journal.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES {
             return Err(Need::Commit.into());
         }
-        if can_wait && self.state.exceeds_metadata_limit(self.fs.config.cache_bytes) {
+        if can_wait && self.state.exceeds_metadata_limit(self.ctx.config.cache_bytes) {
             return Err(Need::MetadataMemory.into());
         }
         Ok(())
+    }
+
+    /// Stops the attempt unless a file system that was started read-only can take a change now.
+    fn check_upgraded(&self) -> Result<(), Stop> {
+        if self.ctx.has_journal() {
+            Ok(())
+        } else if self.ctx.may_upgrade.load(Ordering::Relaxed) {
+            Err(Need::Journal.into())
+        } else {
+            Err(Error::ReadOnly.into())
+        }
     }
 
     /// The page at `at`, after [`Tx::fetch_page`] has succeeded.
@@ -535,18 +443,18 @@ impl<'a> Tx<'a> {
         }
         state.allocator.apply(self.reservations, self.hints);
         for effect in self.effects {
-            effect.apply(self.fs, state);
+            effect.apply(self.ctx, state);
         }
     }
 }
 
 impl Effect {
-    fn apply(self, fs: &Fs, state: &mut State) {
+    fn apply(self, ctx: &Context, state: &mut State) {
         match self {
             Self::Unlinked(ino) => {
                 let is_open = state.open_files.is_open(ino);
                 state.reclaim.add_unlinked(ino, is_open);
-                if !is_open && fs.is_sole_user(ino) {
+                if !is_open && ctx.is_sole_user(ino) {
                     state.drop_data(ino);
                 }
             }
@@ -569,7 +477,7 @@ impl Effect {
             }
             Self::Inlined(ino) => {
                 state.cache.advance_disk_epoch(ino);
-                state.update_writeback_queue(ino, fs.world.clock.now());
+                state.update_writeback_queue(ino, ctx.world.clock.now());
             }
             Self::Unreserve(extent) => {
                 state.unreserve(extent);

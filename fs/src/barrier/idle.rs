@@ -5,48 +5,50 @@ use std::{sync::Arc, time::Duration};
 
 use lockservice::Span;
 
-use crate::{fs::Fs, layout::geometry::LOCK_BARRIER, state::barrier::Barrier};
+use crate::{barrier::Barrier, layout::geometry::LOCK_BARRIER, state::barrier::BarrierState};
 
 /// A mount is idle after this time without a change.
 const IDLE_TIME: Duration = Duration::from_millis(250);
 
-impl Fs {
+impl Barrier {
     /// Starts a task that flushes and releases the barrier at the next pause between changes.
-    pub(crate) fn release_barrier_when_idle(&self) {
+    pub(crate) fn release_when_idle(&self) {
         let mut seen = {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             if std::mem::replace(&mut state.is_waiting_for_idle, true) {
                 return;
             }
             state.counters.changes
         };
-        let (weak, clock) = (self.weak_self.clone(), Arc::clone(&self.world.clock));
-        self.world.spawn("release the barrier when idle", async move {
+        let (weak, clock) = (self.weak_self.clone(), Arc::clone(&self.ctx.world.clock));
+        self.ctx.world.spawn("release the barrier when idle", async move {
             loop {
                 clock.sleep(IDLE_TIME).await;
-                let Some(fs) = weak.upgrade() else { return };
-                if !fs.holds_barrier() || fs.flush_if_idle(seen).await {
-                    fs.state.lock().is_waiting_for_idle = false;
-                    if fs.holds_barrier() {
+                let Some(this) = weak.upgrade() else { return };
+                if !this.is_held() || this.flush_if_idle(seen).await {
+                    this.ctx.state.lock().is_waiting_for_idle = false;
+                    if this.is_held() {
                         // After an error the publisher revokes the barrier instead.
-                        let _ = fs.locks.give_up(Span::one(LOCK_BARRIER)).await;
+                        let _ = this.ctx.locks.give_up(Span::one(LOCK_BARRIER)).await;
                     }
                     return;
                 }
-                seen = fs.state.lock().counters.changes;
+                seen = this.ctx.state.lock().counters.changes;
             }
         });
     }
 
-    fn holds_barrier(&self) -> bool {
-        let state = self.state.lock();
-        state.barrier == Barrier::Held && !state.status.is_closing() && !state.status.is_stopped()
+    fn is_held(&self) -> bool {
+        let state = self.ctx.state.lock();
+        state.barrier == BarrierState::Held
+            && !state.status.is_closing()
+            && !state.status.is_stopped()
     }
 
     /// Flushes if the count of changes is still `seen`. Returns whether the flush succeeded and the
     /// mount stayed idle. A writer that resumes during the flush does not wait.
     async fn flush_if_idle(&self, seen: u64) -> bool {
-        let is_idle = || self.state.lock().counters.changes == seen;
+        let is_idle = || self.ctx.state.lock().counters.changes == seen;
         is_idle() && self.flush_once().await.is_ok() && is_idle()
     }
 }

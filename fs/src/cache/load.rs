@@ -6,7 +6,7 @@
 
 mod allocation;
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -15,8 +15,8 @@ use lockservice::{Mode, Name};
 
 use crate::{
     bug::{self, Bug},
+    context::Context,
     error::Error,
-    fs::Fs,
     layout::{
         Damaged,
         geometry::{INODE_BYTES, InodeNo, SegmentNo, inode_address},
@@ -81,30 +81,39 @@ impl DataRead {
 
 /// Keeps a disk read registered in the cache until it is dropped.
 struct Loading<'a> {
-    fs: &'a Fs,
+    ctx: &'a Context,
     at: Offset,
 }
 
 impl Drop for Loading<'_> {
     fn drop(&mut self) {
-        self.fs.state.lock().cache.end_load(self.at);
-        self.fs.signals.state_changed.notify_waiters();
+        self.ctx.state.lock().cache.end_load(self.at);
+        self.ctx.signals.state_changed.notify_waiters();
     }
 }
 
-impl Fs {
+/// Loads what the cache lacks from the disk.
+pub(crate) struct Loader {
+    ctx: Arc<Context>,
+}
+
+impl Loader {
+    pub(crate) fn new(ctx: &Arc<Context>) -> Arc<Self> {
+        Arc::new(Self { ctx: Arc::clone(ctx) })
+    }
+
     fn ticket(state: &State, access: Access) -> Ticket {
         Ticket { gates: state.gates.snapshot(), checkpoints: state.journal.checkpoints(), access }
     }
 
     /// Registers a read of `length` bytes at `at`. Returns `None` if another read covers `at`.
     fn begin_load(&self, state: &mut State, at: Offset, length: u64) -> Option<Loading<'_>> {
-        state.cache.begin_load(at, length).then(|| Loading { fs: self, at })
+        state.cache.begin_load(at, length).then(|| Loading { ctx: &self.ctx, at })
     }
 
     /// Waits until no read in flight covers `at`.
     async fn wait_for_load(&self, at: Offset) -> Result<(), Error> {
-        self.wait_until(|state| !state.cache.is_loading(at)).await
+        self.ctx.wait_until(|state| !state.cache.is_loading(at)).await
     }
 
     /// Whether metadata under `lock` that was read since `ticket` may be cached.
@@ -115,7 +124,7 @@ impl Fs {
     /// Those of `locks` that are held before the read starts. A lock that arrives during the read
     /// is too late, because its previous holder may have written in between.
     fn held_before(&self, ticket: &Ticket, locks: impl Iterator<Item = Name>) -> BTreeSet<Name> {
-        let state = self.state.lock();
+        let state = self.ctx.state.lock();
         let ignore_order = bug::is_enabled(Bug::KeepEarlyLoads);
         locks.filter(|lock| ignore_order || self.is_still_held(&state, ticket, *lock)).collect()
     }
@@ -131,7 +140,7 @@ impl Fs {
                 gates.untouched_since(&ticket.gates, lock) && !gates.blocks_io(lock, Mode::Shared)
             }
         };
-        is_unrevoked && self.locks.held(lock, Mode::Shared).is_some()
+        is_unrevoked && self.ctx.locks.held(lock, Mode::Shared).is_some()
     }
 
     /// Loads inode `ino`, and the neighbours whose locks are held. `scale` multiplies the size of
@@ -143,7 +152,7 @@ impl Fs {
         access: Access,
     ) -> Result<(), Error> {
         let ticket = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             let ticket = Self::ticket(&state, access);
             if !self.is_still_held(&state, &ticket, ino.lock()) {
                 return Ok(());
@@ -154,16 +163,16 @@ impl Fs {
         let first = ino.index() / count * count;
         let is_held = |index: &u32| {
             let other = InodeNo::new(ino.segment(), *index);
-            other.is_some_and(|other| self.locks.held(other.lock(), Mode::Shared).is_some())
+            other.is_some_and(|other| self.ctx.locks.held(other.lock(), Mode::Shared).is_some())
         };
         let from = (first..ino.index()).find(is_held).unwrap_or(ino.index());
         let last = (ino.index()..first + count).rfind(is_held).unwrap_or(ino.index());
-        self.load_neighbours((ino.segment(), from..last + 1), &ticket, Some(ino)).await
+        self.load_neighbours(ino.segment(), from..last + 1, &ticket, Some(ino)).await
     }
 
     /// Loads those of `inos` whose locks are held.
     pub(crate) async fn load_inodes(&self, mut inos: Vec<InodeNo>) -> Result<(), Error> {
-        let ticket = Self::ticket(&self.state.lock(), Access::Operation);
+        let ticket = Self::ticket(&self.ctx.state.lock(), Access::Operation);
         inos.sort_unstable();
         let mut ranges: Vec<(SegmentNo, Range<u32>)> = Vec::new();
         for ino in inos {
@@ -180,7 +189,7 @@ impl Fs {
                 _ => ranges.push((ino.segment(), first..end)),
             }
         }
-        let load = |range| self.load_neighbours(range, &ticket, None);
+        let load = |(segment, indices)| self.load_neighbours(segment, indices, &ticket, None);
         stream::iter(ranges).map(load).buffer_unordered(MAX_CONCURRENT_LOADS).try_collect().await
     }
 
@@ -188,23 +197,24 @@ impl Fs {
     /// error, and a blank block cached as a free inode.
     async fn load_neighbours(
         &self,
-        (segment, indices): (SegmentNo, Range<u32>),
+        segment: SegmentNo,
+        indices: Range<u32>,
         ticket: &Ticket,
         wanted: Option<InodeNo>,
     ) -> Result<(), Error> {
-        let (at, length) =
-            (inode_address(segment, indices.start), indices.len() as u64 * INODE_BYTES);
+        let at = inode_address(segment, indices.start);
+        let length = indices.len() as u64 * INODE_BYTES;
         if let Some(ino) = wanted
-            && self.state.lock().cache.is_loading(ino.address())
+            && self.ctx.state.lock().cache.is_loading(ino.address())
         {
             return self.wait_for_load(ino.address()).await;
         }
-        let registered = self.begin_load(&mut self.state.lock(), at, length);
+        let registered = self.begin_load(&mut self.ctx.state.lock(), at, length);
         let Some(_loading) = registered else { return self.wait_for_load(at).await };
         let inos = indices.clone().filter_map(|index| InodeNo::new(segment, index));
         let held = self.held_before(ticket, inos.map(InodeNo::lock));
-        let bytes = self.disk.read(at, length).await?;
-        let mut state = self.state.lock();
+        let bytes = self.ctx.disk.read(at, length).await?;
+        let mut state = self.ctx.state.lock();
         for (index, block) in indices.zip(bytes.chunks_exact(INODE_BYTES as usize)) {
             let Some(ino) = InodeNo::new(segment, index) else { continue };
             if state.cache.has_inode(ino)
@@ -216,9 +226,9 @@ impl Fs {
             }
             match InodeBlock::decode(block) {
                 Ok(Some(inode)) => {
-                    if !self.config.read_only && inode.has_extents_past_eof() {
+                    if !self.ctx.config.read_only && inode.has_extents_past_eof() {
                         state.reclaim.add_truncated(ino);
-                        self.signals.reclaim.notify_one();
+                        self.ctx.signals.reclaim.notify_one();
                     }
                     state.cache.insert_inode(ino, inode, false);
                 }
@@ -244,12 +254,12 @@ impl Fs {
         access: Access,
     ) -> Result<(), Error> {
         let count = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             let wanted = match kind {
                 PageKind::Listing => true,
                 // Names are placed by hash, so the next page is no more likely to be needed than a
                 // page that it would displace.
-                PageKind::Directory => state.cache.bytes() < self.config.cache_bytes / 2,
+                PageKind::Directory => state.cache.bytes() < self.ctx.config.cache_bytes / 2,
                 PageKind::Bitmap | PageKind::Text => false,
             };
             let is_sequential = wanted && state.cache.has_page(Offset(at.0.saturating_sub(PAGE)));
@@ -276,13 +286,13 @@ impl Fs {
         };
         let length = last.0 + PAGE - first.0;
         let registered = {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             let ticket = Self::ticket(&state, access);
             self.begin_load(&mut state, *first, length).map(|loading| (ticket, loading))
         };
         let Some((ticket, _loading)) = registered else { return self.wait_for_load(*first).await };
         let held = self.held_before(&ticket, pages.iter().map(|(_, lock)| *lock));
-        let bytes = self.disk.read(*first, length).await?;
+        let bytes = self.ctx.disk.read(*first, length).await?;
         for (at, lock) in pages {
             let from = (at.0 - first.0) as usize;
             let content = match decode_page(&bytes[from..from + PAGE as usize], kind) {
@@ -290,7 +300,7 @@ impl Fs {
                 Err(damaged) if at == first => return Err(damaged_at(damaged, *at)),
                 Err(_) => continue,
             };
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             if !state.cache.has_page(*at)
                 && state.journal.image(*at).is_none()
                 && state.cache.is_page_of(*at, *lock)
@@ -313,9 +323,9 @@ impl Fs {
     ) -> Result<(), Error> {
         self.load_allocation_map(ino).await?;
         let first = pages.start;
-        let started = self.world.clock.now();
+        let started = self.ctx.world.clock.now();
         let (ticket, disk_epoch, loads, at, was_idle) = {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             // Without the map, holes would be read from the disk. The caller retries.
             if state.cache.inode(ino).is_some_and(CachedInode::lacks_allocation_map) {
                 return Ok(());
@@ -347,15 +357,15 @@ impl Fs {
         let reads = loads.into_iter().enumerate().map(|(index, (read, loading))| {
             let ticket = &ticket;
             async move {
-                let bytes = self.disk.read(read.at, read.count * PAGE).await?;
+                let bytes = self.ctx.disk.read(read.at, read.count * PAGE).await?;
                 if was_idle && index == 0 {
-                    let took = self.world.clock.now().since(started);
-                    self.state.lock().cache.read_ahead_limit.record_latency(took);
+                    let took = self.ctx.world.clock.now().since(started);
+                    self.ctx.state.lock().cache.read_ahead_limit.record_latency(took);
                 }
                 if cache_as == CacheAs::Pages
-                    || !self.cache_buffer(ino, (ticket, disk_epoch), &read, &bytes)
+                    || !self.cache_buffer(ino, ticket, disk_epoch, &read, &bytes)
                 {
-                    self.cache_pages(ino, (ticket, disk_epoch), &read, &bytes);
+                    self.cache_pages(ino, ticket, disk_epoch, &read, &bytes);
                 }
                 drop(loading);
                 Ok::<_, Error>(())
@@ -372,7 +382,8 @@ impl Fs {
         &self,
         state: &State,
         ino: InodeNo,
-        (ticket, disk_epoch): (&Ticket, u64),
+        ticket: &Ticket,
+        disk_epoch: u64,
     ) -> Option<u64> {
         let cached = state.cache.inode(ino)?;
         (cached.disk_epoch == disk_epoch && self.is_still_held(state, ticket, ino.lock()))
@@ -384,24 +395,32 @@ impl Fs {
     fn cache_buffer(
         &self,
         ino: InodeNo,
-        since: (&Ticket, u64),
+        ticket: &Ticket,
+        disk_epoch: u64,
         read: &DataRead,
         bytes: &Bytes,
     ) -> bool {
-        let mut state = self.state.lock();
-        self.size_if_unchanged(&state, ino, since)
+        let mut state = self.ctx.state.lock();
+        self.size_if_unchanged(&state, ino, ticket, disk_epoch)
             .is_some_and(|size| bytes_of(read.pages()).end <= size)
             && state.cache.put_buffer(ino, read.first, bytes.clone())
     }
 
     /// Caches a read as single pages, if it is still valid.
-    fn cache_pages(&self, ino: InodeNo, since: (&Ticket, u64), read: &DataRead, bytes: &Bytes) {
+    fn cache_pages(
+        &self,
+        ino: InodeNo,
+        ticket: &Ticket,
+        disk_epoch: u64,
+        read: &DataRead,
+        bytes: &Bytes,
+    ) {
         // Pages are evicted individually, so each needs its own allocation. They are copied before
         // the mutex is taken.
         let pages = bytes.chunks(PAGE as usize).map(Bytes::copy_from_slice);
         let pages: Vec<(u64, Bytes)> = read.pages().zip(pages).collect();
-        let mut state = self.state.lock();
-        let Some(size) = self.size_if_unchanged(&state, ino, since) else { return };
+        let mut state = self.ctx.state.lock();
+        let Some(size) = self.size_if_unchanged(&state, ino, ticket, disk_epoch) else { return };
         for (page, mut bytes) in pages {
             // Bytes past the end of the file are stale.
             let remaining = size.saturating_sub(page * PAGE);

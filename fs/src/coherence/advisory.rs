@@ -9,24 +9,27 @@
 
 use std::{
     future::{Future, pending},
+    sync::Arc,
     time::Duration,
 };
 
 use lockservice::{
     Mode, Span,
-    advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
+    advisory::{LockOutcome, LockRequest, WaitMode},
 };
 
 use crate::{
+    coherence::open_files::OpenLocks,
+    context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
     error::Error,
-    fs::Fs,
     layout::geometry::InodeNo,
     span::inodes_in,
     state::{
         State,
         advisory::{Control, Step},
     },
+    txn::driver::Driver,
 };
 
 /// Retries for publishing a lock that conflicts at the service with an owner that is just closing
@@ -41,7 +44,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// A request in flight to the service. Dropping it ends the request, even if the caller was
 /// cancelled.
 struct InFlight<'a> {
-    fs: &'a Fs,
+    ctx: &'a Context,
     request: LockRequest,
     number: u64,
     granted: bool,
@@ -49,18 +52,34 @@ struct InFlight<'a> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.fs.state.lock().advisory.on_reply(&self.request, self.number, self.granted);
+        self.ctx.state.lock().advisory.on_reply(&self.request, self.number, self.granted);
     }
 }
 
-impl Fs {
-    /// Locks, unlocks or tests a range of a file that is open on this mount; see
-    /// [`lockservice::Locks::claim`]. A request that must wait is withdrawn when `cancel`
-    /// completes.
-    ///
-    /// # Errors
-    /// If the session has ended, or the lock service cannot be reached.
-    pub async fn advisory_lock(
+/// Decides requests for advisory locks locally, or sends them to the lock service.
+pub(crate) struct Advisory {
+    ctx: Arc<Context>,
+    driver: Arc<Driver>,
+    open_locks: Arc<OpenLocks>,
+    weak_self: WeakOwner<Self>,
+}
+
+impl Advisory {
+    pub(crate) fn new(
+        ctx: &Arc<Context>,
+        driver: &Arc<Driver>,
+        open_locks: &Arc<OpenLocks>,
+    ) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            driver: Arc::clone(driver),
+            open_locks: Arc::clone(open_locks),
+            weak_self,
+        })
+    }
+
+    /// Implements [`crate::Fs::advisory_lock`].
+    pub(crate) async fn lock(
         &self,
         request: LockRequest,
         wait_mode: WaitMode,
@@ -71,8 +90,8 @@ impl Fs {
             // Nothing changes the file, so a lock has nothing to protect.
             return Ok(LockOutcome::Done);
         }
-        let is_shared = self.locks.held(ino.lock(), Mode::Shared).is_some();
-        let mut outcome = self.try_advisory_lock(request, wait_mode, cancel).await?;
+        let is_shared = self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
+        let mut outcome = self.try_lock(request, wait_mode, cancel).await?;
         if !is_shared
             && wait_mode != WaitMode::Wait
             && let LockOutcome::Busy(held) = outcome
@@ -81,29 +100,32 @@ impl Fs {
         {
             // The holder may have unlocked within its turn. Its mount publishes that before it
             // shares the inode.
-            let deadline = self.world.clock.now() + PROBE_TIMEOUT;
-            let _ = self.world.until(deadline, self.acquire_shared(ino)).await;
-            outcome = self.try_advisory_lock(request, wait_mode, pending()).await?;
+            let deadline = self.ctx.world.clock.now() + PROBE_TIMEOUT;
+            let _ = self.ctx.world.until(deadline, self.driver.acquire_shared(ino)).await;
+            outcome = self.try_lock(request, wait_mode, pending()).await?;
         }
         if outcome == LockOutcome::Done {
-            let until = self.world.clock.now() + self.config.lock_turn / TIGHT_LOOP_DIVISOR;
-            self.state.lock().advisory.on_granted(&request, until);
+            let until = self.ctx.world.clock.now() + self.ctx.config.lock_turn / TIGHT_LOOP_DIVISOR;
+            self.ctx.state.lock().advisory.on_granted(&request, until);
         }
         Ok(outcome)
     }
 
-    async fn try_advisory_lock(
+    async fn try_lock(
         &self,
         request: LockRequest,
         wait_mode: WaitMode,
         cancel: impl Future<Output = ()> + Send,
     ) -> Result<LockOutcome, Error> {
         let ino = InodeNo(request.file);
-        let is_due =
-            self.state.lock().advisory.is_turn_due(&request, wait_mode, self.world.clock.now());
+        let is_due = self.ctx.state.lock().advisory.is_turn_due(
+            &request,
+            wait_mode,
+            self.ctx.world.clock.now(),
+        );
         let number = loop {
             let step = {
-                let mut state = self.state.lock();
+                let mut state = self.ctx.state.lock();
                 let control = self.control_of(&state, ino);
                 state.advisory.request(&request, wait_mode, control)
             };
@@ -115,14 +137,14 @@ impl Fs {
                     }
                     break number;
                 }
-                Step::Publish(file) => self.publish_advisory_locks(file).await?,
+                Step::Publish(file) => self.publish(file).await?,
                 Step::Wait(file) => {
-                    self.wait_until(|state| !state.advisory.is_publishing(file)).await?;
+                    self.ctx.wait_until(|state| !state.advisory.is_publishing(file)).await?;
                 }
             }
         };
-        let mut in_flight = InFlight { fs: self, request, number, granted: false };
-        let outcome = self.locks.claim(request, wait_mode, Box::pin(cancel)).await?;
+        let mut in_flight = InFlight { ctx: &self.ctx, request, number, granted: false };
+        let outcome = self.ctx.locks.claim(request, wait_mode, Box::pin(cancel)).await?;
         in_flight.granted = outcome == LockOutcome::Done;
         if in_flight.granted && is_due {
             self.begin_turn(&request, number);
@@ -133,24 +155,24 @@ impl Fs {
     fn control_of(&self, state: &State, ino: InodeNo) -> Control {
         let is_exclusive = !state.gates.blocks(ino.lock(), Mode::Exclusive)
             && !state.lent.may_be_open_elsewhere(ino)
-            && self.locks.held(ino.lock(), Mode::Exclusive).is_some();
+            && self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_some();
         match is_exclusive {
             false => Control::Shared,
-            true if self.is_sole_user(ino) => Control::Sole,
+            true if self.ctx.is_sole_user(ino) => Control::Sole,
             true => Control::Exclusive,
         }
     }
 
     /// Begins a turn, and spawns the task that ends it.
     fn begin_turn(&self, request: &LockRequest, number: u64) {
-        self.state.lock().advisory.begin_turn(request, number);
+        self.ctx.state.lock().advisory.begin_turn(request, number);
         let (weak, ino) = (self.weak_self.clone(), InodeNo(request.file));
-        let expiry = self.world.clock.sleep(self.config.lock_turn);
-        self.world.spawn("advisory lock turn", async move {
+        let expiry = self.ctx.world.clock.sleep(self.ctx.config.lock_turn);
+        self.ctx.world.spawn("advisory lock turn", async move {
             expiry.await;
-            let Some(fs) = weak.upgrade() else { return };
-            if fs.state.lock().advisory.end_turn(ino) {
-                fs.publish_advisory_locks_in(Span::one(ino.lock())).await;
+            let Some(this) = weak.upgrade() else { return };
+            if this.ctx.state.lock().advisory.end_turn(ino) {
+                this.publish_in(Span::one(ino.lock())).await;
             }
         });
     }
@@ -158,13 +180,13 @@ impl Fs {
     /// If this mount holds the inode's lock but not its open lock exclusively, tries in the
     /// background to get that too. Later requests can then be decided locally.
     fn start_open_lock_probe(&self, ino: InodeNo) {
-        let is_worthwhile =
-            self.locks.held(ino.lock(), Mode::Exclusive).is_some() && !self.is_sole_user(ino);
-        let Some(fs) = self.weak_self.upgrade().filter(|_| is_worthwhile) else { return };
-        if self.state.lock().advisory.is_probe_due(ino, self.world.clock.now()) {
-            self.world.spawn("open lock probe", async move {
+        let is_worthwhile = self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_some()
+            && !self.ctx.is_sole_user(ino);
+        let Some(this) = self.weak_self.upgrade().filter(|_| is_worthwhile) else { return };
+        if self.ctx.state.lock().advisory.is_probe_due(ino, self.ctx.world.clock.now()) {
+            self.ctx.world.spawn("open lock probe", async move {
                 // After a failure, requests keep going to the service.
-                let _ = fs.probe_open_lock(ino).await;
+                let _ = this.probe_open_lock(ino).await;
             });
         }
     }
@@ -173,53 +195,47 @@ impl Fs {
     /// including this mount, release it for a moment. The inode's lock is pinned meanwhile, or
     /// another mount could free the file.
     async fn probe_open_lock(&self, ino: InodeNo) -> Result<(), Error> {
-        let Some(_pin) = self.try_acquire(Span::one(ino.lock())).await? else { return Ok(()) };
+        let Some(_pin) = self.ctx.try_acquire(Span::one(ino.lock())).await? else { return Ok(()) };
         // The open lock's holder may be frozen, and other mounts may be waiting for the pinned
         // lock.
-        let probe = self.request_open_locks(vec![ino.open_lock()]);
-        self.world.until(self.world.clock.now() + PROBE_TIMEOUT, probe).await.unwrap_or(Ok(()))
-    }
-
-    /// Releases all advisory locks that `by` holds on a file.
-    ///
-    /// # Errors
-    /// As [`Fs::advisory_lock`].
-    pub async fn release_advisory_locks(&self, ino: InodeNo, by: LockOwner) -> Result<(), Error> {
-        let request =
-            LockRequest { file: ino.0, by, process: 0, stretch: ByteRange::WHOLE, mode: None };
-        self.advisory_lock(request, WaitMode::Try, pending()).await.map(|_| ())
+        let probe = self.open_locks.request(vec![ino.open_lock()]);
+        self.ctx
+            .world
+            .until(self.ctx.world.clock.now() + PROBE_TIMEOUT, probe)
+            .await
+            .unwrap_or(Ok(()))
     }
 
     /// Publishes the local advisory locks of the inodes under `span`. Retries until that succeeds
     /// or the mount stops.
-    pub(crate) async fn publish_advisory_locks_in(&self, span: Span) {
+    pub(crate) async fn publish_in(&self, span: Span) {
         let Some(range) = inodes_in(span) else { return };
         loop {
-            let next = self.state.lock().advisory.next_to_publish(range.clone());
+            let next = self.ctx.state.lock().advisory.next_to_publish(range.clone());
             let result = match next {
                 None => return,
-                Some((ino, true)) => self.publish_advisory_locks(ino).await,
-                Some((ino, false)) => self.wait_until(|s| !s.advisory.is_publishing(ino)).await,
+                Some((ino, true)) => self.publish(ino).await,
+                Some((ino, false)) => self.ctx.wait_until(|s| !s.advisory.is_publishing(ino)).await,
             };
             if let Err(error) = result {
-                if self.state.lock().status.is_stopped() {
+                if self.ctx.state.lock().status.is_stopped() {
                     return;
                 }
                 tracing::warn!(%error, "cannot publish advisory locks; retrying");
-                self.world.clock.sleep(RETRY_INTERVAL).await;
+                self.ctx.world.clock.sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
     /// Publishes the local locks of a file that is marked as being published. Runs in a task,
     /// because the caller may be cancelled.
-    async fn publish_advisory_locks(&self, ino: InodeNo) -> Result<(), Error> {
-        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+    async fn publish(&self, ino: InodeNo) -> Result<(), Error> {
+        let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        self.world.spawn("publish advisory locks", async move {
-            let result = fs.send_local_locks(ino).await;
-            fs.state.lock().advisory.finish_publishing(ino);
-            fs.signals.state_changed.notify_waiters();
+        self.ctx.world.spawn("publish advisory locks", async move {
+            let result = this.send_local_locks(ino).await;
+            this.ctx.state.lock().advisory.finish_publishing(ino);
+            this.ctx.signals.state_changed.notify_waiters();
             // The caller may have stopped waiting.
             let _ = sender.send(result);
         });
@@ -229,19 +245,19 @@ impl Fs {
     async fn send_local_locks(&self, ino: InodeNo) -> Result<(), Error> {
         let mut retries = 0;
         loop {
-            let Some(request) = self.state.lock().advisory.next_unpublished(ino) else {
+            let Some(request) = self.ctx.state.lock().advisory.next_unpublished(ino) else {
                 return Ok(());
             };
-            let outcome = self.locks.claim(request, WaitMode::Try, Box::pin(pending())).await?;
+            let outcome = self.ctx.locks.claim(request, WaitMode::Try, Box::pin(pending())).await?;
             if outcome != LockOutcome::Done {
                 retries += 1;
                 if retries <= MAX_PUBLISH_RETRIES {
-                    self.world.clock.sleep(RETRY_INTERVAL).await;
+                    self.ctx.world.clock.sleep(RETRY_INTERVAL).await;
                     continue;
                 }
                 tracing::error!(%ino, ?request, ?outcome, "advisory lock lost in a conflict");
             }
-            self.state.lock().advisory.on_published(&request);
+            self.ctx.state.lock().advisory.on_published(&request);
         }
     }
 }

@@ -5,14 +5,14 @@
 //! without I/O. A program in a tight loop would prevent that. Its requests are therefore paused
 //! briefly, and resumed only if the kernel turns out to be waiting for them.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use lockservice::{Mode, Span};
 
 use crate::{
     bug::{self, Bug},
-    fs::Fs,
+    context::Context,
     kernel::{KernelCache, MAX_IO_PAUSE},
     layout::{geometry::InodeNo, inode::FileType},
     state::gates::GateId,
@@ -26,7 +26,16 @@ const ROUNDS_BEFORE_PAUSE: u32 = 3;
 /// of requests that are already waiting.
 const PAUSE_DELAY: Duration = Duration::from_millis(1);
 
-impl Fs {
+/// Invalidates the kernel's caches of a mount.
+pub(crate) struct Invalidator {
+    ctx: Arc<Context>,
+}
+
+impl Invalidator {
+    pub(crate) fn new(ctx: &Arc<Context>) -> Arc<Self> {
+        Arc::new(Self { ctx: Arc::clone(ctx) })
+    }
+
     /// Invalidates the inodes under `span`, or with `only_mapped` those that may be mapped for
     /// writing. Closes `gate` after a round without I/O.
     ///
@@ -39,23 +48,23 @@ impl Fs {
         gate: GateId,
         only_mapped: bool,
     ) {
-        let kernel = self.kernel.read().clone();
+        let kernel = self.ctx.kernel.read().clone();
         let Some(kernel) = kernel.filter(|_| !bug::is_enabled(Bug::KernelKeeps)) else { return };
         for round in 0.. {
             tracing::debug!(?span, round, "invalidating the kernel cache");
             if round >= ROUNDS_BEFORE_PAUSE {
-                self.state.lock().gates.pause_io(gate);
-                self.world.clock.sleep(PAUSE_DELAY).await;
+                self.ctx.state.lock().gates.pause_io(gate);
+                self.ctx.world.clock.sleep(PAUSE_DELAY).await;
             }
             let inos = {
-                let mut state = self.state.lock();
+                let mut state = self.ctx.state.lock();
                 let used = state.gates.take_used(gate);
                 let is_due = |ino: &InodeNo| round == 0 || used.contains(&ino.lock());
                 let is_wanted = |ino: &InodeNo| !only_mapped || state.open_files.is_mapped(*ino);
                 state.open_files.referenced_in(span).filter(is_wanted).filter(is_due).collect()
             };
             self.await_invalidation(gate, self.invalidate_inodes(&*kernel, inos)).await;
-            if self.state.lock().gates.close_if_unused(gate) {
+            if self.ctx.state.lock().gates.close_if_unused(gate) {
                 return;
             }
         }
@@ -69,13 +78,13 @@ impl Fs {
         invalidation: impl Future<Output = ()> + Send,
     ) {
         let mut invalidation = pin!(invalidation);
-        let deadline = self.world.clock.now() + MAX_IO_PAUSE;
-        let is_done = self.world.until(deadline, &mut invalidation).await.is_ok();
+        let deadline = self.ctx.world.clock.now() + MAX_IO_PAUSE;
+        let is_done = self.ctx.world.until(deadline, &mut invalidation).await.is_ok();
         // A late invalidation may have finished only because it mistook the paused requests for
         // requests that wait for a lock.
-        if !is_done || self.world.clock.now() >= deadline {
-            self.state.lock().gates.resume_io(gate);
-            self.signals.state_changed.notify_waiters();
+        if !is_done || self.ctx.world.clock.now() >= deadline {
+            self.ctx.state.lock().gates.resume_io(gate);
+            self.ctx.signals.state_changed.notify_waiters();
         }
         if !is_done {
             invalidation.await;
@@ -87,12 +96,12 @@ impl Fs {
     pub(crate) async fn invalidate_inodes(&self, kernel: &dyn KernelCache, inos: Vec<InodeNo>) {
         let invalidate = |ino| async move {
             let kind = {
-                let state = self.state.lock();
+                let state = self.ctx.state.lock();
                 let borrowed = state.borrowed.get(ino).map(|loan| &loan.inode);
                 let inode = borrowed.or_else(|| state.cache.inode(ino).map(|it| &it.inode));
                 inode.and_then(|inode| inode.file_type())
             };
-            let ino = self.state.lock().replica_files.kernel_number(ino);
+            let ino = self.ctx.state.lock().replica_files.kernel_number(ino);
             // If the inode is not cached, it may be a directory.
             if kind.is_none_or(|kind| kind == FileType::Directory) {
                 kernel.drop_names(ino).await;
@@ -105,18 +114,27 @@ impl Fs {
         stream::iter(inos).for_each_concurrent(MAX_CONCURRENT_INVALIDATIONS, invalidate).await;
     }
 
-    /// The size of a file, if its inode is cached and this mount still holds its lock, or has
-    /// a loan of it.
-    #[must_use]
-    pub fn cached_size(&self, ino: InodeNo) -> Option<u64> {
-        let state = self.state.lock();
+    /// Implements [`crate::Fs::cached_size`].
+    pub(crate) fn cached_size(&self, ino: InodeNo) -> Option<u64> {
+        let state = self.ctx.state.lock();
         let ino = state.replica_files.current(ino).ok()?;
         if let Some(loan) = state.borrowed.get(ino) {
-            return loan.file.filter(|_| self.world.clock.now() < loan.until).map(|(size, _)| size);
+            return loan
+                .file
+                .filter(|_| self.ctx.world.clock.now() < loan.until)
+                .map(|(size, _)| size);
         }
         let cached = state.cache.inode(ino).filter(|cached| cached.is_regular())?;
         let is_held = !state.gates.blocks_io(ino.lock(), Mode::Shared)
-            && self.locks.held(ino.lock(), Mode::Shared).is_some();
+            && self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
         is_held.then_some(cached.size)
+    }
+
+    /// Implements [`crate::Fs::may_have_dirty_mappings`].
+    pub(crate) fn may_have_dirty_mappings(&self, ino: InodeNo) -> bool {
+        let state = self.ctx.state.lock();
+        state.open_files.is_mapped(ino)
+            && !state.gates.blocks_io(ino.lock(), Mode::Exclusive)
+            && self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_some()
     }
 }

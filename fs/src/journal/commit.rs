@@ -12,28 +12,18 @@ use tokio::sync::MutexGuard;
 use crate::{
     disk::RETRY_INTERVAL,
     error::Error,
-    fs::Fs,
     journal::{
-        CHECKPOINT_THRESHOLD, Trim,
+        CHECKPOINT_THRESHOLD, JournalWriter, Prerequisites, Trim,
         ring::{AppendError, Journal, Purpose, Route},
     },
-    layout::{
-        geometry::InodeNo,
-        record::{Lsn, MAX_RECORD, Record},
-    },
+    layout::record::{Lsn, MAX_RECORD, Record},
     state::{
         State,
-        barrier::Barrier,
-        cache::entry::CachedInode,
+        barrier::BarrierState,
         journal::{JournalState, record::Grants},
     },
 };
 
-/// If at most this many renamed files are dirty, the record may carry their data inline.
-const MAX_INLINE_RENAMED_FILES: usize = 200;
-/// After this many rounds of writing back renamed files, renames of dirty files wait until the
-/// commit has gone through.
-const MAX_RENAME_ROUNDS: u32 = 4;
 /// Beyond this many bytes in use, the checkpoint is overdue and syncs are paced.
 const PACING_THRESHOLD: u64 = CHECKPOINT_THRESHOLD + MAX_RECORD as u64;
 /// Paced syncs would take this long to fill the rest of the journal, so that they continue while a
@@ -63,65 +53,66 @@ enum Append {
     BarrierReleased,
 }
 
-impl Fs {
+impl JournalWriter {
     /// Waits until all changes made before the call are durable in the journal.
     ///
     /// Returns [`Error::NoSpace`] while the disk is full. The commit is then still retried.
-    pub(crate) async fn commit_journal(&self) -> Result<(), Error> {
+    pub(crate) async fn commit(&self) -> Result<(), Error> {
         self.commit_by(Route::Chain).await
     }
 
-    /// As [`Fs::commit_journal`], for a caller that needs no checkpoint afterwards.
+    /// As [`Self::commit`], for a caller that needs no checkpoint afterwards.
     pub(crate) async fn commit_for_sync(&self) -> Result<(), Error> {
         self.commit_by(Route::Quorum).await
     }
 
     async fn commit_by(&self, route: Route) -> Result<(), Error> {
         let target = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             let target = state.journal.last_change();
             if state.journal.has_committed(target) {
                 return state.status.check();
             }
             target
         };
-        self.signals.is_sync_waiting.fetch_or(route == Route::Quorum, Ordering::Relaxed);
-        self.signals.commit.notify_one();
+        self.is_sync_waiting.fetch_or(route == Route::Quorum, Ordering::Relaxed);
+        self.ctx.signals.commit.notify_one();
         let mut is_committed = false;
-        self.wait_until(|state| {
-            is_committed = state.journal.has_committed(target);
-            is_committed || state.journal.is_disk_full()
-        })
-        .await?;
+        self.ctx
+            .wait_until(|state| {
+                is_committed = state.journal.has_committed(target);
+                is_committed || state.journal.is_disk_full()
+            })
+            .await?;
         if is_committed { Ok(()) } else { Err(Error::NoSpace) }
     }
 
     /// Commits the changes made so far. Only the commit task calls this.
     pub(crate) async fn run_commit(&self) -> Result<(), Error> {
-        let Some(journal) = self.journal.get() else { return Ok(()) };
+        let Some(journal) = self.ring.get() else { return Ok(()) };
         let (guard, appended) = self.append_when_ready(|| self.append_changes(journal)).await?;
         let Some(Appended { last_change, end }) = appended else {
-            self.signals.state_changed.notify_waiters();
+            self.ctx.signals.state_changed.notify_waiters();
             return Ok(());
         };
-        let is_sync = self.signals.is_sync_waiting.swap(false, Ordering::Relaxed);
+        let is_sync = self.is_sync_waiting.swap(false, Ordering::Relaxed);
         let bytes = end.0.saturating_sub(journal.committed().0);
         if is_sync && journal.used() > PACING_THRESHOLD && journal.has_quorum() {
             let free = journal.available(Purpose::Operation).saturating_sub(MAX_RECORD as u64);
             let delay = PACING_HORIZON.mul_f64((bytes as f64 / free.max(1) as f64).min(1.0));
-            self.world.clock.sleep(delay.min(MAX_PACING_DELAY)).await;
+            self.ctx.world.clock.sleep(delay.min(MAX_PACING_DELAY)).await;
         }
         self.commit_with_retries(journal, end, if is_sync { Route::Quorum } else { Route::Chain })
             .await?;
         {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             state.journal.mark_committed(last_change);
-            self.balance_memory(&mut state);
+            self.ctx.balance_memory(&mut state);
         }
         drop(guard);
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
         if journal.used() > CHECKPOINT_THRESHOLD {
-            self.signals.checkpoint.notify_one();
+            self.ctx.signals.checkpoint.notify_one();
         }
         Ok(())
     }
@@ -135,7 +126,7 @@ impl Fs {
     ) -> Result<(MutexGuard<'_, ()>, Option<Appended>), Error> {
         let mut round = 0;
         loop {
-            let guard = self.mutexes.commit.lock().await;
+            let guard = self.commit_mutex.lock().await;
             match append()? {
                 Append::Done(appended) => return Ok((guard, Some(appended))),
                 Append::NothingToDo => return Ok((guard, None)),
@@ -145,7 +136,7 @@ impl Fs {
                 }
                 Append::RenamesPending => {
                     drop(guard);
-                    self.write_back_renamed(round).await?;
+                    self.prerequisites()?.write_back_renamed(round).await?;
                     round += 1;
                 }
                 Append::BarrierReleased => {
@@ -154,37 +145,11 @@ impl Fs {
                 }
                 Append::LeaseExpiring => {
                     drop(guard);
-                    self.world.clock.sleep(RETRY_INTERVAL).await;
-                    self.state.lock().status.check()?;
+                    self.ctx.world.clock.sleep(RETRY_INTERVAL).await;
+                    self.ctx.state.lock().status.check()?;
                 }
             }
         }
-    }
-
-    /// Writes back the files that were renamed while dirty. More are renamed meanwhile, but fewer
-    /// in each round, and the record carries the last few inline. A file whose write-back fails
-    /// keeps its error and does not delay the commit.
-    async fn write_back_renamed(&self, round: u32) -> Result<(), Error> {
-        let is_last_round = round >= MAX_RENAME_ROUNDS;
-        let renamed: Vec<InodeNo> = {
-            let mut state = self.state.lock();
-            state.journal.set_renames_must_wait(is_last_round);
-            state.journal.renamed().iter().copied().collect()
-        };
-        let mut files = renamed.clone();
-        if files.len() <= MAX_INLINE_RENAMED_FILES {
-            files = self.try_inline_all(files).await?;
-        }
-        self.write_back(files).await?;
-        let mut state = self.state.lock();
-        for ino in renamed {
-            let cached = state.cache.inode(ino).filter(|cached| cached.error.is_none());
-            // The file may have been written to and renamed again.
-            if is_last_round || !cached.is_some_and(CachedInode::needs_write_back) {
-                state.journal.remove_renamed(ino);
-            }
-        }
-        Ok(())
     }
 
     /// Commits extent bitmaps that were never journaled, before data is written to their extents.
@@ -193,7 +158,7 @@ impl Fs {
     /// The bitmaps get their own record, because the record with all other changes may be waiting
     /// for the write-back that calls this. That is safe because they are still blank.
     pub(crate) async fn commit_new_bitmaps(&self, bitmaps: &[Offset]) -> Result<(), Error> {
-        let Some(journal) = self.journal.get() else { return Ok(()) };
+        let Some(journal) = self.ring.get() else { return Ok(()) };
         let (guard, appended) =
             self.append_when_ready(|| self.append_new_bitmaps(journal, bitmaps)).await?;
         // With nothing to append, another task has appended them, but its commit may have failed.
@@ -205,12 +170,12 @@ impl Fs {
 
     /// Whether the block at `at` is in a record that is appended but not durable yet.
     pub(crate) fn is_being_committed(&self, state: &State, at: Offset) -> bool {
-        let Some(journal) = self.journal.get() else { return false };
+        let Some(journal) = self.ring.get() else { return false };
         state.journal.first_record_of(at).is_some_and(|lsn| lsn >= journal.committed())
     }
 
     fn append_new_bitmaps(&self, journal: &Journal, bitmaps: &[Offset]) -> Result<Append, Error> {
-        let state = &mut *self.state.lock();
+        let state = &mut *self.ctx.state.lock();
         let bitmaps = JournalState::new_bitmaps(&state.cache, bitmaps);
         if bitmaps.is_empty() {
             return Ok(Append::NothingToDo);
@@ -226,7 +191,7 @@ impl Fs {
     }
 
     fn append_changes(&self, journal: &Journal) -> Result<Append, Error> {
-        let state = &mut *self.state.lock();
+        let state = &mut *self.ctx.state.lock();
         if !state.journal.renamed().is_empty() {
             return Ok(Append::RenamesPending);
         }
@@ -237,7 +202,7 @@ impl Fs {
             state.journal.mark_committed(last_change);
             return Ok(Append::NothingToDo);
         }
-        if state.barrier == Barrier::Released {
+        if state.barrier == BarrierState::Released {
             return Ok(Append::BarrierReleased);
         }
         if journal.available(Purpose::Operation) < MAX_RECORD as u64 {
@@ -258,10 +223,10 @@ impl Fs {
     /// locks, as it does while the lease is close to expiry. They are collected in advance because
     /// a record must be complete.
     fn grants(&self, state: &State) -> Option<Grants> {
-        let grant = |lock| Some((lock, self.locks.held(lock, Mode::Exclusive)?.grant));
+        let grant = |lock| Some((lock, self.ctx.locks.held(lock, Mode::Exclusive)?.grant));
         let by_lock =
             state.journal.changed_locks(&state.cache).map(grant).collect::<Option<_>>()?;
-        Some(Grants { by_lock, newest: self.locks.newest() })
+        Some(Grants { by_lock, newest: self.ctx.locks.newest() })
     }
 
     /// Makes the journal durable up to `end`, retrying while the disk is unavailable or full.
@@ -271,10 +236,10 @@ impl Fs {
         end: Lsn,
         route: Route,
     ) -> Result<(), Error> {
-        let started = self.world.clock.now();
-        self.retry_journal(|| journal.commit_by(&self.world, end, route)).await?;
-        self.latencies.commits.record(self.world.clock.now().since(started));
-        self.state.lock().journal.set_disk_full(false);
+        let started = self.ctx.world.clock.now();
+        self.retry_journal(|| journal.commit_by(&self.ctx.world, end, route)).await?;
+        self.ctx.latencies.commits.record(self.ctx.world.clock.now().since(started));
+        self.ctx.state.lock().journal.set_disk_full(false);
         Ok(())
     }
 
@@ -288,13 +253,13 @@ impl Fs {
             match write().await {
                 Ok(()) => {
                     if was_full {
-                        self.state.lock().journal.set_disk_full(false);
+                        self.ctx.state.lock().journal.set_disk_full(false);
                     }
                     return Ok(());
                 }
                 Err(Error::Disk(blockstore::Error::NoSpace)) => {
                     was_full = true;
-                    self.note_disk_full();
+                    self.ctx.note_disk_full();
                 }
                 Err(Error::Disk(blockstore::Error::Fenced(_))) => return Err(Error::Expired),
                 Err(error) if error.is_transient() => {
@@ -302,9 +267,19 @@ impl Fs {
                 }
                 Err(error) => return Err(error),
             }
-            self.state.lock().status.check()?;
-            self.world.clock.sleep(RETRY_INTERVAL).await;
+            self.ctx.state.lock().status.check()?;
+            self.ctx.world.clock.sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    fn prerequisites(&self) -> Result<Arc<dyn Prerequisites>, Error> {
+        self.prerequisites.upgrade().ok_or(Error::Closed)
+    }
+
+    /// Lets a write-back or commit proceed. Only a retry after a failure finds the barrier released.
+    pub(crate) async fn wait_for_snapshot(&self) -> Result<(), Error> {
+        let is_released = self.ctx.state.lock().barrier == BarrierState::Released;
+        if is_released { self.prerequisites()?.acquire_barrier().await } else { Ok(()) }
     }
 }
 

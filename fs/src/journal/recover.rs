@@ -95,7 +95,7 @@ impl Recovery {
         }
         let locked: Vec<u32> = journal_slots(held).collect();
         let segments: Vec<SegmentNo> = space_segments(held).collect();
-        stale_extents::clear((&self.world, &*self.disk), (dead, &locked), &segments).await?;
+        stale_extents::clear(&self.world, &*self.disk, dead, &locked, &segments).await?;
         self.world.fault_point("recovery: replayed").await;
         if !bug::is_enabled(Bug::LogBlankedEarly) {
             self.disk.flush().await?;

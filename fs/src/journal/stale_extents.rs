@@ -32,8 +32,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Clears the free extents of `segments`, which the fenced session `dead` holds together with the
 /// journal `slots`. Its journal must be replayed. The caller must flush the disk afterwards.
 pub(super) async fn clear(
-    (world, disk): (&World, &dyn VirtualDisk),
-    (dead, slots): (SessionId, &[u32]),
+    world: &World,
+    disk: &dyn VirtualDisk,
+    dead: SessionId,
+    slots: &[u32],
     segments: &[SegmentNo],
 ) -> Result<(), Error> {
     if segments.is_empty() || bug::is_enabled(Bug::SkipMark) {

@@ -33,36 +33,41 @@ impl Fs {
         // A size change must pass open gates: the kernel writes back no mapped page while it waits
         // for one, and a revocation may be waiting for such a page.
         let access = if set.size.is_some() { Access::Io } else { Access::Operation };
-        self.run_as(access, |tx| {
-            tx.prepare_change()?;
-            tx.hold(ino.lock(), Mode::Exclusive)?;
-            tx.check_setattr(ino, &set)?;
-            if let Some(size) = set.size {
-                tx.prepare_resize(ino, size)?;
-            }
-            let now = tx.now();
-            tx.set_mode(ino, &set)?;
-            let inode = tx.inode_mut(ino)?;
-            inode.uid = set.uid.unwrap_or(inode.uid);
-            inode.gid = set.gid.unwrap_or(inode.gid);
-            let time = |set: SetTime| match set {
-                SetTime::Now => now,
-                SetTime::At(at) => stamp(at),
-            };
-            inode.atime = set.atime.map_or(inode.atime, time);
-            let resized = set.size.map(|_| now);
-            inode.mtime = set.mtime.map(time).or(resized).unwrap_or(inode.mtime);
-            inode.ctime = now;
-            if let Some(size) = set.size {
-                tx.resize(ino, size)?;
-            }
-            let is_being_revoked = tx.state.gates.blocks(ino.lock(), Mode::Shared);
-            tx.entry(
-                ino,
-                if is_being_revoked { self.world.clock.now() } else { self.valid_until() },
-            )
-        })
-        .await
+        self.driver
+            .run_as(access, |tx| {
+                tx.prepare_change()?;
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+                tx.check_setattr(ino, &set)?;
+                if let Some(size) = set.size {
+                    tx.prepare_resize(ino, size)?;
+                }
+                let now = tx.now();
+                tx.set_mode(ino, &set)?;
+                let inode = tx.inode_mut(ino)?;
+                inode.uid = set.uid.unwrap_or(inode.uid);
+                inode.gid = set.gid.unwrap_or(inode.gid);
+                let time = |set: SetTime| match set {
+                    SetTime::Now => now,
+                    SetTime::At(at) => stamp(at),
+                };
+                inode.atime = set.atime.map_or(inode.atime, time);
+                let resized = set.size.map(|_| now);
+                inode.mtime = set.mtime.map(time).or(resized).unwrap_or(inode.mtime);
+                inode.ctime = now;
+                if let Some(size) = set.size {
+                    tx.resize(ino, size)?;
+                }
+                let is_being_revoked = tx.state.gates.blocks(ino.lock(), Mode::Shared);
+                tx.entry(
+                    ino,
+                    if is_being_revoked {
+                        self.ctx.world.clock.now()
+                    } else {
+                        self.ctx.valid_until()
+                    },
+                )
+            })
+            .await
     }
 
     /// Removes the file capabilities of a file that is being written, and with `bits` also the
@@ -71,7 +76,7 @@ impl Fs {
     /// # Errors
     /// [`Error::Stale`].
     pub async fn kill_privileges(&self, ino: InodeNo, bits: bool) -> Result<bool, Error> {
-        self.run_io(|tx| Ok(tx.kill_privileges(ino, bits)?.0)).await
+        self.driver.run_io(|tx| Ok(tx.kill_privileges(ino, bits)?.0)).await
     }
 
     /// As [`Fs::kill_privileges`] with `bits`. A set-group-id bit without group execute permission
@@ -85,17 +90,18 @@ impl Fs {
         ino: InodeNo,
         may_keep_setgid: impl FnOnce(u32) -> bool + Send,
     ) -> Result<bool, Error> {
-        let (changed, setgid) = self.run_io(|tx| tx.kill_privileges(ino, true)).await?;
+        let (changed, setgid) = self.driver.run_io(|tx| tx.kill_privileges(ino, true)).await?;
         if setgid.is_none_or(may_keep_setgid) {
             return Ok(changed);
         }
-        self.run_io(|tx| {
-            tx.hold(ino.lock(), Mode::Exclusive)?;
-            tx.check_mutable(ino)?;
-            tx.inode_mut(ino)?.mode &= !SETGID;
-            Ok(true)
-        })
-        .await
+        self.driver
+            .run_io(|tx| {
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+                tx.check_mutable(ino)?;
+                tx.inode_mut(ino)?.mode &= !SETGID;
+                Ok(true)
+            })
+            .await
     }
 }
 
@@ -131,7 +137,7 @@ impl Tx<'_> {
     }
 
     /// Whether a write may have to remove a set-id bit or file capabilities.
-    pub(crate) fn has_privileges(&mut self, ino: InodeNo) -> Result<bool, Stop> {
+    pub(super) fn has_privileges(&mut self, ino: InodeNo) -> Result<bool, Stop> {
         Ok(self.live(ino)?.mode & (SETUID | SETGID) != 0 || self.has_capabilities(ino)?)
     }
 
@@ -186,7 +192,7 @@ impl Tx<'_> {
         if inode.has_extents_past_eof() {
             self.effects.push(Effect::Truncated(ino));
         }
-        let now = self.fs.world.clock.now();
+        let now = self.ctx.world.clock.now();
         let state = &mut *self.state;
         if state.cache.inode(ino).is_some_and(|cached| size > cached.size) {
             state.cache.dirty_last_page(ino);

@@ -44,11 +44,12 @@ impl Fs {
         if node.target.len() > MAX_TARGET {
             return Err(Error::NameTooLong);
         }
-        self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            let ino = tx.make(parent, name, &node, caller)?;
-            tx.reference(ino)
-        })
-        .await
+        self.features
+            .run_with_feature(Features::LARGE_XATTRS, |tx| {
+                let ino = tx.make(parent, name, &node, caller)?;
+                tx.reference(ino)
+            })
+            .await
     }
 
     /// Creates a regular file and opens it atomically; see [`Fs::release`].
@@ -64,12 +65,13 @@ impl Fs {
     ) -> Result<Entry, Error> {
         check_name(name)?;
         let node = Node::file(mode);
-        self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            let ino = tx.make(parent, name, &node, caller)?;
-            tx.effects.push(Effect::Opened(ino));
-            tx.reference(ino)
-        })
-        .await
+        self.features
+            .run_with_feature(Features::LARGE_XATTRS, |tx| {
+                let ino = tx.make(parent, name, &node, caller)?;
+                tx.effects.push(Effect::Opened(ino));
+                tx.reference(ino)
+            })
+            .await
     }
 
     /// As [`Fs::create`], but if the name refers to a file that the caller owns and may read and
@@ -88,18 +90,19 @@ impl Fs {
     ) -> Result<Entry, Error> {
         check_name(name)?;
         let node = Node::file(mode);
-        self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            tx.prepare_change()?;
-            tx.hold(parent.lock(), Mode::Exclusive)?;
-            let ino = match tx.find(parent, name)? {
-                None => tx.make(parent, name, &node, caller)?,
-                Some((ino, FileType::Regular)) => tx.reuse_own_file(ino, caller, truncate)?,
-                Some(_) => return Err(Error::Exists.into()),
-            };
-            tx.effects.push(Effect::Opened(ino));
-            tx.reference(ino)
-        })
-        .await
+        self.features
+            .run_with_feature(Features::LARGE_XATTRS, |tx| {
+                tx.prepare_change()?;
+                tx.hold(parent.lock(), Mode::Exclusive)?;
+                let ino = match tx.find(parent, name)? {
+                    None => tx.make(parent, name, &node, caller)?,
+                    Some((ino, FileType::Regular)) => tx.reuse_own_file(ino, caller, truncate)?,
+                    Some(_) => return Err(Error::Exists.into()),
+                };
+                tx.effects.push(Effect::Opened(ino));
+                tx.reference(ino)
+            })
+            .await
     }
 
     /// Creates a regular file without a name and opens it (`O_TMPFILE`). The file inherits from
@@ -114,26 +117,27 @@ impl Fs {
         caller: Caller,
     ) -> Result<Entry, Error> {
         let node = Node::file(mode);
-        self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            tx.prepare_change()?;
-            let parent_inode = tx.live(parent)?;
-            if parent_inode.file_type() != Some(FileType::Directory) {
-                return Err(Error::NotDirectory.into());
-            }
-            if parent_inode.links == 0 {
-                return Err(Error::NotFound.into());
-            }
-            tx.check_mutable(parent)?;
-            let ino = tx.new_inode(parent, &node, caller)?;
-            let inode = tx.inode_mut(ino)?;
-            inode.links = 0;
-            inode.set_linkable(true);
-            // Opened first, or the orphan would be queued for freeing.
-            tx.effects.push(Effect::Opened(ino));
-            tx.set_orphan(ino, true)?;
-            tx.reference(ino)
-        })
-        .await
+        self.features
+            .run_with_feature(Features::LARGE_XATTRS, |tx| {
+                tx.prepare_change()?;
+                let parent_inode = tx.live(parent)?;
+                if parent_inode.file_type() != Some(FileType::Directory) {
+                    return Err(Error::NotDirectory.into());
+                }
+                if parent_inode.links == 0 {
+                    return Err(Error::NotFound.into());
+                }
+                tx.check_mutable(parent)?;
+                let ino = tx.new_inode(parent, &node, caller)?;
+                let inode = tx.inode_mut(ino)?;
+                inode.links = 0;
+                inode.set_linkable(true);
+                // Opened first, or the orphan would be queued for freeing.
+                tx.effects.push(Effect::Opened(ino));
+                tx.set_orphan(ino, true)?;
+                tx.reference(ino)
+            })
+            .await
     }
 
     /// Creates a hard link to `ino`, or the first name of an open file from [`Fs::create_unnamed`].
@@ -143,30 +147,31 @@ impl Fs {
     pub async fn link(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Result<Entry, Error> {
         check_name(name)?;
         let mut written_back = Vec::new();
-        self.run(|tx| {
-            let inode = tx.live(ino)?;
-            let kind = inode.file_type().ok_or(Error::Stale)?;
-            if kind == FileType::Directory {
-                return Err(Error::NotPermitted.into());
-            }
-            let (unnamed, linkable) = (inode.links == 0, inode.is_linkable());
-            if unnamed && !(linkable && tx.state.open_files.is_open(ino)) {
-                return Err(Error::NotFound.into());
-            }
-            tx.check_vacant(parent, name)?;
-            tx.check_unprotected(ino)?;
-            tx.check_quota_link(ino, parent)?;
-            if unnamed {
-                tx.link_unnamed(ino, &mut written_back)?;
-            }
-            tx.insert(parent, name, ino, kind)?;
-            tx.update_directory_times(parent)?;
-            tx.add_link(ino)?;
-            let now = tx.now();
-            tx.inode_mut(ino)?.ctime = now;
-            tx.reference(ino)
-        })
-        .await
+        self.driver
+            .run(|tx| {
+                let inode = tx.live(ino)?;
+                let kind = inode.file_type().ok_or(Error::Stale)?;
+                if kind == FileType::Directory {
+                    return Err(Error::NotPermitted.into());
+                }
+                let (unnamed, linkable) = (inode.links == 0, inode.is_linkable());
+                if unnamed && !(linkable && tx.state.open_files.is_open(ino)) {
+                    return Err(Error::NotFound.into());
+                }
+                tx.check_vacant(parent, name)?;
+                tx.check_unprotected(ino)?;
+                tx.check_quota_link(ino, parent)?;
+                if unnamed {
+                    tx.link_unnamed(ino, &mut written_back)?;
+                }
+                tx.insert(parent, name, ino, kind)?;
+                tx.update_directory_times(parent)?;
+                tx.add_link(ino)?;
+                let now = tx.now();
+                tx.inode_mut(ino)?.ctime = now;
+                tx.reference(ino)
+            })
+            .await
     }
 }
 
@@ -261,7 +266,7 @@ impl Tx<'_> {
         (inode.atime, inode.mtime, inode.ctime, inode.btime) = (now, now, now, now);
         inode.links = if is_directory { 2 } else { 1 };
         inode.quota = quota;
-        inode.generation = generation(self.fs.locks.newest(), self.state.cache.next_sequence());
+        inode.generation = generation(self.ctx.locks.newest(), self.state.cache.next_sequence());
         match node.kind {
             Kind::Directory => inode.parent = parent,
             Kind::CharDevice | Kind::BlockDevice => inode.device = node.rdev,

@@ -65,11 +65,16 @@ impl Fs {
             }
             Ok(mode_changed)
         };
-        let mode_changed = self.run_io(begin).await?;
+        let mode_changed = self.driver.run_io(begin).await?;
         let keep_size = match what {
             Allocate::Reserve { keep_size } => {
-                let deadline = self.new_deadline();
-                self.with_deadline(deadline, "the virtual disk", self.obtain_data_credit(length))
+                let deadline = self.ctx.new_deadline();
+                self.ctx
+                    .with_deadline(
+                        deadline,
+                        "the virtual disk",
+                        self.space_grant.obtain_data_credit(length),
+                    )
                     .await?;
                 keep_size
             }
@@ -83,7 +88,7 @@ impl Fs {
             }
         };
         if !keep_size {
-            self.run(|tx| tx.grow(ino, end)).await?;
+            self.driver.run(|tx| tx.grow(ino, end)).await?;
         }
         Ok(mode_changed)
     }
@@ -96,7 +101,7 @@ impl Fs {
     /// [`Error::NoSuchPlace`] if there is no more data, or `offset` is not before the end.
     pub async fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<u64, Error> {
         if ino.is_in_snapshots() {
-            return self.seek_in_snapshot(ino, offset, hole).await;
+            return self.snapshot_tree().seek(ino, offset, hole).await;
         }
         if self.is_follower() {
             return self
@@ -107,18 +112,19 @@ impl Fs {
     }
 
     async fn seek_inode(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<u64, Error> {
-        self.run_io(|tx| {
-            tx.regular(ino)?;
-            let cached = &tx.state.cache[ino];
-            if offset >= cached.size {
-                return Err(Error::NoSuchPlace.into());
-            }
-            tx.need_allocation_map(ino)?;
-            let found =
-                if hole { Some(next_hole(cached, offset)) } else { next_data(cached, offset) };
-            Ok(found.ok_or(Error::NoSuchPlace)?)
-        })
-        .await
+        self.driver
+            .run_io(|tx| {
+                tx.regular(ino)?;
+                let cached = &tx.state.cache[ino];
+                if offset >= cached.size {
+                    return Err(Error::NoSuchPlace.into());
+                }
+                tx.need_allocation_map(ino)?;
+                let found =
+                    if hole { Some(next_hole(cached, offset)) } else { next_data(cached, offset) };
+                Ok(found.ok_or(Error::NoSuchPlace)?)
+            })
+            .await
     }
 
     /// The hosts that store the bytes `from..to` of a file, each with its number of bytes. This is
@@ -133,9 +139,9 @@ impl Fs {
         to: u64,
     ) -> Result<BTreeMap<String, u64>, Error> {
         if ino.is_in_snapshots() {
-            return self.hosts_in_snapshot(ino, from, to).await;
+            return self.snapshot_tree().hosts(ino, from, to).await;
         }
-        let ranges = self.run_io(|tx| {
+        let ranges = self.driver.run_io(|tx| {
             tx.regular(ino)?;
             let cached = &tx.state.cache[ino];
             Ok(disk_ranges(&cached.inode, from, to.min(cached.size)))
@@ -145,7 +151,7 @@ impl Fs {
             let mut at = start;
             while at < start + length {
                 let end = (at / CHUNK + 1).saturating_mul(CHUNK).min(start + length);
-                for host in self.disk.hosts(Offset(at)) {
+                for host in self.ctx.disk.hosts(Offset(at)) {
                     *hosts.entry(host).or_insert(0) += end - at;
                 }
                 at = end;
@@ -156,26 +162,27 @@ impl Fs {
 
     /// Makes the bytes `from..to` of a file read as zeros.
     async fn zero_range(&self, ino: InodeNo, from: u64, to: u64) -> Result<(), Error> {
-        let discards = self.run_io(|tx| tx.zero_range(ino, from, to)).await?;
+        let discards = self.driver.run_io(|tx| tx.zero_range(ino, from, to)).await?;
         if discards.is_empty() {
             return Ok(());
         }
         let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // A task, so that the inode is released even if the caller stops waiting.
-        self.world.spawn("punch hole", async move {
-            let result = fs.superseding_inline(&discards, fs.discard_all(&discards)).await;
-            if let Some(cached) = fs.state.lock().cache.inode_mut(ino) {
+        self.ctx.world.spawn("punch hole", async move {
+            let result =
+                fs.journal.superseding_inline(&discards, fs.ctx.discard_all(&discards)).await;
+            if let Some(cached) = fs.ctx.state.lock().cache.inode_mut(ino) {
                 cached.discarding = 0..0;
             }
-            fs.release_inodes(&[ino], None);
+            fs.writeback.release_inodes(&[ino], None);
             let _ = sender.send(result);
         });
-        let deadline = self.new_deadline();
+        let deadline = self.ctx.new_deadline();
         let discarded = async { receiver.await.unwrap_or(Err(Error::Closed)) };
-        self.with_deadline(deadline, "the virtual disk", discarded).await?;
+        self.ctx.with_deadline(deadline, "the virtual disk", discarded).await?;
         // Inline versions of these pages must be cancelled durably, or a replay would restore them.
-        self.with_deadline(deadline, "the journal", self.commit_journal()).await
+        self.ctx.with_deadline(deadline, "the journal", self.journal.commit()).await
     }
 }
 
@@ -284,7 +291,7 @@ impl Tx<'_> {
             }
         }
 
-        let (now, time) = (self.now(), self.fs.world.clock.now());
+        let (now, time) = (self.now(), self.ctx.world.clock.now());
         let inode = self.inode_mut(ino)?;
         (inode.mtime, inode.ctime) = (now, now);
 

@@ -8,27 +8,22 @@ use bytes::Bytes;
 use lockservice::Mode;
 
 use crate::{
-    cache::load::CacheAs,
+    cache::{load::CacheAs, read::gather},
     error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
         inode::{FileType, InodeFlags},
     },
-    state::cache::{
-        entry::CachedInode,
-        file_pages::{ZEROS, patch, slice},
-        stream::MIN_READ_AHEAD,
-        write_data::WriteData,
+    state::{
+        cache::{entry::CachedInode, file_pages::patch, write_data::WriteData},
+        loans::Want,
     },
-    state::loans::Want,
     txn::{Access, Need, Stop, Tx},
 };
 
 /// A day in seconds.
 const SECONDS_PER_DAY: i64 = 24 * 3600;
-/// The most pieces for which a read allocates memory in advance. The length comes from the caller.
-const MAX_PRESIZED: u64 = 1024;
 
 impl Fs {
     /// Reads `length` bytes from `offset`, in pieces. Returns fewer only at the end of the file.
@@ -37,7 +32,7 @@ impl Fs {
     /// [`Error::IsDirectory`].
     pub async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, Error> {
         if ino.is_in_snapshots() {
-            return self.read_in_snapshot(ino, offset, length).await;
+            return self.snapshot_tree().read(ino, offset, length).await;
         }
         if self.is_follower() {
             return self
@@ -55,6 +50,7 @@ impl Fs {
     ) -> Result<Vec<Bytes>, Error> {
         let mut prefetch = None;
         let pieces = self
+            .driver
             .run_reading(Access::Io, |tx| {
                 tx.register_io(ino)?;
                 tx.will_read(ino, Want::Data { offset, length });
@@ -68,14 +64,14 @@ impl Fs {
                     return Ok(Vec::from_iter((!bytes.is_empty()).then_some(bytes)));
                 }
                 tx.update_atime(ino);
-                let limit = tx.state.cache.read_ahead_limit.pages(self.config.cache_bytes);
+                let limit = tx.state.cache.read_ahead_limit.pages(self.ctx.config.cache_bytes);
                 let cached = tx.state.cache.inode_mut(ino).ok_or(Need::Inode(ino))?;
                 let end = offset.saturating_add(length).min(cached.size);
                 if offset >= end {
                     return Ok(Vec::new());
                 }
                 let pieces = gather(cached, ino, offset, end)?;
-                prefetch = read_ahead(cached, offset..end, limit, self.config.cache_bytes);
+                prefetch = read_ahead(cached, offset..end, limit, self.ctx.config.cache_bytes);
                 Ok(pieces)
             })
             .await?;
@@ -83,8 +79,8 @@ impl Fs {
             && let Some(fs) = self.weak_self.upgrade()
         {
             // An error recurs for the read that needs the data.
-            self.world.spawn("read-ahead", async move {
-                let _ = fs.load_data(ino, pages, cache_as).await;
+            self.ctx.world.spawn("read-ahead", async move {
+                let _ = fs.loader.load_data(ino, pages, cache_as).await;
             });
         }
         Ok(pieces)
@@ -93,10 +89,11 @@ impl Fs {
     /// Reports that the caller caches the range that it has just read. If the range is part of a
     /// stream, it is dropped from this cache, where it would displace data that is used again.
     pub fn drop_behind(&self, ino: InodeNo, offset: u64, length: u64) {
-        let mut state = self.state.lock();
+        let mut state = self.ctx.state.lock();
         let Ok(ino) = state.replica_files.current(ino) else { return };
-        let is_streaming =
-            |cached: &CachedInode| cached.data.cursor.is_streaming(offset, self.config.cache_bytes);
+        let is_streaming = |cached: &CachedInode| {
+            cached.data.cursor.is_streaming(offset, self.ctx.config.cache_bytes)
+        };
         if state.cache.inode(ino).is_some_and(is_streaming) {
             let bytes = offset..offset.saturating_add(length);
             state.cache.update_pages(ino, |pages| pages.drop_consumed(bytes));
@@ -111,7 +108,7 @@ impl Fs {
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
         let data = WriteData::new(data, offset);
-        self.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
+        self.driver.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
     }
 
     /// As [`Fs::write`], for a page that was modified through a mapping. The kernel may be writing
@@ -123,17 +120,18 @@ impl Fs {
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
         let data = WriteData::new(data, offset);
-        self.run_io(|tx| {
-            tx.hold(ino.lock(), Mode::Exclusive)?;
-            tx.regular(ino)?;
-            let within = tx.state.cache[ino].size.saturating_sub(offset);
-            if within >= data.bytes().len() as u64 {
-                return tx.write(ino, Some(offset), &data).map(drop);
-            }
-            let data = WriteData::new(data.bytes().slice(..within as usize), offset);
-            tx.write(ino, Some(offset), &data).map(drop)
-        })
-        .await
+        self.driver
+            .run_io(|tx| {
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+                tx.regular(ino)?;
+                let within = tx.state.cache[ino].size.saturating_sub(offset);
+                if within >= data.bytes().len() as u64 {
+                    return tx.write(ino, Some(offset), &data).map(drop);
+                }
+                let data = WriteData::new(data.bytes().slice(..within as usize), offset);
+                tx.write(ino, Some(offset), &data).map(drop)
+            })
+            .await
     }
 
     /// Writes all of `data` at the current end of the file, atomically across mounts. Returns the
@@ -144,47 +142,13 @@ impl Fs {
     pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
         self.take_writeback_error(ino)?;
         let size = {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             state.served_appends.own_appends += 1;
             state.cache.inode(ino).map_or(0, |cached| cached.size)
         };
         let data = WriteData::new(data, size);
-        self.run_io(|tx| tx.write_through_gates(ino, None, &data)).await
+        self.driver.run_io(|tx| tx.write_through_gates(ino, None, &data)).await
     }
-}
-
-/// Collects the bytes `offset..end` of a file from the cache.
-pub(crate) fn gather(
-    cached: &mut CachedInode,
-    ino: InodeNo,
-    offset: u64,
-    end: u64,
-) -> Result<Vec<Bytes>, Stop> {
-    let mut pieces = Vec::with_capacity(((end - offset) / PAGE + 2).min(MAX_PRESIZED) as usize);
-    let mut at = offset;
-    while at < end {
-        if let Some(piece) = cached.data.buffers().get(at..end) {
-            at += piece.len() as u64;
-            pieces.push(piece);
-            continue;
-        }
-        let page = at / PAGE;
-        let from = (at % PAGE) as usize;
-        let want = (PAGE - at % PAGE).min(end - at) as usize;
-        if let Some(found) = cached.data.get_mut(page) {
-            found.referenced = true;
-            slice(&found.bytes, from, want, &mut pieces);
-        } else if cached.on_disk(page) {
-            let last = (end - 1) / PAGE;
-            let sequential = cached.data.cursor.is_at(offset) || offset == 0;
-            let window = if sequential { MIN_READ_AHEAD } else { 0 };
-            return Err(Need::Data(ino, page, last - page + 1 + window).into());
-        } else {
-            pieces.push(Bytes::from_static(&ZEROS).slice(..want));
-        }
-        at += want as u64;
-    }
-    Ok(pieces)
 }
 
 /// The pages to read ahead after a read of `bytes`, if the reader is sequential.
@@ -232,7 +196,7 @@ impl Tx<'_> {
     }
 
     /// Writes at `offset`, or with `None` at the end of the file. Returns the offset.
-    pub(crate) fn write(
+    pub(super) fn write(
         &mut self,
         ino: InodeNo,
         offset: Option<u64>,
@@ -250,7 +214,7 @@ impl Tx<'_> {
         if length == 0 {
             return Ok(offset);
         }
-        if !self.admitted && self.state.exceeds_dirty_limit(length, self.fs.config.cache_bytes) {
+        if !self.admitted && self.state.exceeds_dirty_limit(length, self.ctx.config.cache_bytes) {
             return Err(Need::Admission.into());
         }
         self.need_allocation_map(ino)?;
@@ -265,7 +229,7 @@ impl Tx<'_> {
         }
 
         // The attempt must not stop after this point.
-        let (now, time) = (self.now(), self.fs.world.clock.now());
+        let (now, time) = (self.now(), self.ctx.world.clock.now());
         let state = &mut *self.state;
         if end > size {
             state.cache.dirty_last_page(ino);
@@ -294,7 +258,7 @@ impl Tx<'_> {
         state.inode_changed(ino);
         state.update_writeback_queue(ino, time);
         if state.writeback.note_write(&state.cache, ino) {
-            self.fs.signals.write_back.notify_one();
+            self.ctx.signals.write_back.notify_one();
         }
         Ok(offset)
     }
@@ -334,7 +298,7 @@ impl Tx<'_> {
             accessed > changed && now.seconds.saturating_sub(accessed.seconds) < SECONDS_PER_DAY;
         // The next record has a size limit, and a read must not wait for a commit.
         if recent
-            || !self.fs.updates_atime()
+            || !self.ctx.updates_atime()
             || !self.is_held(ino.lock(), Mode::Exclusive)
             || self.prepare_change().is_err()
         {

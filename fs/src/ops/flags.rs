@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{features::Features, geometry::InodeNo, inode::InodeFlags},
-    txn::{Access, Stop, Tx},
+    txn::{Access, Stop, Tx, loans::LoanPolicy},
     types::{Allocate, Entry, SetAttributes, SetTime, Statx},
 };
 
@@ -21,7 +21,7 @@ impl Fs {
     /// [`Error::Stale`] if the inode is gone.
     pub async fn statx(&self, ino: InodeNo) -> Result<Statx, Error> {
         if ino.is_in_snapshots() {
-            return self.statx_in_snapshots(ino).await;
+            return self.snapshot_tree().statx(ino).await;
         }
         if self.is_follower() {
             return self.statx_in_replica(ino).await;
@@ -29,13 +29,14 @@ impl Fs {
         self.statx_inode(ino).await
     }
 
-    pub(crate) async fn statx_inode(&self, ino: InodeNo) -> Result<Statx, Error> {
-        self.run_reading(Access::Operation, |tx| {
-            let entry = tx.entry(ino, self.valid_until())?;
-            let inode = tx.inode(ino)?;
-            Ok(Statx { entry, btime: wall(inode.btime), flags: inode.flags() })
-        })
-        .await
+    pub(super) async fn statx_inode(&self, ino: InodeNo) -> Result<Statx, Error> {
+        self.driver
+            .run_reading(Access::Operation, |tx| {
+                let entry = tx.entry(ino, self.ctx.valid_until())?;
+                let inode = tx.inode(ino)?;
+                Ok(Statx { entry, btime: wall(inode.btime), flags: inode.flags() })
+            })
+            .await
     }
 
     /// Replaces the flags. The caller checks ownership and `CAP_LINUX_IMMUTABLE`.
@@ -44,28 +45,29 @@ impl Fs {
     /// [`Error::NotPermitted`] if other flags change while the inode stays immutable;
     /// [`Error::NotSupported`] if [`Features::INODE_FLAGS`] cannot be enabled.
     pub async fn set_flags(&self, ino: InodeNo, flags: InodeFlags) -> Result<Entry, Error> {
-        let kernel = self.kernel.read().clone();
+        let kernel = self.ctx.kernel.read().clone();
         if let Some(kernel) =
             kernel.filter(|_| protects(flags) && self.may_have_dirty_mappings(ino))
         {
             // Write back the pages that were modified through mappings while that is still allowed.
             kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
         }
-        self.run_with_feature(Features::INODE_FLAGS, |tx| {
-            tx.prepare_change()?;
-            tx.hold(ino.lock(), Mode::Exclusive)?;
-            let old = tx.live(ino)?.flags();
-            if flags != old {
-                permit_if(!(old & flags).contains(InodeFlags::IMMUTABLE))?;
-                tx.require(Features::INODE_FLAGS)?;
-            }
-            let now = tx.now();
-            let inode = tx.inode_mut(ino)?;
-            inode.set_flags(flags);
-            inode.ctime = now;
-            tx.entry(ino, self.valid_until())
-        })
-        .await
+        self.features
+            .run_with_feature(Features::INODE_FLAGS, |tx| {
+                tx.prepare_change()?;
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+                let old = tx.live(ino)?.flags();
+                if flags != old {
+                    permit_if(!(old & flags).contains(InodeFlags::IMMUTABLE))?;
+                    tx.require(Features::INODE_FLAGS)?;
+                }
+                let now = tx.now();
+                let inode = tx.inode_mut(ino)?;
+                inode.set_flags(flags);
+                inode.ctime = now;
+                tx.entry(ino, self.ctx.valid_until())
+            })
+            .await
     }
 
     /// Checks that the flags allow opening `ino` for writing, with `append` only at the end.
@@ -74,8 +76,8 @@ impl Fs {
     /// [`Error::NotPermitted`], [`Error::Stale`].
     pub async fn check_open_for_write(&self, ino: InodeNo, append: bool) -> Result<(), Error> {
         // An append can be forwarded, so the lock may stay where it is.
-        let may_forward = append && self.uses_loans();
-        let is_writer = !may_forward && self.journal.get().is_some();
+        let may_forward = append && self.policy.uses_loans();
+        let is_writer = !may_forward && self.journal.ring().is_some();
         let check = |tx: &mut Tx<'_>| {
             // The write follows. A shared lock first would make the last writer hand over twice.
             if is_writer && !tx.is_held(ino.lock(), Mode::Shared) {
@@ -84,9 +86,9 @@ impl Fs {
             tx.check_change(ino, append)
         };
         if may_forward {
-            self.run_reading(Access::Operation, check).await
+            self.driver.run_reading(Access::Operation, check).await
         } else {
-            self.run(check).await
+            self.driver.run(check).await
         }
     }
 }

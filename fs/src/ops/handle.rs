@@ -26,6 +26,7 @@ impl Fs {
         }
         let mut never_used = false;
         let found = self
+            .driver
             .run(|tx| {
                 let ino = tx.state.replica_files.current(ino)?;
                 if ino.is_valid() {
@@ -41,10 +42,10 @@ impl Fs {
                 tx.reference(ino)
             })
             .await;
-        if never_used && self.locks.held(ino.lock(), Mode::Exclusive).is_none() {
+        if never_used && self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_none() {
             // A lock in an unused segment would make other mounts skip that segment, and scans of
             // the volume rely on segments being taken in order.
-            self.locks.give_up(Span::one(ino.lock())).await?;
+            self.ctx.locks.give_up(Span::one(ino.lock())).await?;
         }
         found
     }
@@ -61,19 +62,20 @@ impl Fs {
             };
             return Ok(entry);
         }
-        self.run(|tx| {
-            let ino = tx.state.replica_files.current(ino)?;
-            let inode = tx.live(ino)?;
-            if inode.file_type() != Some(FileType::Directory) {
-                return Err(Error::NotDirectory.into());
-            }
-            if inode.links == 0 {
-                return Err(Error::Stale.into());
-            }
-            let parent = inode.parent;
-            tx.reference(parent)
-        })
-        .await
+        self.driver
+            .run(|tx| {
+                let ino = tx.state.replica_files.current(ino)?;
+                let inode = tx.live(ino)?;
+                if inode.file_type() != Some(FileType::Directory) {
+                    return Err(Error::NotDirectory.into());
+                }
+                if inode.links == 0 {
+                    return Err(Error::Stale.into());
+                }
+                let parent = inode.parent;
+                tx.reference(parent)
+            })
+            .await
     }
 }
 
@@ -81,12 +83,12 @@ impl Tx<'_> {
     /// The attributes of `ino`, counted as a kernel reference.
     pub(super) fn reference(&mut self, ino: InodeNo) -> Result<Entry, Stop> {
         self.effects.push(Effect::Referenced(ino));
-        self.entry(ino, self.fs.valid_until()).inspect(|_| self.track_in_replica(ino))
+        self.entry(ino, self.ctx.valid_until()).inspect(|_| self.track_in_replica(ino))
     }
 
     /// In a read replica, makes each step check whether the cached inode `ino` was deleted.
     pub(super) fn track_in_replica(&mut self, ino: InodeNo) {
-        if self.fs.is_follower() {
+        if self.ctx.is_follower() {
             self.state.add_replica_file(ino);
         }
     }

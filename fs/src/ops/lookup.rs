@@ -49,10 +49,10 @@ impl Fs {
             check_name(name)?;
         }
         if parent.is_in_snapshots() {
-            return self.lookup_in_snapshots(parent, name).await;
+            return self.snapshot_tree().lookup(parent, name).await;
         }
-        let lookup = self.run_reading(Access::Operation, |tx| {
-            let valid_until = self.valid_until();
+        let lookup = self.driver.run_reading(Access::Operation, |tx| {
+            let valid_until = self.ctx.valid_until();
             let parent = tx.state.replica_files.current(parent)?;
             let found = match name {
                 b"." => Some(parent),
@@ -69,8 +69,8 @@ impl Fs {
             Ok(Lookup::Found(entry))
         });
         match lookup.await? {
-            Lookup::Absent { .. } if self.is_snapshots_name(parent, name) => {
-                self.lookup_in_snapshots(parent, name).await
+            Lookup::Absent { .. } if self.snapshot_tree().is_snapshots_name(parent, name) => {
+                self.snapshot_tree().lookup(parent, name).await
             }
             found => Ok(found),
         }
@@ -86,7 +86,7 @@ impl Fs {
         directory: InodeNo,
         name: &[u8],
     ) -> Result<Option<(InodeNo, Kind)>, Error> {
-        if directory.is_in_snapshots() || self.is_snapshots_name(directory, name) {
+        if directory.is_in_snapshots() || self.snapshot_tree().is_snapshots_name(directory, name) {
             let Lookup::Found(Entry { attributes, .. }) = self.lookup(directory, name).await?
             else {
                 return Ok(None);
@@ -94,18 +94,20 @@ impl Fs {
             self.forget(attributes.ino, 1);
             return Ok(Some((attributes.ino, attributes.kind)));
         }
-        self.run_reading(Access::Operation, |tx| {
-            let directory = tx.state.replica_files.current(directory)?;
-            let found = tx.find(directory, name)?;
-            Ok(found.map(|(ino, kind)| (tx.state.replica_files.kernel_number(ino), kind_of(kind))))
-        })
-        .await
+        self.driver
+            .run_reading(Access::Operation, |tx| {
+                let directory = tx.state.replica_files.current(directory)?;
+                let found = tx.find(directory, name)?;
+                Ok(found
+                    .map(|(ino, kind)| (tx.state.replica_files.kernel_number(ino), kind_of(kind))))
+            })
+            .await
     }
 
     /// Drops `count` kernel references (`FUSE_FORGET`). The kernel gets references from lookup,
     /// make, create, link, and readdir with attributes.
     pub fn forget(&self, ino: InodeNo, count: u64) {
-        let mut state = self.state.lock();
+        let mut state = self.ctx.state.lock();
         if let Some(ino) = state.replica_files.release(ino, (count, 0)) {
             state.open_files.forget(ino, count);
         }
@@ -117,12 +119,12 @@ impl Fs {
     /// [`Error::Stale`] if the inode was freed.
     pub async fn getattr(&self, ino: InodeNo) -> Result<Entry, Error> {
         if ino.is_in_snapshots() {
-            return Ok(self.statx_in_snapshots(ino).await?.entry);
+            return Ok(self.snapshot_tree().statx(ino).await?.entry);
         }
         if self.is_follower() {
             return Ok(self.statx_in_replica(ino).await?.entry);
         }
-        self.run_reading(Access::Operation, |tx| tx.entry(ino, self.valid_until())).await
+        self.driver.run_reading(Access::Operation, |tx| tx.entry(ino, self.ctx.valid_until())).await
     }
 
     /// As [`Fs::getattr`], for a caller that reads the file next. A missing lock is requested in
@@ -134,13 +136,14 @@ impl Fs {
         if ino.is_in_snapshots() || self.is_follower() {
             return self.getattr(ino).await;
         }
-        self.run_reading(Access::Operation, |tx| {
-            if tx.state.open_files.is_mapped(ino) && !tx.is_held(ino.lock(), Mode::Shared) {
-                tx.hold(ino.lock(), Mode::Exclusive)?;
-            }
-            tx.entry(ino, self.valid_until())
-        })
-        .await
+        self.driver
+            .run_reading(Access::Operation, |tx| {
+                if tx.state.open_files.is_mapped(ino) && !tx.is_held(ino.lock(), Mode::Shared) {
+                    tx.hold(ino.lock(), Mode::Exclusive)?;
+                }
+                tx.entry(ino, self.ctx.valid_until())
+            })
+            .await
     }
 
     /// The target of a symbolic link.
@@ -149,7 +152,7 @@ impl Fs {
     /// [`Error::Invalid`] if `ino` is not a symbolic link.
     pub async fn readlink(&self, ino: InodeNo) -> Result<Bytes, Error> {
         if ino.is_in_snapshots() {
-            return self.readlink_in_snapshot(ino).await;
+            return self.snapshot_tree().readlink(ino).await;
         }
         if self.is_follower() {
             return self
@@ -160,27 +163,28 @@ impl Fs {
     }
 
     async fn readlink_inode(&self, ino: InodeNo) -> Result<Bytes, Error> {
-        self.run_reading(Access::Operation, |tx| {
-            let inode = tx.live(ino)?;
-            if inode.file_type() != Some(FileType::Symlink) {
-                return Err(Error::Invalid.into());
-            }
-            if let Body::Target(target) = &inode.body {
-                return Ok(Bytes::copy_from_slice(target));
-            }
-            let (extent, size) = (inode.extent(0), inode.size as usize);
-            let Some(extent) = extent else { return Ok(Bytes::new()) };
-            if size > MAX_TARGET {
-                return Err(Damaged("inode: symlink target too long").into());
-            }
-            let mut target = Vec::with_capacity(size);
-            for page in 0..size.div_ceil(TEXT_CAPACITY) as u64 {
-                let at = Offset(extent.address().0 + page * PAGE);
-                target.extend_from_slice(tx.text(at, ino.lock())?.text());
-            }
-            Ok(target.into())
-        })
-        .await
+        self.driver
+            .run_reading(Access::Operation, |tx| {
+                let inode = tx.live(ino)?;
+                if inode.file_type() != Some(FileType::Symlink) {
+                    return Err(Error::Invalid.into());
+                }
+                if let Body::Target(target) = &inode.body {
+                    return Ok(Bytes::copy_from_slice(target));
+                }
+                let (extent, size) = (inode.extent(0), inode.size as usize);
+                let Some(extent) = extent else { return Ok(Bytes::new()) };
+                if size > MAX_TARGET {
+                    return Err(Damaged("inode: symlink target too long").into());
+                }
+                let mut target = Vec::with_capacity(size);
+                for page in 0..size.div_ceil(TEXT_CAPACITY) as u64 {
+                    let at = Offset(extent.address().0 + page * PAGE);
+                    target.extend_from_slice(tx.text(at, ino.lock())?.text());
+                }
+                Ok(target.into())
+            })
+            .await
     }
 
     /// Opens a file or directory. It stays readable until the matching [`Fs::release`], even after
@@ -195,7 +199,7 @@ impl Fs {
         if truncate {
             self.setattr(ino, SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
         }
-        let opened = self.run_reading(Access::Operation, |tx| {
+        let opened = self.driver.run_reading(Access::Operation, |tx| {
             let ino = tx.state.replica_files.current(ino)?;
             tx.hold(ino.lock(), Mode::Shared)?;
             tx.live(ino)?;
@@ -204,7 +208,7 @@ impl Fs {
             Ok(())
         });
         match opened.await {
-            Err(Error::Stale) => self.state.lock().replica_files.open_deleted(ino),
+            Err(Error::Stale) => self.ctx.state.lock().replica_files.open_deleted(ino),
             opened => opened,
         }
     }

@@ -40,14 +40,14 @@ impl Fs {
         plus: bool,
     ) -> Result<Vec<DirEntry>, Error> {
         if ino.is_in_snapshots() {
-            return self.readdir_in_snapshots(ino, (cookie, max, plus)).await;
+            return self.snapshot_tree().readdir(ino, cookie, max, plus).await;
         }
-        let step = self.state.lock().replica_files.steady_step();
+        let step = self.ctx.state.lock().replica_files.steady_step();
         let mut entries = self.list_entries(ino, cookie, max).await?;
         if plus {
             self.add_attributes(ino, &mut entries).await?;
         }
-        let mut state = self.state.lock();
+        let mut state = self.ctx.state.lock();
         // A step of a read replica may have given an entry's inode to another file.
         let is_steady = step.is_some() && step == state.replica_files.steady_step();
         for it in &mut entries {
@@ -69,34 +69,35 @@ impl Fs {
         max: usize,
     ) -> Result<Vec<DirEntry>, Error> {
         let mut from = NameHash(cookie.max(DOT_DOT).saturating_add(1));
-        self.run_reading(Access::Operation, |tx| {
-            let ino = tx.state.replica_files.current(ino)?;
-            let inode = tx.live(ino)?;
-            if inode.file_type() != Some(FileType::Directory) {
-                return Err(Error::NotDirectory.into());
-            }
-            let parent = inode.parent;
-            let mut entries = Vec::new();
-            for (at, ino, name) in [(DOT, ino, "."), (DOT_DOT, parent, "..")] {
-                if cookie < at && entries.len() < max {
-                    let name = Bytes::from_static(name.as_bytes());
-                    let kind = Kind::Directory;
-                    entries.push(DirEntry { ino, kind, name, cookie: at, entry: None });
+        self.driver
+            .run_reading(Access::Operation, |tx| {
+                let ino = tx.state.replica_files.current(ino)?;
+                let inode = tx.live(ino)?;
+                if inode.file_type() != Some(FileType::Directory) {
+                    return Err(Error::NotDirectory.into());
                 }
-            }
-            if entries.len() < max && cookie < NameHash::LAST.0 {
-                let listed = tx.list(ino, &mut from, max - entries.len())?;
-                entries.extend(listed.into_iter().map(|entry| DirEntry {
-                    ino: entry.ino,
-                    kind: kind_of(entry.kind),
-                    name: entry.name,
-                    cookie: entry.hash.0,
-                    entry: None,
-                }));
-            }
-            Ok(entries)
-        })
-        .await
+                let parent = inode.parent;
+                let mut entries = Vec::new();
+                for (at, ino, name) in [(DOT, ino, "."), (DOT_DOT, parent, "..")] {
+                    if cookie < at && entries.len() < max {
+                        let name = Bytes::from_static(name.as_bytes());
+                        let kind = Kind::Directory;
+                        entries.push(DirEntry { ino, kind, name, cookie: at, entry: None });
+                    }
+                }
+                if entries.len() < max && cookie < NameHash::LAST.0 {
+                    let listed = tx.list(ino, &mut from, max - entries.len())?;
+                    entries.extend(listed.into_iter().map(|entry| DirEntry {
+                        ino: entry.ino,
+                        kind: kind_of(entry.kind),
+                        name: entry.name,
+                        cookie: entry.hash.0,
+                        entry: None,
+                    }));
+                }
+                Ok(entries)
+            })
+            .await
     }
 
     async fn add_attributes(&self, dir: InodeNo, entries: &mut [DirEntry]) -> Result<(), Error> {
@@ -107,11 +108,12 @@ impl Fs {
         let mut found = self.cached_attributes(&inos).await?;
         let first_missing =
             entries.iter().find(|it| it.cookie > DOT_DOT && !found.contains_key(&it.ino));
-        if let Some(first) = first_missing.filter(|_| self.state.lock().borrowed.get(dir).is_some())
+        if let Some(first) =
+            first_missing.filter(|_| self.ctx.state.lock().borrowed.get(dir).is_some())
         {
             let want =
                 Want::Entries { from: NameHash(first.cookie), count: MAX_BATCH, inodes: MAX_BATCH };
-            self.borrow((dir, want)).await;
+            self.sharing.borrow(dir, want).await;
             found = self.cached_attributes(&inos).await?;
         }
         if found.len() < inos.len() {
@@ -120,11 +122,11 @@ impl Fs {
                 self.list_entries(dir, last, PREFETCH_ENTRIES.saturating_sub(inos.len())).await?;
             let mut wanted = [&inos[..], &inodes_of(&next)].concat();
             {
-                let state = self.state.lock();
+                let state = self.ctx.state.lock();
                 wanted.retain(|ino| state.borrowed.get(*ino).is_none());
             }
-            let dir = self.state.lock().replica_files.current(dir)?;
-            self.fetch_listing(dir, &wanted).await?;
+            let dir = self.ctx.state.lock().replica_files.current(dir)?;
+            self.prefetcher.fetch_listing(dir, &wanted).await?;
             found = self.cached_attributes(&inos).await?;
         }
         for entry in entries.iter_mut().filter(|entry| entry.cookie > DOT_DOT) {
@@ -139,8 +141,9 @@ impl Fs {
         // Batches limit how long the mutex is held.
         for group in inos.chunks(128) {
             let batch = self
+                .driver
                 .run_reading(Access::Operation, |tx| {
-                    let valid_until = self.valid_until();
+                    let valid_until = self.ctx.valid_until();
                     let mut batch = Vec::new();
                     for ino in group {
                         match tx.entry(*ino, valid_until) {

@@ -18,9 +18,9 @@ impl Fs {
     /// lost, so that another one can take over.
     pub async fn wait_until_failed(&self) -> bool {
         loop {
-            let state_changed = self.signals.state_changed.notified();
+            let state_changed = self.ctx.signals.state_changed.notified();
             {
-                let state = self.state.lock();
+                let state = self.ctx.state.lock();
                 if state.status.is_stopped() {
                     return state.status.can_reconnect();
                 }
@@ -32,7 +32,7 @@ impl Fs {
     /// Records that a write from a shared mapping failed. No process receives that error, so a
     /// failed file system has now lost data and must not be taken over.
     pub fn note_lost_mmap_write(&self) {
-        if self.state.lock().status.forbid_reconnect() {
+        if self.ctx.state.lock().status.forbid_reconnect() {
             tracing::error!("data written through a mapping was lost: unmount and mount again");
         }
     }
@@ -43,22 +43,23 @@ impl Fs {
     /// [`Error::Stale`] if one of them was deleted. Its inode number may have been reused.
     pub async fn reopen(&self, previous: &Self) -> Result<(), Error> {
         let files: Vec<(InodeNo, u32, bool)> = {
-            let open_files = &previous.state.lock().open_files;
+            let open_files = &previous.ctx.state.lock().open_files;
             let describe = |(ino, generation)| (ino, generation, open_files.is_mapped(ino));
             open_files.generations().map(describe).collect()
         };
         for (ino, generation, is_mapped) in files {
-            self.run(|tx| {
-                if is_mapped {
-                    tx.hold(ino.lock(), Mode::Exclusive)?;
-                }
-                if tx.live(ino)?.generation != generation {
-                    return Err(Stop::Fail(Error::Stale));
-                }
-                tx.effects.push(Effect::Opened(ino));
-                Ok(())
-            })
-            .await?;
+            self.driver
+                .run(|tx| {
+                    if is_mapped {
+                        tx.hold(ino.lock(), Mode::Exclusive)?;
+                    }
+                    if tx.live(ino)?.generation != generation {
+                        return Err(Stop::Fail(Error::Stale));
+                    }
+                    tx.effects.push(Effect::Opened(ino));
+                    Ok(())
+                })
+                .await?;
         }
         Ok(())
     }
@@ -66,7 +67,8 @@ impl Fs {
     /// Takes over the kernel's current references from `previous`, after [`Fs::reopen`]. The kernel
     /// must not call either file system meanwhile.
     pub fn inherit(&self, previous: &Self) {
-        let closed = self.state.lock().open_files.inherit(&previous.state.lock().open_files);
+        let closed =
+            self.ctx.state.lock().open_files.inherit(&previous.ctx.state.lock().open_files);
         closed.into_iter().for_each(|ino| self.release(ino));
     }
 }

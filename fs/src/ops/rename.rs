@@ -53,7 +53,7 @@ impl Fs {
         let from = EntryName { dir: parent, name };
         let to = EntryName { dir: new_parent, name: new_name };
         let mut written_back = Vec::new();
-        self.run(|tx| tx.rename(from, to, mode, &mut written_back)).await
+        self.driver.run(|tx| tx.rename(from, to, mode, &mut written_back)).await
     }
 
     /// As [`Fs::rename`], and in the same atomic step leaves a whiteout under the old name: a
@@ -79,13 +79,14 @@ impl Fs {
         let to = EntryName { dir: new_parent, name: new_name };
         let whiteout = Node { kind: Kind::CharDevice, ..Node::file(0) };
         let mut written_back = Vec::new();
-        self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            if tx.rename(from, to, mode, &mut written_back)?.is_some() {
-                tx.make(parent, name, &whiteout, caller)?;
-            }
-            Ok(())
-        })
-        .await
+        self.features
+            .run_with_feature(Features::LARGE_XATTRS, |tx| {
+                if tx.rename(from, to, mode, &mut written_back)?.is_some() {
+                    tx.make(parent, name, &whiteout, caller)?;
+                }
+                Ok(())
+            })
+            .await
     }
 }
 

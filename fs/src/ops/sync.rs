@@ -1,6 +1,5 @@
 //! `fsync` and its relatives, and the reporting of write-back errors.
 
-use lockservice::Mode;
 use metrics::waits::Cause;
 use world::Time;
 
@@ -22,11 +21,13 @@ impl Fs {
         if ino.is_in_snapshots() || self.is_follower() {
             return Ok(());
         }
-        if !(bug::is_enabled(Bug::SyncUnderLoan) && self.state.lock().borrowed.get(ino).is_some()) {
-            self.acquire_shared(ino).await?;
+        if !(bug::is_enabled(Bug::SyncUnderLoan)
+            && self.ctx.state.lock().borrowed.get(ino).is_some())
+        {
+            self.driver.acquire_shared(ino).await?;
         }
-        let mut deadline = self.new_deadline();
-        self.wait_for_data(&mut deadline, self.write_for_commit(ino)).await?;
+        let mut deadline = self.ctx.new_deadline();
+        self.wait_for_data(&mut deadline, self.writeback.write_for_commit(ino)).await?;
         self.take_writeback_error(ino)?;
         if bug::is_enabled(Bug::SyncUnlogged) {
             return Ok(());
@@ -43,7 +44,7 @@ impl Fs {
         if ino.is_in_snapshots() || self.is_follower() {
             return Ok(());
         }
-        self.acquire_shared(ino).await?;
+        self.driver.acquire_shared(ino).await?;
         self.sync_metadata().await
     }
 
@@ -53,14 +54,8 @@ impl Fs {
     /// # Errors
     /// If the disk fails.
     pub async fn sync_metadata(&self) -> Result<(), Error> {
-        let mut deadline = self.new_deadline();
+        let mut deadline = self.ctx.new_deadline();
         self.wait_for_commit(&mut deadline).await
-    }
-
-    /// Acquires the shared lock of `ino`, which makes any other mount flush its changes to the
-    /// inode.
-    pub(crate) async fn acquire_shared(&self, ino: InodeNo) -> Result<(), Error> {
-        self.run_io(|tx| tx.hold(ino.lock(), Mode::Shared)).await
     }
 
     /// Reports, once, an error of an earlier write-back of `ino`. Does no I/O, so it suits
@@ -69,7 +64,7 @@ impl Fs {
     /// # Errors
     /// The write-back error, if there is one.
     pub fn take_writeback_error(&self, ino: InodeNo) -> Result<(), Error> {
-        let mut state = self.state.lock();
+        let mut state = self.ctx.state.lock();
         let failed = state.cache.inode_mut(ino).and_then(|cached| cached.error.take());
         let failed = failed.or_else(|| state.open_files.take_error(ino));
         failed.map_or(Ok(()), Err)
@@ -81,11 +76,11 @@ impl Fs {
     /// If the disk fails. The write-back error of a file is reported again by its `fsync` or
     /// `close`.
     pub async fn sync(&self) -> Result<(), Error> {
-        let dirty: Vec<InodeNo> = self.state.lock().writeback.files().collect();
-        let mut deadline = self.new_deadline();
-        self.wait_for_data(&mut deadline, self.write_back(dirty.clone())).await?;
+        let dirty: Vec<InodeNo> = self.ctx.state.lock().writeback.files().collect();
+        let mut deadline = self.ctx.new_deadline();
+        self.wait_for_data(&mut deadline, self.writeback.write_back(dirty.clone())).await?;
         self.wait_for_commit(&mut deadline).await?;
-        let state = self.state.lock();
+        let state = self.ctx.state.lock();
         let files = dirty.iter().filter_map(|ino| state.cache.inode(*ino));
         let mut failed = files
             .filter(|cached| cached.needs_write_back())
@@ -98,13 +93,13 @@ impl Fs {
         deadline: &mut Time,
         write_back: impl Future<Output = Result<(), Error>> + Send,
     ) -> Result<(), Error> {
-        let _timer = self.time_wait(Cause::WriteBack, None);
-        self.while_progressing(deadline, "the virtual disk", write_back).await
+        let _timer = self.ctx.time_wait(Cause::WriteBack, None);
+        self.ctx.while_progressing(deadline, "the virtual disk", write_back).await
     }
 
     async fn wait_for_commit(&self, deadline: &mut Time) -> Result<(), Error> {
-        let _timer = self.time_wait(Cause::Journal, None);
-        self.while_progressing(deadline, "the journal", self.commit_for_sync()).await?;
-        self.while_progressing(deadline, "another mount", self.commit_lenders()).await
+        let _timer = self.ctx.time_wait(Cause::Journal, None);
+        self.ctx.while_progressing(deadline, "the journal", self.journal.commit_for_sync()).await?;
+        self.ctx.while_progressing(deadline, "another mount", self.sharing.commit_lenders()).await
     }
 }

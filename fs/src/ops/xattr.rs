@@ -33,7 +33,7 @@ impl Fs {
     /// [`Error::NoAttribute`].
     pub async fn getxattr(&self, ino: InodeNo, name: &[u8]) -> Result<Bytes, Error> {
         if ino.is_in_snapshots() {
-            return self.getxattr_in_snapshot(ino, name).await;
+            return self.snapshot_tree().getxattr(ino, name).await;
         }
         if self.is_follower() {
             return self
@@ -46,7 +46,7 @@ impl Fs {
     async fn getxattr_inode(&self, ino: InodeNo, name: &[u8]) -> Result<Bytes, Error> {
         let mut prefetched = false;
         loop {
-            let attempt = self.run_reading(Access::Operation, |tx| {
+            let attempt = self.driver.run_reading(Access::Operation, |tx| {
                 let missing = tx.uncached_pages(ino, name)?;
                 if missing.len() > 1 && !prefetched && tx.loan(ino).is_none() {
                     return Ok(Err(missing));
@@ -58,9 +58,9 @@ impl Fs {
                 Err(missing) => missing.into_iter().map(|at| (at, ino.lock())).collect(),
             };
             // One read for the whole value; the driver would fetch one page per attempt.
-            let deadline = self.new_deadline();
-            let load = self.load_pages(&pages, PageKind::Text, Access::Operation);
-            Box::pin(self.with_deadline(deadline, "the virtual disk", load)).await?;
+            let deadline = self.ctx.new_deadline();
+            let load = self.loader.load_pages(&pages, PageKind::Text, Access::Operation);
+            Box::pin(self.ctx.with_deadline(deadline, "the virtual disk", load)).await?;
             prefetched = true;
         }
     }
@@ -71,7 +71,7 @@ impl Fs {
     /// Only the general errors.
     pub async fn listxattr(&self, ino: InodeNo) -> Result<Vec<Vec<u8>>, Error> {
         if ino.is_in_snapshots() {
-            return self.listxattr_in_snapshot(ino).await;
+            return self.snapshot_tree().listxattr(ino).await;
         }
         if self.is_follower() {
             return self
@@ -82,7 +82,7 @@ impl Fs {
     }
 
     async fn listxattr_inode(&self, ino: InodeNo) -> Result<Vec<Vec<u8>>, Error> {
-        self.run_reading(Access::Operation, |tx| tx.xattr_names(ino)).await
+        self.driver.run_reading(Access::Operation, |tx| tx.xattr_names(ino)).await
     }
 
     /// As [`Fs::setxattr_as`], for a caller without supplementary groups: an access ACL clears the
@@ -137,35 +137,38 @@ impl Fs {
             return Err(Error::TooBig);
         }
         let acl = (name == ACCESS || name == DEFAULT).then(|| Acl::decode(value)).transpose()?;
-        self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            tx.prepare_change()?;
-            tx.hold(ino.lock(), Mode::Exclusive)?;
-            tx.check_unprotected(ino)?;
-            match mode {
-                XattrMode::Create if tx.has_xattr(ino, name)? => return Err(Error::Exists.into()),
-                XattrMode::Replace if !tx.has_xattr(ino, name)? => {
-                    return Err(Error::NoAttribute.into());
-                }
-                _ => {}
-            }
-            let mut is_stored = true;
-            match &acl {
-                Some(acl) if name == ACCESS => {
-                    is_stored = !acl.is_mode();
-                    let inode = tx.inode_mut(ino)?;
-                    inode.mode = inode.mode & !0o777 | acl.mode();
-                    if clears_setgid(inode.gid) {
-                        inode.mode &= !SETGID;
+        self.features
+            .run_with_feature(Features::LARGE_XATTRS, |tx| {
+                tx.prepare_change()?;
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+                tx.check_unprotected(ino)?;
+                match mode {
+                    XattrMode::Create if tx.has_xattr(ino, name)? => {
+                        return Err(Error::Exists.into());
                     }
+                    XattrMode::Replace if !tx.has_xattr(ino, name)? => {
+                        return Err(Error::NoAttribute.into());
+                    }
+                    _ => {}
                 }
-                Some(_) if tx.live(ino)?.file_type() != Some(FileType::Directory) => {
-                    return Err(Error::NotPermitted.into());
+                let mut is_stored = true;
+                match &acl {
+                    Some(acl) if name == ACCESS => {
+                        is_stored = !acl.is_mode();
+                        let inode = tx.inode_mut(ino)?;
+                        inode.mode = inode.mode & !0o777 | acl.mode();
+                        if clears_setgid(inode.gid) {
+                            inode.mode &= !SETGID;
+                        }
+                    }
+                    Some(_) if tx.live(ino)?.file_type() != Some(FileType::Directory) => {
+                        return Err(Error::NotPermitted.into());
+                    }
+                    _ => {}
                 }
-                _ => {}
-            }
-            tx.put_xattr(ino, name, is_stored.then_some(value))
-        })
-        .await
+                tx.put_xattr(ino, name, is_stored.then_some(value))
+            })
+            .await
     }
 
     /// Removes extended attribute `name`.
@@ -173,16 +176,17 @@ impl Fs {
     /// # Errors
     /// [`Error::NoAttribute`].
     pub async fn removexattr(&self, ino: InodeNo, name: &[u8]) -> Result<(), Error> {
-        self.run(|tx| {
-            tx.prepare_change()?;
-            tx.hold(ino.lock(), Mode::Exclusive)?;
-            tx.check_unprotected(ino)?;
-            if !tx.has_xattr(ino, name)? {
-                return Err(Error::NoAttribute.into());
-            }
-            tx.put_xattr(ino, name, None)
-        })
-        .await
+        self.driver
+            .run(|tx| {
+                tx.prepare_change()?;
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+                tx.check_unprotected(ino)?;
+                if !tx.has_xattr(ino, name)? {
+                    return Err(Error::NoAttribute.into());
+                }
+                tx.put_xattr(ino, name, None)
+            })
+            .await
     }
 }
 

@@ -4,21 +4,21 @@
 use lockservice::Mode;
 
 use crate::{
-    fs::Fs,
     layout::geometry::InodeNo,
+    prefetch::Prefetcher,
     state::{cache::PAGE_COST, prefetch::REGION_INODES},
 };
 
 /// A region is prefetched only if the cache could hold a page for each inode this many times.
 const MIN_CACHE_RATIO: u64 = 4;
 
-impl Fs {
+impl Prefetcher {
     /// The shared lock of `ino` is missing. If a walk is entering its region, locks and loads every
     /// inode there that no other mount is changing. An error recurs for the inode that is used.
     pub(super) async fn prefetch_region(&self, ino: InodeNo) {
         let fits =
-            self.config.cache_bytes >= MIN_CACHE_RATIO * PAGE_COST * u64::from(REGION_INODES);
-        if !fits || !self.state.lock().prefetch.entry_locks.enter_region(ino) {
+            self.ctx.config.cache_bytes >= MIN_CACHE_RATIO * PAGE_COST * u64::from(REGION_INODES);
+        if !fits || !self.ctx.state.lock().prefetch.entry_locks.enter_region(ino) {
             return;
         }
         let first = ino.index() / REGION_INODES * REGION_INODES;

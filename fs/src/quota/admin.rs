@@ -5,60 +5,52 @@ use lockservice::Mode;
 
 use crate::{
     error::Error,
-    fs::Fs,
-    journal::Trim,
     layout::{
         features::Features,
         geometry::InodeNo,
         inode::FileType,
         quota::{ID_LIMIT, INDEX_LOCK, Limits, QuotaId, QuotaRecord, Usage, index_address},
     },
-    path,
+    quota::{Quotas, SetError},
     txn::{Stop, Tx},
 };
 
 /// Bounds a walk towards the root, because a damaged tree may have a cycle.
 const MAX_DEPTH: usize = 1 << 16;
 
-impl Fs {
-    /// Gives the directory `dir` a quota, or replaces the limits of its quota. For a new or
-    /// incomplete quota this scans the tree, which may be in use, and calls `progress` with the
-    /// number of entries in each batch. The result is durable when the call returns.
-    ///
-    /// # Errors
-    /// [`Error::NotDirectory`]. [`Error::Format`] with the reason if quotas would be nested, the
-    /// volume has no free quota number, or a connected client does not know quotas.
-    pub async fn set_quota(
+impl Quotas {
+    /// Sets the limits of `dir`, and charges its tree if the quota is incomplete. The change is not
+    /// durable yet.
+    pub(crate) async fn set(
         &self,
         dir: InodeNo,
         limits: Limits,
         mut progress: impl FnMut(u64) + Send,
-    ) -> Result<(), Error> {
-        let (quota, is_complete) = match self.run(|tx| tx.change_limits(dir, limits)).await? {
+    ) -> Result<(), SetError> {
+        let (quota, is_complete) = match self.driver.run(|tx| tx.change_limits(dir, limits)).await?
+        {
             Some(existing) => existing,
             None => {
                 self.check_not_nested(dir).await?;
-                self.enable_features(Features::QUOTAS).await?;
+                self.features.enable(Features::QUOTAS).await?;
                 (self.create_quota(dir, limits).await?, false)
             }
         };
         if !is_complete {
             self.scan_tree(quota, dir, &mut progress).await?;
-            self.run(|tx| {
-                tx.hold(quota.lock(), Mode::Exclusive)?;
-                let record = tx.scanned_quota(quota, dir)?;
-                tx.put_quota(quota, &QuotaRecord { is_complete: true, ..record })
-            })
-            .await?;
+            self.driver
+                .run(|tx| {
+                    tx.hold(quota.lock(), Mode::Exclusive)?;
+                    let record = tx.scanned_quota(quota, dir)?;
+                    tx.put_quota(quota, &QuotaRecord { is_complete: true, ..record })
+                })
+                .await?;
         }
-        self.publish_quota_change().await
+        Ok(())
     }
 
-    /// Removes the quota of the directory `dir`, in constant time. Returns whether it had one.
-    ///
-    /// # Errors
-    /// [`Error::Stale`] and the general errors.
-    pub async fn remove_quota(&self, dir: InodeNo) -> Result<bool, Error> {
+    /// Removes the quota of `dir`. Returns whether it had one. The change is not durable yet.
+    pub(crate) async fn remove(&self, dir: InodeNo) -> Result<bool, Error> {
         let remove = |tx: &mut Tx<'_>| {
             tx.live(dir)?;
             match tx.quota_of(dir)? {
@@ -68,53 +60,34 @@ impl Fs {
                 _ => Ok(false),
             }
         };
-        let existed = match self.run(remove).await {
+        match self.driver.run(remove).await {
             // Otherwise nothing could be created or deleted in the tree any more.
             Err(Error::Damaged(_) | Error::Disk(blockstore::Error::Damaged { .. })) => {
-                self.run(|tx| tx.delete_unreadable_quota(dir)).await?
+                self.driver.run(|tx| tx.delete_unreadable_quota(dir)).await
             }
-            result => result?,
-        };
-        self.publish_quota_change().await?;
-        Ok(existed)
+            result => result,
+        }
     }
 
-    /// Writes the change in place, where `statfs` on other mounts reads it.
-    async fn publish_quota_change(&self) -> Result<(), Error> {
-        self.sync_metadata().await?;
-        let checkpoint = self.checkpoint(Trim::IfWorthwhile);
-        self.with_deadline(self.new_deadline(), "the virtual disk", checkpoint).await
-    }
-
-    async fn check_not_nested(&self, dir: InodeNo) -> Result<(), Error> {
-        for ancestor in self.run(|tx| tx.ancestors(dir)).await? {
-            if let Some((_, record)) = self.run(|tx| tx.quota_of(ancestor)).await? {
-                return Err(self.nesting_error(record.root).await);
+    async fn check_not_nested(&self, dir: InodeNo) -> Result<(), SetError> {
+        for ancestor in self.driver.run(|tx| tx.ancestors(dir)).await? {
+            if let Some((_, record)) = self.driver.run(|tx| tx.quota_of(ancestor)).await? {
+                return Err(SetError::Nested(record.root));
             }
         }
-        if self.run(|tx| Ok(tx.live(dir)?.size == 0)).await? {
+        if self.driver.run(|tx| Ok(tx.live(dir)?.size == 0)).await? {
             return Ok(());
         }
-        for other in self.quotas().await? {
-            match self.run(|tx| tx.ancestors(other.root)).await {
+        for other in self.list().await? {
+            match self.driver.run(|tx| tx.ancestors(other.root)).await {
                 Ok(above) if above.contains(&dir) => {
-                    return Err(self.nesting_error(other.root).await);
+                    return Err(SetError::Nested(other.root));
                 }
                 Ok(_) | Err(Error::Stale) => {}
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())
-    }
-
-    pub(super) async fn nesting_error(&self, other: InodeNo) -> Error {
-        let name = match path::of_directory(self, other).await {
-            Ok(path) => format!("{path:?}"),
-            Err(_) => format!("directory {other}"),
-        };
-        Error::Format(format!(
-            "quotas cannot be nested, and {name} of the volume has one: change or remove that quota"
-        ))
     }
 
     /// Creates an incomplete quota under the lowest number that no record and no inode has.
@@ -122,7 +95,7 @@ impl Fs {
         let record = QuotaRecord { root: dir, limits, is_complete: false, grants: Vec::new() };
         let mut damage = None;
         for quota in (1..ID_LIMIT).filter_map(QuotaId::new) {
-            let created = self.run(|tx| tx.try_create_quota(quota, &record)).await;
+            let created = self.driver.run(|tx| tx.try_create_quota(quota, &record)).await;
             match created {
                 Ok(true) => return Ok(quota),
                 Ok(false) => {}

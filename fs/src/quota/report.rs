@@ -8,7 +8,6 @@ use lockservice::{Mode, Span};
 
 use crate::{
     error::Error,
-    fs::Fs,
     layout::{
         bitmap::Bitmap,
         geometry::{INODE_BYTES, InodeNo},
@@ -16,6 +15,7 @@ use crate::{
         quota::{Limits, QuotaId, QuotaRecord, index_address},
         text::TextPage,
     },
+    quota::Quotas,
     types::Statfs,
 };
 
@@ -34,31 +34,25 @@ pub struct Quota {
     pub used_bytes: u64,
     /// The number of inodes.
     pub used_inodes: u64,
-    /// `false` until [`Fs::set_quota`] has counted the whole tree. No limit applies before that.
+    /// `false` until [`crate::Fs::set_quota`] has counted the whole tree. No limit applies before
+    /// that.
     pub is_complete: bool,
 }
 
-impl Fs {
-    /// The quota that `ino` is charged to. The usage is exact, because every mount is made to
-    /// publish its part. A session with a read-only certificate cannot do that, and gets the usage
-    /// of [`Fs::statfs_at`].
-    ///
-    /// # Errors
-    /// [`Error::Stale`] and the general errors.
-    pub async fn quota(&self, ino: InodeNo) -> Result<Option<Quota>, Error> {
-        match QuotaId::new(self.run(|tx| Ok(tx.live(ino)?.quota)).await?) {
+impl Quotas {
+    /// Implements [`crate::Fs::quota`].
+    pub(crate) async fn get(&self, ino: InodeNo) -> Result<Option<Quota>, Error> {
+        match QuotaId::new(self.driver.run(|tx| Ok(tx.live(ino)?.quota)).await?) {
             Some(quota) => self.exact_quota(quota).await,
             None => Ok(None),
         }
     }
 
-    /// All quotas of the volume, each as [`Fs::quota`] reports it.
-    ///
-    /// # Errors
-    /// The general errors.
-    pub async fn quotas(&self) -> Result<Vec<Quota>, Error> {
+    /// Implements [`crate::Fs::quotas`].
+    pub(crate) async fn list(&self) -> Result<Vec<Quota>, Error> {
         let index = self.read_unlocked(index_address(), PAGE);
-        let index = self.with_deadline(self.new_deadline(), "the virtual disk", index).await?;
+        let index =
+            self.ctx.with_deadline(self.ctx.new_deadline(), "the virtual disk", index).await?;
         let numbers: Vec<u32> = Bitmap::decode(&index)?.ones().collect();
         let mut quotas = Vec::new();
         for quota in numbers.into_iter().filter_map(QuotaId::new) {
@@ -67,16 +61,16 @@ impl Fs {
         Ok(quotas)
     }
 
-    /// As [`Fs::statfs`], but a limit of the quota of `ino` takes the place of the volume's size.
-    /// Takes no lock, so the changes of other mounts count only after their next checkpoint.
-    ///
-    /// # Errors
-    /// As [`Fs::statfs`], or if the quota cannot be read.
-    pub async fn statfs_at(&self, ino: InodeNo) -> Result<Statfs, Error> {
-        let mut stat = self.statfs().await?;
+    /// Replaces the volume's size in `stat` by the limits of the quota of `ino`, if it has one.
+    pub(crate) async fn limit_statfs(
+        &self,
+        ino: InodeNo,
+        mut stat: Statfs,
+    ) -> Result<Statfs, Error> {
         let Some(quota) = self.quota_number(ino).await else { return Ok(stat) };
         let read = self.published_quota(quota);
-        let quota = self.with_deadline(self.new_deadline(), "the virtual disk", read).await?;
+        let quota =
+            self.ctx.with_deadline(self.ctx.new_deadline(), "the virtual disk", read).await?;
         let Some(quota) = quota.filter(|quota| quota.is_complete) else { return Ok(stat) };
         if let Some(limit) = quota.limits.bytes {
             // `df` hides a file system without blocks.
@@ -92,24 +86,25 @@ impl Fs {
 
     /// The quota in the inode `ino`, read without its lock.
     async fn quota_number(&self, ino: InodeNo) -> Option<QuotaId> {
-        let cached = self.state.lock().cache.inode(ino).map(|cached| cached.inode.quota);
+        let cached = self.ctx.state.lock().cache.inode(ino).map(|cached| cached.inode.quota);
         if cached.is_some() || !ino.is_valid() {
             return QuotaId::new(cached?);
         }
         let read = self.read_unlocked(ino.address(), INODE_BYTES);
-        let block = self.world.until(self.world.clock.now() + INODE_READ_TIMEOUT, read).await;
+        let block =
+            self.ctx.world.until(self.ctx.world.clock.now() + INODE_READ_TIMEOUT, read).await;
         QuotaId::new(Inode::decode(&block.ok()?.ok()?).ok()??.quota)
     }
 
     async fn exact_quota(&self, quota: QuotaId) -> Result<Option<Quota>, Error> {
         let read = async {
-            if self.locks.session().is_read_only() {
+            if self.ctx.locks.session().is_read_only() {
                 return self.published_quota(quota).await;
             }
-            let _pin = self.acquire(Span::one(quota.lock()), Mode::Exclusive).await?;
+            let _pin = self.ctx.acquire(Span::one(quota.lock()), Mode::Exclusive).await?;
             self.published_quota(quota).await
         };
-        self.with_deadline(self.new_deadline(), "the usage of other mounts", read).await
+        self.ctx.with_deadline(self.ctx.new_deadline(), "the usage of other mounts", read).await
     }
 
     /// The quota with this mount's current usage and the published usage of the others. Deleted
@@ -118,7 +113,7 @@ impl Fs {
         let page = TextPage::decode(&self.read_unlocked(quota.address(), PAGE).await?)?;
         let Some(record) = QuotaRecord::decode(&page)? else { return Ok(None) };
         let mut by_slot = self.read_usage(quota).await?;
-        self.state.lock().add_own_usage(quota, &mut by_slot);
+        self.ctx.state.lock().add_own_usage(quota, &mut by_slot);
         let total = by_slot.total_without_deleted();
         Ok(Some(Quota {
             root: record.root,
@@ -132,13 +127,13 @@ impl Fs {
     /// The newest version of a metadata block that this mount can see without a lock.
     async fn read_unlocked(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         let in_memory = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             let cached = state.cache.page(at).map(|it| Bytes::copy_from_slice(it.content.bytes()));
             cached.or_else(|| state.journal.image(at).cloned())
         };
         match in_memory {
             Some(bytes) => Ok(bytes),
-            None => Ok(self.disk.read(at, length).await?),
+            None => Ok(self.ctx.disk.read(at, length).await?),
         }
     }
 }

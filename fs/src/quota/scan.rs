@@ -8,13 +8,13 @@ use lockservice::Mode;
 
 use crate::{
     error::Error,
-    fs::Fs,
     layout::{
         geometry::InodeNo,
         hash::NameHash,
         inode::FileType,
         quota::{QuotaId, QuotaRecord},
     },
+    quota::{Quotas, SetError},
     txn::{Stop, Tx},
 };
 
@@ -42,7 +42,7 @@ struct Charged {
     nested: Option<InodeNo>,
 }
 
-impl Fs {
+impl Quotas {
     /// Charges each directory before it lists that directory. A new inode in a charged directory is
     /// charged when it is created, so one pass suffices.
     pub(super) async fn scan_tree(
@@ -50,11 +50,12 @@ impl Fs {
         quota: QuotaId,
         root: InodeNo,
         progress: &mut (impl FnMut(u64) + Send),
-    ) -> Result<(), Error> {
+    ) -> Result<(), SetError> {
         let mut pending = vec![(root, NameHash(0))];
         let mut files = Vec::new();
         while let Some((dir, from)) = pending.pop() {
-            let entries = self.run(|tx| tx.scan_entries(quota, dir, from, LIST_BATCH)).await?;
+            let entries =
+                self.driver.run(|tx| tx.scan_entries(quota, dir, from, LIST_BATCH)).await?;
             let last = entries.get(LIST_BATCH - 1).filter(|last| last.hash < NameHash::LAST);
             pending.extend(last.map(|last| (dir, NameHash(last.hash.0 + 1))));
             let (directories, others): (Vec<_>, Vec<_>) =
@@ -76,15 +77,15 @@ impl Fs {
         root: InodeNo,
         mut entries: Vec<ScannedEntry>,
         progress: &mut (impl FnMut(u64) + Send),
-    ) -> Result<Vec<InodeNo>, Error> {
+    ) -> Result<Vec<InodeNo>, SetError> {
         entries.sort_unstable_by_key(|entry| entry.ino);
         let mut directories = Vec::new();
         for batch in entries.chunks(CHARGE_BATCH) {
             let inos: Vec<InodeNo> = batch.iter().map(|entry| entry.ino).collect();
-            self.fetch_inodes(&inos, Mode::Exclusive).await?;
-            let charged = self.run(|tx| tx.charge_batch(quota, root, batch)).await?;
+            self.prefetcher.fetch_inodes(&inos, Mode::Exclusive).await?;
+            let charged = self.driver.run(|tx| tx.charge_batch(quota, root, batch)).await?;
             if let Some(nested) = charged.nested {
-                return Err(self.nesting_error(nested).await);
+                return Err(SetError::Nested(nested));
             }
             directories.extend(charged.directories);
             progress(batch.len() as u64);

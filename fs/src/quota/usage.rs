@@ -8,7 +8,6 @@ use lockservice::SessionId;
 use crate::{
     disk::RETRY_INTERVAL,
     error::Error,
-    fs::Fs,
     journal::Trim,
     layout::{
         Damaged,
@@ -18,6 +17,7 @@ use crate::{
         quota::{LEDGER_PAGES, LedgerEntry, LedgerPage, QuotaId, UsageBySlot, ledger_address},
         text::TextPage,
     },
+    quota::Quotas,
     slots,
     state::journal::ledger::Ledger,
 };
@@ -29,14 +29,15 @@ async fn read_ledgers(disk: &dyn VirtualDisk, number: u32) -> Result<Vec<LedgerP
     Ok(bytes.chunks_exact(PAGE as usize).map(decode).collect::<Result<_, Damaged>>()?)
 }
 
-impl Fs {
+impl Quotas {
     /// Loads the ledger of `slot`, whose lock was taken before the features were read.
     pub(crate) async fn load_ledger(&self, slot: u32) -> Result<(), Error> {
-        let mut ledger = Ledger::new(slot, self.locks.session());
-        let pages = if self.features.lock().contains(Features::QUOTAS) { LEDGER_PAGES } else { 0 };
+        let mut ledger = Ledger::new(slot, self.ctx.locks.session());
+        let pages =
+            if self.ctx.features.lock().contains(Features::QUOTAS) { LEDGER_PAGES } else { 0 };
         let read = |number| async move {
             let page = async {
-                let stored = self.disk.read(ledger_address(number, slot), PAGE).await?;
+                let stored = self.ctx.disk.read(ledger_address(number, slot), PAGE).await?;
                 let stored = TextPage::decode(&stored)?;
                 Ok((number, LedgerPage::decode(&stored)?, stored))
             };
@@ -56,7 +57,7 @@ impl Fs {
         {
             ledger.load(number, stored, &page);
         }
-        self.state.lock().journal.set_ledger(ledger);
+        self.ctx.state.lock().journal.set_ledger(ledger);
         Ok(())
     }
 
@@ -65,14 +66,14 @@ impl Fs {
     pub(crate) async fn read_usage(&self, quota: QuotaId) -> Result<UsageBySlot, Error> {
         let durable_part =
             |entry: LedgerEntry| LedgerEntry { used: entry.used, ..LedgerEntry::default() };
-        let mut ledgers = read_ledgers(&*self.disk, quota.ledger_page()).await?;
+        let mut ledgers = read_ledgers(&*self.ctx.disk, quota.ledger_page()).await?;
         let active =
             (0..).zip(&ledgers).filter(|(_, it)| it.get(quota) != durable_part(it.get(quota)));
         let checks = active.map(|(slot, page)| self.ended_session(slot, page.session));
         let ended: Vec<SessionId> = try_join_all(checks).await?.into_iter().flatten().collect();
         if !ended.is_empty() {
             // A recovery since the first read may have turned unwritten bytes into used ones.
-            ledgers = read_ledgers(&*self.disk, quota.ledger_page()).await?;
+            ledgers = read_ledgers(&*self.ctx.disk, quota.ledger_page()).await?;
         }
         let mut usage = UsageBySlot::default();
         for (slot, page) in (0..).zip(&ledgers) {
@@ -91,7 +92,8 @@ impl Fs {
         slot: u32,
         session: SessionId,
     ) -> Result<Option<SessionId>, Error> {
-        let header = JournalHeader::decode(&self.disk.read(journal_start(slot), SECTOR).await?)?;
+        let header =
+            JournalHeader::decode(&self.ctx.disk.read(journal_start(slot), SECTOR).await?)?;
         Ok(header.is_none_or(|header| header.session != session).then_some(session))
     }
 
@@ -99,19 +101,19 @@ impl Fs {
     /// revocation does.
     pub(crate) async fn publish_usage(&self) -> Result<(), Error> {
         {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             state.update_deleted_usage();
             state.journal.expect_wait_for_reclaim();
         }
-        while self.state.lock().journal.ledger_needs_commit() {
-            match self.commit_journal().await {
+        while self.ctx.state.lock().journal.ledger_needs_commit() {
+            match self.journal.commit().await {
                 Ok(()) => break,
-                Err(Error::NoSpace) => self.world.clock.sleep(RETRY_INTERVAL).await,
+                Err(Error::NoSpace) => self.ctx.world.clock.sleep(RETRY_INTERVAL).await,
                 Err(error) => return Err(error),
             }
         }
-        if self.state.lock().journal.ledger_needs_checkpoint() {
-            self.checkpoint(Trim::IfWorthwhile).await?;
+        if self.ctx.state.lock().journal.ledger_needs_checkpoint() {
+            self.journal.checkpoint(Trim::IfWorthwhile).await?;
         }
         Ok(())
     }

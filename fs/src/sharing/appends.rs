@@ -3,5 +3,17 @@
 mod forward;
 mod serve;
 
-/// The longest record that is forwarded.
-const MAX_RECORD_BYTES: usize = 64 << 10;
+use crate::{
+    layout::geometry::InodeNo,
+    state::cache::write_data::WriteData,
+    txn::{Stop, Tx},
+};
+
+/// The steps of a forwarded append that the file operations define.
+pub(crate) trait AppendTarget: Sync {
+    /// Whether a write may have to remove a set-id bit or file capabilities.
+    fn has_privileges(&self, tx: &mut Tx<'_>, ino: InodeNo) -> Result<bool, Stop>;
+
+    /// Writes `data` at the end of the file. Returns the offset.
+    fn write_at_end(&self, tx: &mut Tx<'_>, ino: InodeNo, data: &WriteData) -> Result<u64, Stop>;
+}

@@ -4,39 +4,45 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lockservice::{
-    Mode, SessionId,
+    SessionId,
     relay::{Recipient, RelayError},
 };
 use prost::Message as _;
 
 use super::message::{Body, Request};
-use crate::{disk::RETRY_INTERVAL, error::Error, fs::Fs, layout::geometry::InodeNo, state::State};
+use crate::{
+    disk::RETRY_INTERVAL,
+    error::Error,
+    layout::geometry::InodeNo,
+    sharing::{Sharing, appends::AppendTarget},
+};
 
 /// The timeout of one attempt of a request that is repeated until it is answered.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
-impl Fs {
+impl Sharing {
     /// Answers a request of another mount. A request that this release does not know gets no reply.
-    pub(crate) async fn answer_peer(&self, from: SessionId, request: Bytes) -> Option<Bytes> {
+    pub(crate) async fn answer_peer(
+        &self,
+        from: SessionId,
+        request: Bytes,
+        target: &dyn AppendTarget,
+    ) -> Option<Bytes> {
         match Request::decode(request).ok()?.body? {
             Body::Borrow(borrow) => return Some(self.lend(from, &borrow).encode_to_vec().into()),
             Body::Recall(recall) => {
                 let inodes: Vec<InodeNo> = recall.inodes.into_iter().map(InodeNo).collect();
-                self.state.lock().borrowed.on_recall(&inodes);
+                self.ctx.state.lock().borrowed.on_recall(&inodes);
                 self.end_loans(&inodes).await.ok()?;
             }
-            Body::Commit(()) => self.commit_for_sync().await.ok()?,
+            Body::Commit(()) => self.journal.commit_for_sync().await.ok()?,
             Body::Append(append) => {
-                return Some(self.serve_append(from, &append).await?.encode_to_vec().into());
+                return Some(
+                    self.serve_append(from, &append, target).await?.encode_to_vec().into(),
+                );
             }
         }
         Some(Bytes::new())
-    }
-
-    /// Whether `ino` is held exclusively, and is not being revoked.
-    pub(super) fn keeps_lock(&self, state: &State, ino: InodeNo) -> bool {
-        self.locks.held(ino.lock(), Mode::Exclusive).is_some()
-            && !state.gates.blocks(ino.lock(), Mode::Exclusive)
     }
 
     /// Repeats a request until `peer` has answered it or `check` fails. Returns `None` if the peer's
@@ -47,18 +53,23 @@ impl Fs {
         body: Body,
         check: fn() -> Result<(), Error>,
     ) -> Result<Option<Bytes>, Error> {
-        let (request, clock) = (body.encode_request(), &self.world.clock);
+        let (request, clock) = (body.encode_request(), &self.ctx.world.clock);
         let (mut timeout, mut pause) = (ATTEMPT_TIMEOUT, RETRY_INTERVAL);
         loop {
-            self.state.lock().status.check()?;
+            self.ctx.state.lock().status.check()?;
             check()?;
             let deadline = clock.now() + timeout;
-            match self.locks.call_peer(Recipient::Session(peer), request.clone(), deadline).await {
+            match self
+                .ctx
+                .locks
+                .call_peer(Recipient::Session(peer), request.clone(), deadline)
+                .await
+            {
                 Ok((_, reply)) => return Ok(Some(reply)),
                 Err(RelayError::Ended) => return Ok(None),
                 // The peer may need longer than one attempt, for instance to commit.
                 Err(RelayError::Unreachable) if clock.now() >= deadline => {
-                    timeout = (timeout * 2).min(self.config.patience / 4);
+                    timeout = (timeout * 2).min(self.ctx.config.patience / 4);
                 }
                 Err(RelayError::Unreachable) => {
                     clock.sleep(pause).await;

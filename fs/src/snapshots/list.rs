@@ -15,8 +15,7 @@ pub(crate) struct SeenList {
 
 impl SeenList {
     /// Records a list that was read after `previous`.
-    pub(crate) fn after(previous: Option<Self>, ids: Vec<u32>, now: (Time, Wall)) -> Self {
-        let (read_at, wall) = now;
+    pub(crate) fn after(previous: Option<Self>, ids: Vec<u32>, read_at: Time, wall: Wall) -> Self {
         let modified = match previous {
             Some(previous) if previous.ids == ids => previous.modified,
             Some(Self { modified, .. }) if modified >= wall => {
@@ -36,8 +35,8 @@ mod tests {
     fn time_advances_exactly_when_the_list_changes() {
         let mut seen = None;
         let mut read = |ids: &[u32], seconds| {
-            let now = (Time::ZERO, Wall { seconds, ..Wall::default() });
-            let next = SeenList::after(seen.take(), ids.to_vec(), now);
+            let wall = Wall { seconds, ..Wall::default() };
+            let next = SeenList::after(seen.take(), ids.to_vec(), Time::ZERO, wall);
             seen.insert(next).modified.seconds
         };
         assert_eq!([read(&[1], 10), read(&[1], 20), read(&[2], 30)], [10, 10, 30]);

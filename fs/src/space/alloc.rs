@@ -1,26 +1,30 @@
 //! Allocates inodes and extents. A mount allocates from segments whose locks it holds entirely, so
 //! an allocation needs no message.
 
+use std::sync::Arc;
+
 use blockstore::{Offset, PAGE};
 use lockservice::{Mode, Name, Pin, Span};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 
 use crate::{
+    cache::load::Loader,
+    context::{Context, owner::WeakOwner},
     dirty_segments,
     error::Error,
-    fs::Fs,
     layout::{
         bitmap::Bitmap,
         geometry::{
             BITMAP_BITS, Extent, ExtentKind, InodeNo, LOCK_NEW_INODE_SEGMENT,
             LOCK_NEW_SPACE_SEGMENT, MAX_CLASS, SEGMENTS, SegmentNo, class_slots,
         },
+        inode::Inode,
         quota::RESERVED_SEGMENT,
         version::Version,
     },
     search::{Search, Segments},
     state::cache::entry::Content,
-    txn::{Access, Effect, Need, PageKind, Stop, Tx},
+    txn::{Access, Effect, Need, PageKind, Stop, Tx, driver::Driver},
 };
 
 /// The most free inodes that are examined to find one whose lock is held.
@@ -59,6 +63,20 @@ impl Tx<'_> {
             Some(ino) => Err(Need::Lock(ino.lock(), Mode::Exclusive).into()),
             None => Err(Need::InodeSegment.into()),
         }
+    }
+
+    /// Frees an inode that has no extents left.
+    pub(crate) fn free_inode(&mut self, ino: InodeNo) -> Result<(), Stop> {
+        let (segment, lock) = (ino.segment(), ino.segment().inode_map_lock());
+        self.hold(ino.lock(), Mode::Exclusive)?;
+        self.bitmap_mut(segment.inode_map(), lock)?.put(ino.index(), false);
+        if self.bitmap(segment.orphan_map(), lock)?.get(ino.index()) {
+            self.bitmap_mut(segment.orphan_map(), lock)?.put(ino.index(), false);
+        }
+        let inode = self.inode_mut(ino)?;
+        *inode = Inode::freed(inode.version, inode.generation).into();
+        self.effects.push(Effect::Freed(ino));
+        Ok(())
     }
 
     /// Finds a free extent in this mount's space segment, without marking it.
@@ -124,12 +142,35 @@ impl Tx<'_> {
     }
 }
 
-impl Fs {
+/// Takes the segments that a mount allocates from.
+pub(crate) struct SegmentAllocator {
+    ctx: Arc<Context>,
+    driver: Arc<Driver>,
+    loader: Arc<Loader>,
+    weak_self: WeakOwner<Self>,
+    /// Held while a new inode segment is taken.
+    inode_segment_mutex: Mutex<()>,
+    /// Held while a new space segment is taken.
+    space_segment_mutex: Mutex<()>,
+}
+
+impl SegmentAllocator {
+    pub(crate) fn new(ctx: &Arc<Context>, driver: &Arc<Driver>, loader: &Arc<Loader>) -> Arc<Self> {
+        ctx.new_owner(|weak_self| Self {
+            ctx: Arc::clone(ctx),
+            driver: Arc::clone(driver),
+            loader: Arc::clone(loader),
+            weak_self,
+            inode_segment_mutex: Mutex::default(),
+            space_segment_mutex: Mutex::default(),
+        })
+    }
+
     /// Switches to an inode segment that is not held and has free inodes, unless the current one has
     /// some.
     pub(crate) async fn take_inode_segment(&self) -> Result<(), Error> {
-        let _guard = self.mutexes.inode_segment.lock().await;
-        let current = self.state.lock().allocator.inode_segment();
+        let _guard = self.inode_segment_mutex.lock().await;
+        let current = self.ctx.state.lock().allocator.inode_segment();
         if let Some(segment) = current
             && self.has_free_inodes(segment).await?
         {
@@ -139,22 +180,22 @@ impl Fs {
         let _no_check = self.exclude_check(LOCK_NEW_INODE_SEGMENT).await?;
         let (mut search, mut last) = (Search::default(), None);
         while let Some(segment) =
-            search.next((&self.world, &*self.disk), INODE_SEGMENTS, last).await?
+            search.next(&self.ctx.world, &*self.ctx.disk, INODE_SEGMENTS, last).await?
         {
             last = Some(segment);
             if Some(segment) == current {
                 continue;
             }
             let span = segment.inode_locks();
-            let Some(_pin) = self.try_acquire(span).await? else { continue };
+            let Some(_pin) = self.ctx.try_acquire(span).await? else { continue };
             self.adopt_orphans_in(segment).await?;
             if !self.has_free_inodes(segment).await? {
                 continue;
             }
             // With these locks, no other mount can open a file of the segment unnoticed.
             let open_locks = segment.open_locks();
-            drop(self.try_acquire(open_locks).await?);
-            self.state.lock().allocator.use_inode_segment(segment);
+            drop(self.ctx.try_acquire(open_locks).await?);
+            self.ctx.state.lock().allocator.use_inode_segment(segment);
             return Ok(());
         }
         Err(Error::NoSpace)
@@ -163,7 +204,7 @@ impl Fs {
     /// Pins `lock`, which excludes a file system check while a segment is being taken. The check
     /// also locks unused segments. Skipping those would leave a gap beyond which no scan looks.
     async fn exclude_check(&self, lock: Name) -> Result<Pin, Error> {
-        self.acquire(Span::one(lock), Mode::Shared).await
+        self.ctx.acquire(Span::one(lock), Mode::Shared).await
     }
 
     async fn has_free_inodes(&self, segment: SegmentNo) -> Result<bool, Error> {
@@ -176,8 +217,8 @@ impl Fs {
     async fn bitmap(&self, at: Offset, lock: Name) -> Result<Bitmap, Error> {
         for _ in 0..16 {
             {
-                let mut state = self.state.lock();
-                let mut tx = Tx::new(self, &mut state, Access::Plan);
+                let mut state = self.ctx.state.lock();
+                let mut tx = Tx::new(&self.ctx, &mut state, Access::Plan);
                 match tx.bitmap(at, lock) {
                     Ok(bitmap) => return Ok(bitmap.clone()),
                     Err(Stop::Fail(error)) => return Err(error),
@@ -185,46 +226,43 @@ impl Fs {
                     Err(Stop::Need(_)) => {}
                 }
             }
-            self.load_page(at, lock, PageKind::Bitmap, Access::Plan).await?;
+            self.loader.load_page(at, lock, PageKind::Bitmap, Access::Plan).await?;
         }
-        let _pin = self.acquire(Span::one(lock), Mode::Exclusive).await?;
+        let _pin = self.ctx.acquire(Span::one(lock), Mode::Exclusive).await?;
         loop {
             {
-                let mut state = self.state.lock();
+                let mut state = self.ctx.state.lock();
                 // A stopped mount may never cache the page.
                 state.status.check()?;
-                let mut tx = Tx::new(self, &mut state, Access::Plan);
+                let mut tx = Tx::new(&self.ctx, &mut state, Access::Plan);
                 match tx.bitmap(at, lock) {
                     Ok(bitmap) => return Ok(bitmap.clone()),
                     Err(Stop::Fail(error)) => return Err(error),
                     Err(Stop::Need(_)) => {}
                 }
             }
-            self.load_page(at, lock, PageKind::Bitmap, Access::Plan).await?;
+            self.loader.load_page(at, lock, PageKind::Bitmap, Access::Plan).await?;
         }
     }
 
     /// Queues the orphans of `segment`, which a dead mount may have left.
     async fn adopt_orphans_in(&self, segment: SegmentNo) -> Result<(), Error> {
         let bitmap = self.bitmap(segment.orphan_map(), segment.inode_map_lock()).await?;
-        let mut state = self.state.lock();
+        let mut state = self.ctx.state.lock();
         for bit in bitmap.ones() {
             let Some(ino) = InodeNo::new(segment, bit) else { continue };
             let is_open = state.open_files.is_open(ino);
             state.reclaim.add_unlinked(ino, is_open);
         }
         if state.reclaim.has_orphans() {
-            self.signals.reclaim.notify_one();
+            self.ctx.signals.reclaim.notify_one();
         }
         Ok(())
     }
 
-    /// Queues for freeing the unlinked inodes that dead mounts left in this mount's inode segment.
-    ///
-    /// # Errors
-    /// If the disk or the lock service fails.
-    pub async fn adopt_orphans(&self) -> Result<(), Error> {
-        let current = self.state.lock().allocator.inode_segment();
+    /// Implements [`crate::Fs::adopt_orphans`].
+    pub(crate) async fn adopt_orphans(&self) -> Result<(), Error> {
+        let current = self.ctx.state.lock().allocator.inode_segment();
         match current {
             Some(segment) => self.adopt_orphans_in(segment).await,
             None => Ok(()),
@@ -236,13 +274,13 @@ impl Fs {
     /// The work runs in a separate task, so that the segment stays pinned after the caller's
     /// timeout. A discard in flight could otherwise clear data of the segment's next owner.
     pub(crate) async fn take_space_segment(&self) -> Result<(), Error> {
-        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = oneshot::channel();
-        self.world.spawn("take a space segment", async move {
-            let _guard = fs.mutexes.space_segment.lock().await;
+        self.ctx.world.spawn("take a space segment", async move {
+            let _guard = this.space_segment_mutex.lock().await;
             // Callers that timed out in the queue must not each use up a segment.
             if !sender.is_closed() {
-                let _ = sender.send(fs.switch_space_segment().await);
+                let _ = sender.send(this.switch_space_segment().await);
             }
         });
         receiver.await.unwrap_or(Err(Error::Closed))
@@ -252,39 +290,37 @@ impl Fs {
     async fn switch_space_segment(&self) -> Result<(), Error> {
         let _no_check = self.exclude_check(LOCK_NEW_SPACE_SEGMENT).await?;
         // The current segment is full, or was lost to a mount that freed an extent in it.
-        let (mut search, mut last) = self.state.lock().allocator.space_search();
+        let (mut search, mut last) = self.ctx.state.lock().allocator.space_search();
         while let Some(segment) =
-            search.next((&self.world, &*self.disk), SPACE_SEGMENTS, last).await?
+            search.next(&self.ctx.world, &*self.ctx.disk, SPACE_SEGMENTS, last).await?
         {
             last = Some(segment);
             let lock = segment.space_lock();
             let span = Span::one(lock);
-            let Some(_pin) = self.try_acquire(span).await? else { continue };
+            let Some(_pin) = self.ctx.try_acquire(span).await? else { continue };
             self.discard_stale_extents(segment).await?;
-            self.state.lock().allocator.use_space_segment(
+            self.ctx.state.lock().allocator.use_space_segment(
                 segment,
                 if search.is_new(segment) { Search::default() } else { search },
             );
             return Ok(());
         }
-        self.state.lock().allocator.restart_space_search();
+        self.ctx.state.lock().allocator.restart_space_search();
         Err(Error::NoSpace)
     }
 
-    /// Frees the space in the [dirty segments](dirty_segments), if a recovery has asked for that.
-    /// Must not be cancelled.
-    ///
-    /// # Errors
-    /// The general errors.
-    pub async fn clean_dirty_segments(&self) -> Result<(), Error> {
-        let Some(request) = dirty_segments::read_request(&*self.disk).await? else { return Ok(()) };
-        for segment in dirty_segments::list(&*self.disk).await? {
-            self.run(|tx| tx.prepare_change()).await?;
-            let _guard = self.mutexes.space_segment.lock().await;
-            let _pin = self.acquire(Span::one(segment.space_lock()), Mode::Exclusive).await?;
+    /// Implements [`crate::Fs::clean_dirty_segments`].
+    pub(crate) async fn clean_dirty_segments(&self) -> Result<(), Error> {
+        let Some(request) = dirty_segments::read_request(&*self.ctx.disk).await? else {
+            return Ok(());
+        };
+        for segment in dirty_segments::list(&*self.ctx.disk).await? {
+            self.driver.run(|tx| tx.prepare_change()).await?;
+            let _guard = self.space_segment_mutex.lock().await;
+            let _pin = self.ctx.acquire(Span::one(segment.space_lock()), Mode::Exclusive).await?;
             self.discard_stale_extents(segment).await?;
         }
-        dirty_segments::end_request(&*self.disk, &request).await
+        dirty_segments::end_request(&*self.ctx.disk, &request).await
     }
 
     /// If `segment` is dirty, discards all its free extents.
@@ -303,10 +339,10 @@ impl Fs {
                 free.push((extent.address(), u64::from(to - from) * extent.bytes()));
             }
         }
-        self.settling_writes(self.discard_all(&free)).await?;
-        let state = &mut *self.state.lock();
+        self.ctx.settling_writes(self.ctx.discard_all(&free)).await?;
+        let state = &mut *self.ctx.state.lock();
         if let Some(page) = state.cache.page_mut(head)
-            && self.locks.held(lock, Mode::Exclusive).is_some()
+            && self.ctx.locks.held(lock, Mode::Exclusive).is_some()
         {
             let base = page.content.clone();
             if let Content::Bitmap(bitmap) = &mut page.content {

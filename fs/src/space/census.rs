@@ -1,12 +1,14 @@
 //! Scans the inode bitmaps on the disk, up to the point beyond which no segment can be in use. The
 //! scan takes no locks.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use blockstore::{Offset, PAGE, VirtualDisk};
+use tokio::sync::Mutex;
 use world::Time;
 
 use crate::{
+    context::Context,
     error::Error,
     layout::{
         Damaged,
@@ -14,8 +16,13 @@ use crate::{
         geometry::{JOURNAL_SLOTS, SEGMENTS, SegmentNo},
     },
     slots,
+    state::cache::{Cache, entry::Content},
 };
 
+/// How long to wait for the bitmaps.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a count is reused.
+const COUNT_LIFETIME: Duration = Duration::from_secs(1);
 /// The segments whose bitmaps are read with one request.
 const SEGMENTS_PER_READ: u32 = 128;
 
@@ -28,10 +35,10 @@ pub(crate) struct Maps {
 
 /// The result of the last scan for `statfs`.
 #[derive(Default)]
-pub(crate) struct InodeCounts {
-    pub valid_until: Time,
+struct InodeCounts {
+    valid_until: Time,
     /// Inodes in use, by bitmap address.
-    pub by_bitmap: BTreeMap<Offset, u32>,
+    by_bitmap: BTreeMap<Offset, u32>,
 }
 
 /// The position of a scan.
@@ -78,4 +85,58 @@ impl Walk {
         }
         Ok(used)
     }
+}
+
+/// Counts the inodes in use, for `statfs`.
+pub(crate) struct InodeCensus {
+    ctx: Arc<Context>,
+    /// The last count. Held while the inodes are counted again.
+    counts: Mutex<InodeCounts>,
+}
+
+impl InodeCensus {
+    pub(crate) fn new(ctx: &Arc<Context>) -> Arc<Self> {
+        Arc::new(Self { ctx: Arc::clone(ctx), counts: Mutex::default() })
+    }
+
+    pub(crate) async fn inodes_in_use(&self) -> u64 {
+        let mut counts = self.counts.lock().await;
+        let now = self.ctx.world.clock.now();
+        if now >= counts.valid_until {
+            match self
+                .ctx
+                .with_deadline(now + COUNT_TIMEOUT, "the virtual disk", self.count_inodes())
+                .await
+            {
+                Ok(by_bitmap) => counts.by_bitmap = by_bitmap,
+                Err(error) => tracing::debug!(%error, "cannot count inodes"),
+            }
+            counts.valid_until = self.ctx.world.clock.now() + COUNT_LIFETIME;
+        }
+        counts.by_bitmap.extend(cached_inode_counts(&self.ctx.state.lock().cache));
+        counts.by_bitmap.values().copied().map(u64::from).sum()
+    }
+
+    async fn count_inodes(&self) -> Result<BTreeMap<Offset, u32>, Error> {
+        let (mut walk, mut counts) = (Walk::default(), BTreeMap::new());
+        while walk.ahead().is_some() {
+            // Damaged bitmaps are skipped here and reported by fsck.
+            let count = |maps: Maps| Some((maps.segment.inode_map(), maps.inodes.ok()?.count()));
+            counts.extend(walk.read(&*self.ctx.disk).await?.into_iter().filter_map(count));
+        }
+        Ok(counts)
+    }
+}
+
+/// The number of inodes in use according to each cached inode bitmap.
+fn cached_inode_counts(cache: &Cache) -> impl Iterator<Item = (Offset, u32)> {
+    let [first, last] = [0, SEGMENTS - 1]
+        .map(|number| SegmentNo::new(number).expect("the number is below SEGMENTS").inode_map());
+    cache.pages_in(first..=last).filter_map(move |(at, page)| match &page.content {
+        // Inode bitmaps alternate with orphan bitmaps.
+        Content::Bitmap(bitmap) if (at.0 - first.0).is_multiple_of(2 * PAGE) => {
+            Some((at, bitmap.count()))
+        }
+        _ => None,
+    })
 }

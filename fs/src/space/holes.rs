@@ -4,13 +4,15 @@
 use blockstore::Offset;
 
 use crate::{
-    fs::Fs,
-    layout::geometry::{ALLOCATION_MAP_BYTES, InodeNo},
-    state::cache::{
-        allocation::{Edit, map_entries},
-        entry::CachedInode,
+    layout::geometry::InodeNo,
+    state::{
+        cache::{
+            allocation::{Edit, map_entries},
+            entry::CachedInode,
+        },
+        journal::MAX_UNCOMMITTED_BYTES,
     },
-    txn::{MAX_UNCOMMITTED_BYTES, Need, Stop, Tx},
+    txn::{Need, Stop, Tx},
 };
 
 /// Map pages may fill the next journal record up to this size. The margin above
@@ -65,23 +67,5 @@ impl Tx<'_> {
         inode.blocks = blocks;
         inode.set_allocation(word);
         Ok(())
-    }
-}
-
-impl Fs {
-    /// The map areas to discard for files that lose extents. Each file comes with a flag that says
-    /// whether its inode is freed too.
-    pub(crate) fn unused_allocation_maps(
-        &self,
-        files: impl Iterator<Item = (InodeNo, bool)>,
-    ) -> Vec<(Offset, u64)> {
-        let state = self.state.lock();
-        let unused = files.filter(|(ino, is_freed)| {
-            state.cache.inode(*ino).is_some_and(|cached| {
-                cached.has_written_map_pages()
-                    && (*is_freed || map_entries(&cached.inode).is_none())
-            })
-        });
-        unused.map(|(ino, _)| (ino.allocation_map(), ALLOCATION_MAP_BYTES)).collect()
     }
 }

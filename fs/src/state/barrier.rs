@@ -5,7 +5,7 @@
 /// Invariant: a mount that has released the barrier has no dirty state that it could write, and its
 /// journal is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) enum Barrier {
+pub(crate) enum BarrierState {
     /// Nothing is changed, and nothing is written.
     #[default]
     Released,

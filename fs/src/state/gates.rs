@@ -335,7 +335,7 @@ mod tests {
         let mut gates = Gates::default();
         gates.open(span(5, 6), None);
         let snapshot = gates.snapshot();
-        // `Fs::fail` replaces the gates.
+        // `Context::fail` replaces the gates.
         let gates = Gates::default();
         assert!(
             !gates.untouched_since(&snapshot, Name(9)) && !gates.kept_since(&snapshot, Name(9))

@@ -25,6 +25,10 @@ use crate::{
     state::cache::{Cache, INODE_COST, PAGE_COST, entry::Content},
 };
 
+/// Operations wait for a commit once the uncommitted changes exceed this size, because all of them
+/// must fit in one journal record.
+pub(crate) const MAX_UNCOMMITTED_BYTES: u64 = 3 << 20;
+
 /// The most bytes that a changed inode takes in a record.
 const INODE_RECORD_BYTES: u64 = 576;
 /// The most bytes that a changed metadata page takes in a record.

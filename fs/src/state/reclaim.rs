@@ -12,7 +12,7 @@ use crate::layout::geometry::{Extent, InodeNo};
 /// The queues are hints: the reaper checks each inode again under its lock. The orphan bitmaps are
 /// the durable record of deleted inodes, so losing the queues leaks nothing.
 #[derive(Default)]
-pub(crate) struct Reclaim {
+pub(crate) struct ReclaimQueue {
     /// Inodes without a name that are not open on this mount.
     orphans: BTreeSet<InodeNo>,
     /// Inodes without a name that are open on this mount. The last close makes them orphans.
@@ -31,7 +31,7 @@ pub(crate) struct Reclaim {
     freeing: BTreeSet<Name>,
 }
 
-impl Reclaim {
+impl ReclaimQueue {
     /// Records that `ino` has no name. `is_open` refers to this mount.
     pub(crate) fn add_unlinked(&mut self, ino: InodeNo, is_open: bool) {
         let queue = if is_open { &mut self.open_unlinked } else { &mut self.orphans };
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn batch_lists_a_truncated_orphan_once() {
-        let mut reclaim = Reclaim::default();
+        let mut reclaim = ReclaimQueue::default();
         reclaim.add_truncated(InodeNo(7));
         reclaim.add_truncated(InodeNo(8));
         reclaim.add_unlinked(InodeNo(8), false);

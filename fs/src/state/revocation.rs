@@ -1,4 +1,4 @@
-//! The state transitions and queries of a lock revocation. `coherence::revoke` performs its I/O.
+//! The state transitions and queries of a lock revocation. `revoke` performs its I/O.
 
 use std::collections::BTreeSet;
 

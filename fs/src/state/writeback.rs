@@ -24,22 +24,22 @@ fn is_stream(cached: &CachedInode) -> bool {
 ///
 /// Invariants:
 /// - A file is in `queue` exactly when its `queue_key` is set. After each change of a file's data
-///   or size, [`Writeback::update`] queues it if and only if it needs write-back.
-/// - Each [`Writeback::claim`] is followed by one [`Writeback::release`]. In between, the inode is
+///   or size, [`WritebackQueue::update`] queues it if and only if it needs write-back.
+/// - Each [`WritebackQueue::claim`] is followed by one [`WritebackQueue::release`]. In between, the inode is
 ///   busy: it cannot be evicted or claimed again, and a revocation of its lock waits.
 #[derive(Default)]
-pub(crate) struct Writeback {
+pub(crate) struct WritebackQueue {
     /// Dirty files, oldest first, each with the time at which it became dirty.
     queue: BTreeMap<u64, (InodeNo, Time)>,
     last_key: u64,
     /// Files that background write-back skips, each with the number of waiting operations.
     pauses: BTreeMap<InodeNo, u32>,
     busy_inodes: u32,
-    /// Files that were streams at a write since the last [`Writeback::take_streams`].
+    /// Files that were streams at a write since the last [`WritebackQueue::take_streams`].
     streams: BTreeSet<InodeNo>,
 }
 
-impl Writeback {
+impl WritebackQueue {
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }

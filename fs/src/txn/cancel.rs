@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use crate::{error::Error, fs::Fs};
+use crate::error::Error;
 
 thread_local! {
     static CANCELLED: Cell<bool> = const { Cell::new(false) };
@@ -23,11 +23,8 @@ pub(crate) fn check_cancelled() -> Result<(), Error> {
     if CANCELLED.get() { Err(Error::Late("a cancelled call")) } else { Ok(()) }
 }
 
-impl Fs {
-    /// Runs `poll`, which polls a cancelled operation. The operation starts no further
-    /// transaction and fails with [`crate::Error::Late`], exactly as after a timeout.
-    pub fn poll_cancelled<T>(poll: impl FnOnce() -> T) -> T {
-        let _restore = Restore(CANCELLED.replace(true));
-        poll()
-    }
+/// Runs `poll` with the operation that it polls marked as cancelled.
+pub(crate) fn while_cancelled<T>(poll: impl FnOnce() -> T) -> T {
+    let _restore = Restore(CANCELLED.replace(true));
+    poll()
 }

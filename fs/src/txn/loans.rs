@@ -9,15 +9,24 @@ use crate::{
     bug::{self, Bug},
     layout::geometry::InodeNo,
     state::{
+        State,
         cache::entry::Content,
         loans::{
             Want,
             borrowed::{Loan, Phase},
-            hints::Hint,
         },
     },
     txn::{Access, Need, Stop, Tx},
 };
+
+/// Decides when a transaction asks for a loan instead of a lock.
+pub(crate) trait LoanPolicy: Send + Sync {
+    /// Whether the mount gives and takes loans at all.
+    fn uses_loans(&self) -> bool;
+
+    /// Whether a reader that cannot use the shared lock of `ino` now should ask for a loan.
+    fn should_borrow(&self, state: &State, ino: InodeNo) -> bool;
+}
 
 /// The use of loans by one attempt.
 #[derive(Clone, Default)]
@@ -71,11 +80,7 @@ impl Tx<'_> {
             if mode == Mode::Exclusive && self.state.lent.contains(ino) {
                 return Some(Err(Need::Recall(ino)));
             }
-            // Asking for a lock that is being revoked would take it from the writer again.
-            let is_likely = || match self.state.loan_hints.get(ino, self.fs.world.clock.now()) {
-                Some(hint) => hint == Hint::WriterComing,
-                None => self.fs.locks.held(name, mode).is_none(),
-            };
+            let is_likely = || self.loan_policy.is_some_and(|it| it.should_borrow(self.state, ino));
             return (may_borrow && is_likely()).then(|| Err(self.need_loan(ino)));
         };
         if self.borrowing.is_none() && bug::is_enabled(Bug::ChangeUnderLoan) {
@@ -87,8 +92,8 @@ impl Tx<'_> {
                 self.access == Access::Io && gate.is_some_and(|it| self.state.gates.is_open(it))
             }
         };
-        let until = loan.until.min(self.fs.locks.valid_until());
-        if !may_borrow || !is_open || self.fs.world.clock.now() >= until {
+        let until = loan.until.min(self.ctx.locks.valid_until());
+        if !may_borrow || !is_open || self.ctx.world.clock.now() >= until {
             return Some(Err(Need::LoanEnded(ino)));
         }
         let earliest = &mut self.borrowing.as_mut()?.until;

@@ -1,16 +1,22 @@
 //! Inline data: a small synced write travels in the journal record that describes it, and reaches
 //! its extent with the next checkpoint. Such an fsync costs one write to one chain.
 
-use blockstore::{Offset, PAGE};
+use blockstore::PAGE;
 
 use crate::{
     error::Error,
-    fs::Fs,
+    journal::JournalWriter,
     layout::geometry::InodeNo,
-    txn::{Access, Effect, MAX_UNCOMMITTED_BYTES, Stop, Tx},
-    writeback::extent_pool::ExtentPool,
+    state::{cache::entry::CachedInode, journal::MAX_UNCOMMITTED_BYTES},
+    txn::{Access, Effect, Stop, Tx},
+    writeback::{Writeback, extent_pool::ExtentPool},
 };
 
+/// If at most this many renamed files are dirty, the record may carry their data inline.
+const MAX_INLINE_RENAMED_FILES: usize = 200;
+/// After this many rounds of writing back renamed files, renames of dirty files wait until the
+/// commit has gone through.
+const MAX_RENAME_ROUNDS: u32 = 4;
 /// The most dirty bytes of a file that a record carries: 16 KiB plus the overhead of the pages.
 const MAX_INLINE_BYTES: u64 = 17 << 10;
 
@@ -23,9 +29,9 @@ enum Attempt {
     NeedsWriteBack,
 }
 
-impl Fs {
+impl Writeback {
     /// Makes the next record cover the data written to `ino` before the call: inline, or else by
-    /// [`Fs::write_back`].
+    /// [`Self::write_back`].
     pub(crate) async fn write_for_commit(&self, ino: InodeNo) -> Result<(), Error> {
         if self.try_inline(ino).await? { Ok(()) } else { self.write_back(vec![ino]).await }
     }
@@ -35,19 +41,19 @@ impl Fs {
     pub(crate) async fn try_inline(&self, ino: InodeNo) -> Result<bool, Error> {
         let mut pause = None;
         loop {
-            match self.run_as(Access::Plan, |tx| tx.try_inline(ino)).await? {
+            match self.driver.run_as(Access::Plan, |tx| tx.try_inline(ino, &self.journal)).await? {
                 Attempt::Done => return Ok(true),
                 Attempt::NeedsWriteBack => return Ok(false),
                 Attempt::Busy => {
-                    pause.get_or_insert_with(|| self.pause_write_back(&[ino]));
-                    self.wait_until(|state| !state.cache.is_busy(ino)).await?;
+                    pause.get_or_insert_with(|| self.ctx.pause_write_back(&[ino]));
+                    self.ctx.wait_until(|state| !state.cache.is_busy(ino)).await?;
                 }
             }
         }
     }
 
-    /// As [`Fs::try_inline`], for several files. Returns those that still need write-back.
-    pub(crate) async fn try_inline_all(&self, inos: Vec<InodeNo>) -> Result<Vec<InodeNo>, Error> {
+    /// As [`Self::try_inline`], for several files. Returns those that still need write-back.
+    pub(super) async fn try_inline_all(&self, inos: Vec<InodeNo>) -> Result<Vec<InodeNo>, Error> {
         let mut remaining = Vec::new();
         for ino in inos {
             if !self.try_inline(ino).await? {
@@ -57,23 +63,35 @@ impl Fs {
         Ok(remaining)
     }
 
-    /// Runs `work`, which writes or discards `ranges` and flushes the disk. Meanwhile no checkpoint
-    /// writes inline pages to those ranges, and afterwards the next record cancels those pages.
-    pub(crate) async fn superseding_inline<T>(
-        &self,
-        ranges: &[(Offset, u64)],
-        work: impl Future<Output = Result<T, Error>> + Send,
-    ) -> Result<T, Error> {
-        self.wait_until(|state| state.journal.begin_overwrite(ranges)).await?;
-        let result = self.settling_writes(work).await;
-        self.state.lock().journal.end_overwrite(ranges, result.is_ok());
-        self.signals.state_changed.notify_waiters();
-        result
+    /// Writes back the files that were renamed while dirty. More are renamed meanwhile, but fewer
+    /// in each round, and the record carries the last few inline. A file whose write-back fails
+    /// keeps its error and does not delay the commit.
+    pub(crate) async fn write_back_renamed(&self, round: u32) -> Result<(), Error> {
+        let is_last_round = round >= MAX_RENAME_ROUNDS;
+        let renamed: Vec<InodeNo> = {
+            let mut state = self.ctx.state.lock();
+            state.journal.set_renames_must_wait(is_last_round);
+            state.journal.renamed().iter().copied().collect()
+        };
+        let mut files = renamed.clone();
+        if files.len() <= MAX_INLINE_RENAMED_FILES {
+            files = self.try_inline_all(files).await?;
+        }
+        self.write_back(files).await?;
+        let mut state = self.ctx.state.lock();
+        for ino in renamed {
+            let cached = state.cache.inode(ino).filter(|cached| cached.error.is_none());
+            // The file may have been written to and renamed again.
+            if is_last_round || !cached.is_some_and(CachedInode::needs_write_back) {
+                state.journal.remove_renamed(ino);
+            }
+        }
+        Ok(())
     }
 }
 
 impl Tx<'_> {
-    fn try_inline(&mut self, ino: InodeNo) -> Result<Attempt, Stop> {
+    fn try_inline(&mut self, ino: InodeNo, journal: &JournalWriter) -> Result<Attempt, Stop> {
         let Some(cached) = self.state.cache.inode(ino) else { return Ok(Attempt::Done) };
         if !cached.needs_write_back() {
             return Ok(if cached.busy { Attempt::Busy } else { Attempt::Done });
@@ -88,7 +106,7 @@ impl Tx<'_> {
         if cached.busy {
             return Ok(Attempt::Busy);
         }
-        let Some(plan) = self.plan(ino, &mut ExtentPool::default())? else {
+        let Some(plan) = self.plan(ino, &mut ExtentPool::new(journal, Vec::new()))? else {
             return Ok(Attempt::Done);
         };
         self.assign_extents(&plan)?;

@@ -8,13 +8,12 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     error::Error,
-    fs::Fs,
     layout::{
         geometry::{Extent, class_slots},
         write_intents,
     },
     state::{State, cache::entry::Content, intents::part_around},
-    writeback::plan::Plan,
+    writeback::{Writeback, plan::Plan},
 };
 
 /// A window ends after this many runs of free extents, or this many bytes. Recovery sends a request
@@ -22,7 +21,7 @@ use crate::{
 const MAX_WINDOW_GAPS: usize = 8;
 const MAX_WINDOW_BYTES: u64 = 2 * CHUNK;
 
-impl Fs {
+impl Writeback {
     /// Writes the empty list, which shows a recovery that this session keeps one.
     pub(crate) async fn start_intents(&self, slot: u32) -> Result<(), Error> {
         Ok(self.store_intents(slot, &[]).await?)
@@ -35,7 +34,7 @@ impl Fs {
             pages.map(|page| (page.extent, part_around(page.extent, page.at))).collect();
         parts.dedup();
         {
-            let state = &mut *self.state.lock();
+            let state = &mut *self.ctx.state.lock();
             // A failure drops the reservations.
             state.status.check()?;
             parts
@@ -55,31 +54,36 @@ impl Fs {
 
     /// Drops the ranges that are no longer in use from the list on the disk.
     pub(crate) async fn trim_intents(&self) -> Result<(), Error> {
-        self.state.lock().intents.drop_idle_windows();
+        self.ctx.state.lock().intents.drop_idle_windows();
         self.write_intents(true).await
     }
 
     /// Rewrites the list if it lacks a range, or with `may_shrink` if it differs. Must not be
     /// cancelled, or a later list could overtake this one.
     pub(crate) async fn write_intents(&self, may_shrink: bool) -> Result<(), Error> {
-        let Some(journal) = self.journal.get() else { return Ok(()) };
-        let _guard = self.mutexes.intents.lock().await;
+        let Some(journal) = self.journal.ring() else { return Ok(()) };
+        let _guard = self.intents_mutex.lock().await;
         let list = {
-            let state = &mut *self.state.lock();
+            let state = &mut *self.ctx.state.lock();
             state.status.check()?;
             // A closing mount may have released its journal slot.
             let may_shrink = may_shrink && !state.status.is_closing();
             state.intents.begin_write(may_shrink)
         };
         let Some(list) = list else { return Ok(()) };
-        self.retry_io(|| self.store_intents(journal.slot(), &list)).await?;
-        self.state.lock().intents.finish_write(list);
+        self.ctx.retry_io(|| self.store_intents(journal.slot(), &list)).await?;
+        self.ctx.state.lock().intents.finish_write(list);
         Ok(())
     }
 
     async fn store_intents(&self, slot: u32, list: &[Range<u64>]) -> Result<(), blockstore::Error> {
-        let bytes = Bytes::from(write_intents::encode(self.locks.session(), list));
-        self.disk.write(write_intents::address(slot), vec![bytes], Durability::Now).await
+        let bytes = Bytes::from(write_intents::encode(self.ctx.locks.session(), list));
+        self.ctx.disk.write(write_intents::address(slot), vec![bytes], Durability::Now).await
+    }
+
+    /// Waits for the write of the list that is in flight.
+    pub(crate) async fn wait_for_intents(&self) {
+        drop(self.intents_mutex.lock().await);
     }
 }
 

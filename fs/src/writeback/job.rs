@@ -11,17 +11,16 @@ use tokio::sync::oneshot;
 use crate::{
     disk::{WhenFull, coalesce::coalesce_pages},
     error::Error,
-    fs::Fs,
     layout::geometry::{Extent, InodeNo},
     state::cache::INODE_COST,
     txn::Access,
-    writeback::plan::Plan,
+    writeback::{Writeback, plan::Plan},
 };
 
 /// The most files that are planned or finished in one transaction.
 const MAX_BATCH_FILES: usize = 128;
 
-impl Fs {
+impl Writeback {
     /// Waits until the data written to `inos` before the call is durable, and their cached inodes
     /// refer to it. A write error is not returned: it stays with the file until fsync or close
     /// reports it.
@@ -30,11 +29,11 @@ impl Fs {
         let mut pause = None;
         loop {
             let (claimed, busy) = self.claim_dirty(&remaining);
-            drop(pause.replace(self.pause_write_back(&busy)));
+            drop(pause.replace(self.ctx.pause_write_back(&busy)));
             // The commit waits for renamed files. They get their own job, because the other files
             // may in turn have to wait for the commit.
             let (renamed, others): (Vec<_>, Vec<_>) = {
-                let state = self.state.lock();
+                let state = self.ctx.state.lock();
                 claimed.into_iter().partition(|ino| state.journal.waits_for(*ino))
             };
             let groups = [renamed, others].into_iter().filter(|inos| !inos.is_empty());
@@ -43,20 +42,20 @@ impl Fs {
                 let _ = job.await;
             }
             if busy.is_empty() {
-                return self.state.lock().status.check();
+                return self.ctx.state.lock().status.check();
             }
-            self.wait_until(|state| busy.iter().all(|ino| !state.cache.is_busy(*ino))).await?;
+            self.ctx.wait_until(|state| busy.iter().all(|ino| !state.cache.is_busy(*ino))).await?;
             remaining = busy;
         }
     }
 
     /// Starts a job for claimed files. The receiver completes when the job has released them.
     fn start_job(&self, inos: Vec<InodeNo>) -> Result<oneshot::Receiver<()>, Error> {
-        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = oneshot::channel();
-        self.world.spawn("write-back job", async move {
-            let result = fs.run_job(&inos).await;
-            fs.release_inodes(&inos, result.as_ref().err());
+        self.ctx.world.spawn("write-back job", async move {
+            let result = this.run_job(&inos).await;
+            this.release_inodes(&inos, result.as_ref().err());
             // The caller may have stopped waiting.
             let _ = sender.send(());
         });
@@ -65,7 +64,7 @@ impl Fs {
 
     /// Claims the idle files among `inos` that need write-back. Returns them, and the busy files.
     fn claim_dirty(&self, inos: &[InodeNo]) -> (Vec<InodeNo>, Vec<InodeNo>) {
-        let state = &mut *self.state.lock();
+        let state = &mut *self.ctx.state.lock();
         let (mut claimed, mut busy) = (Vec::new(), Vec::new());
         for ino in inos {
             let epoch = state.cache.next_sequence();
@@ -84,16 +83,16 @@ impl Fs {
 
     /// Makes claimed inodes idle again, and wakes the calls that wait for them.
     pub(crate) fn release_inodes(&self, inos: &[InodeNo], error: Option<&Error>) {
-        let now = self.world.clock.now();
+        let now = self.ctx.world.clock.now();
         {
-            let state = &mut *self.state.lock();
+            let state = &mut *self.ctx.state.lock();
             state.writeback.release(&mut state.cache, inos, error, now);
         }
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
     }
 
     async fn run_job(&self, inos: &[InodeNo]) -> Result<(), Error> {
-        self.wait_for_snapshot().await?;
+        self.journal.wait_for_snapshot().await?;
         let mut plans = Vec::with_capacity(inos.len());
         for batch in inos.chunks(MAX_BATCH_FILES) {
             match self.plan_batch(batch).await {
@@ -113,7 +112,9 @@ impl Fs {
         let (plain, sparse) = plans.split_at(plans.partition_point(|plan| !plan.edits_map));
         let mut finished = 0;
         for batch in plain.chunks(MAX_BATCH_FILES).chain(sparse.chunks(1)) {
-            if let Err(error) = self.run_as(Access::Finish, |tx| tx.finish_plans(batch)).await {
+            if let Err(error) =
+                self.driver.run_as(Access::Finish, |tx| tx.finish_plans(batch)).await
+            {
                 self.abandon_plans(&plans[finished..]);
                 return Err(error);
             }
@@ -126,21 +127,21 @@ impl Fs {
         let new_bitmaps: BTreeSet<Offset> =
             plans.iter().flat_map(|plan| plan.new_bitmaps.iter().copied()).collect();
         if !new_bitmaps.is_empty() {
-            self.commit_new_bitmaps(&Vec::from_iter(new_bitmaps)).await?;
+            self.journal.commit_new_bitmaps(&Vec::from_iter(new_bitmaps)).await?;
         }
         self.announce_writes(plans).await?;
         let discards: Vec<(Offset, u64)> =
             plans.iter().flat_map(|plan| plan.discards.iter().copied()).collect();
         let pages = plans.iter().flat_map(|plan| &plan.pages).map(|page| (page.at, PAGE));
         let ranges: Vec<(Offset, u64)> = pages.chain(discards.iter().copied()).collect();
-        self.superseding_inline(&ranges, self.write_pages(plans, &discards)).await
+        self.journal.superseding_inline(&ranges, self.write_pages(plans, &discards)).await
     }
 
     async fn write_pages(&self, plans: &[Plan], discards: &[(Offset, u64)]) -> Result<(), Error> {
         try_join_all(
             discards
                 .iter()
-                .map(|(at, length)| self.retry_io(move || self.disk.discard(*at, *length))),
+                .map(|(at, length)| self.ctx.retry_io(move || self.ctx.disk.discard(*at, *length))),
         )
         .await?;
         let mut pages: Vec<(Offset, Bytes)> = plans
@@ -163,15 +164,15 @@ impl Fs {
     /// are discarded.
     fn abandon_plans(&self, plans: &[Plan]) {
         let extents: Vec<Extent> = plans.iter().flat_map(Plan::new_extents).collect();
-        let Some(fs) = self.weak_self.upgrade() else { return };
-        self.world.spawn("discard after a failed write-back", async move {
+        let Some(this) = self.weak_self.upgrade() else { return };
+        self.ctx.world.spawn("discard after a failed write-back", async move {
             for extent in extents {
                 // With snapshots a discard can need space, and nothing else would repeat it.
-                let discard = || fs.disk.discard(extent.address(), extent.bytes());
-                let discarded = fs.retry_io_with(WhenFull::Wait, discard).await;
-                if discarded.is_ok() && fs.retry_io(|| fs.disk.flush()).await.is_ok() {
-                    fs.state.lock().unreserve(extent);
-                    fs.signals.state_changed.notify_waiters();
+                let discard = || this.ctx.disk.discard(extent.address(), extent.bytes());
+                let discarded = this.ctx.retry_io_with(WhenFull::Wait, discard).await;
+                if discarded.is_ok() && this.ctx.retry_io(|| this.ctx.disk.flush()).await.is_ok() {
+                    this.ctx.state.lock().unreserve(extent);
+                    this.ctx.signals.state_changed.notify_waiters();
                 }
             }
         });

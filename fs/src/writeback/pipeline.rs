@@ -8,10 +8,11 @@ use world::Time;
 
 use crate::{
     bug::{self, Bug},
+    context::Context,
     disk::{MAX_CONCURRENT_WRITES, coalesce::DiskWrite},
     error::Error,
-    fs::Fs,
     state::throttle::RELIABLE_SAMPLE,
+    writeback::Writeback,
 };
 
 fn length((_, data): &DiskWrite) -> u64 {
@@ -20,7 +21,7 @@ fn length((_, data): &DiskWrite) -> u64 {
 
 /// Reports the progress of one job to the throttle.
 struct Progress<'a> {
-    fs: &'a Fs,
+    ctx: &'a Context,
     /// The cache memory that the job frees, and the bytes that it writes for that.
     cost: u64,
     length: u64,
@@ -31,9 +32,9 @@ struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    fn new(fs: &'a Fs, cost: u64, length: u64) -> Self {
-        let sample_start = (fs.world.clock.now(), fs.state.lock().throttle.flushed_total());
-        Self { fs, cost, length, flushed: 0, sample_start }
+    fn new(ctx: &'a Context, cost: u64, length: u64) -> Self {
+        let sample_start = (ctx.world.clock.now(), ctx.state.lock().throttle.flushed_total());
+        Self { ctx, cost, length, flushed: 0, sample_start }
     }
 
     /// `length` more bytes are on stable storage.
@@ -43,38 +44,38 @@ impl<'a> Progress<'a> {
         }
         let share = (u128::from(self.cost) * u128::from(length) / u128::from(self.length)) as u64;
         self.flushed += share;
-        let now = self.fs.world.clock.now();
-        let mut state = self.fs.state.lock();
+        let now = self.ctx.world.clock.now();
+        let mut state = self.ctx.state.lock();
         let dirty = state.dirty_cost();
         // Concurrent jobs share the disk, so the sample covers all of them.
         let total = state.throttle.flushed_total() + share;
         let (began, before) = self.sample_start;
-        let (elapsed, capacity) = (now.since(began), self.fs.config.cache_bytes);
+        let (elapsed, capacity) = (now.since(began), self.ctx.config.cache_bytes);
         state.throttle.record_sample(total.saturating_sub(before), elapsed, capacity);
         state.throttle.record_flush(share, dirty, now);
         if elapsed >= RELIABLE_SAMPLE {
             self.sample_start = (now, total);
         }
-        self.fs.admit_writers(&mut state);
+        self.ctx.admit_writers(&mut state);
     }
 }
 
 impl Drop for Progress<'_> {
     fn drop(&mut self) {
-        self.fs.state.lock().throttle.end_job(self.flushed);
+        self.ctx.state.lock().throttle.end_job(self.flushed);
     }
 }
 
-impl Fs {
+impl Writeback {
     /// Brings `writes` to stable storage, and the discards before them if there are any. `cost` is
     /// the dirty cache memory that they stand for.
-    pub(crate) async fn write_durably(
+    pub(super) async fn write_durably(
         &self,
         writes: &[DiskWrite],
         cost: u64,
         has_discards: bool,
     ) -> Result<(), Error> {
-        let mut progress = Progress::new(self, cost, writes.iter().map(length).sum());
+        let mut progress = Progress::new(&self.ctx, cost, writes.iter().map(length).sum());
         if let ([write @ (at, data)], false) = (writes, has_discards) {
             // One write needs no flush of its own: a small file's fsync is one request shorter.
             let durability = if bug::is_enabled(Bug::ExposeUnflushed) {
@@ -82,7 +83,7 @@ impl Fs {
             } else {
                 Durability::Now
             };
-            self.retry_io(|| self.disk.write(*at, data.clone(), durability)).await?;
+            self.ctx.retry_io(|| self.ctx.disk.write(*at, data.clone(), durability)).await?;
             progress.report(length(write));
             return Ok(());
         }
@@ -97,7 +98,7 @@ impl Fs {
 
     /// Takes one window from the front of `writes` and writes it. Returns its length.
     async fn write_window(&self, writes: &mut &[DiskWrite]) -> Result<u64, Error> {
-        let size = self.state.lock().throttle.window();
+        let size = self.ctx.state.lock().throttle.window();
         let (mut count, mut taken) = (0, 0);
         while count < writes.len() && taken < size {
             taken += length(&writes[count]);
@@ -108,7 +109,9 @@ impl Fs {
         stream::iter((0..count).map(Ok))
             .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |index| async move {
                 let (at, data) = &window[index];
-                self.retry_io(|| self.disk.write(*at, data.clone(), Durability::Later)).await
+                self.ctx
+                    .retry_io(|| self.ctx.disk.write(*at, data.clone(), Durability::Later))
+                    .await
             })
             .await?;
         Ok(taken)
@@ -116,7 +119,7 @@ impl Fs {
 
     async fn flush_window(&self, progress: &mut Progress<'_>, length: u64) -> Result<(), Error> {
         if !bug::is_enabled(Bug::ExposeUnflushed) {
-            self.retry_io(|| self.disk.flush()).await?;
+            self.ctx.retry_io(|| self.ctx.disk.flush()).await?;
         }
         progress.report(length);
         Ok(())

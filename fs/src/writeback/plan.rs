@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// A dirty page and its destination.
-pub(crate) struct PlannedPage {
+pub(super) struct PlannedPage {
     /// The page number in the file.
     number: u64,
     pub at: Offset,
@@ -31,7 +31,7 @@ pub(crate) struct PlannedPage {
 }
 
 /// What a write-back writes for one file.
-pub(crate) struct Plan {
+pub(super) struct Plan {
     ino: InodeNo,
     /// The size that the inode gets once the data is durable.
     size: u64,
@@ -77,10 +77,10 @@ impl Plan {
 impl Tx<'_> {
     /// Plans the write-back of `ino`, if it needs one. Takes the extents that the file lacks from
     /// `pool`, or else reserves them.
-    pub(crate) fn plan(
+    pub(super) fn plan(
         &mut self,
         ino: InodeNo,
-        pool: &mut ExtentPool,
+        pool: &mut ExtentPool<'_>,
     ) -> Result<Option<Plan>, Stop> {
         let Some(cached) = self.state.cache.inode(ino) else { return Ok(None) };
         if !cached.needs_write_back() || cached.inode.is_free() {
@@ -153,7 +153,7 @@ impl Tx<'_> {
 
     /// Gives the file its new extents and size. This is the only step of finishing a plan that may
     /// stop the attempt.
-    pub(crate) fn assign_extents(&mut self, plan: &Plan) -> Result<(), Stop> {
+    pub(super) fn assign_extents(&mut self, plan: &Plan) -> Result<(), Stop> {
         // The journal waits for a renamed file, which therefore must not wait for the journal.
         if !self.state.journal.waits_for(plan.ino) {
             self.need_journal_space(plan.ino, &plan.edit())?;
@@ -172,7 +172,7 @@ impl Tx<'_> {
 
     /// Adds the written pages to the file's allocation. This takes effect at once, so the attempt
     /// must not stop afterwards.
-    pub(crate) fn record_pages(&mut self, plan: &Plan) -> Result<(), Stop> {
+    pub(super) fn record_pages(&mut self, plan: &Plan) -> Result<(), Stop> {
         if self.inode(plan.ino)?.is_free() {
             return Ok(());
         }
@@ -181,7 +181,7 @@ impl Tx<'_> {
 
     /// Marks the written pages as clean, counts their space as spent, and journals the receipts of
     /// forwarded records among them. Takes effect at once.
-    pub(crate) fn mark_clean(&mut self, plan: &Plan) {
+    pub(super) fn mark_clean(&mut self, plan: &Plan) {
         self.state.journal_receipts(plan.ino, |offset| offset < plan.size);
         let credit = &mut self.state.credit;
         let pages = if credit.has_snapshots() { plan.pages.len() as u64 } else { plan.new_pages };

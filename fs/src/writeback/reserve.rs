@@ -4,25 +4,25 @@
 
 use crate::{
     error::Error,
-    fs::Fs,
     layout::geometry::InodeNo,
     txn::{Access, Need, Stop},
     writeback::{
+        Writeback,
         extent_pool::{ExtentPool, Reservation},
         plan::Plan,
     },
 };
 
-impl Fs {
+impl Writeback {
     /// Plans the write-back of `inos`, with extents from as many space segments as that takes.
-    pub(crate) async fn plan_batch(&self, inos: &[InodeNo]) -> Result<Vec<Plan>, Error> {
+    pub(super) async fn plan_batch(&self, inos: &[InodeNo]) -> Result<Vec<Plan>, Error> {
         let mut kept: Vec<Reservation> = Vec::new();
         // Reservations delay the revocation of their segment, so a batch keeps them only after
         // it has failed to fit in one segment twice.
         let mut has_overflowed = false;
         let result = loop {
-            let attempt = self.run_as(Access::Plan, |tx| {
-                let mut pool = ExtentPool { unused: kept.clone(), added: Vec::new() };
+            let attempt = self.driver.run_as(Access::Plan, |tx| {
+                let mut pool = ExtentPool::new(&self.journal, kept.clone());
                 let plans: Result<Vec<Plan>, Stop> =
                     inos.iter().filter_map(|ino| tx.plan(*ino, &mut pool).transpose()).collect();
                 let overflows =
@@ -42,8 +42,8 @@ impl Fs {
             }
         };
         for Reservation { extent, .. } in kept {
-            self.state.lock().unreserve(extent);
-            self.signals.state_changed.notify_waiters();
+            self.ctx.state.lock().unreserve(extent);
+            self.ctx.signals.state_changed.notify_waiters();
         }
         result
     }

@@ -4,22 +4,23 @@
 use std::time::Duration;
 
 use blockstore::PAGE;
-use bytes::Bytes;
-use lockservice::{Mode, relay::Recipient};
+use lockservice::relay::Recipient;
 use metrics::waits::Cause;
 use prost::Message as _;
 
-use super::MAX_RECORD_BYTES;
 use crate::{
+    context::Context,
     error::Error,
-    fs::Fs,
     layout::{
-        geometry::{InodeNo, journal_lock, receipt_address},
+        geometry::{InodeNo, receipt_address},
         receipt::{AppendId, Receipt},
     },
-    sharing::message::{
-        Body,
-        append::{Append, Reply},
+    sharing::{
+        Sharing,
+        message::{
+            Body,
+            append::{Append, Reply},
+        },
     },
     state::appends::{forwarded::Holder, served::Outcome},
     txn::cancel::check_cancelled,
@@ -32,7 +33,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
 const MOVING_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(32));
 
 /// Keeps further requests from a holder's slot until it is dropped.
-struct InFlight<'a>(&'a Fs, u32);
+struct InFlight<'a>(&'a Context, u32);
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
@@ -41,61 +42,30 @@ impl Drop for InFlight<'_> {
     }
 }
 
-impl Fs {
-    /// Has the mount that holds the lock of the open file `ino` append `record`, which is then
-    /// durable. Returns the offset, or `None` if nothing was appended and the caller must use
-    /// [`Fs::append`]. A file with privileges that a write would remove always gives `None`.
-    ///
-    /// # Errors
-    /// An unreported write-back error, or [`Error::NoSpace`]. After any other error, and after that
-    /// one from the holder, the record is in the file at most once.
-    pub async fn forward_append(&self, ino: InodeNo, record: &Bytes) -> Result<Option<u64>, Error> {
-        let Some(request) = self.append_request(ino, record) else { return Ok(None) };
-        self.take_writeback_error(ino)?;
-        let _timer = self.time_wait(Cause::Lock, None);
-        let forwarded = Box::pin(self.forward(ino, request));
-        self.with_deadline(self.new_deadline(), "a lock holder", forwarded).await
-    }
-
-    /// The numbers of appends that other mounts have performed for this one, and of those that were
-    /// repeated after the death of their holder.
-    #[must_use]
-    pub fn forwarded_appends(&self) -> (u64, u64) {
-        let appends = &self.state.lock().forwarded_appends;
-        (appends.completed, appends.repeated)
-    }
-
-    /// The request without its sequence number, or `None` if the lock is the better way.
-    fn append_request(&self, ino: InodeNo, record: &Bytes) -> Option<Append> {
-        let is_suitable = self.uses_loans()
-            && ino.is_valid()
-            && (1..=MAX_RECORD_BYTES).contains(&record.len())
-            && self.locks.held(ino.lock(), Mode::Shared).is_none();
-        let slot = self.journal.get().filter(|_| is_suitable)?.slot();
-        let grant = self.locks.held(journal_lock(slot), Mode::Exclusive)?.grant.0;
-        let mut state = self.state.lock();
-        let generation = state.open_files.generation(ino)?;
-        // A record in flight can outlive this mount, and so its advisory locks.
-        let needs_lock = state.needs_own_lock(ino) || state.forwarded_appends.take_streak(ino);
-        let record = record.clone();
-        (!needs_lock).then_some(Append { ino: ino.0, generation, slot, grant, sequence: 0, record })
+impl Sharing {
+    /// Sends `request` to the holder of the file's lock. Returns the offset, or `None` if nothing
+    /// was appended.
+    pub(crate) async fn forward_record(&self, request: Append) -> Result<Option<u64>, Error> {
+        let _timer = self.ctx.time_wait(Cause::Lock, None);
+        let forwarded = Box::pin(self.forward(InodeNo(request.ino), request));
+        self.ctx.with_deadline(self.ctx.new_deadline(), "a lock holder", forwarded).await
     }
 
     async fn forward(&self, ino: InodeNo, request: Append) -> Result<Option<u64>, Error> {
-        let (clock, mut pause) = (&self.world.clock, MOVING_PAUSES.0);
+        let (clock, mut pause) = (&self.ctx.world.clock, MOVING_PAUSES.0);
         let started = clock.now();
         loop {
             let outcome = match self.find_holder(ino).await {
                 Ok(holder) => {
                     let outcome = self.send_append(holder, request.clone()).await?;
                     if let Outcome::Appended { offset, is_busy } = outcome {
-                        self.state.lock().forwarded_appends.on_appended(
+                        self.ctx.state.lock().forwarded_appends.on_appended(
                             (ino, offset..offset + request.record.len() as u64),
                             (holder, is_busy),
                             started..clock.now(),
                         );
                     } else {
-                        self.state.lock().forwarded_appends.forget(ino);
+                        self.ctx.state.lock().forwarded_appends.forget(ino);
                     }
                     outcome
                 }
@@ -114,13 +84,13 @@ impl Fs {
 
     /// The error is [`Outcome::Moving`] or [`Outcome::Refused`].
     async fn find_holder(&self, ino: InodeNo) -> Result<Holder, Outcome> {
-        let now = self.world.clock.now();
-        if let Some(holder) = self.state.lock().forwarded_appends.holder(ino, now) {
+        let now = self.ctx.world.clock.now();
+        if let Some(holder) = self.ctx.state.lock().forwarded_appends.holder(ino, now) {
             return Ok(holder);
         }
         let request = Body::Append(Append { ino: ino.0, ..Append::default() }).encode_request();
         let reply =
-            self.locks.call_peer(Recipient::Holder(ino.lock()), request, now + LOOKUP_TIMEOUT);
+            self.ctx.locks.call_peer(Recipient::Holder(ino.lock()), request, now + LOOKUP_TIMEOUT);
         let (session, reply) = reply.await.map_err(|_| Outcome::Refused)?;
         let reply = Reply::decode(reply).unwrap_or_default();
         match reply.slot() {
@@ -132,12 +102,13 @@ impl Fs {
 
     async fn send_append(&self, holder: Holder, mut request: Append) -> Result<Outcome, Error> {
         let mut sequence = None;
-        self.wait_until(|state| {
-            sequence = state.forwarded_appends.begin(holder.slot);
-            sequence.is_some()
-        })
-        .await?;
-        let _in_flight = InFlight(self, holder.slot);
+        self.ctx
+            .wait_until(|state| {
+                sequence = state.forwarded_appends.begin(holder.slot);
+                sequence.is_some()
+            })
+            .await?;
+        let _in_flight = InFlight(&self.ctx, holder.slot);
         request.sequence = sequence.unwrap_or_default();
         let id = AppendId { grant: request.grant, sequence: request.sequence };
         let (ino, receipt_at) = (InodeNo(request.ino), receipt_address(holder.slot, request.slot));
@@ -147,10 +118,10 @@ impl Fs {
             return Ok(Reply::decode(reply).unwrap_or_default().outcome());
         }
         // The lock passes on only after the holder's journal is checkpointed or replayed.
-        self.acquire_shared(ino).await?;
-        let page = self.retry_io(|| self.disk.read(receipt_at, PAGE)).await?;
+        self.driver.acquire_shared(ino).await?;
+        let page = self.ctx.retry_io(|| self.ctx.disk.read(receipt_at, PAGE)).await?;
         let receipt = Receipt::decode(&page).filter(|receipt| receipt.id == id);
-        self.state.lock().forwarded_appends.repeated += u64::from(receipt.is_none());
+        self.ctx.state.lock().forwarded_appends.repeated += u64::from(receipt.is_none());
         Ok(receipt
             .map_or(Outcome::Refused, |it| Outcome::Appended { offset: it.offset, is_busy: false }))
     }

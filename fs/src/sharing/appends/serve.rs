@@ -3,41 +3,44 @@
 use futures_util::future::join;
 use lockservice::SessionId;
 
-use super::MAX_RECORD_BYTES;
 use crate::{
     bug::{self, Bug},
     error::Error,
-    fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_JOURNAL_SLOTS, receipt_address},
         receipt::{AppendId, Receipt},
     },
-    sharing::message::append::{Append, Reply},
+    sharing::{
+        Sharing,
+        appends::AppendTarget,
+        message::append::{Append, Reply},
+        policy::{MAX_RECORD_BYTES, Policy},
+    },
     state::{
         appends::served::{Arrival, Outcome, ReceiptStage},
         cache::write_data::WriteData,
     },
-    txn::{Stop, Tx},
 };
 
 /// The holder counts as busy if its own programs append this often during one request.
 const BUSY_APPENDS: u64 = 4;
 
-impl Fs {
+impl Sharing {
     /// Answers a request of another mount. A mount that has stopped gives no reply, because it no
     /// longer knows which requests it has performed.
     pub(in crate::sharing) async fn serve_append(
         &self,
         from: SessionId,
         request: &Append,
+        target: &dyn AppendTarget,
     ) -> Option<Reply> {
         let (ino, slot) = (InodeNo(request.ino), request.slot);
         let is_valid =
             ino.is_valid() && slot < MAX_JOURNAL_SLOTS && request.record.len() <= MAX_RECORD_BYTES;
-        let journal = self.journal.get().filter(|_| is_valid && !from.is_read_only());
+        let journal = self.journal.ring().filter(|_| is_valid && !from.is_read_only());
         let Some(journal) = journal else { return Some(Outcome::Refused.into()) };
         if request.record.is_empty() {
-            let keeps_lock = self.keeps_lock(&self.state.lock(), ino);
+            let keeps_lock = self.ctx.keeps_lock(&self.ctx.state.lock(), ino);
             return Some(if keeps_lock {
                 Reply::with_slot(journal.slot())
             } else {
@@ -46,7 +49,7 @@ impl Fs {
         }
         let id = AppendId { grant: request.grant, sequence: request.sequence };
         let mut arrival = None;
-        let begun = self.wait_until(|state| {
+        let begun = self.ctx.wait_until(|state| {
             arrival = state.served_appends.begin(slot, id);
             arrival.is_some()
         });
@@ -56,26 +59,36 @@ impl Fs {
             Arrival::Repeated(outcome) => return Some(outcome.into()),
             Arrival::Outdated => return None,
         }
-        let outcome = self.append_for_peer(request, id, journal.slot()).await;
-        let mut state = self.state.lock();
+        let outcome = self.append_for_peer(request, id, journal.slot(), target).await;
+        let mut state = self.ctx.state.lock();
         state.status.check().ok()?;
         state.served_appends.finish(slot, outcome);
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
         Some(outcome.into())
     }
 
-    async fn append_for_peer(&self, request: &Append, id: AppendId, own_slot: u32) -> Outcome {
+    async fn append_for_peer(
+        &self,
+        request: &Append,
+        id: AppendId,
+        own_slot: u32,
+        target: &dyn AppendTarget,
+    ) -> Outcome {
         let (ino, slot) = (InodeNo(request.ino), request.slot);
-        let own_appends = self.state.lock().served_appends.own_appends;
-        let applied = self.run(|tx| {
-            if !self.keeps_lock(tx.state, ino) {
+        let own_appends = self.ctx.state.lock().served_appends.own_appends;
+        let applied = self.driver.run(|tx| {
+            if !self.ctx.keeps_lock(tx.state, ino) {
                 return Ok(Err(Outcome::Moving));
             }
-            if !tx.may_append_for_peer(ino, request.generation)? {
+            // Only the appender's mount can remove privileges according to the caller's.
+            if tx.live(ino)?.generation != request.generation
+                || target.has_privileges(tx, ino)?
+                || !Policy::may_append_for_peer(tx.state, ino)
+            {
                 return Ok(Err(Outcome::Refused));
             }
             let data = WriteData::new(request.record.clone(), tx.state.cache[ino].size);
-            let offset = tx.write(ino, None, &data)?;
+            let offset = target.write_at_end(tx, ino, &data)?;
             let receipt = (receipt_address(own_slot, slot), Receipt { id, offset });
             tx.state.served_appends.on_applied(slot, ino, receipt);
             Ok(Ok(offset))
@@ -85,12 +98,12 @@ impl Fs {
             Ok(offset) => offset,
             Err(outcome) => return outcome,
         };
-        self.world.fault_point("append: applied").await;
+        self.ctx.world.fault_point("append: applied").await;
         match join(self.commit_append(ino, slot), self.invalidate_append(ino, slot)).await.0 {
             Ok(true) => {
-                self.world.fault_point("append: committed").await;
+                self.ctx.world.fault_point("append: committed").await;
                 let meanwhile =
-                    self.state.lock().served_appends.own_appends.saturating_sub(own_appends);
+                    self.ctx.state.lock().served_appends.own_appends.saturating_sub(own_appends);
                 Outcome::Appended { offset, is_busy: meanwhile >= BUSY_APPENDS }
             }
             Ok(false) => Outcome::Refused,
@@ -103,14 +116,14 @@ impl Fs {
         if bug::is_enabled(Bug::AppendUncommitted) {
             return Ok(true);
         }
-        self.write_for_commit(ino).await?;
+        self.writeback.write_for_commit(ino).await?;
         let (stage, error) = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             let error = state.cache.inode(ino).and_then(|cached| cached.error.clone());
             (state.served_appends.stage(slot), error)
         };
         match stage {
-            Some(ReceiptStage::Journaled) => self.commit_journal().await.map(|()| true),
+            Some(ReceiptStage::Journaled) => self.journal.commit().await.map(|()| true),
             Some(ReceiptStage::Dropped) => Ok(false),
             Some(ReceiptStage::Waiting) | None => Err(error.unwrap_or(Error::Late("a write-back"))),
         }
@@ -118,28 +131,15 @@ impl Fs {
 
     /// Makes this mount's kernel see the record from `slot`.
     async fn invalidate_append(&self, ino: InodeNo, slot: u32) {
-        let kernel = self.kernel.read().clone();
+        let kernel = self.ctx.kernel.read().clone();
         let is_cached = {
-            let state = self.state.lock();
+            let state = self.ctx.state.lock();
             state.open_files.is_referenced(ino) && !state.status.is_closing()
         };
         if let Some(kernel) = kernel.filter(|_| is_cached && !bug::is_enabled(Bug::AppendUnseen)) {
-            kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
+            kernel.drop_pages(ino, &|| self.invalidator.cached_size(ino)).await;
         }
-        self.state.lock().served_appends.on_invalidated(slot);
-        self.signals.state_changed.notify_waiters();
-    }
-}
-
-impl Tx<'_> {
-    /// Whether an append needs nothing that only the appender's mount can do, such as removing
-    /// privileges according to the caller's.
-    fn may_append_for_peer(&mut self, ino: InodeNo, generation: u32) -> Result<bool, Stop> {
-        if self.live(ino)?.generation != generation || self.has_privileges(ino)? {
-            return Ok(false);
-        }
-        let cached = self.state.cache.inode(ino);
-        let is_writable = cached.is_some_and(|it| it.error.is_none() && !it.hit_enospc);
-        Ok(is_writable && !self.state.needs_own_lock(ino))
+        self.ctx.state.lock().served_appends.on_invalidated(slot);
+        self.ctx.signals.state_changed.notify_waiters();
     }
 }

@@ -1,6 +1,6 @@
 //! The borrower's side: requests loans, and ends them at a recall or before their term is over.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join_all};
 use lockservice::{Mode, SessionId, Span, relay::Recipient};
@@ -8,12 +8,15 @@ use prost::Message as _;
 
 use crate::{
     bug::{self, Bug},
+    context::Context,
     error::Error,
-    fs::Fs,
     layout::geometry::InodeNo,
-    sharing::message::{
-        Body,
-        loan::{Borrow, Loans},
+    sharing::{
+        Sharing,
+        message::{
+            Body,
+            loan::{Borrow, Loans},
+        },
     },
     state::{
         gates::{GateId, Stage},
@@ -42,7 +45,7 @@ enum Answer {
 }
 
 /// Keeps a request registered until it is dropped.
-struct InFlight<'a>(&'a Fs, RequestId);
+struct InFlight<'a>(&'a Context, RequestId);
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
@@ -50,24 +53,24 @@ impl Drop for InFlight<'_> {
     }
 }
 
-impl Fs {
+impl Sharing {
     /// Asks the holder of an inode for a loan. Returns whether it gave one, or `None` if this mount
     /// has asked too often.
-    pub(crate) async fn borrow(&self, request: (InodeNo, Want)) -> Option<bool> {
+    pub(crate) async fn borrow(&self, ino: InodeNo, want: Want) -> Option<bool> {
         for _ in 0..MAX_ATTEMPTS {
-            match self.request_loan(request).await? {
+            match self.request_loan(ino, want).await? {
                 Answer::Lent => return Some(true),
                 Answer::Refused => break,
-                Answer::NotYet => self.world.clock.sleep(RETRY_PAUSE).await,
+                Answer::NotYet => self.ctx.world.clock.sleep(RETRY_PAUSE).await,
             }
         }
         Some(false)
     }
 
-    async fn request_loan(&self, (ino, want): (InodeNo, Want)) -> Option<Answer> {
-        let asked = self.world.clock.now();
-        let (request, batch) = self.state.lock().borrowed.begin_request(asked)?;
-        let _in_flight = InFlight(self, request);
+    async fn request_loan(&self, ino: InodeNo, want: Want) -> Option<Answer> {
+        let asked = self.ctx.world.clock.now();
+        let (request, batch) = self.ctx.state.lock().borrowed.begin_request(asked)?;
+        let _in_flight = InFlight(&self.ctx, request);
         let want = match want {
             Want::Entries { from, count, inodes: inodes @ 1.. } => {
                 Want::Entries { from, count: count.max(batch), inodes: inodes.max(batch) }
@@ -76,10 +79,10 @@ impl Fs {
         };
         let body = Body::Borrow(Borrow::new(ino, want)).encode_request();
         let reply =
-            self.locks.call_peer(Recipient::Holder(ino.lock()), body, asked + REQUEST_TIMEOUT);
+            self.ctx.locks.call_peer(Recipient::Holder(ino.lock()), body, asked + REQUEST_TIMEOUT);
         let reply = reply.await.ok().and_then(|(from, it)| Some((from, Loans::decode(it).ok()?)));
         let Some((lender, Loans { term_micros, inodes, is_changing, is_in_use })) = reply else {
-            let hint = self.state.lock().loan_hints.get(ino, self.world.clock.now());
+            let hint = self.ctx.state.lock().loan_hints.get(ino, self.ctx.world.clock.now());
             return Some(if hint == Some(Hint::WriterComing) {
                 Answer::NotYet
             } else {
@@ -87,22 +90,22 @@ impl Fs {
             });
         };
         if is_in_use {
-            self.state.lock().loan_hints.set(ino, Hint::InUse, self.world.clock.now());
+            self.ctx.state.lock().loan_hints.set(ino, Hint::InUse, self.ctx.world.clock.now());
             return Some(Answer::Refused);
         }
         if is_changing {
             return Some(Answer::NotYet);
         }
-        self.world.fault_point("loan: reply received").await;
+        self.ctx.world.fault_point("loan: reply received").await;
         let term = Duration::from_micros(term_micros).min(TERM);
         let until = asked + if bug::is_enabled(Bug::LoanOutlivesTerm) { TERM * 8 } else { term };
         let loans = Vec::from_iter(inodes.into_iter().filter_map(|it| it.into_loan(lender, until)));
         let is_lent = loans.first().is_some_and(|(first, _)| *first == ino);
         let mut begun = Vec::new();
         {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             for (ino, loan) in loans {
-                let is_locked = self.locks.held(ino.lock(), Mode::Shared).is_some();
+                let is_locked = self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
                 if !is_locked && state.borrowed.insert(request, ino, loan) {
                     begun.push(ino);
                 }
@@ -110,42 +113,38 @@ impl Fs {
         }
         if !begun.is_empty() {
             let weak = self.weak_self.clone();
-            let expiry = self.world.clock.sleep(until.since(self.world.clock.now() + GRACE));
-            self.world.spawn("loan term", async move {
+            let expiry =
+                self.ctx.world.clock.sleep(until.since(self.ctx.world.clock.now() + GRACE));
+            self.ctx.world.spawn("loan term", async move {
                 expiry.await;
-                let Some(fs) = weak.upgrade() else { return };
+                let Some(this) = weak.upgrade() else { return };
                 {
-                    let state = fs.state.lock();
+                    let state = this.ctx.state.lock();
                     begun
                         .retain(|ino| state.borrowed.get(*ino).is_some_and(|it| it.until == until));
                 }
-                fs.start_ending_loans(&begun);
+                this.start_ending_loans(&begun);
             });
         }
         Some(if is_lent { Answer::Lent } else { Answer::Refused })
     }
 
-    /// The loans whose term is not over, each with its lender. For checks of invariants.
-    #[must_use]
-    pub fn borrowed_inodes(&self) -> Vec<(InodeNo, SessionId)> {
-        self.state.lock().borrowed.valid_at(self.world.clock.now()).collect()
-    }
-
     /// Waits until the current loans of `inodes` have ended.
     pub(crate) async fn end_loans(&self, inodes: &[InodeNo]) -> Result<(), Error> {
         self.start_ending_loans(inodes);
-        self.wait_until(|state| {
-            let is_ending =
-                |ino| state.borrowed.get(ino).is_some_and(|it| it.phase != Phase::Active);
-            !inodes.iter().copied().any(is_ending)
-        })
-        .await
+        self.ctx
+            .wait_until(|state| {
+                let is_ending =
+                    |ino| state.borrowed.get(ino).is_some_and(|it| it.phase != Phase::Active);
+                !inodes.iter().copied().any(is_ending)
+            })
+            .await
     }
 
     fn start_ending_loans(&self, inodes: &[InodeNo]) {
         let (mut open, mut closed) = (Vec::new(), Vec::new());
         {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             for &ino in inodes {
                 if state.borrowed.get(ino).is_none_or(|loan| loan.phase != Phase::Active) {
                     continue;
@@ -159,66 +158,69 @@ impl Fs {
                 }
             }
         }
-        if let Some(fs) = self.weak_self.upgrade().filter(|_| open.len() + closed.len() > 0) {
-            self.world.spawn("end loans", async move {
+        if let Some(this) = self.weak_self.upgrade().filter(|_| open.len() + closed.len() > 0) {
+            self.ctx.world.spawn("end loans", async move {
                 let mut ending = Vec::new();
                 for (ino, gate) in open {
-                    ending.push(fs.end_loan_of_open_file(ino, gate));
+                    ending.push(this.end_loan_of_open_file(ino, gate));
                 }
-                join(join_all(ending), fs.end_loans_of_closed_files(closed)).await;
+                join(join_all(ending), this.end_loans_of_closed_files(closed)).await;
             });
         }
     }
 
     async fn end_loans_of_closed_files(&self, inodes: Vec<InodeNo>) {
-        let kernel = self.kernel.read().clone().filter(|_| !self.state.lock().status.is_closing());
+        let kernel =
+            self.ctx.kernel.read().clone().filter(|_| !self.ctx.state.lock().status.is_closing());
         if let Some(kernel) = kernel {
             let referenced = {
-                let state = self.state.lock();
+                let state = self.ctx.state.lock();
                 let is_referenced = |ino: &InodeNo| state.open_files.is_referenced(*ino);
                 inodes.iter().copied().filter(is_referenced).collect()
             };
-            self.invalidate_inodes(&*kernel, referenced).await;
+            self.invalidator.invalidate_inodes(&*kernel, referenced).await;
         }
-        let mut state = self.state.lock();
+        let mut state = self.ctx.state.lock();
         inodes.into_iter().for_each(|ino| state.borrowed.remove(ino));
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
     }
 
     /// Follows the steps of a revocation: the lender may free the file once the loan has ended.
     async fn end_loan_of_open_file(&self, ino: InodeNo, gate: GateId) {
         let span = Span::one(ino.lock());
         let invalidate = async {
-            if !self.state.lock().status.is_closing() {
-                self.invalidate_and_close_gate(span, gate, false).await;
+            if !self.ctx.state.lock().status.is_closing() {
+                self.invalidator.invalidate_and_close_gate(span, gate, false).await;
             }
-            self.state.lock().gates.advance(gate, Stage::Closed);
+            self.ctx.state.lock().gates.advance(gate, Stage::Closed);
         };
-        join(invalidate, self.acquire_open_locks(span)).await;
+        join(invalidate, self.open_locks.acquire(span)).await;
         {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             state.gates.remove(gate);
             state.borrowed.remove(ino);
         }
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
         // The last close may have come before the lock.
-        self.give_up_open_lock(ino, false);
+        self.open_locks.give_up(ino, false);
     }
 
     /// Makes the names durable that this mount has seen through loans. The path of a synced file
     /// may depend on another mount's rename.
     pub(crate) async fn commit_lenders(&self) -> Result<(), Error> {
-        let lenders = self.state.lock().borrowed.uncommitted_lenders();
+        let lenders = self.ctx.state.lock().borrowed.uncommitted_lenders();
         try_join_all(lenders.into_iter().map(|lender| self.commit_lender(lender))).await.map(drop)
     }
 
     /// Makes former lenders commit in the background. A later sync then does not depend on them.
-    pub(crate) fn commit_former_lenders(self: &Arc<Self>) {
-        let due = self.state.lock().borrowed.tick();
+    pub(crate) fn commit_former_lenders(&self) {
+        let due = self.ctx.state.lock().borrowed.tick();
         for lender in due {
-            let fs = Arc::clone(self);
+            let Some(this) = self.weak_self.upgrade() else { return };
             // This fails only if the mount has stopped.
-            self.world.spawn("commit lender", async move { drop(fs.commit_lender(lender).await) });
+            self.ctx
+                .world
+                .spawn("commit lender", async move { drop(this.commit_lender(lender).await) });
         }
     }
 
@@ -227,10 +229,10 @@ impl Fs {
             && self.call_until_answered(lender.0, Body::Commit(()), || Ok(())).await?.is_none()
         {
             // The lender is dead, and what it lost must not be visible after the sync.
-            let lost = self.state.lock().borrowed.on_lender_ended(lender.0);
+            let lost = self.ctx.state.lock().borrowed.on_lender_ended(lender.0);
             self.end_loans(&lost).await?;
         }
-        self.state.lock().borrowed.on_committed(lender);
+        self.ctx.state.lock().borrowed.on_committed(lender);
         Ok(())
     }
 }

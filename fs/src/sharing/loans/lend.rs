@@ -8,18 +8,20 @@ use lockservice::{SessionId, Span};
 
 use crate::{
     bug::{self, Bug},
+    cache::read::gather,
     error::Error,
-    fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash},
-    ops::file::gather,
-    sharing::message::{
-        Body,
-        loan::{self, Borrow, LentInode, LentPage, Loans},
+    sharing::{
+        Sharing,
+        message::{
+            Body,
+            loan::{self, Borrow, LentInode, LentPage, Loans},
+        },
     },
     span::inodes_in,
     state::{
         State,
-        cache::entry::{CachedInode, Content},
+        cache::entry::Content,
         loans::{GRACE, TERM, Want, borrowed::MAX_BATCH, lent::Recall},
     },
     txn::{Access, Tx},
@@ -39,11 +41,11 @@ const RECALL_ALL_THRESHOLD: usize = 64;
 /// The most inodes in one recall.
 const MAX_RECALL_INODES: usize = 16_384;
 
-impl Fs {
+impl Sharing {
     /// Answers a request for a loan from memory.
     pub(in crate::sharing) fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
-        let mut state = self.state.lock();
-        let term = self.locks.valid_until().since(self.world.clock.now()).min(TERM);
+        let mut state = self.ctx.state.lock();
+        let term = self.ctx.locks.valid_until().since(self.ctx.world.clock.now()).min(TERM);
         let may_lend = state.status.check().is_ok() && !state.status.is_closing() && term > GRACE;
         let inodes = may_lend.then(|| self.lend_with_entries(&mut state, to, request)).flatten();
         let (ino, is_refused) = (InodeNo(request.ino), may_lend && inodes.is_none());
@@ -83,7 +85,7 @@ impl Fs {
             first.pages.extend(pages);
         }
         let mut lent = vec![self.record_loan(state, first, to)?];
-        let now = self.world.clock.now();
+        let now = self.ctx.world.clock.now();
         let is_new = |(index, entry): &(usize, InodeNo)| {
             *index == 0 || inodes < MAX_BATCH || !state.lent.is_lent_to(*entry, to, now)
         };
@@ -98,28 +100,14 @@ impl Fs {
     fn record_loan(&self, state: &mut State, copy: LentInode, to: SessionId) -> Option<LentInode> {
         let ino = InodeNo(copy.ino);
         let loan =
-            state.lent.lend((ino, state.cache[ino].inode.ctime), to, self.world.clock.now())?;
+            state.lent.lend((ino, state.cache[ino].inode.ctime), to, self.ctx.world.clock.now())?;
         Some(LentInode { loan, ..copy })
-    }
-
-    /// Whether a loan of `ino` is safe, and saves a write to the disk.
-    fn may_lend(&self, state: &State, ino: InodeNo, cached: &CachedInode) -> bool {
-        let is_fresh = cached.changed
-            || cached.needs_write_back()
-            || state.journal.image(ino.address()).is_some()
-            || state.lent.contains(ino);
-        is_fresh
-            && !state.needs_own_lock(ino)
-            && !state.served_appends.is_invalidating(Span::one(ino.lock()))
-            && cached.inode.links > 0
-            && cached.error.is_none()
-            && !cached.hit_enospc
-            && self.keeps_lock(state, ino)
     }
 
     /// Copies an inode if it may be lent. With `want`, the copy includes data and text pages.
     fn copy_inode(&self, state: &mut State, ino: InodeNo, want: Option<Want>) -> Option<LentInode> {
-        let cached = state.cache.inode(ino).filter(|cached| self.may_lend(state, ino, cached))?;
+        let cached =
+            state.cache.inode(ino).filter(|cached| self.policy.may_lend(state, ino, cached))?;
         let mut copy = LentInode {
             ino: ino.0,
             block: Bytes::copy_from_slice(&cached.inode.encode()),
@@ -158,7 +146,7 @@ impl Fs {
         from: NameHash,
         count: u32,
     ) -> (Vec<LentPage>, Vec<InodeNo>) {
-        let mut tx = Tx::new(self, state, Access::Operation);
+        let mut tx = Tx::new(&self.ctx, state, Access::Operation);
         let count = if count < MAX_BATCH { count as usize } else { usize::MAX };
         let (mut addresses, mut entries) =
             tx.pages_of_entries(dir, from, count, MAX_DIRECTORY_PAGES);
@@ -173,23 +161,17 @@ impl Fs {
         (addresses.into_iter().filter_map(page).collect(), entries)
     }
 
-    /// Whether a change of `ino` needs a recall. For checks of invariants.
-    #[must_use]
-    pub fn is_lent(&self, ino: InodeNo) -> bool {
-        self.state.lock().lent.contains(ino)
-    }
-
     /// Waits until none of `inodes` is lent. That takes at most `RECALL_TIMEOUT`.
     pub(crate) async fn recall(&self, inodes: &[InodeNo]) -> Result<(), Error> {
         if inodes.is_empty() {
             return Ok(());
         }
         self.start_recall(inodes);
-        if self.state.lock().lent.len() > RECALL_ALL_THRESHOLD {
-            let all = self.state.lock().lent.inodes_in(..);
+        if self.ctx.state.lock().lent.len() > RECALL_ALL_THRESHOLD {
+            let all = self.ctx.state.lock().lent.inodes_in(..);
             self.start_recall(&all);
         }
-        self.wait_until(|state| !inodes.iter().any(|ino| state.lent.contains(*ino))).await
+        self.ctx.wait_until(|state| !inodes.iter().any(|ino| state.lent.contains(*ino))).await
     }
 
     /// Recalls the loans under `span`, on which a gate prevents new ones.
@@ -198,7 +180,7 @@ impl Fs {
         else {
             return;
         };
-        let lent = self.state.lock().lent.inodes_in(range);
+        let lent = self.ctx.state.lock().lent.inodes_in(range);
         // A mount that has failed releases no lock.
         let _ = self.recall(&lent).await;
     }
@@ -207,29 +189,31 @@ impl Fs {
     /// open. The final release covers all locks at once, so during it neither this mount nor a
     /// borrower could get an open lock.
     pub(crate) async fn end_lending(&self) {
-        let lent = self.state.lock().lent.inodes_in(..);
+        let lent = self.ctx.state.lock().lent.inodes_in(..);
         // A mount that has failed releases no lock.
         let _ = self.recall(&lent).await;
-        let deadline = self.world.clock.now() + self.config.patience / 4;
-        let answered = self.wait_until(|state| !state.lent.has_unanswered());
-        if self.world.until(deadline, answered).await.is_err() {
+        let deadline = self.ctx.world.clock.now() + self.ctx.config.patience / 4;
+        let answered = self.ctx.wait_until(|state| !state.lent.has_unanswered());
+        if self.ctx.world.until(deadline, answered).await.is_err() {
             tracing::warn!("another mount does not answer a recall; its open files may be freed");
         }
-        self.state.lock().open_files.close_all();
+        self.ctx.state.lock().open_files.close_all();
     }
 
     /// Recalls the loans that have run out, to learn which of the files their borrowers have open.
     pub(crate) fn recall_expired_loans(&self) {
-        let expired = self.state.lock().lent.tick(self.world.clock.now());
+        let expired = self.ctx.state.lock().lent.tick(self.ctx.world.clock.now());
         self.start_recall(&expired);
     }
 
     fn start_recall(&self, inodes: &[InodeNo]) {
         for inodes in inodes.chunks(MAX_RECALL_INODES) {
-            let recalls = self.state.lock().lent.begin_recall(inodes);
+            let recalls = self.ctx.state.lock().lent.begin_recall(inodes);
             for (borrower, recall) in recalls {
-                let Some(fs) = self.weak_self.upgrade() else { return };
-                self.world.spawn("recall", async move { fs.recall_from(borrower, recall).await });
+                let Some(this) = self.weak_self.upgrade() else { return };
+                self.ctx
+                    .world
+                    .spawn("recall", async move { this.recall_from(borrower, recall).await });
             }
         }
     }
@@ -239,13 +223,13 @@ impl Fs {
     async fn recall_from(&self, borrower: SessionId, Recall { inodes, deadline }: Recall) {
         let recall = loan::Recall { inodes: inodes.iter().map(|ino| ino.0).collect() };
         let mut answer = pin!(self.call_until_answered(borrower, Body::Recall(recall), || Ok(())));
-        let now = self.world.clock.now();
+        let now = self.ctx.world.clock.now();
         let deadline =
             if bug::is_enabled(Bug::RecallTimeoutEarly) { now + GRACE } else { deadline };
-        let is_late = self.world.until(deadline, &mut answer).await.is_err();
+        let is_late = self.ctx.world.until(deadline, &mut answer).await.is_err();
         let keeps_open = is_late && !bug::is_enabled(Bug::FreeWhileBorrowed);
         {
-            let mut state = self.state.lock();
+            let mut state = self.ctx.state.lock();
             if state.status.is_stopped() {
                 return;
             }
@@ -254,14 +238,14 @@ impl Fs {
             }
             state.lent.finish_recall(&inodes, borrower);
         }
-        self.signals.state_changed.notify_waiters();
+        self.ctx.signals.state_changed.notify_waiters();
         if keeps_open && answer.await.is_ok() {
             for ino in inodes {
-                if self.state.lock().lent.remove_unanswered(ino) {
-                    self.release(ino);
+                if self.ctx.state.lock().lent.remove_unanswered(ino) {
+                    self.open_locks.close_handle(ino);
                 }
             }
-            self.signals.state_changed.notify_waiters();
+            self.ctx.signals.state_changed.notify_waiters();
         }
     }
 }

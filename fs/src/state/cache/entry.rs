@@ -29,7 +29,7 @@ pub(crate) struct CachedInode {
     /// The inode has changed since the last journal record. Maintained by `JournalState`.
     pub changed: bool,
     /// A write-back, hole punch or reclaim is in flight, so the extents and the size must not
-    /// shrink. Maintained by `Writeback`.
+    /// shrink. Maintained by `WritebackQueue`.
     pub busy: bool,
     /// The extents may hold stale bytes past the end of the file, which must be discarded before
     /// the file grows.

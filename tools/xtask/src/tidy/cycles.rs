@@ -34,8 +34,6 @@ const ALLOWED_CYCLES: &[(&str, &[&str])] = &[
     ),
     // `JobDriver`
     ("mapreduce::coordinator::job", &["attempt", "driver", "feed", "standbys"]),
-    // `Fs`
-    ("fs", &["cache", "disk", "features", "fs", "journal", "space", "sync", "txn", "writeback"]),
 ];
 
 /// For each child of one module, the siblings that it imports.

@@ -6,28 +6,28 @@ use std::{pin::pin, time::Duration};
 use metrics::waits::Cause;
 use world::Time;
 
-use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, state::State};
+use crate::{context::Context, error::Error, layout::geometry::InodeNo, state::State};
 
 /// While this guard lives, background write-back starts no new job for its files. Otherwise a file
 /// that is written continuously would be in another job before the waiter could run.
 pub(crate) struct WriteBackPause<'a> {
-    fs: &'a Fs,
+    ctx: &'a Context,
     inos: Vec<InodeNo>,
 }
 
 impl Drop for WriteBackPause<'_> {
     fn drop(&mut self) {
-        let mut state = self.fs.state.lock();
+        let mut state = self.ctx.state.lock();
         for ino in &self.inos {
             state.writeback.resume(*ino);
         }
-        self.fs.balance_memory(&mut state);
+        self.ctx.balance_memory(&mut state);
     }
 }
 
 /// Times one wait until it is dropped.
 pub(crate) struct WaitTimer<'a> {
-    fs: &'a Fs,
+    ctx: &'a Context,
     cause: Cause,
     /// The file whose lock is awaited.
     file: Option<InodeNo>,
@@ -36,22 +36,22 @@ pub(crate) struct WaitTimer<'a> {
 
 impl Drop for WaitTimer<'_> {
     fn drop(&mut self) {
-        let waited = self.fs.world.clock.now().since(self.started);
-        self.fs.latencies.waits[self.cause as usize].record(waited);
+        let waited = self.ctx.world.clock.now().since(self.started);
+        self.ctx.latencies.waits[self.cause as usize].record(waited);
         metrics::waits::record(self.cause, waited, self.file.map(|ino| ino.0));
         if let Some(ino) = self.file {
-            self.fs.state.lock().contention.end_wait(ino);
+            self.ctx.state.lock().contention.end_wait(ino);
         }
     }
 }
 
-impl Fs {
+impl Context {
     /// Begins a wait. The state mutex must not be held while the result is created or dropped.
     pub(crate) fn time_wait(&self, cause: Cause, file: Option<InodeNo>) -> WaitTimer<'_> {
         if let Some(ino) = file {
             self.state.lock().contention.begin_wait(ino);
         }
-        WaitTimer { fs: self, cause, file, started: self.world.clock.now() }
+        WaitTimer { ctx: self, cause, file, started: self.world.clock.now() }
     }
 
     pub(crate) fn pause_write_back(&self, inos: &[InodeNo]) -> WriteBackPause<'_> {
@@ -59,7 +59,7 @@ impl Fs {
         for ino in inos {
             state.writeback.pause(*ino);
         }
-        WriteBackPause { fs: self, inos: inos.to_vec() }
+        WriteBackPause { ctx: self, inos: inos.to_vec() }
     }
 
     /// Waits until `condition` holds, or fails when the mount stops. The condition is checked after
@@ -101,7 +101,7 @@ impl Fs {
         }
     }
 
-    /// As [`Fs::with_deadline`], for `work` that may wait for write-back: every advance of
+    /// As [`Self::with_deadline`], for `work` that may wait for write-back: every advance of
     /// write-back moves `deadline` to a full timeout later.
     ///
     /// The wait is still bounded. A flush covers all writes of the mount, so one write that is
@@ -126,7 +126,7 @@ impl Fs {
         }
     }
 
-    /// Records that a checkpoint or reclaim has completed a step. See [`Fs::until_stalled`].
+    /// Records that a checkpoint or reclaim has completed a step. See [`Self::until_stalled`].
     pub(crate) fn note_progress(&self) {
         let now = self.world.clock.now();
         self.state.lock().status.record_progress(now);

@@ -1,0 +1,147 @@
+//! What all owners of a mount share: the disk, the clerk, the settings and the state mutex.
+//!
+//! A [`Context`] calls no owner. Its methods are the rules that every owner follows: how a mount
+//! fails, takes a lock (`locks`), balances its memory (`memory`), repeats a disk request (`retry`)
+//! and waits (`wait`).
+
+mod locks;
+mod memory;
+pub(crate) mod owner;
+mod retry;
+pub(crate) mod signals;
+pub(crate) mod wait;
+
+use std::{
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use blockstore::VirtualDisk;
+use lockservice::Locks;
+use metrics::{Histogram, waits::Cause};
+use parking_lot::{Mutex, RwLock};
+use world::World;
+
+use self::signals::Signals;
+use crate::{
+    config::Config, error::Error, kernel::KernelCache, layout::features::Features, state::State,
+};
+
+/// The part of a mount that all owners use.
+pub(crate) struct Context {
+    pub world: World,
+    pub disk: Arc<dyn VirtualDisk>,
+    pub locks: Arc<dyn Locks>,
+    pub config: Config,
+    /// Never held across an await. The crate's documentation has the lock order.
+    pub state: Mutex<State>,
+    pub signals: Arc<Signals>,
+    /// The kernel's caches, if the file system is mounted through the kernel.
+    pub kernel: RwLock<Option<Arc<dyn KernelCache>>>,
+    /// The volume's features as of the last read of the superblock.
+    pub features: Mutex<Features>,
+    /// Whether the mount has started a journal, without which it changes nothing.
+    pub has_journal: AtomicBool,
+    /// Whether reads update access times.
+    pub updates_atime: AtomicBool,
+    /// Whether a mount that started read-only may claim a journal at its first change.
+    pub may_upgrade: AtomicBool,
+    /// Whether the disk is a snapshot, which no remount makes writable.
+    pub is_snapshot: AtomicBool,
+    /// Set in a read replica.
+    pub max_lag: OnceLock<Duration>,
+    pub latencies: Latencies,
+    /// The file system, which holds all owners.
+    root: Weak<dyn Send + Sync>,
+}
+
+/// The latency histograms of a mount.
+#[derive(Default)]
+pub(crate) struct Latencies {
+    /// The waits of operations, indexed by [`Cause`].
+    pub waits: [Histogram; Cause::ALL.len()],
+    pub revocations: Histogram,
+    pub commits: Histogram,
+}
+
+impl Context {
+    pub(crate) fn new(
+        world: World,
+        disk: Arc<dyn VirtualDisk>,
+        locks: Arc<dyn Locks>,
+        config: Config,
+        root: Weak<dyn Send + Sync>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            world,
+            disk,
+            locks,
+            config,
+            state: Mutex::new(State::new()),
+            signals: Arc::default(),
+            kernel: RwLock::new(None),
+            features: Mutex::default(),
+            has_journal: AtomicBool::new(false),
+            updates_atime: AtomicBool::new(true),
+            may_upgrade: AtomicBool::new(false),
+            is_snapshot: AtomicBool::new(false),
+            max_lag: OnceLock::new(),
+            latencies: Latencies::default(),
+            root,
+        })
+    }
+
+    pub(crate) fn has_journal(&self) -> bool {
+        self.has_journal.load(Ordering::Acquire)
+    }
+
+    /// Implements [`crate::Fs::is_follower`].
+    pub(crate) fn is_follower(&self) -> bool {
+        self.max_lag.get().is_some()
+    }
+
+    /// Makes every call fail with `error` from now on, and drops the caches of the mount and the
+    /// kernel. Only the first failure has an effect.
+    pub(crate) fn fail(&self, error: Error) {
+        if error != Error::Expired {
+            // A stopped mount cannot checkpoint, and recovery skips the journaled changes under a
+            // released lock. The locks must therefore stay until the session is recovered.
+            self.locks.abandon();
+        }
+        {
+            let mut state = self.state.lock();
+            if state.status.is_stopped() {
+                return;
+            }
+            let lost_bytes = state.cache.dirty_bytes() + state.journal.uncommitted_bytes();
+            let reason = error.to_string();
+            state.fail(error);
+            if self.is_follower() {
+                tracing::debug!(error = reason, "read replica stopped");
+            } else if state.status.can_reconnect() {
+                tracing::warn!(
+                    error = reason,
+                    "file system is unavailable until the mount reconnects"
+                );
+            } else {
+                tracing::error!(
+                    error = reason,
+                    lost_bytes,
+                    "file system failed permanently: unmount and mount again"
+                );
+            }
+        }
+        self.signals.state_changed.notify_waiters();
+        let kernel = self.kernel.read().clone();
+        if let Some(kernel) = kernel {
+            self.world.spawn("invalidate kernel cache", async move { kernel.drop_all().await });
+        }
+    }
+
+    pub(crate) fn updates_atime(&self) -> bool {
+        self.updates_atime.load(Ordering::Relaxed)
+    }
+}

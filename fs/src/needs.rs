@@ -1,0 +1,236 @@
+//! Provides what an attempt of a transaction lacked. Every wait has a deadline.
+
+mod loans;
+mod quota;
+
+use std::{future::Future, sync::Arc};
+
+use lockservice::{Mode, Name, Span};
+use world::Time;
+
+use crate::{
+    barrier::Barrier,
+    cache::load::{CacheAs, Loader},
+    context::Context,
+    error::Error,
+    journal::JournalWriter,
+    journal_slot::JournalSlot,
+    layout::geometry::InodeNo,
+    prefetch::Prefetcher,
+    quota::Quotas,
+    sharing::Sharing,
+    space::alloc::SegmentAllocator,
+    space_grant::SpaceGrant,
+    txn::{Access, Found, Need, retry::RetryState},
+    writeback::Writeback,
+};
+
+/// What a timeout error names as the cause of the wait.
+const DISK: &str = "the virtual disk";
+const LOCK_HOLDER: &str = "a lock holder";
+const LOCK_SERVICE: &str = "the lock service";
+const JOURNAL: &str = "the journal";
+const WRITE_BACK: &str = "a write-back";
+/// After this many attempts, an operation pins every lock that it uses.
+const PIN_ALL_AFTER: u32 = 2;
+
+/// Asks the responsible owner for what a transaction lacks.
+pub(crate) struct NeedProvider {
+    pub ctx: Arc<Context>,
+    pub loader: Arc<Loader>,
+    pub segments: Arc<SegmentAllocator>,
+    pub prefetcher: Arc<Prefetcher>,
+    pub journal: Arc<JournalWriter>,
+    pub writeback: Arc<Writeback>,
+    pub barrier: Arc<Barrier>,
+    pub space_grant: Arc<SpaceGrant>,
+    pub quotas: Arc<Quotas>,
+    pub sharing: Arc<Sharing>,
+    pub journal_slot: Arc<JournalSlot>,
+}
+
+impl NeedProvider {
+    /// Waits until `need` is met, or the operation's deadline has passed.
+    pub(crate) async fn provide<'a>(
+        &'a self,
+        need: Need,
+        access: Access,
+        retry: &mut RetryState<'a>,
+    ) -> Result<(), Error> {
+        let ctx = &self.ctx;
+        let deadline = *retry.deadline.get_or_insert_with(|| ctx.new_deadline());
+        match need {
+            Need::Lock(name, mode) => {
+                self.prefetch_open_file_locks(name, mode, access, retry, deadline).await;
+                ctx.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, name, mode)).await
+            }
+            Need::Entry(found, mode) => self.lock_entry(found, mode, retry, deadline).await,
+            Need::Loan(ino, want, entry) => self.provide_loan(ino, want, entry, retry).await,
+            Need::LoanEnded(ino) => self.provide_loan_end(ino, retry, deadline).await,
+            Need::Recall(ino) => self.provide_recall(ino, retry, deadline).await,
+            Need::IoResumed(name) => self.await_io_resumed(name, deadline).await,
+            Need::Inode(ino) => {
+                let load = self.prefetcher.load_inode_with_prefetch(ino, access);
+                ctx.with_deadline(deadline, DISK, load).await
+            }
+            Need::Page(at, lock, kind) => {
+                let load = self.prefetcher.load_page_with_prefetch(at, lock, kind, access);
+                ctx.with_deadline(deadline, DISK, load).await
+            }
+            Need::Data(ino, first, count) => {
+                self.prefetcher.prefetch_small_files(ino);
+                let load = self.loader.load_data(ino, first..first + count, CacheAs::Pages);
+                ctx.with_deadline(deadline, DISK, load).await
+            }
+            Need::Idle(ino) => self.await_idle(ino, retry).await,
+            Need::WrittenBack(ino) => {
+                self.await_write_back(retry, WRITE_BACK, self.writeback.write_for_commit(ino)).await
+            }
+            Need::Admission => self.await_admission(retry).await,
+            Need::MetadataMemory => {
+                // The commit may wait for write-backs, and those may wait for pinned locks.
+                retry.pins.clear();
+                self.await_write_back(retry, JOURNAL, self.journal.reduce_dirty_metadata()).await
+            }
+            Need::DataCredit(bytes) => {
+                ctx.with_deadline(deadline, DISK, self.space_grant.obtain_data_credit(bytes)).await
+            }
+            Need::MetadataCredit(bytes) => {
+                ctx.with_deadline(deadline, DISK, self.space_grant.obtain_metadata_credit(bytes))
+                    .await
+            }
+            Need::Commit => self.await_write_back(retry, JOURNAL, self.journal.commit()).await,
+            Need::Journal => {
+                ctx.with_deadline(deadline, "a journal", self.journal_slot.upgrade_to_writable())
+                    .await
+            }
+            Need::Barrier => {
+                // The flush of another mount may wait for a pinned lock.
+                retry.pins.clear();
+                self.await_write_back(retry, "a snapshot", self.barrier.acquire()).await
+            }
+            Need::InodeSegment => {
+                // To find out whether a segment is free, the clerk releases its shared locks there.
+                // That waits for pins, including those of this operation.
+                retry.pins.clear();
+                ctx.with_deadline(deadline, LOCK_SERVICE, self.segments.take_inode_segment()).await
+            }
+            Need::SpaceSegment => {
+                retry.pins.clear();
+                ctx.with_deadline(deadline, LOCK_SERVICE, self.segments.take_space_segment()).await
+            }
+            Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
+            Need::QuotaReclaim => self.pause_for_reclaim(retry).await,
+        }
+    }
+
+    /// Locks an entry. Once per operation, also takes the locks of the entries that the program will
+    /// use next.
+    async fn lock_entry(
+        &self,
+        found: Found,
+        mode: Mode,
+        retry: &mut RetryState<'_>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        if !std::mem::replace(&mut retry.has_prefetched, true) {
+            // Waiting for many locks while holding some could deadlock.
+            retry.pins.clear();
+            let _ = self
+                .ctx
+                .world
+                .until(deadline, self.prefetcher.prefetch_entry_locks(found, mode))
+                .await;
+        }
+        self.ctx
+            .with_deadline(deadline, LOCK_HOLDER, self.lock(retry, found.ino.lock(), mode))
+            .await
+    }
+
+    /// Once per operation, takes the locks of the open files that the program will use next.
+    async fn prefetch_open_file_locks(
+        &self,
+        name: Name,
+        mode: Mode,
+        access: Access,
+        retry: &mut RetryState<'_>,
+        deadline: Time,
+    ) {
+        if !retry.has_prefetched
+            && let Some(files) = self.prefetcher.open_files_to_lock(name, mode, access)
+        {
+            retry.has_prefetched = true;
+            // Waiting for many locks while holding some could deadlock.
+            retry.pins.clear();
+            let _ =
+                self.ctx.world.until(deadline, self.prefetcher.lock_together(&files, mode)).await;
+        }
+    }
+
+    async fn await_io_resumed(&self, name: Name, deadline: Time) -> Result<(), Error> {
+        let resumed = self.ctx.wait_until(move |state| !state.gates.is_io_paused(name));
+        self.ctx.with_deadline(deadline, "the kernel", resumed).await
+    }
+
+    async fn await_admission(&self, retry: &mut RetryState<'_>) -> Result<(), Error> {
+        // A revocation need not wait for the throttle: the admission outlasts the lock.
+        retry.pins.clear();
+        retry.admitted = true;
+        self.await_write_back(retry, WRITE_BACK, self.writeback.wait_for_admission()).await
+    }
+
+    /// Waits until `ino` is not busy. No background job for it starts before the operation ends.
+    async fn await_idle<'a>(
+        &'a self,
+        ino: InodeNo,
+        retry: &mut RetryState<'a>,
+    ) -> Result<(), Error> {
+        retry.pause = Some(self.ctx.pause_write_back(&[ino]));
+        let idle = self.ctx.wait_until(|state| !state.cache.is_busy(ino));
+        self.await_write_back(retry, WRITE_BACK, idle).await
+    }
+
+    /// Waits for `work` under the operation's deadline, which the progress of write-back extends.
+    async fn await_write_back(
+        &self,
+        retry: &mut RetryState<'_>,
+        waiting_for: &'static str,
+        work: impl Future<Output = Result<(), Error>> + Send,
+    ) -> Result<(), Error> {
+        let deadline = retry.deadline.get_or_insert_with(|| self.ctx.new_deadline());
+        self.ctx.while_progressing(deadline, waiting_for, work).await
+    }
+
+    /// Pins `name`, and the other locks that the operation is known to need, in name order.
+    async fn lock(&self, retry: &mut RetryState<'_>, name: Name, mode: Mode) -> Result<(), Error> {
+        if retry.attempts > PIN_ALL_AFTER {
+            for (used, held_mode) in std::mem::take(&mut retry.used) {
+                let wanted = retry.wanted.entry(used).or_insert(held_mode);
+                *wanted = held_mode.max(*wanted);
+            }
+        }
+        let wanted = retry.wanted.entry(name).or_insert(mode);
+        *wanted = mode.max(*wanted);
+        let needs_upgrade = retry.pins.iter().any(|(pinned, (held_mode, _))| {
+            retry.wanted.get(pinned).is_some_and(|wanted| wanted > held_mode)
+        });
+        let first_missing =
+            retry.wanted.keys().find(|wanted| !retry.pins.contains_key(wanted)).copied();
+        let is_out_of_order = retry.pins.keys().next_back() > first_missing.as_ref();
+        if needs_upgrade || is_out_of_order {
+            // To avoid deadlock, a waiter holds only locks that sort before the one it waits for.
+            retry.pins.clear();
+        }
+        let missing: Vec<(Name, Mode)> = retry
+            .wanted
+            .iter()
+            .filter(|(name, _)| !retry.pins.contains_key(name))
+            .map(|(name, mode)| (*name, *mode))
+            .collect();
+        for (name, mode) in missing {
+            let pin = self.ctx.acquire(Span::one(name), mode).await?;
+            retry.pins.insert(name, (mode, pin));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! Starts and closes a file system, and cancels calls.
+
+use std::sync::Arc;
+
+use crate::{background, error::Error, fs::Fs, journal::Trim, mkfs, txn::cancel};
+
+impl Fs {
+    /// Reads the superblock, claims a journal slot and starts the background tasks. The file system
+    /// must already be registered with the clerk.
+    ///
+    /// # Errors
+    /// If the volume is unformatted or has an unknown format or feature, all journal slots are in
+    /// use, or the disk or the lock service fails.
+    pub async fn start(self: &Arc<Self>) -> Result<(), Error> {
+        let superblock = mkfs::superblock(&self.ctx.disk).await?;
+        self.ctx.state.lock().hash_key = superblock.hash_key;
+        if self.ctx.config.read_only {
+            self.features.check(false).await?;
+        } else {
+            self.journal_slot.claim(superblock.log_slots).await?;
+        }
+        background::start(self);
+        Ok(())
+    }
+
+    /// Flushes everything, stops the background tasks, and closes the session with all its locks.
+    /// Later operations fail.
+    ///
+    /// # Errors
+    /// If something could not be written. After [`crate::Config::patience`] without progress, the
+    /// error is [`Error::Late`] and the session keeps its locks. The caller must then abandon the
+    /// session or exit, so that another mount replays the journal.
+    pub async fn close(&self) -> Result<(), Error> {
+        {
+            let mut state = self.ctx.state.lock();
+            if let Err(error) = state.status.check() {
+                let nothing_is_lost = error == Error::Closed || state.status.can_reconnect();
+                return if nothing_is_lost { Ok(()) } else { Err(error) };
+            }
+            state.close_own_files();
+            state.reclaim.on_close_all();
+        }
+        let (started, timeout) = (self.ctx.world.clock.now(), self.ctx.config.patience);
+        // Reclaim may be waiting for another mount, so half of the timeout is kept for the flush.
+        let reclaim = async { self.reclaim.spawn()?.await.unwrap_or(Err(Error::Closed)) };
+        if let Err(error) = self.ctx.until_stalled(started, timeout / 2, "reclaim", reclaim).await {
+            tracing::warn!(%error, "cannot free deleted files; the cluster will free them");
+        }
+        self.ctx.state.lock().status.begin_close();
+        let flushed =
+            self.ctx.until_stalled(started, timeout, "the virtual disk", self.flush_all()).await;
+        if matches!(flushed, Err(Error::Late(_))) {
+            // The locks stay, so that recovery replays the journal.
+            return flushed;
+        }
+        self.sharing.end_lending().await;
+        self.ctx.state.lock().status.check()?;
+        if flushed.is_ok() {
+            self.space_grant.give_back().await;
+        }
+        let closed = self.ctx.locks.close().await;
+        if closed.is_err() {
+            // Revocations that are still running must not release unflushed locks.
+            self.ctx.locks.abandon();
+        }
+        self.ctx.state.lock().status.finish_close();
+        self.ctx.signals.state_changed.notify_waiters();
+        flushed?;
+        Ok(closed?)
+    }
+
+    async fn flush_all(&self) -> Result<(), Error> {
+        // A running batch may still acquire locks and change bitmaps. A closing mount starts no
+        // further batch.
+        self.ctx.wait_until(|state| !state.reclaim.has_running_batch()).await?;
+        self.ctx.state.lock().update_deleted_usage();
+        self.sync().await?;
+        // After the sync, so that a discard that keeps failing loses no data.
+        self.ctx.wait_until(|state| state.reclaim.detached().is_empty()).await?;
+        self.journal.commit().await?;
+        self.journal.checkpoint(Trim::Now).await?;
+        // A list in flight must not arrive after the slot has passed to another mount.
+        self.writeback.wait_for_intents().await;
+        self.journal.close_replicas().await;
+        Ok(())
+    }
+
+    /// Runs `poll`, which polls a cancelled operation. The operation starts no further
+    /// transaction and fails with [`crate::Error::Late`], exactly as after a timeout.
+    pub fn poll_cancelled<T>(poll: impl FnOnce() -> T) -> T {
+        cancel::while_cancelled(poll)
+    }
+}

@@ -1,0 +1,266 @@
+//! The hidden directory `.snapshots`, and the operations on the files below it.
+//!
+//! The inode number of such a file has the snapshot's id in its spare bits. Each reading operation
+//! passes these numbers on to the snapshot's file system, and every change fails because their lock
+//! cannot be held. A snapshot frees nothing, so references and open files are not counted.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, ready},
+};
+use world::Wall;
+
+use crate::{
+    bug::{self, Bug},
+    error::Error,
+    fs::Fs,
+    layout::geometry::InodeNo,
+    snapshots::list::SeenList,
+    types::{Attributes, DirEntry, Entry, InodeFlags, Kind, Lookup, Statx},
+};
+
+const NAME: &[u8] = b".snapshots";
+/// How long the kernel may cache names and attributes within a snapshot. Nothing tells a mount of
+/// a deleted snapshot.
+const CACHE_LIFETIME: Duration = Duration::from_secs(1);
+/// The cookie of a snapshot is its id plus the cookies of `.` and `..`.
+const DOT_COOKIES: u64 = 2;
+
+/// Boxed, because the operations call themselves on the snapshot's file system.
+type Reply<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+/// The directory `.snapshots` of a file system, and everything below it.
+pub(super) struct SnapshotTree<'a> {
+    pub fs: &'a Fs,
+}
+
+impl SnapshotTree<'_> {
+    /// Runs `operation` in the snapshot of `ino`, on the inode's number there.
+    fn in_snapshot<'a, T, F>(
+        &'a self,
+        ino: InodeNo,
+        operation: impl FnOnce(Arc<Fs>, InodeNo) -> F + Send + 'a,
+    ) -> Reply<'a, T>
+    where
+        F: Future<Output = Result<T, Error>> + Send,
+    {
+        Box::pin(async move {
+            let (id, inner) = ino.split_snapshot().ok_or(Error::IsDirectory)?;
+            match operation(self.snapshot(id).await?, inner).await {
+                Err(Error::Disk(blockstore::Error::Invalid(_))) => Err(Error::Stale),
+                result => result,
+            }
+        })
+    }
+
+    pub(super) fn read(&self, ino: InodeNo, at: u64, length: u64) -> Reply<'_, Vec<Bytes>> {
+        self.in_snapshot(ino, async move |fs, ino| fs.read(ino, at, length).await)
+    }
+
+    pub(super) fn readlink(&self, ino: InodeNo) -> Reply<'_, Bytes> {
+        self.in_snapshot(ino, async move |fs, ino| fs.readlink(ino).await)
+    }
+
+    pub(super) fn seek(&self, ino: InodeNo, at: u64, hole: bool) -> Reply<'_, u64> {
+        self.in_snapshot(ino, async move |fs, ino| fs.seek(ino, at, hole).await)
+    }
+
+    pub(super) fn hosts(
+        &self,
+        ino: InodeNo,
+        from: u64,
+        to: u64,
+    ) -> Reply<'_, BTreeMap<String, u64>> {
+        self.in_snapshot(ino, async move |fs, ino| fs.hosts(ino, from, to).await)
+    }
+
+    pub(super) fn getxattr<'a>(&'a self, ino: InodeNo, name: &'a [u8]) -> Reply<'a, Bytes> {
+        if ino == InodeNo::SNAPSHOTS {
+            return ready(Err(Error::NoAttribute)).boxed();
+        }
+        self.in_snapshot(ino, async move |fs, ino| fs.getxattr(ino, name).await)
+    }
+
+    pub(super) fn listxattr(&self, ino: InodeNo) -> Reply<'_, Vec<Vec<u8>>> {
+        if ino == InodeNo::SNAPSHOTS {
+            return ready(Ok(Vec::new())).boxed();
+        }
+        self.in_snapshot(ino, async move |fs, ino| fs.listxattr(ino).await)
+    }
+
+    /// Whether the absent `name` in `directory` may stand for `.snapshots`.
+    pub(super) fn is_snapshots_name(&self, directory: InodeNo, name: &[u8]) -> bool {
+        name == NAME && directory == self.fs.snapshots.directory()
+    }
+
+    /// Looks up a name below `.snapshots`, or `.snapshots` itself. That directory exists only while
+    /// there is a snapshot, so a volume without one can get an ordinary entry of this name.
+    pub(super) fn lookup<'a>(&'a self, parent: InodeNo, name: &'a [u8]) -> Reply<'a, Lookup> {
+        Box::pin(async move {
+            let root = self.fs.snapshots.directory();
+            let found = match (parent.split_snapshot(), name) {
+                (_, b".") => Some(parent),
+                (None, b"..") => return self.fs.lookup(root, b".").await,
+                (Some((_, inner)), b"..") if inner == root => Some(InodeNo::SNAPSHOTS),
+                (Some((id, _)), _) => {
+                    let resolve = async |fs: Arc<Fs>, parent| match name {
+                        b".." => Ok(Some(fs.driver.run(|tx| Ok(tx.live(parent)?.parent)).await?)),
+                        _ => Ok(fs.resolve_name(parent, name).await?.map(|(ino, _)| ino)),
+                    };
+                    self.in_snapshot(parent, resolve).await?.map(|ino| ino.in_snapshot(id))
+                }
+                (None, _) if parent == root => {
+                    (!self.list_snapshots().await?.is_empty()).then_some(InodeNo::SNAPSHOTS)
+                }
+                (None, _) => {
+                    let listed = self.list_snapshots().await?;
+                    match listed.into_iter().find(|(_, listed)| listed.as_bytes() == name) {
+                        Some((id, _)) => self.root_in_snapshot(id).await?,
+                        None => None,
+                    }
+                }
+            };
+            // A snapshot's name must be right as soon as a command has created or deleted it.
+            let now = self.fs.ctx.world.clock.now();
+            let Some(ino) = found else { return Ok(Lookup::Absent { valid_until: now }) };
+            let mut entry = self.statx(ino).await?.entry;
+            if parent == InodeNo::SNAPSHOTS && !bug::is_enabled(Bug::SnapshotNameCached) {
+                entry.valid_until = now;
+            }
+            Ok(Lookup::Found(entry))
+        })
+    }
+
+    pub(super) fn statx(&self, ino: InodeNo) -> Reply<'_, Statx> {
+        Box::pin(async move {
+            let Some((id, _)) = ino.split_snapshot() else {
+                let root = self.fs.statx(self.fs.snapshots.directory()).await?;
+                let time = self.snapshots_modified().await?;
+                let attributes = Attributes {
+                    ino,
+                    generation: 0,
+                    kind: Kind::Directory,
+                    mode: root.entry.attributes.mode & !0o7777 | 0o555,
+                    nlink: 1,
+                    size: 0,
+                    blocks: 0,
+                    atime: time,
+                    mtime: time,
+                    ctime: time,
+                    ..root.entry.attributes
+                };
+                // The kernel and NFS clients keep a listing until the modification time changes.
+                let entry = Entry { attributes, valid_until: self.fs.ctx.world.clock.now() };
+                return Ok(Statx { entry, flags: InodeFlags::default(), ..root });
+            };
+            let statx = self.in_snapshot(ino, async |fs, ino| fs.statx(ino).await).await?;
+            Ok(Statx { entry: self.entry_in_snapshot(id, statx.entry), ..statx })
+        })
+    }
+
+    pub(super) fn readdir(
+        &self,
+        ino: InodeNo,
+        cookie: u64,
+        max: usize,
+        plus: bool,
+    ) -> Reply<'_, Vec<DirEntry>> {
+        let Some((id, _)) = ino.split_snapshot() else {
+            return self.list_snapshots_directory(cookie, max).boxed();
+        };
+        self.in_snapshot(ino, async move |fs, directory| {
+            let mut entries = fs.readdir(directory, cookie, max, plus).await?;
+            for entry in &mut entries {
+                entry.entry.iter().for_each(|_| fs.forget(entry.ino, 1));
+                entry.entry = entry.entry.map(|found| self.entry_in_snapshot(id, found));
+                let leaves = entry.name == ".." && directory == self.fs.snapshots.directory();
+                entry.ino = if leaves { InodeNo::SNAPSHOTS } else { entry.ino.in_snapshot(id) };
+            }
+            Ok(entries)
+        })
+    }
+
+    async fn list_snapshots_directory(
+        &self,
+        after: u64,
+        max: usize,
+    ) -> Result<Vec<DirEntry>, Error> {
+        let root = self.fs.snapshots.directory();
+        let mut listed = vec![(1, ".".to_owned(), InodeNo::SNAPSHOTS), (2, "..".to_owned(), root)];
+        for (id, name) in self.list_snapshots().await? {
+            let cookie = u64::from(id) + DOT_COOKIES;
+            if cookie > after && listed.len() < max.saturating_add(2) {
+                listed.extend(self.root_in_snapshot(id).await?.map(|ino| (cookie, name, ino)));
+            }
+        }
+        let entry = |(cookie, name, ino): (u64, String, InodeNo)| DirEntry {
+            ino,
+            kind: Kind::Directory,
+            name: Bytes::from(name),
+            cookie,
+            entry: None,
+        };
+        Ok(listed.into_iter().filter(|(cookie, ..)| *cookie > after).take(max).map(entry).collect())
+    }
+
+    async fn list_snapshots(&self) -> Result<Vec<(u32, String)>, Error> {
+        let Some(source) = self.fs.snapshots.source() else { return Ok(Vec::new()) };
+        let listed = source.list().await?;
+        let ids = listed.iter().map(|(id, _)| *id).collect();
+        let now = self.fs.ctx.world.clock.now();
+        let wall = self.fs.ctx.world.clock.wall();
+        let mut seen = self.fs.snapshots.seen.lock();
+        *seen = Some(SeenList::after(seen.take(), ids, now, wall));
+        Ok(listed)
+    }
+
+    /// The modification time of `.snapshots`. A path walk has just read the list, in its lookup.
+    async fn snapshots_modified(&self) -> Result<Wall, Error> {
+        let read_at = self.fs.snapshots.seen.lock().as_ref().map(|seen| seen.read_at);
+        if read_at.is_none_or(|at| self.fs.ctx.world.clock.now().since(at) >= CACHE_LIFETIME) {
+            self.list_snapshots().await?;
+        }
+        Ok(self.fs.snapshots.seen.lock().as_ref().map(|seen| seen.modified).unwrap_or_default())
+    }
+
+    /// The mount's root in a snapshot; `None` if that directory was created later.
+    async fn root_in_snapshot(&self, id: u32) -> Result<Option<InodeNo>, Error> {
+        let (root, old) =
+            (self.fs.snapshots.directory(), self.fs.snapshots.directory().in_snapshot(id));
+        if root == InodeNo::ROOT {
+            return Ok(Some(old));
+        }
+        // The number may have belonged to a directory that this mount must not see.
+        let identity = |it: Statx| (it.entry.attributes.generation, it.btime);
+        let current = identity(self.fs.statx(root).await?);
+        match self.statx(old).await {
+            Err(Error::Stale) => Ok(None),
+            found => Ok((identity(found?) == current).then_some(old)),
+        }
+    }
+
+    fn entry_in_snapshot(&self, id: u32, mut entry: Entry) -> Entry {
+        entry.attributes.ino = entry.attributes.ino.in_snapshot(id);
+        Entry {
+            valid_until: self
+                .fs
+                .ctx
+                .valid_until()
+                .min(self.fs.ctx.world.clock.now() + CACHE_LIFETIME),
+            ..entry
+        }
+    }
+
+    /// The file system of the snapshot with this id.
+    async fn snapshot(&self, id: u32) -> Result<Arc<Fs>, Error> {
+        if let Some(fs) = self.fs.snapshots.touch(id, self.fs.ctx.world.clock.now(), None) {
+            return Ok(fs);
+        }
+        let disk = self.fs.snapshots.source().ok_or(Error::Stale)?.open(id).await?;
+        let fs = self.fs.open_with_small_cache(disk).await?;
+        self.fs.snapshots.touch(id, self.fs.ctx.world.clock.now(), Some(fs)).ok_or(Error::Stale)
+    }
+}
