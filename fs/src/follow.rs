@@ -183,8 +183,10 @@ impl Follower {
     fn retain_deleted(&mut self, is_gone: &BTreeMap<InodeNo, bool>) {
         let gone: Vec<InodeNo> = is_gone.iter().filter(|it| *it.1).map(|it| *it.0).collect();
         let snapshot = Snapshot { disk: self.disk.current(), handle: self.handle.take() };
-        let (mut retained, mut guard) = (self.fs.retained.lock(), self.fs.ctx.state.lock());
-        let (state, now) = (&mut *guard, self.fs.ctx.world.clock.now());
+        let mut retained = self.fs.retained.lock();
+        let mut guard = self.fs.ctx.state.lock();
+        let state = &mut *guard;
+        let now = self.fs.ctx.world.clock.now();
         let step = state.replica_files.finish_step(&gone, &mut state.open_files, now);
         if !gone.is_empty() {
             retained.snapshots.insert(step, snapshot);
@@ -240,7 +242,8 @@ async fn read_inodes<T: Send>(
     let groups: Vec<Vec<InodeNo>> =
         inodes.chunk_by(|one, next| group_of(one) == group_of(next)).map(Vec::from).collect();
     let read = |group: Vec<InodeNo>| async move {
-        let (start, last) = (group[0].address(), group[group.len() - 1].address());
+        let start = group[0].address();
+        let last = group[group.len() - 1].address();
         let bytes = disk.read(start, last.0 - start.0 + INODE_BYTES).await?;
         let decoded = |ino: &InodeNo| {
             let block = &bytes[(ino.address().0 - start.0) as usize..][..INODE_BYTES as usize];

@@ -46,7 +46,8 @@ impl Fs {
             let counters = &self.ctx.state.lock().counters;
             (counters.operations - counters.cache_misses, counters.cache_misses)
         };
-        let (stats, traffic) = (self.stats(), self.ctx.disk.traffic());
+        let stats = self.stats();
+        let traffic = self.ctx.disk.traffic();
         for (metric, label, value) in [
             (catalog::CACHE_HITS, "", hits),
             (catalog::CACHE_MISSES, "", misses),

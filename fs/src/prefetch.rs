@@ -161,7 +161,9 @@ impl Prefetcher {
     async fn prefetch_levels(&self, dir: InodeNo, mode: Mode, limit: usize) -> Result<(), Error> {
         // Inodes that are already cached do not count against `remaining`, so `scan_budget` bounds
         // the search.
-        let (mut top, mut remaining, mut scan_budget) = (dir, limit, ENTRIES_PER_INODE * limit);
+        let mut top = dir;
+        let mut remaining = limit;
+        let mut scan_budget = ENTRIES_PER_INODE * limit;
         for _ in 0..MAX_ANCESTORS {
             let mut level = vec![top];
             while remaining > 0 && scan_budget > 0 && !level.is_empty() {
@@ -394,7 +396,8 @@ impl Prefetcher {
             let (at, lock, kind) = {
                 let mut state = self.ctx.state.lock();
                 let mut tx = Tx::new(&self.ctx, &mut state, Access::Operation);
-                let (mut position, mut start) = (found.hash, NameHash(0));
+                let mut position = found.hash;
+                let mut start = NameHash(0);
                 let listed =
                     tx.list(found.dir, &mut position, MAX_CANDIDATES).and_then(|mut listed| {
                         let remaining = MAX_CANDIDATES - listed.len();

@@ -108,8 +108,8 @@ impl Revoker {
             }
             state.gates.advance(revocation.gate, Stage::Finished);
             if let Some(ino) = file {
-                let (now, is_awaited) =
-                    (self.ctx.world.clock.now(), state.contention.is_awaited(ino));
+                let now = self.ctx.world.clock.now();
+                let is_awaited = state.contention.is_awaited(ino);
                 state.turns.on_revoked(ino.lock(), is_awaited, now.since(started), now);
             }
         }

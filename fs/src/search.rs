@@ -75,7 +75,8 @@ impl Search {
 impl Segments {
     /// Bisects for an unused segment that follows a used one. Takes no locks.
     async fn boundary(self, disk: &dyn VirtualDisk) -> Result<u32, Error> {
-        let (mut low, mut high) = (0_u32, self.count);
+        let mut low = 0_u32;
+        let mut high = self.count;
         while let Some(middle) = SegmentNo::new(low.midpoint(high)).filter(|_| low < high) {
             let (at, length) = (self.bitmaps)(middle);
             let is_used = match disk.read(at, length).await {

@@ -20,7 +20,8 @@ impl Barrier {
             }
             state.counters.changes
         };
-        let (weak, clock) = (self.weak_self.clone(), Arc::clone(&self.ctx.world.clock));
+        let weak = self.weak_self.clone();
+        let clock = Arc::clone(&self.ctx.world.clock);
         self.ctx.world.spawn("release the barrier when idle", async move {
             loop {
                 clock.sleep(IDLE_TIME).await;

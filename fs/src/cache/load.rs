@@ -340,7 +340,8 @@ impl Loader {
             let Some(cached) = state.cache.inode(ino) else { return Ok(()) };
             let missing = pages.filter(|page| cached.is_missing(*page));
             let planned = plan_reads(&cached.inode, missing, |at| state.cache.is_loading(at));
-            let (disk_epoch, at) = (cached.disk_epoch, address(&cached.inode, first));
+            let disk_epoch = cached.disk_epoch;
+            let at = address(&cached.inode, first);
             // All reads are registered before the first wait, so that cancellation unregisters all
             // of them.
             let begin = |read: DataRead| {

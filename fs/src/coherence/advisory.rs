@@ -166,7 +166,8 @@ impl Advisory {
     /// Begins a turn, and spawns the task that ends it.
     fn begin_turn(&self, request: &LockRequest, number: u64) {
         self.ctx.state.lock().advisory.begin_turn(request, number);
-        let (weak, ino) = (self.weak_self.clone(), InodeNo(request.file));
+        let weak = self.weak_self.clone();
+        let ino = InodeNo(request.file);
         let expiry = self.ctx.world.clock.sleep(self.ctx.config.lock_turn);
         self.ctx.world.spawn("advisory lock turn", async move {
             expiry.await;

@@ -42,7 +42,7 @@ impl OpenLocks {
     pub(crate) fn close_handle(&self, ino: InodeNo) {
         let has_probed = {
             let mut state = self.ctx.state.lock();
-            let Some(ino) = state.replica_files.release(ino, (0, 1)) else { return };
+            let Some(ino) = state.replica_files.release(ino, 0, 1) else { return };
             if !state.open_files.close(ino) {
                 return;
             }

@@ -77,7 +77,8 @@ impl Recovery {
         if was_writing(held) && !bug::is_enabled(Bug::KeepCacheToken) {
             cache_token::renew(&self.world, &*self.disk).await?;
         }
-        let (mut records, mut blocks) = (0, 0);
+        let mut records = 0;
+        let mut blocks = 0;
         let mut slots = Vec::new();
         let count = crate::slots::count(&*self.disk).await?;
         for slot in journal_slots(held).filter(|slot| *slot < count) {
@@ -314,7 +315,8 @@ fn group_nearby(changes_by_block: BTreeMap<Offset, Vec<Change>>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for (at, changes) in changes_by_block {
         let fits = |group: &&mut Group| {
-            let (first, last) = (group[0].0.0, group[group.len() - 1].0.0);
+            let first = group[0].0.0;
+            let last = group[group.len() - 1].0.0;
             at.0 - last <= MAX_READ_GAP && at.0 - first < MAX_REQUEST_BYTES - PAGE
         };
         match groups.last_mut().filter(fits) {

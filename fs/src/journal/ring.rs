@@ -256,7 +256,7 @@ impl Journal {
         let count = parts.len();
         let bytes = if count == 1 { parts.remove(0) } else { parts.concat().into() };
         let batch = Batch { at, bytes };
-        let mut result = write_to_ring(&*self.disk, (self.slot, self.ring), &batch).await;
+        let mut result = write_to_ring(&*self.disk, self.slot, self.ring, &batch).await;
         if is_retry && result.is_ok() {
             result = self.disk.flush().await;
         }
@@ -325,7 +325,8 @@ impl Journal {
 /// Durably writes `batch` to the ring of `ring` bytes in `slot`.
 pub(super) async fn write_to_ring(
     disk: &dyn VirtualDisk,
-    (slot, ring): (u32, u64),
+    slot: u32,
+    ring: u64,
     batch: &Batch,
 ) -> Result<(), blockstore::Error> {
     let (start, in_ring) = (journal_start(slot).0 + PAGE, batch.at % ring);

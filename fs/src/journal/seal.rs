@@ -50,7 +50,7 @@ pub(crate) async fn seal(
         store.remove(&set);
     }
     for run in contiguous_runs(header, &batches) {
-        write_to_ring(disk, (slot, header.ring), &run).await?;
+        write_to_ring(disk, slot, header.ring, &run).await?;
     }
     unlist().await?;
     store.remove(&set);

@@ -122,7 +122,8 @@ impl Tx<'_> {
     fn kill_privileges(&mut self, ino: InodeNo, bits: bool) -> Result<(bool, Option<u32>), Stop> {
         self.hold(ino.lock(), Mode::Exclusive)?;
         let inode = self.live(ino)?;
-        let (mode, gid) = (inode.mode, inode.gid);
+        let mode = inode.mode;
+        let gid = inode.gid;
         let is_plain = mode & (SETUID | SETGID) == 0 && !inode.has_xattrs();
         if is_plain || inode.file_type() == Some(FileType::Directory) {
             return Ok((false, None));

@@ -154,7 +154,8 @@ impl Fs {
                 if kind == FileType::Directory {
                     return Err(Error::NotPermitted.into());
                 }
-                let (unnamed, linkable) = (inode.links == 0, inode.is_linkable());
+                let unnamed = inode.links == 0;
+                let linkable = inode.is_linkable();
                 if unnamed && !(linkable && tx.state.open_files.is_open(ino)) {
                     return Err(Error::NotFound.into());
                 }
@@ -251,7 +252,8 @@ impl Tx<'_> {
         let new = self.inherit(parent, kind, node.mode & PERMISSIONS, caller.umask)?;
         let quota = self.admit_inode(parent)?;
         let ino = self.allocate_inode()?;
-        let (now, parent_inode) = (self.now(), self.inode(parent)?);
+        let now = self.now();
+        let parent_inode = self.inode(parent)?;
         let mut inode =
             InodeBlock::from(Inode::new(kind.mode_bits() | new.mode, caller.uid, caller.gid));
         if is_directory || kind == FileType::Regular {

@@ -282,7 +282,8 @@ impl Tx<'_> {
             return Ok(Vec::new());
         }
         let (parts, whole) = split_range(from, to, cached.size);
-        let (punch, size_on_disk) = (Edit::Remove(whole.clone()), cached.inode.size);
+        let punch = Edit::Remove(whole.clone());
+        let size_on_disk = cached.inode.size;
         self.need_allocation_map(ino)?;
         self.need_journal_space(ino, &punch)?;
         for (page, ..) in &parts {
@@ -291,7 +292,8 @@ impl Tx<'_> {
             }
         }
 
-        let (now, time) = (self.now(), self.ctx.world.clock.now());
+        let now = self.now();
+        let time = self.ctx.world.clock.now();
         let inode = self.inode_mut(ino)?;
         (inode.mtime, inode.ctime) = (now, now);
 

@@ -229,7 +229,8 @@ impl Tx<'_> {
         }
 
         // The attempt must not stop after this point.
-        let (now, time) = (self.now(), self.ctx.world.clock.now());
+        let now = self.now();
+        let time = self.ctx.world.clock.now();
         let state = &mut *self.state;
         if end > size {
             state.cache.dirty_last_page(ino);
@@ -237,7 +238,8 @@ impl Tx<'_> {
         let sequence = state.cache.next_sequence();
         let mut at = offset;
         while at < end {
-            let (page, from) = (at / PAGE, (at % PAGE) as usize);
+            let page = at / PAGE;
+            let from = (at % PAGE) as usize;
             let take = (PAGE - at % PAGE).min(end - at);
             let range = (at - offset) as usize..(at - offset + take) as usize;
             let piece = &data.bytes()[range.clone()];
@@ -292,7 +294,8 @@ impl Tx<'_> {
         if inode.flags().contains(InodeFlags::NOATIME) {
             return;
         }
-        let (accessed, changed) = (inode.atime, inode.mtime.max(inode.ctime));
+        let accessed = inode.atime;
+        let changed = inode.mtime.max(inode.ctime);
         let now = self.now();
         let recent =
             accessed > changed && now.seconds.saturating_sub(accessed.seconds) < SECONDS_PER_DAY;

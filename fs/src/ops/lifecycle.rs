@@ -40,7 +40,8 @@ impl Fs {
             state.close_own_files();
             state.reclaim.on_close_all();
         }
-        let (started, timeout) = (self.ctx.world.clock.now(), self.ctx.config.patience);
+        let started = self.ctx.world.clock.now();
+        let timeout = self.ctx.config.patience;
         // Reclaim may be waiting for another mount, so half of the timeout is kept for the flush.
         let reclaim = async { self.reclaim.spawn()?.await.unwrap_or(Err(Error::Closed)) };
         if let Err(error) = self.ctx.until_stalled(started, timeout / 2, "reclaim", reclaim).await {

@@ -108,7 +108,7 @@ impl Fs {
     /// make, create, link, and readdir with attributes.
     pub fn forget(&self, ino: InodeNo, count: u64) {
         let mut state = self.ctx.state.lock();
-        if let Some(ino) = state.replica_files.release(ino, (count, 0)) {
+        if let Some(ino) = state.replica_files.release(ino, count, 0) {
             state.open_files.forget(ino, count);
         }
     }
@@ -172,7 +172,8 @@ impl Fs {
                 if let Body::Target(target) = &inode.body {
                     return Ok(Bytes::copy_from_slice(target));
                 }
-                let (extent, size) = (inode.extent(0), inode.size as usize);
+                let extent = inode.extent(0);
+                let size = inode.size as usize;
                 let Some(extent) = extent else { return Ok(Bytes::new()) };
                 if size > MAX_TARGET {
                     return Err(Damaged("inode: symlink target too long").into());

@@ -228,8 +228,8 @@ impl SnapshotTree<'_> {
 
     /// The mount's root in a snapshot; `None` if that directory was created later.
     async fn root_in_snapshot(&self, id: u32) -> Result<Option<InodeNo>, Error> {
-        let (root, old) =
-            (self.fs.snapshots.directory(), self.fs.snapshots.directory().in_snapshot(id));
+        let root = self.fs.snapshots.directory();
+        let old = self.fs.snapshots.directory().in_snapshot(id);
         if root == InodeNo::ROOT {
             return Ok(Some(old));
         }

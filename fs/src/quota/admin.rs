@@ -131,7 +131,8 @@ impl Tx<'_> {
     /// Deletes the quota of `dir` without reading its record, if `dir` is the top of its tree.
     fn delete_unreadable_quota(&mut self, dir: InodeNo) -> Result<bool, Stop> {
         let inode = self.live(dir)?;
-        let (number, parent) = (inode.quota, inode.parent);
+        let number = inode.quota;
+        let parent = inode.parent;
         let Some(quota) = QuotaId::new(number).filter(|_| parent.is_valid()) else {
             return Ok(false);
         };
@@ -143,7 +144,8 @@ impl Tx<'_> {
 
     /// The directory `dir` and all directories above it.
     fn ancestors(&mut self, dir: InodeNo) -> Result<Vec<InodeNo>, Stop> {
-        let (mut ancestors, mut at) = (vec![dir], dir);
+        let mut ancestors = vec![dir];
+        let mut at = dir;
         while at != InodeNo::ROOT {
             if ancestors.len() > MAX_DEPTH {
                 return Err(Error::Damaged("a directory is its own ancestor".into()).into());

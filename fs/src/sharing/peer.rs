@@ -53,8 +53,10 @@ impl Sharing {
         body: Body,
         check: fn() -> Result<(), Error>,
     ) -> Result<Option<Bytes>, Error> {
-        let (request, clock) = (body.encode_request(), &self.ctx.world.clock);
-        let (mut timeout, mut pause) = (ATTEMPT_TIMEOUT, RETRY_INTERVAL);
+        let request = body.encode_request();
+        let clock = &self.ctx.world.clock;
+        let mut timeout = ATTEMPT_TIMEOUT;
+        let mut pause = RETRY_INTERVAL;
         loop {
             self.ctx.state.lock().status.check()?;
             check()?;

@@ -39,7 +39,8 @@ impl Tx<'_> {
     /// Allocates an inode from this mount's segment, and sets its bit in this attempt.
     pub(crate) fn allocate_inode(&mut self) -> Result<InodeNo, Stop> {
         let segment = self.state.allocator.inode_segment().ok_or(Need::InodeSegment)?;
-        let (at, lock) = (segment.inode_map(), segment.inode_map_lock());
+        let at = segment.inode_map();
+        let lock = segment.inode_map_lock();
         let mut hint = self.state.allocator.inode_hint();
         let mut first = None;
         for _ in 0..MAX_CANDIDATES {
@@ -67,7 +68,8 @@ impl Tx<'_> {
 
     /// Frees an inode that has no extents left.
     pub(crate) fn free_inode(&mut self, ino: InodeNo) -> Result<(), Stop> {
-        let (segment, lock) = (ino.segment(), ino.segment().inode_map_lock());
+        let segment = ino.segment();
+        let lock = ino.segment().inode_map_lock();
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.bitmap_mut(segment.inode_map(), lock)?.put(ino.index(), false);
         if self.bitmap(segment.orphan_map(), lock)?.get(ino.index()) {
@@ -82,7 +84,8 @@ impl Tx<'_> {
     /// Finds a free extent in this mount's space segment, without marking it.
     fn find_free_extent(&mut self, kind: ExtentKind, class: u8) -> Result<Extent, Stop> {
         let segment = self.state.allocator.space_segment().ok_or(Need::SpaceSegment)?;
-        let (at, lock) = (segment.extent_bitmap(kind, class), segment.space_lock());
+        let at = segment.extent_bitmap(kind, class);
+        let lock = segment.space_lock();
         if !self.is_held(lock, Mode::Exclusive) {
             // The lock is moving to a mount that frees an extent there. Taking another segment is
             // faster than waiting.
@@ -178,7 +181,8 @@ impl SegmentAllocator {
             return Ok(());
         }
         let _no_check = self.exclude_check(LOCK_NEW_INODE_SEGMENT).await?;
-        let (mut search, mut last) = (Search::default(), None);
+        let mut search = Search::default();
+        let mut last = None;
         while let Some(segment) =
             search.next(&self.ctx.world, &*self.ctx.disk, INODE_SEGMENTS, last).await?
         {
@@ -325,7 +329,8 @@ impl SegmentAllocator {
 
     /// If `segment` is dirty, discards all its free extents.
     async fn discard_stale_extents(&self, segment: SegmentNo) -> Result<(), Error> {
-        let (head, lock) = (segment.space_head(), segment.space_lock());
+        let head = segment.space_head();
+        let lock = segment.space_lock();
         if !self.bitmap(head, lock).await?.is_dirty() {
             return Ok(());
         }

@@ -69,7 +69,8 @@ impl Walk {
         let mut used = Vec::new();
         for (segment, pages) in segments.zip(pages.chunks_exact(2 * PAGE as usize)) {
             let (inodes, orphans) = pages.split_at(PAGE as usize);
-            let (inodes, orphans) = (Bitmap::decode(inodes), Bitmap::decode(orphans));
+            let inodes = Bitmap::decode(inodes);
+            let orphans = Bitmap::decode(orphans);
             if inodes.as_ref().is_ok_and(Bitmap::is_blank)
                 && orphans.as_ref().is_ok_and(Bitmap::is_blank)
             {
@@ -118,7 +119,8 @@ impl InodeCensus {
     }
 
     async fn count_inodes(&self) -> Result<BTreeMap<Offset, u32>, Error> {
-        let (mut walk, mut counts) = (Walk::default(), BTreeMap::new());
+        let mut walk = Walk::default();
+        let mut counts = BTreeMap::new();
         while walk.ahead().is_some() {
             // Damaged bitmaps are skipped here and reported by fsck.
             let count = |maps: Maps| Some((maps.segment.inode_map(), maps.inodes.ok()?.count()));

@@ -62,7 +62,8 @@ impl Tx<'_> {
         // A changed inode needs no more space in the record, so `inode_mut` cannot stop now.
         self.state.inode_changed(ino);
         let edited = &self.state.cache[ino].inode;
-        let (blocks, word) = (edited.blocks, edited.allocation());
+        let blocks = edited.blocks;
+        let word = edited.allocation();
         let inode = self.inode_mut(ino)?;
         inode.blocks = blocks;
         inode.set_allocation(word);

@@ -166,7 +166,8 @@ impl ReplicaFiles {
     pub(crate) fn release(
         &mut self,
         number: InodeNo,
-        (lookups, handles): (u64, u32),
+        lookups: u64,
+        handles: u32,
     ) -> Option<InodeNo> {
         let Some(deleted) = self.deleted.get_mut(&number) else { return self.current(number).ok() };
         deleted.lookups = deleted.lookups.saturating_sub(lookups);

@@ -65,7 +65,8 @@ impl Writeback {
     /// Claims the idle files among `inos` that need write-back. Returns them, and the busy files.
     fn claim_dirty(&self, inos: &[InodeNo]) -> (Vec<InodeNo>, Vec<InodeNo>) {
         let state = &mut *self.ctx.state.lock();
-        let (mut claimed, mut busy) = (Vec::new(), Vec::new());
+        let mut claimed = Vec::new();
+        let mut busy = Vec::new();
         for ino in inos {
             let epoch = state.cache.next_sequence();
             let Some(cached) = state.cache.inode_mut(*ino) else { continue };

@@ -50,7 +50,8 @@ impl<'a> Progress<'a> {
         // Concurrent jobs share the disk, so the sample covers all of them.
         let total = state.throttle.flushed_total() + share;
         let (began, before) = self.sample_start;
-        let (elapsed, capacity) = (now.since(began), self.ctx.config.cache_bytes);
+        let elapsed = now.since(began);
+        let capacity = self.ctx.config.cache_bytes;
         state.throttle.record_sample(total.saturating_sub(before), elapsed, capacity);
         state.throttle.record_flush(share, dirty, now);
         if elapsed >= RELIABLE_SAMPLE {
@@ -99,7 +100,8 @@ impl Writeback {
     /// Takes one window from the front of `writes` and writes it. Returns its length.
     async fn write_window(&self, writes: &mut &[DiskWrite]) -> Result<u64, Error> {
         let size = self.ctx.state.lock().throttle.window();
-        let (mut count, mut taken) = (0, 0);
+        let mut count = 0;
+        let mut taken = 0;
         while count < writes.len() && taken < size {
             taken += length(&writes[count]);
             count += 1;

@@ -24,8 +24,8 @@ impl Loader {
             let cached = state.cache.inode(ino).filter(|cached| cached.lacks_allocation_map());
             let Some(cached) = cached else { return Ok(()) };
             let entries = map_entries(&cached.inode).unwrap_or(0);
-            let (disk_epoch, length) =
-                (cached.disk_epoch, (entries * ENTRY_BYTES).min(ALLOCATION_MAP_BYTES));
+            let disk_epoch = cached.disk_epoch;
+            let length = (entries * ENTRY_BYTES).min(ALLOCATION_MAP_BYTES);
             // Taken before the read, because a checkpoint may remove these pages meanwhile.
             let journaled: Vec<Option<Bytes>> = (0..length.div_ceil(PAGE))
                 .map(|page| state.journal.inline().get(Offset(at.0 + page * PAGE)).cloned())

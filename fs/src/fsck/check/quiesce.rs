@@ -17,7 +17,8 @@ use crate::{error::Error, layout::features::Features, space::census::Walk};
 /// # Errors
 /// If a mount does not release its locks, or the disk fails. Damage only ends the search for inodes.
 pub async fn write_back_all(disk: &Arc<dyn VirtualDisk>, locks: &dyn Locks) -> Result<(), Error> {
-    let (mut held, mut walk) = (QuiesceLocks::new(Some(locks)), Walk::default());
+    let mut held = QuiesceLocks::new(Some(locks));
+    let mut walk = Walk::default();
     let lock_all = async {
         held.block_unknown_features().await?;
         while let Some(segments) = walk.ahead() {

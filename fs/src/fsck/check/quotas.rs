@@ -67,7 +67,8 @@ impl Check<'_> {
             }
             return Ok(());
         }
-        let (records, ledgers) = (self.quota_records().await?, self.ledger_totals().await?);
+        let records = self.quota_records().await?;
+        let ledgers = self.ledger_totals().await?;
         let recorded = |quota| ledgers.get(quota).copied().unwrap_or_default();
         for (quota, record) in &records {
             if directories.get(&record.root) != Some(quota) {

@@ -24,7 +24,8 @@ impl Check<'_> {
     pub(super) async fn space(&mut self) -> Result<(), Error> {
         let referenced_end =
             self.extents.keys().map(|run| run.segment().get()).max().map_or(0, |last| last + 1);
-        let (mut at, mut blank) = (0, 0);
+        let mut at = 0;
+        let mut blank = 0;
         while at < SEGMENTS && (at < referenced_end || blank < MAX_BLANK_SEGMENTS) {
             if at % MAX_BLANK_SEGMENTS == 0 {
                 self.locks.space(at..at + MAX_BLANK_SEGMENTS).await?;

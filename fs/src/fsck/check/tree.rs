@@ -37,7 +37,8 @@ impl Check<'_> {
     /// Reads all directories and compares their entries with the inodes.
     pub(super) async fn tree(&mut self) -> Result<(), Error> {
         let directories = std::mem::take(&mut self.directories);
-        let (disk, key) = (Arc::clone(&self.disk), self.key);
+        let disk = Arc::clone(&self.disk);
+        let key = self.key;
         let mut scans = stream::iter(directories)
             .map(|(ino, extents)| scan_directory(&disk, key, ino, extents))
             .buffered(MAX_CONCURRENT_READS);
@@ -93,7 +94,8 @@ impl Check<'_> {
         let mut children: BTreeMap<InodeNo, Vec<InodeNo>> = BTreeMap::new();
         let mut unreached = BTreeMap::new();
         for (ino, node) in &self.nodes {
-            let (ino, is_directory) = (*ino, node.kind == FileType::Directory);
+            let ino = *ino;
+            let is_directory = node.kind == FileType::Directory;
             let named = node.names > 0;
             let counted = match (is_directory, named) {
                 (true, true) => 2 + node.subdirectories,
@@ -166,14 +168,14 @@ pub(crate) async fn scan_directory(
             scan.findings.push(Finding::BadDirectory { ino: directory, what });
         }
         for entry in page.entries_from(NameHash(0)) {
-            scan.entry(entry, key, (depth, prefix));
+            scan.entry(entry, key, depth, prefix);
         }
     }
     Ok(scan)
 }
 
 impl DirectoryScan {
-    fn entry(&mut self, entry: Entry<'_>, key: HashKey, (depth, prefix): (u8, u64)) {
+    fn entry(&mut self, entry: Entry<'_>, key: HashKey, depth: u8, prefix: u64) {
         let name = String::from_utf8_lossy(entry.name).into_owned();
         let special = matches!(entry.name, b"." | b"..");
         let what = if special || entry.name.iter().any(|byte| matches!(byte, b'/' | 0)) {

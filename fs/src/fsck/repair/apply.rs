@@ -41,7 +41,8 @@ pub(super) async fn run(
     exclusion: &Exclusion<'_>,
     stages: &[Stage],
 ) -> Result<(), Error> {
-    let (mut inodes, mut space) = (BTreeSet::new(), BTreeSet::new());
+    let mut inodes = BTreeSet::new();
+    let mut space = BTreeSet::new();
     for block in stages.iter().flat_map(|stage| stage.blocks.keys()).filter_map(|at| Block::at(*at))
     {
         match block {

@@ -59,7 +59,8 @@ impl Planner {
         listing.is_damaged = true;
         // A lost page may have been a split marker. Otherwise the pages below it are left over from
         // a removed directory, and empty. The entry count guards against any other case.
-        let (mut below, lost) = (Listing::default(), lost.into_iter());
+        let mut below = Listing::default();
+        let lost = lost.into_iter();
         let children = lost.filter(|page| page.depth < MAX_CLASS).flat_map(Position::children);
         self.list_below(&inode, children.collect(), &mut below).await?;
         if (listing.entries.len() + below.entries.len()) as u64 <= inode.size {

@@ -32,7 +32,8 @@ impl Planner {
     /// Scans the segments until enough unused ones show that no used segment can follow.
     pub(super) async fn scan_inodes(&mut self) -> Result<(), Error> {
         let gap = slots::count(&*self.disk).await?;
-        let (mut next, mut end) = (0, gap + 1);
+        let mut next = 0;
+        let mut end = gap + 1;
         while next < end.min(SEGMENTS) {
             let batch: Vec<SegmentNo> =
                 (next..next + SEGMENTS_PER_READ).filter_map(SegmentNo::new).collect();
@@ -172,7 +173,8 @@ impl Planner {
             let rest = inode.size.saturating_sub(extent_start(inode.first_class, index));
             inode.extent(index).map_or(0, |extent| rest.min(extent.bytes()))
         };
-        let (offset, length) = (extent_start(inode.first_class, index), used(inode, index));
+        let offset = extent_start(inode.first_class, index);
+        let length = used(inode, index);
         clear_pointer(inode, index);
         if inode.file_type() != Some(FileType::Regular) {
             return self.actions.push(Action::CorrectInode { ino, what: "extent list" });

@@ -51,7 +51,7 @@ impl Planner {
             }
         }
         let ino = self.unused_inode(tree)?;
-        self.create_directory(ino, MODE, (root.uid, root.gid));
+        self.create_directory(ino, MODE, root.uid, root.gid);
         add_name(tree, (InodeNo::ROOT, unused_name(NAME, &taken)), (ino, FileType::Directory));
         Ok(ino)
     }

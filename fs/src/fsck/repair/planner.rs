@@ -126,7 +126,7 @@ impl Planner {
     }
 
     /// Plans an empty directory in the unused inode `ino`.
-    pub(super) fn create_directory(&mut self, ino: InodeNo, mode: u32, (uid, gid): (u32, u32)) {
+    pub(super) fn create_directory(&mut self, ino: InodeNo, mode: u32, uid: u32, gid: u32) {
         let mut inode = Inode::new(FileType::Directory.mode_bits() | mode & 0o7777, uid, gid);
         (inode.links, inode.parent) = (2, InodeNo::ROOT);
         inode.generation = self.now.seconds as u32;

@@ -72,7 +72,8 @@ impl Planner {
             Some(index) => index.ones().collect(),
             None => (1..ID_LIMIT).collect(),
         };
-        let (mut records, mut index) = (Records::new(), Bitmap::blank());
+        let mut records = Records::new();
+        let mut index = Bitmap::blank();
         for quota in numbers.into_iter().filter_map(QuotaId::new) {
             let page = self.disk.read(quota.address(), PAGE).await?;
             let has_directory = |record: &QuotaRecord| {

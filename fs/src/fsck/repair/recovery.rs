@@ -40,7 +40,7 @@ impl TolerantRecovery {
         let disk = TolerantDisk::new(Arc::clone(&self.disk));
         for slot in journal_slots(held) {
             ignore_damage(crate::journal::seal::seal(&*self.disk, dead, slot).await)?;
-            ignore_damage(replay_slot(&disk, (dead, held), slot).await)?;
+            ignore_damage(replay_slot(&disk, dead, held, slot).await)?;
         }
         for segment in space_segments(held) {
             ignore_damage(dirty_segments::mark(&*self.disk, segment).await)?;
@@ -62,7 +62,8 @@ impl Recoverer for TolerantRecovery {
 
 async fn replay_slot(
     tolerant: &Arc<TolerantDisk>,
-    (dead, held): (SessionId, &[Held]),
+    dead: SessionId,
+    held: &[Held],
     slot: u32,
 ) -> Result<(), Error> {
     let disk: Arc<dyn VirtualDisk> = Arc::clone(tolerant) as _;

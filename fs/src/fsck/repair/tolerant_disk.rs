@@ -43,7 +43,8 @@ impl VirtualDisk for TolerantDisk {
             Err(Error::Damaged { .. }) if at != SUPERBLOCK => {}
             result => return result,
         }
-        let (first, end) = (at.0 / PAGE, (at.0 + length).div_ceil(PAGE));
+        let first = at.0 / PAGE;
+        let end = (at.0 + length).div_ceil(PAGE);
         if end - first <= 1 {
             self.unreadable.lock().insert(Offset(first * PAGE));
             return Ok(vec![FILLER; length as usize].into());

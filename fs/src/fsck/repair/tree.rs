@@ -83,7 +83,7 @@ impl Tree {
 impl Planner {
     pub(super) async fn repair_tree(&mut self, root: Root) -> Result<(), Error> {
         if !self.nodes.contains_key(&InodeNo::ROOT) {
-            self.create_directory(InodeNo::ROOT, root.mode, (root.uid, root.gid));
+            self.create_directory(InodeNo::ROOT, root.mode, root.uid, root.gid);
             self.actions.push(Action::CreateRoot);
         }
         let mut tree = self.read_tree().await?;
@@ -204,7 +204,9 @@ impl Planner {
         }
         let mut corrections = Vec::new();
         for (&ino, node) in self.nodes.iter().filter(|(ino, _)| !self.orphans.contains(ino)) {
-            let (mut links, mut parent, mut size) = (node.links, node.parent, node.size);
+            let mut links = node.links;
+            let mut parent = node.parent;
+            let mut size = node.size;
             if node.kind == FileType::Directory {
                 links = 2 + subdirectories.get(&ino).copied().unwrap_or(0);
                 parent = tree.parents.get(&ino).map_or(InodeNo::ROOT, |link| link.directory);

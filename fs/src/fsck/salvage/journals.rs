@@ -132,7 +132,8 @@ pub async fn replay_all_journals_without(
         .buffered(MAX_CONCURRENT_READS)
         .try_collect()
         .await?;
-    let (mut result, mut current) = (Journals::default(), BTreeMap::new());
+    let mut result = Journals::default();
+    let mut current = BTreeMap::new();
     for ((lock, holder), verdict) in holders.iter().zip(verdicts) {
         match verdict {
             Verdict::Replay => {
@@ -265,7 +266,8 @@ async fn mark_used_segments(disk: &Arc<dyn VirtualDisk>) -> Result<(), Error> {
         mark.await.or_else(|error| describe_damage(error).map(|_| true))
     };
     let gap = slots::count(&**disk).await?;
-    let (mut next, mut end) = (0, gap);
+    let mut next = 0;
+    let mut end = gap;
     while next < end.min(SEGMENTS) {
         let batch = (next..next + MAX_CONCURRENT_READS as u32).filter_map(SegmentNo::new);
         let used = futures_util::future::try_join_all(batch.map(mark)).await?;

@@ -55,7 +55,8 @@ pub(super) async fn label_paths<L>(
     disk: &Arc<dyn VirtualDisk>,
     label: impl AsyncFn(InodeNo, &Visit) -> Result<Option<L>, Error>,
 ) -> Result<BTreeMap<String, L>, Error> {
-    let (key, label) = (superblock(disk).await?.hash_key, &label);
+    let key = superblock(disk).await?.hash_key;
+    let label = &label;
     let mut labelled = BTreeMap::new();
     // A damaged tree may have cycles.
     let mut listed = BTreeSet::new();
@@ -123,7 +124,8 @@ async fn read_inode(
     for (index, extent) in inode.extents() {
         // An extent is aligned to its size, so it starts a chunk or lies within one.
         let used = inode.size.saturating_sub(extent_start(inode.first_class, index));
-        let (start, used) = (extent.address().0, used.min(extent.bytes()));
+        let start = extent.address().0;
+        let used = used.min(extent.bytes());
         let piece = |offset| range(Offset(start + offset), CHUNK.min(used - offset));
         visit.data.extend((0..used).step_by(CHUNK as usize).map(piece));
     }

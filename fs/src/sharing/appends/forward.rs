@@ -52,7 +52,8 @@ impl Sharing {
     }
 
     async fn forward(&self, ino: InodeNo, request: Append) -> Result<Option<u64>, Error> {
-        let (clock, mut pause) = (&self.ctx.world.clock, MOVING_PAUSES.0);
+        let clock = &self.ctx.world.clock;
+        let mut pause = MOVING_PAUSES.0;
         let started = clock.now();
         loop {
             let outcome = match self.find_holder(ino).await {
@@ -60,8 +61,10 @@ impl Sharing {
                     let outcome = self.send_append(holder, request.clone()).await?;
                     if let Outcome::Appended { offset, is_busy } = outcome {
                         self.ctx.state.lock().forwarded_appends.on_appended(
-                            (ino, offset..offset + request.record.len() as u64),
-                            (holder, is_busy),
+                            ino,
+                            offset..offset + request.record.len() as u64,
+                            holder,
+                            is_busy,
                             started..clock.now(),
                         );
                     } else {
@@ -111,7 +114,8 @@ impl Sharing {
         let _in_flight = InFlight(&self.ctx, holder.slot);
         request.sequence = sequence.unwrap_or_default();
         let id = AppendId { grant: request.grant, sequence: request.sequence };
-        let (ino, receipt_at) = (InodeNo(request.ino), receipt_address(holder.slot, request.slot));
+        let ino = InodeNo(request.ino);
+        let receipt_at = receipt_address(holder.slot, request.slot);
         let reply =
             self.call_until_answered(holder.session, Body::Append(request), check_cancelled);
         if let Some(reply) = reply.await? {

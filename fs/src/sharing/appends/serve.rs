@@ -34,7 +34,8 @@ impl Sharing {
         request: &Append,
         target: &dyn AppendTarget,
     ) -> Option<Reply> {
-        let (ino, slot) = (InodeNo(request.ino), request.slot);
+        let ino = InodeNo(request.ino);
+        let slot = request.slot;
         let is_valid =
             ino.is_valid() && slot < MAX_JOURNAL_SLOTS && request.record.len() <= MAX_RECORD_BYTES;
         let journal = self.journal.ring().filter(|_| is_valid && !from.is_read_only());
@@ -74,7 +75,8 @@ impl Sharing {
         own_slot: u32,
         target: &dyn AppendTarget,
     ) -> Outcome {
-        let (ino, slot) = (InodeNo(request.ino), request.slot);
+        let ino = InodeNo(request.ino);
+        let slot = request.slot;
         let own_appends = self.ctx.state.lock().served_appends.own_appends;
         let applied = self.driver.run(|tx| {
             if !self.ctx.keeps_lock(tx.state, ino) {

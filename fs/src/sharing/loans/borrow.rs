@@ -142,7 +142,8 @@ impl Sharing {
     }
 
     fn start_ending_loans(&self, inodes: &[InodeNo]) {
-        let (mut open, mut closed) = (Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut closed = Vec::new();
         {
             let mut state = self.ctx.state.lock();
             for &ino in inodes {

@@ -48,7 +48,8 @@ impl Sharing {
         let term = self.ctx.locks.valid_until().since(self.ctx.world.clock.now()).min(TERM);
         let may_lend = state.status.check().is_ok() && !state.status.is_closing() && term > GRACE;
         let inodes = may_lend.then(|| self.lend_with_entries(&mut state, to, request)).flatten();
-        let (ino, is_refused) = (InodeNo(request.ino), may_lend && inodes.is_none());
+        let ino = InodeNo(request.ino);
+        let is_refused = may_lend && inodes.is_none();
         Loans {
             term_micros: term.as_micros() as u64,
             inodes: inodes.unwrap_or_default(),

@@ -75,8 +75,10 @@ impl ForwardedAppends {
     /// appends, or if this mount and the holder both append without a pause and so need turns.
     pub(crate) fn on_appended(
         &mut self,
-        (ino, bytes): (InodeNo, Range<u64>),
-        (holder, is_holder_busy): (Holder, bool),
+        ino: InodeNo,
+        bytes: Range<u64>,
+        holder: Holder,
+        is_holder_busy: bool,
         during: Range<Time>,
     ) {
         self.completed += 1;
