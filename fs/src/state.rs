@@ -1,12 +1,11 @@
 //! The in-memory state of a mount, protected by one mutex.
 //!
-//! The state is divided among owners, each with private fields and its own invariants. [`State`]
-//! holds the owners and implements the rules that involve several of them. There is a single mutex
-//! because a transaction must update several owners atomically.
+//! The state is divided into parts, each with private fields and its own invariants. [`State`] holds
+//! the parts and implements the rules that involve several of them. There is a single mutex because
+//! a transaction must update several parts atomically.
 //!
-//! Nothing in this module waits, performs I/O, reads a clock or knows [`crate::Fs`]. `journal` and
-//! `writeback` depend on `cache`, and `intents` on `allocator`; the other owners are
-//! independent.
+//! Nothing in this module waits, performs I/O, reads a clock or uses an owner. `journal` and
+//! `writeback` depend on `cache`, and `intents` on `allocator`; the other parts are independent.
 
 pub(crate) mod advisory;
 pub(crate) mod allocator;
