@@ -1,8 +1,8 @@
 //! A POSIX file system over two traits: a virtual disk and a lock clerk.
 //!
 //! The crate implements inodes, directories, extents, a journal for each mount, and the flushing
-//! that must precede the release of a lock. It knows nothing about sockets, FUSE, Raft or
-//! replication.
+//! that must precede the release of a lock. It knows nothing about sockets, FUSE, Raft or chains.
+//! It decides when its journal's replicas change, and `blockstore` chooses and reaches their servers.
 //!
 //! # Structure
 //!
