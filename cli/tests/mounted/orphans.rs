@@ -1,4 +1,4 @@
-//! The cluster frees the deleted files that their mounts have left behind.
+//! The cluster frees the deleted and truncated files that their mounts have left behind.
 
 use std::{
     fs::{self, File},
@@ -65,4 +65,21 @@ fn orphans_are_freed_whichever_mounts_remain() {
     drop(file);
     assert_swept(&cluster, "other");
     sh(&cluster, "$P umount mnt2");
+}
+
+#[test]
+fn truncation_of_a_killed_mount_is_finished_without_another_mount() {
+    let cluster = Cluster::new();
+    cluster.start(&["--lease", "4s"]);
+    sh(&cluster, "$P volume create data other");
+    let pid = mount(&cluster, &["--volume", "other"]);
+    sh(&cluster, "head -c 1M /dev/zero >mnt2/file; $P sync mnt2");
+    // The new data stays in the cache, and keeps the old extent in use. Only the truncation is synced.
+    sh(&cluster, "head -c 1M /dev/zero >mnt2/file; mkdir mnt2/dir; sync mnt2");
+    kill(pid);
+    eventually(TIMEOUT, || {
+        let report = fsck(&cluster, "other");
+        let is_freed = report["bytes"] == 0 && report["runs"] == 1;
+        is_freed.then_some(()).ok_or_else(|| report.to_string())
+    });
 }

@@ -41,8 +41,13 @@ async fn sweep(volume: &Volume, expected: &[InodeNo]) {
     assert_eq!(listed, expected);
     sweeper.fs.finish_truncations(&listed).await.unwrap();
     sweeper.fs.close().await.unwrap();
-    assert_eq!(truncations::list(&*volume.disk.open(Fence(0))).await.unwrap(), []);
-    volume.check().await;
+    assert_freed(volume).await;
+}
+
+/// Asserts that the only extent in use is that of the root directory.
+async fn assert_freed(volume: &Volume) {
+    let report = fs::check::check(volume.disk.open(Fence(0)), None).await.unwrap();
+    assert!(report.findings.is_empty() && report.counts.runs == 1, "{report:#?}");
 }
 
 #[test]
@@ -80,6 +85,6 @@ fn second_truncation_of_unwritten_data_frees_the_old_extents() {
         let change = SetAttributes { size: Some(0), ..SetAttributes::default() };
         mount.fs.setattr(ino, change).await.unwrap();
         mount.fs.close().await.unwrap();
-        volume.check().await;
+        assert_freed(&volume).await;
     });
 }
