@@ -1,6 +1,6 @@
 //! Calls any gRPC method with a hand-built message, and lists what the `.proto` files declare.
 
-use std::{collections::BTreeSet, error::Error as _, fs};
+use std::{collections::BTreeSet, error::Error as _, fs, path::Path};
 
 use bytes::{Buf as _, BufMut as _};
 use tonic::{
@@ -109,14 +109,17 @@ pub(super) async fn call(
 
 /// The words of each `.proto` file in the workspace, without comments and punctuation.
 fn proto_files() -> Vec<Vec<String>> {
-    let crates = fs::read_dir("..").unwrap().flatten();
-    let files = crates.filter_map(|dir| fs::read_dir(dir.path().join("proto")).ok()).flatten();
+    let entries =
+        |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+    // A crate is in the root, or in a folder of the root.
+    let crates = entries(Path::new("..")).flat_map(|dir| entries(&dir).chain([dir]));
+    let files = crates.flat_map(|dir| entries(&dir.join("proto")));
     let words = |text: String| {
         let code = text.lines().flat_map(|line| line.split("//").take(1));
         let words = code.flat_map(|line| line.split([' ', ';', '(', ')', '{']));
         words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
     };
-    files.map(|file| words(fs::read_to_string(file.unwrap().path()).unwrap())).collect()
+    files.map(|file| words(fs::read_to_string(file).unwrap())).collect()
 }
 
 /// Every RPC of the workspace, as `package.Service/Method`.
