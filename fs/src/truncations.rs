@@ -1,9 +1,9 @@
 //! Finds the truncated files whose extents no mount will free.
 //!
 //! A mount commits a truncation first, and frees the extents past the new end afterwards. Until
-//! then the file's inode is in the mount's journal, or in the
-//! [truncation list](crate::layout::truncation_list) of its slot: a trim and a recovery add it
-//! there before they drop the record. A list is only a hint, and may name finished truncations.
+//! then the file's inode is in the mount's journal, or in the truncation list of its slot: a trim
+//! and a recovery add it there before they drop the record. A list is only a hint, and may name
+//! finished truncations.
 
 use std::collections::BTreeSet;
 
