@@ -38,7 +38,10 @@ pub(super) struct Stamps {
     world: World,
     store: Arc<dyn Store>,
     state: Mutex<State>,
-    /// Held while the stamp is written.
+    /// Held by the caller that waits for a write. Each chain asks for one after a snapshot, and
+    /// each would otherwise occupy a thread.
+    turn: tokio::sync::Mutex<()>,
+    /// Held while the stamp is written, which continues if its caller is cancelled.
     writing: Mutex<()>,
     scan: Arc<InventoryScan>,
 }
@@ -91,7 +94,8 @@ impl Stamps {
         let state =
             Mutex::new(State { claim, chains: chains.unwrap_or_default(), ..State::default() });
         let scan = InventoryScan::new(world.clone(), Arc::clone(&store), address);
-        Ok(Arc::new(Self { world, store, state, writing: Mutex::new(()), scan }))
+        let turn = tokio::sync::Mutex::new(());
+        Ok(Arc::new(Self { world, store, state, turn, writing: Mutex::new(()), scan }))
     }
 
     /// Sends `call` with this server's claim. A wrong map counts as unreachable: the server keeps
@@ -176,6 +180,10 @@ impl Stamps {
     /// Writes the stamp if it is stale. A failure does not stop the server: a full disk must still
     /// serve reads and discards, and an older stamp never makes the server refuse the correct map.
     pub(super) async fn record(self: &Arc<Self>) {
+        if !self.is_stale() {
+            return;
+        }
+        let _turn = self.turn.lock().await;
         if self.is_stale() {
             let stamps = Arc::clone(self);
             self.world.blocking(move || stamps.write()).await;
