@@ -51,7 +51,7 @@ pub struct Options {
     pub exposed: bool,
 }
 
-/// Whoever oversees a recovery.
+/// The operator of a recovery.
 #[async_trait]
 pub trait Operator: Progress {
     /// Receives the plan, before it is checked. `survivor` is the coordinator whose state is kept.
