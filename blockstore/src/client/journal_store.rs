@@ -136,8 +136,13 @@ impl ClusterJournals {
     /// Reports that `set` has no read quorum without `servers`. Returns whether an operator has
     /// accepted the loss.
     async fn report_loss(&self, set: &ReplicaSet, servers: Vec<ServerId>) -> bool {
-        let (core, session) = (&self.core, Fence(set.session));
-        let report = LossRequest::Report { session, volume: core.config.volume, servers };
+        let core = &self.core;
+        let report = LossRequest::Report {
+            session: Fence(set.session),
+            volume: core.config.volume,
+            servers,
+            recoverer: core.config.session,
+        };
         bug::is_enabled(Bug::LoseWithoutConsent)
             || core.map.journal_loss(report, core.deadline()).await == Ok(true)
     }

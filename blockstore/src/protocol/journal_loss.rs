@@ -42,6 +42,8 @@ pub enum LossRequest {
         volume: Volume,
         /// The servers whose replicas cannot be read.
         servers: Vec<ServerId>,
+        /// The session that reports. It is refused once it is fenced itself.
+        recoverer: Fence,
     },
     /// An operator lets the recovery continue with the remaining replicas.
     Accept(JournalLoss),

@@ -29,11 +29,14 @@ pub(crate) fn from_loss(x: pb::JournalLoss) -> JournalLoss {
 
 pub(crate) fn request(x: &LossRequest) -> pb::LossAsk {
     let what = match x {
-        LossRequest::Report { session, volume, servers } => What::Report(pb::LossReport {
-            session: session.0,
-            volume: volume.0,
-            servers: servers.iter().map(|id| id.0).collect(),
-        }),
+        LossRequest::Report { session, volume, servers, recoverer } => {
+            What::Report(pb::LossReport {
+                session: session.0,
+                volume: volume.0,
+                servers: servers.iter().map(|id| id.0).collect(),
+                recoverer: recoverer.0,
+            })
+        }
         LossRequest::Accept(x) => What::Accept(loss(x)),
         LossRequest::Acknowledge(session) => What::Acknowledge(session.0),
     };
@@ -46,6 +49,7 @@ pub(crate) fn from_request(x: pb::LossAsk) -> Result<LossRequest> {
             session: Fence(x.session),
             volume: Volume(x.volume),
             servers: x.servers.into_iter().map(ServerId).collect(),
+            recoverer: Fence(x.recoverer),
         },
         What::Report(_) => return Err(Malformed("a journal has too many replicas".to_owned())),
         What::Accept(x) => LossRequest::Accept(from_loss(x)),

@@ -40,7 +40,11 @@ impl MapServer {
     ) -> Result<bool, MapError> {
         self.check_leader_or_refuse(deadline).await?;
         match request {
-            LossRequest::Report { session, volume, servers } => {
+            LossRequest::Report { session, volume, servers, recoverer } => {
+                // A mount from before a disaster sees the rebuilt map while all servers are down.
+                if self.with_map(|map| map.fences.contains(recoverer)) {
+                    return Err(MapError::Refused("the recovering session is fenced".to_owned()));
+                }
                 self.note_blocked_recovery(session, volume, servers)
             }
             _ if self.log.version() < LOSS_VERSION => Err(no_losses()),

@@ -82,13 +82,14 @@ async fn seal_needs_a_read_quorum() {
 #[tokio::test]
 async fn seal_without_a_quorum_waits_for_consent() {
     let mut it = with_journal().await;
+    let recoverer = it.cluster.client_of(Fence(SESSION + 1)).await.journal_store().unwrap();
     it.cluster.crash(2);
     it.journal.append(batch(0), 0).await.unwrap();
     it.cluster.crash(3);
     let map = &it.cluster.map;
     map.fence(Fence(SESSION), Time::NEVER).await.unwrap();
     let losses = async || map.status(Time::NEVER).await.unwrap().journal_losses;
-    let mut seal = it.store.seal(&it.set);
+    let mut seal = recoverer.seal(&it.set);
     tokio::select! {
         batches = &mut seal => panic!("sealed without a consent: {batches:?}"),
         () = eventually(async || !losses().await.is_empty()) => {}
@@ -103,6 +104,20 @@ async fn seal_without_a_quorum_waits_for_consent() {
     assert!(losses().await[0].accepted_at.is_some());
     map.journal_loss(LossRequest::Acknowledge(Fence(SESSION)), Time::NEVER).await.unwrap();
     assert_eq!(losses().await, []);
+}
+
+#[tokio::test]
+async fn fenced_recoverer_reports_no_loss() {
+    let cluster = Cluster::start().await;
+    let session = Fence(SESSION);
+    let recoverer = Fence(SESSION + 1);
+    for fenced in [session, recoverer] {
+        cluster.map.fence(fenced, Time::NEVER).await.unwrap();
+    }
+    let servers = vec![ServerId(1), ServerId(2)];
+    let report = LossRequest::Report { session, volume: VOLUME, servers, recoverer };
+    assert!(cluster.map.journal_loss(report, Time::NEVER).await.is_err());
+    assert_eq!(cluster.map.status(Time::NEVER).await.unwrap().journal_losses, []);
 }
 
 #[tokio::test]

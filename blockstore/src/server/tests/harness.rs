@@ -102,8 +102,12 @@ impl Cluster {
     }
 
     pub(super) async fn client(&self) -> Arc<Client> {
-        let (dial, config) = (Arc::new(self.pool.clone()), ClientConfig::new(Fence(SESSION)));
-        Client::open(&self.world, self.map.clone(), dial, config).await.unwrap()
+        self.client_of(Fence(SESSION)).await
+    }
+
+    pub(super) async fn client_of(&self, session: Fence) -> Arc<Client> {
+        let dial = Arc::new(self.pool.clone());
+        Client::open(&self.world, self.map.clone(), dial, ClientConfig::new(session)).await.unwrap()
     }
 
     pub(super) fn handle(&self, server: u64) -> Arc<Server> {
