@@ -149,6 +149,11 @@ world::seeded_bugs! {
             "a block server is removed while a journal has a replica there",
             Test("removal_waits_for_journals")
         ),
+        IgnoreLostCommits(
+            "ignore-lost-commits",
+            "a server with the only copy starts from an older state after its disk lost a commit",
+            Test("damaged_last_commit_of_an_only_copy_is_refused")
+        ),
         LoseWithoutConsent(
             "lose-without-consent",
             "a journal is recovered without a read quorum, and nobody is asked",

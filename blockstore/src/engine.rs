@@ -42,6 +42,7 @@ mod foreign;
 mod handles;
 mod index;
 pub(crate) mod journal;
+mod marks;
 mod probe;
 mod queue;
 mod read;
@@ -60,6 +61,7 @@ pub(crate) use dir::Contents;
 use files::Files;
 pub use index::{Batch, Index, Rows};
 use journal::Journal;
+use marks::{Log, Mark, Marks};
 use queue::{CommitRequest, Queue, Waiter};
 use slots::Slots;
 
@@ -189,6 +191,7 @@ struct EngineCore {
     config: EngineConfig,
     index: Arc<dyn Index>,
     files: Files,
+    marks: Marks,
     /// Locked before `gate` and `state`.
     slots: Mutex<Slots>,
     /// The block servers of this cluster on the same file system, where that can be detected.
@@ -218,10 +221,11 @@ impl Engine {
             let rocks = rocks::Rocks::open(&world.disk, path)?;
             Ok(Arc::new(rocks) as Arc<dyn Index>)
         };
-        Self::with_index(world, config, rocks, CommitterMode::Thread)
+        Self::start(world, config, rocks, CommitterMode::Thread, true)
     }
 
-    /// Like `open`, with the index that `open_index` opens or creates at the given path.
+    /// Like `open`, with the index that `open_index` opens or creates at the given path. Does not
+    /// detect that the disk has lost its last commits.
     ///
     /// # Errors
     /// [`StoreError::Unusable`], with the remedy.
@@ -230,6 +234,16 @@ impl Engine {
         config: EngineConfig,
         open_index: impl FnOnce(&Path) -> Result<Arc<dyn Index>, StoreError>,
         mode: CommitterMode,
+    ) -> Result<Self, StoreError> {
+        Self::start(world, config, open_index, mode, false)
+    }
+
+    fn start(
+        world: &World,
+        config: EngineConfig,
+        open_index: impl FnOnce(&Path) -> Result<Arc<dyn Index>, StoreError>,
+        mode: CommitterMode,
+        detects_lost_commits: bool,
     ) -> Result<Self, StoreError> {
         let world = &world.with_private_files();
         let dir = dir::Dir::open(world, &config)?;
@@ -250,7 +264,15 @@ impl Engine {
         let generation = index::generation(&*index)?;
         let (journal, recovered) =
             Journal::open(world, &config.dir, generation).map_err(unusable)?;
-        let (older, newer) = (Arc::new(recovered.older), Arc::new(recovered.newer));
+        let marks = if detects_lost_commits {
+            let end = Mark { generation: journal.generation().number, record: journal.records() };
+            let reached = [(Log::Journal, end), (Log::Index, Mark::start_of(generation.number))];
+            Marks::open(world, &dir, config.server, reached)?
+        } else {
+            Marks::default()
+        };
+        let older = Arc::new(recovered.older);
+        let newer = Arc::new(recovered.newer);
         world.disk.sync_dir(&config.dir).map_err(unusable)?;
         dir.clear_clean_marker(world)?;
         let state = State {
@@ -272,6 +294,7 @@ impl Engine {
             dir,
             index,
             files,
+            marks,
             slots: Mutex::new(slots),
             gate: RwLock::new(()),
             state: Mutex::new(state),

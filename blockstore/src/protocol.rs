@@ -7,6 +7,7 @@
 //! - [`bulk`]: the transport for the messages, over `wire::bulk` or within one process.
 //! - [`link`]: requests from block servers to the volume map.
 //! - [`identity`]: the evidence that ties a block server's data to one volume map.
+//! - `map_file`: how a block server stores that evidence.
 //! - [`empty_disk`]: how a block server learns whether it may format an empty directory.
 //! - [`inventory`]: what a block server reports when the volume map is rebuilt.
 //! - `journal_loss`: journals without a read quorum, and the consent to recover them.
@@ -20,6 +21,7 @@ pub mod identity;
 pub mod inventory;
 pub(crate) mod journal_loss;
 pub mod link;
+pub(crate) mod map_file;
 pub mod message;
 pub(crate) mod mutation;
 pub(crate) mod request;

@@ -14,6 +14,7 @@ use super::{
     files::{Files, ReadMode, Writer},
     index::{self, Batch},
     journal::Generation,
+    marks::{Log, Mark},
     queue::Waiter,
     rows::{self, Entry, Slot},
 };
@@ -95,6 +96,7 @@ impl Checkpointer {
         writes.batch.put(&rows::GENERATION_KEY, rows::generation_value(generation).to_vec());
         writes.digests.write(&*self.core.index, &mut writes.batch)?;
         self.finish(writes)?;
+        self.core.marks.set(Log::Index, Mark::start_of(generation.number));
         tracing::trace!(
             blocks = changes.blocks.len(),
             bytes = changes.bytes,

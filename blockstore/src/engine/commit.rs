@@ -14,6 +14,7 @@ use super::{
     checkpoint::Checkpointer,
     disk_error, index,
     journal::Journal,
+    marks::{Log, Mark},
     queue::{CommitRequest, Work},
     reclaim::Reclaimer,
 };
@@ -241,6 +242,8 @@ impl Committer {
             let started = clock.now();
             self.journal.append(journaled).map_err(|error| disk_error(&error))?;
             syncs.record(clock.now().since(started));
+            let generation = self.journal.generation().number;
+            self.core.marks.set(Log::Journal, Mark { generation, record: self.journal.records() });
         }
         Ok(changes)
     }

@@ -14,9 +14,10 @@ use crate::bug::{self, Bug};
 use crate::store::StoreError;
 
 /// The names that a block server creates in its directory.
-const ENTRIES: [&str; 17] = [
+const ENTRIES: [&str; 18] = [
     "clean",
     "clean.new",
+    "commits",
     "extents",
     "format",
     "format.new",

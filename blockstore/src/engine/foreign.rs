@@ -8,8 +8,9 @@ use crate::{disk::PAGE, store::StoreError};
 
 /// The files that a server overwrites, and how each begins if a server has left it. A server can
 /// write them while its directory is being emptied, or before it has formatted the directory.
-const OVERWRITTEN: [(&str, Option<&[u8]>); 6] = [
+const OVERWRITTEN: [(&str, Option<&[u8]>); 7] = [
     ("clean", Some(b"stopped\n")),
+    ("commits", Some(b"mark")),
     ("journal.0", None),
     ("journal.1", None),
     // The probe of the file system allocates one page in this file.

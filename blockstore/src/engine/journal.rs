@@ -183,6 +183,11 @@ impl Journal {
         self.next.generation
     }
 
+    /// The number of records in the current generation.
+    pub(super) fn records(&self) -> u64 {
+        self.next.number
+    }
+
     /// Whether the current generation is long enough to need a checkpoint.
     pub(super) fn is_long(&self) -> bool {
         self.next.at > MAX_GENERATION_BYTES

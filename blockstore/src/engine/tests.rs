@@ -16,6 +16,7 @@ mod bulk;
 mod concurrent;
 mod digest_tree;
 mod host;
+mod lost_commits;
 mod resources;
 mod space;
 

@@ -84,6 +84,15 @@ impl ChainRecord {
         changed | (std::mem::replace(&mut self.sessions, sessions) != sessions)
     }
 
+    /// Whether `server` has the only complete copy of some group.
+    pub(crate) fn has_only_copy(&self, server: ServerId) -> bool {
+        self.chains.values().any(|chain| {
+            let mut complete = chain.replicas.clone();
+            complete.retain(|_, state| !matches!(state, None | Some(ReplicaState::Syncing)));
+            complete.into_keys().eq([server])
+        })
+    }
+
     /// Exceeds every session id that the cluster has issued. One step covers the rounding, and
     /// another one the delay of the watermark.
     pub(crate) const fn session_bound(&self) -> u64 {

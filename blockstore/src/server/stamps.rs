@@ -20,7 +20,7 @@ use crate::{
         identity::{Claim, Sample, Stamp},
         inventory::REBUILD_IN_PROGRESS,
         link::{Answer, Call, Checked, LinkError, MapLink, MapUpdate},
-        message::checksum,
+        map_file,
     },
     snapshot::Catalog,
     store::{HashRange, Store, StoreError},
@@ -84,7 +84,7 @@ impl Stamps {
         address: Address,
     ) -> Result<Arc<Self>, StoreError> {
         let bytes = store.map_stamp()?;
-        let (recorded, chains) = bytes.as_deref().and_then(decode).unzip();
+        let (recorded, chains) = bytes.as_deref().and_then(map_file::decode).unzip();
         if bytes.is_some() && recorded.is_none() {
             tracing::warn!("the map file is damaged; checking the volume map against the blocks");
         }
@@ -195,7 +195,7 @@ impl Stamps {
         let (stamp, chain_changes, text) = {
             let state = self.state.lock();
             let Some(stamp) = state.unrecorded() else { return };
-            (stamp, state.chain_changes, encode(stamp, &state.chains))
+            (stamp, state.chain_changes, map_file::encode(stamp, &state.chains))
         };
         let written = self.store.set_map_stamp(text.as_bytes());
         let mut state = self.state.lock();
@@ -229,46 +229,4 @@ fn sample(store: &dyn Store) -> Result<Vec<Sample>, StoreError> {
         next = last.and_then(|last| (last + 1).checked_mul(1 << SAMPLE_RANGE_BITS));
     }
     Ok(samples)
-}
-
-fn encode(stamp: Stamp, chains: &ChainRecord) -> String {
-    let Stamp { map, epoch, version } = stamp;
-    let text =
-        format!("map {map:032x}\nepoch {epoch:016x}\nversion {version}\n{}", chains.encode());
-    format!("{text}{}", checksum_line(&text))
-}
-
-fn checksum_line(content: &str) -> String {
-    format!("crc32c {:08x}\n", checksum(content.as_bytes()))
-}
-
-fn decode(bytes: &[u8]) -> Option<(Stamp, ChainRecord)> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    let mut values = text.split_whitespace().skip(1).step_by(2);
-    let stamp = Stamp {
-        map: u128::from_str_radix(values.next()?, 16).ok()?,
-        epoch: u64::from_str_radix(values.next()?, 16).ok()?,
-        version: values.next()?.parse().ok()?,
-    };
-    let (content, last_line) = text.split_at(text.rfind("crc32c ")?);
-    let chains = ChainRecord::decode(&content[content.find("bits ")?..])?;
-    (checksum_line(content) == last_line).then_some((stamp, chains))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stamp_round_trips_and_detects_bit_flips() {
-        let stamp = Stamp { map: u128::MAX / 7, epoch: 0xabc, version: 120 };
-        let chains = ChainRecord::decode("bits 1\nchain 1 version 4 synced 7:serving\n").unwrap();
-        let bytes = encode(stamp, &chains).into_bytes();
-        assert_eq!(decode(&bytes), Some((stamp, chains)));
-        for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&damaged), None, "bit {bit}");
-        }
-    }
 }
