@@ -16,7 +16,6 @@ import re
 import shutil
 import signal
 import sys
-import tempfile
 import time
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from pathlib import Path
@@ -167,9 +166,8 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # The user's git configuration and a calling make's job server must not affect the workloads.
     os.environ.update(GIT_CONFIG_GLOBAL=os.devnull, MAKEFLAGS="")
-    parent = os.environ.get("TMPDIR", "/var/tmp")
-    scratch = Path(tempfile.mkdtemp(prefix="plumeria-endurance.", dir=parent)).resolve()
-    cluster = Cluster(options.program.resolve(), scratch)
+    cluster = Cluster(options.program.resolve())
+    scratch = cluster.scratch
     report(f"{options.program} for {minutes(options.duration)} in {scratch}")
     try:
         result = Run(options, cluster).execute()
@@ -177,7 +175,7 @@ def main() -> int:
         report("interrupted")
         result, code = {"error": "interrupted"}, 130
     except (Failure, OSError) as error:
-        cluster.print_logs()
+        print(cluster.logs(), end="", file=sys.stderr)
         report(f"FAILED: {error}")
         report(f"the data directory is kept; delete it with: rm -rf {scratch}")
         result, code = {"error": str(error)}, 1
@@ -185,8 +183,8 @@ def main() -> int:
         code = 0
     finally:
         cluster.abort()
-    if code != 1 and not cluster.mounted():
-        shutil.rmtree(scratch)
+    if code != 1:
+        cluster.remove()
     if options.json:
         print(json.dumps({"passed": code == 0, **result}))
     return code

@@ -2,28 +2,27 @@
 
 import contextlib
 import os
-import signal
-import subprocess
-import sys
 from pathlib import Path
 
 from commands import Failure, run
+
+LAUNCHER = Path(__file__).resolve().parent.parent / "cluster"
 
 
 class Cluster:
     """Starts, inspects and removes the cluster."""
 
-    def __init__(self, program: Path, scratch: Path) -> None:
+    def __init__(self, program: Path) -> None:
         self.program = program
-        self.scratch = scratch
-        self.data = scratch / "data"
-        self.mounts = (scratch / "mnt1", scratch / "mnt2")
+        self.scratch = Path(self._launcher("new", "endurance").strip())
+        self.data = self.scratch / "data"
+        self.mounts = (self.scratch / "mnt1", self.scratch / "mnt2")
 
     def start(self) -> None:
         for mount in self.mounts:
             mount.mkdir(exist_ok=True)
-        run(self.program, "dev", self.data, self.mounts[0], "--processes", "--detach")
-        run(self.program, "mount", self.data, self.mounts[1], "--detach")
+        self._launcher("start", self.scratch, self.mounts[0], "--processes")
+        self._launcher("mount", self.scratch, self.mounts[1])
 
     def stop(self) -> None:
         run(self.program, "umount", self.mounts[1], "--timeout", "2m")
@@ -50,26 +49,15 @@ class Cluster:
                     total += os.lstat(os.path.join(directory, name)).st_blocks * 512
         return total
 
-    def mounted(self) -> list[Path]:
-        lines = Path("/proc/self/mounts").read_text(errors="replace").splitlines()
-        points = {line.split()[1].replace("\\040", " ") for line in lines}
-        return [mount for mount in self.mounts if str(mount) in points]
-
-    def print_logs(self) -> None:
-        for log in sorted(self.data.glob("run/*.log")):
-            if lines := log.read_text(errors="replace").splitlines():
-                print(f"--- {log}", *lines[-20:], sep="\n", file=sys.stderr)
+    def logs(self) -> str:
+        return self._launcher("logs", self.scratch)
 
     def abort(self) -> None:
         """Removes the mounts, which ends calls that are blocked on them, and stops all servers."""
-        for mount in reversed(self.mounted()):
-            with contextlib.suppress(Failure):
-                run(self.program, "umount", "--force", mount)
-        try:
-            run(self.program, "stop", "--force", self.data)
-        except Failure:
-            for file in self.data.glob("run/*.pid"):
-                with contextlib.suppress(OSError, ValueError):
-                    os.kill(int(file.read_text()), signal.SIGKILL)
-        for mount in self.mounted():
-            subprocess.run(["umount", "--lazy", mount], check=False)
+        self._launcher("abort", self.scratch)
+
+    def remove(self) -> None:
+        self._launcher("remove", self.scratch)
+
+    def _launcher(self, *arguments: str | Path) -> str:
+        return run("env", f"CLUSTER_PROGRAM={self.program}", LAUNCHER, *arguments)

@@ -7,12 +7,11 @@ the dashboard as a laptop and a phone do, kills a block server, and waits for th
 import argparse
 import contextlib
 import os
-import tempfile
 from pathlib import Path
 
 import dashboard
 import prometheus
-from cluster import TARGET, Cluster
+from cluster import TARGET, Cluster, launcher
 
 
 def main() -> None:
@@ -28,11 +27,11 @@ def main() -> None:
     prometheus.check_rules()
     options.screenshots.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
-        scratch = tempfile.TemporaryDirectory(prefix="plumeria-monitoring.", dir="/var/tmp")
-        temporary = Path(stack.enter_context(scratch))
+        temporary = Path(launcher("new", "monitoring"))
+        stack.callback(launcher, "remove", temporary)
         # The worker's tasks run as another user.
         os.chmod(temporary, 0o755)
-        cluster = Cluster(options.dir or temporary, stack)
+        cluster = Cluster((options.dir or temporary).resolve(), stack)
         server = prometheus.Prometheus(cluster)
         page = dashboard.Page(cluster, options.screenshots)
         with cluster.load():

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import random
+import signal
 import subprocess
 import threading
 import time
@@ -14,6 +15,7 @@ from typing import Any, TypeVar
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or CACHE / "plumeria/target")
 PROGRAM = Path(os.environ.get("PLUMERIA_BIN") or TARGET / "release") / "plumeria"
+LAUNCHER = Path(__file__).resolve().parent.parent / "cluster"
 PASSWORD = "correct horse battery"
 TIMEOUT_SECONDS = 120
 T = TypeVar("T")
@@ -42,33 +44,26 @@ def run(*command: object, stdin: str = "") -> str:
     return done.stdout
 
 
+def launcher(*arguments: object) -> str:
+    return run("env", f"CLUSTER_PROGRAM={PROGRAM}", LAUNCHER, *arguments).strip()
+
+
 class Cluster:
     def __init__(self, root: Path, stack: contextlib.ExitStack) -> None:
-        self.root, self.stack, self.node = root, stack, root / "node"
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.root, self.stack, self.node = root, stack, root / "data"
         # An address of its own keeps the fixed ports free.
         self.host = f"127.{random.randint(1, 254)}.{random.randint(1, 254)}.1"
         self.address = f"{self.host}:9470"
         self.certificate = root / "dashboard.pem"
         self.mounts = [root / "a", root / "b"]
-        self._start_servers()
-        for mount in self.mounts:
-            mount.mkdir()
-            self.plumeria("mount", self.node, mount, "--detach")
-            stack.callback(subprocess.call, [str(PROGRAM), "umount", "--force", str(mount)])
-        self._start_dashboard()
-
-    def _start_servers(self) -> None:
-        disks = [f"--disk={self.root}/disk{number}" for number in (1, 2, 3)]
-        addresses = ["--advertise", self.host, "--listen", self.host]
-        self.plumeria("init", self.node, "--domain=rack-1", *addresses, *disks)
-        for name in ["coordinator-1", "block-101", "block-102", "block-103", "worker-1"]:
-            role, config = name.split("-")[0], self.node / f"{name}.toml"
-            self.spawn(name, PROGRAM, role, "--config", config, "--timeout=2m")
-        for number in (2, 3):
-            self.plumeria("server", "set", self.node, 100 + number, f"--domain=rack-{number}")
+        stack.callback(launcher, "abort", root)
+        launcher("start-node", root, self.host)
         health = [str(PROGRAM), "health", str(self.node)]
         wait_for("good health", lambda: not subprocess.call(health, stdout=subprocess.DEVNULL))
+        for mount in self.mounts:
+            mount.mkdir()
+            launcher("mount", root, mount)
+        self._start_dashboard()
 
     def _start_dashboard(self) -> None:
         key, password = self.root / "dashboard.key", self.root / "password"
@@ -78,21 +73,17 @@ class Cluster:
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", *subject, *files)
         secrets = ["--tls-cert", self.certificate, "--tls-key", key, "--password-file", password]
         self.spawn("dashboard", PROGRAM, "dashboard", self.node, "--listen", self.address, *secrets)
-        log = self.root / "dashboard.log"
+        log = self.node / "run/dashboard.log"
         wait_for("the dashboard", lambda: f"https://{self.address}/" in log.read_text())
 
     def plumeria(self, *arguments: object) -> Any:
         return json.loads(run(PROGRAM, "--json", "--timeout=2m", *arguments))
 
     def spawn(self, name: str, *command: object) -> None:
-        with open(self.root / f"{name}.log", "w") as log:
-            words = [str(word) for word in command]
-            self.processes[name] = subprocess.Popen(words, stdout=log, stderr=log)
-        self.stack.callback(self.kill, name)
+        launcher("spawn", self.root, name, *command)
 
     def kill(self, name: str) -> None:
-        self.processes[name].kill()
-        self.processes[name].wait()
+        os.kill(int((self.node / f"run/{name}.pid").read_text()), signal.SIGKILL)
 
     def share(self, name: str, rounds: int) -> None:
         """Rewrites one file on both mounts in turn, which moves its lock."""
