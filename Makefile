@@ -1,10 +1,10 @@
-# Two commands do everything: `make demo` and `make test`. Both install what they need.
+# `make demo` and `make test` install what they need. `make check` is for everyday work.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/plumeria/target
 
 # The stand-in for the next release, to which `rolling-upgrade` upgrades. Only the command line is compiled once more.
 NEXT = cargo build --release --quiet --workspace --features plumeria-cli/next-version --bin plumeria-next
 
-.PHONY: help demo test build deb need endurance test-old-kernel crash bench clean
+.PHONY: help demo check test build deb need endurance test-old-kernel crash bench clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -23,7 +23,11 @@ demo: build ## mount a cluster, run the main job on it, stop it (KEEP=1 keeps th
 	cargo build --release --quiet --workspace --bin plumeria-bench
 	@./scripts/demo
 
-test: ## everything that CI runs (STEPS="build mounted" selects; scripts/test-steps --list)
+check: ## everyday checks, without root: formatting, lints, and the tests that mount nothing
+	@./scripts/need --build-only
+	@./scripts/test-steps --check
+
+test: ## everything that CI runs, as root; lists what it installs (STEPS="build mounted" selects; scripts/test-steps --list)
 	@./scripts/test-steps $(STEPS)
 
 test-old-kernel: need ## run the mounted tests on Debian 12's Linux 6.1 under QEMU (FILTER=names::)

@@ -8,6 +8,7 @@
 
 mod bugs;
 mod cargo;
+mod quick_tests;
 mod seeded;
 mod soak;
 mod tidy;
@@ -35,6 +36,8 @@ enum Task {
         #[arg(long, value_delimiter = ',')]
         only: Vec<String>,
     },
+    /// Run the tests that need neither root nor other programs, except the simulator's.
+    QuickTests,
     /// Apply rustfmt and clippy's automatic fixes.
     Fix,
     /// Run seeded simulations, for instance `cargo xtask sim raft --seeds 0..2000`.
@@ -58,6 +61,7 @@ enum Task {
 fn main() -> ExitCode {
     let result = match Arguments::parse().task {
         Task::Verify { only } => verify(&only),
+        Task::QuickTests => quick_tests::run(),
         Task::Fix => fix(),
         Task::Sim { arguments } => run_binary("plumeria-sim", &arguments),
         Task::Bugs(options) => bugs::check(&options),
