@@ -6,6 +6,7 @@
 //! revokes [`LOCK_BEFORE_BARRIER`] from all mounts.
 
 mod idle;
+pub(crate) mod state;
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,14 +14,15 @@ use lockservice::{Mode, Name, Span};
 use tokio::sync::Mutex;
 
 use crate::{
+    barrier::state::BarrierState,
     bug::{self, Bug},
     context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
     error::Error,
     journal::{JournalWriter, Trim},
     layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE, LOCK_UNCHANGED},
-    state::{State, barrier::BarrierState, throttle::Throttle},
-    writeback::Writeback,
+    state::State,
+    writeback::{Writeback, state::throttle::Throttle},
 };
 
 /// All locks.

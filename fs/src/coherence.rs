@@ -4,3 +4,4 @@
 pub(crate) mod advisory;
 pub(crate) mod invalidate;
 pub(crate) mod open_files;
+pub(crate) mod state;

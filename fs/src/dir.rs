@@ -7,6 +7,7 @@ use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 
 use crate::{
+    cache::state::entry::Content,
     error::Error,
     layout::{
         dirpage::{DirPage, Full, MAX_NAME},
@@ -15,10 +16,7 @@ use crate::{
         inode::{Body, FileType},
         version::Version,
     },
-    state::{
-        cache::entry::Content,
-        loans::{Want, borrowed::MAX_BATCH},
-    },
+    sharing::state::loans::{Want, borrowed::MAX_BATCH},
     txn::{Found, Need, PageKind, Stop, Tx},
 };
 

@@ -35,9 +35,8 @@ use crate::{
         inode::Inode,
         version::{Version, version_of},
     },
-    snapshots::{locks::SnapshotLocks, retained::Snapshot},
+    snapshots::{locks::SnapshotLocks, retained::Snapshot, state::Identity},
     span::covering_spans,
-    state::replica_files::Identity,
 };
 
 /// Inodes are compared in aligned groups of at most this many, with one read for each group.

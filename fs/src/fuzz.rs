@@ -6,6 +6,7 @@ use prost::Message as _;
 use world::fuzz::{Decoder, resized};
 
 use crate::{
+    cache::state::allocation_map::AllocationMap,
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,
@@ -22,12 +23,14 @@ use crate::{
         xattrs::{self, Xattrs, overflow::Index},
     },
     ops::acl::Acl,
-    sharing::message::{
-        Body, Request,
-        append::Reply,
-        loan::{Borrow, LentInode, LentPage},
+    sharing::{
+        message::{
+            Body, Request,
+            append::Reply,
+            loan::{Borrow, LentInode, LentPage},
+        },
+        state::loans::Want,
     },
-    state::{cache::allocation_map::AllocationMap, loans::Want},
 };
 
 /// The decoders of this crate.

@@ -12,6 +12,7 @@ mod replicas;
 pub(crate) mod ring;
 pub(crate) mod seal;
 mod stale_extents;
+pub(crate) mod state;
 
 use std::sync::{
     Arc, OnceLock, Weak,

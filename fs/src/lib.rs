@@ -8,7 +8,8 @@
 //!
 //! [`Fs`] has the public operations and the life cycle of a mount. The work behind them belongs to
 //! *owners*: types with private fields, each of which holds the owners that it calls. A module of
-//! this table uses only those before it.
+//! this table uses only those before it. An owner's part of the state is in the `state` module of
+//! its folder, which counts as part of the first row.
 //!
 //! | Module | Owner | Role |
 //! |---|---|---|

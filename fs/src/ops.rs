@@ -28,12 +28,12 @@ mod xattr;
 use world::{Time, Wall};
 
 use crate::{
+    cache::state::allocation::BLOCKS_PER_PAGE,
     error::Error,
     layout::{
         geometry::InodeNo,
         inode::{FileType, Inode, Timestamp},
     },
-    state::cache::allocation::BLOCKS_PER_PAGE,
     txn::{Effect, Stop, Tx},
     types::{Attributes, Entry, Kind},
 };

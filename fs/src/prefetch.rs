@@ -6,6 +6,7 @@
 //! is still missing.
 
 mod region;
+pub(crate) mod state;
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,12 +15,16 @@ use futures_util::{FutureExt, StreamExt, stream};
 use lockservice::{Mode, Name, Span};
 
 use crate::{
-    cache::load::{CacheAs, Loader, MAX_CONCURRENT_LOADS, MAX_INODES_PER_READ},
+    cache::{
+        load::{CacheAs, Loader, MAX_CONCURRENT_LOADS, MAX_INODES_PER_READ},
+        state::entry::CachedInode,
+    },
     context::{Context, owner::WeakOwner},
     error::Error,
     layout::{geometry::InodeNo, hash::NameHash, inode::FileType},
+    prefetch::state::MAX_PREFETCH_INODES,
     span::covering_spans,
-    state::{State, cache::entry::CachedInode, prefetch::MAX_PREFETCH_INODES},
+    state::State,
     txn::{Access, Found, Need, PageKind, Stop, Tx},
 };
 

@@ -12,6 +12,7 @@
 //! discards them after a crash.
 
 mod orphan_locks;
+pub(crate) mod state;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,6 +22,7 @@ use tokio::sync::{Mutex, oneshot};
 
 use crate::{
     bug::{self, Bug},
+    cache::state::allocation::map_entries,
     coherence::open_files::OpenLocks,
     context::{Context, owner::WeakOwner},
     error::Error,
@@ -31,7 +33,6 @@ use crate::{
         xattrs::overflow,
     },
     prefetch::Prefetcher,
-    state::cache::allocation::map_entries,
     txn::{Access, Effect, Stop, Tx, driver::Driver},
     writeback::Writeback,
 };

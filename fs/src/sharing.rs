@@ -7,6 +7,7 @@ mod loans;
 pub(crate) mod message;
 mod peer;
 pub(crate) mod policy;
+pub(crate) mod state;
 mod turns;
 
 use std::sync::Arc;

@@ -6,3 +6,4 @@ pub(crate) mod list;
 pub(crate) mod locks;
 pub(crate) mod open;
 pub(crate) mod retained;
+pub(crate) mod state;

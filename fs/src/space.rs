@@ -4,3 +4,4 @@
 pub(crate) mod alloc;
 pub(crate) mod census;
 mod holes;
+pub(crate) mod state;

@@ -5,6 +5,8 @@
 //! twice, as dirty here and as used at the block servers. Dirty data is written too: on a shared
 //! disk, what one server can offer depends on which slots the others have filled.
 
+pub(crate) mod state;
+
 use std::{sync::Arc, time::Duration};
 
 use blockstore::SpaceRequest;
@@ -15,7 +17,8 @@ use crate::{
     error::Error,
     layout::geometry::InodeNo,
     reclaim::Reclaim,
-    state::{State, credit::TARGET_CREDIT},
+    space_grant::state::TARGET_CREDIT,
+    state::State,
     writeback::Writeback,
 };
 

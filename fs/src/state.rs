@@ -1,65 +1,44 @@
 //! The in-memory state of a mount, protected by one mutex.
 //!
-//! The state is divided into parts, each with private fields and its own invariants. [`State`] holds
-//! the parts and implements the rules that involve several of them. There is a single mutex because
-//! a transaction must update several parts atomically.
+//! Each owner defines its part in its own `state` module, with private fields and invariants.
+//! [`State`] holds the parts and implements the rules that involve several of them. There is a
+//! single mutex because a transaction must update several parts atomically.
 //!
-//! Nothing in this module waits, performs I/O, reads a clock or uses an owner. `journal` and
-//! `writeback` depend on `cache`, and `intents` on `allocator`; the other parts are independent.
+//! All `state` modules together form the lowest layer of the crate. None waits, performs I/O, reads
+//! a clock or uses an owner.
 
-pub(crate) mod advisory;
-pub(crate) mod allocator;
-pub(crate) mod appends;
-pub(crate) mod barrier;
-pub(crate) mod cache;
 pub(crate) mod contention;
-pub(crate) mod credit;
 pub(crate) mod gates;
-pub(crate) mod intents;
-pub(crate) mod journal;
-pub(crate) mod loans;
 mod memory;
-pub(crate) mod open_files;
-pub(crate) mod prefetch;
 mod quota;
-pub(crate) mod reclaim;
-pub(crate) mod replica_files;
 pub(crate) mod revocation;
 pub(crate) mod status;
-pub(crate) mod throttle;
-pub(crate) mod turns;
-pub(crate) mod writeback;
 
+use bytes::Bytes;
 use world::Time;
 
-use self::{
-    advisory::AdvisoryLocks,
-    allocator::Allocator,
-    appends::{forwarded::ForwardedAppends, served::ServedAppends},
-    barrier::BarrierState,
-    cache::{Cache, file_pages::FilePages},
-    contention::Contention,
-    credit::SpaceCredit,
-    gates::Gates,
-    intents::WriteIntents,
-    journal::JournalState,
-    loans::{borrowed::Borrowed, hints::Hints, lent::Lent},
-    open_files::OpenFiles,
-    prefetch::Prefetch,
-    reclaim::ReclaimQueue,
-    replica_files::ReplicaFiles,
-    revocation::ScanDetector,
-    status::Status,
-    throttle::Throttle,
-    turns::Turns,
-    writeback::WritebackQueue,
-};
+use self::{contention::Contention, gates::Gates, revocation::ScanDetector, status::Status};
 use crate::{
+    barrier::state::BarrierState,
+    cache::state::{Cache, file_pages::FilePages},
+    coherence::state::{advisory::AdvisoryLocks, open_files::OpenFiles},
     error::Error,
+    journal::state::JournalState,
     layout::{
         geometry::{Extent, InodeNo},
         hash::{HashKey, NameHash},
     },
+    prefetch::state::Prefetch,
+    reclaim::state::ReclaimQueue,
+    sharing::state::{
+        appends::{forwarded::ForwardedAppends, served::ServedAppends},
+        loans::{borrowed::Borrowed, hints::Hints, lent::Lent},
+        turns::Turns,
+    },
+    snapshots::state::ReplicaFiles,
+    space::state::Allocator,
+    space_grant::state::SpaceCredit,
+    writeback::state::{WritebackQueue, intents::WriteIntents, throttle::Throttle},
 };
 
 /// Event counts for [`crate::Stats`].
@@ -158,6 +137,14 @@ impl State {
         let was_reserved = self.allocator.unreserve(extent);
         // A failure drops all reservations.
         assert!(was_reserved || self.status.is_stopped(), "{extent:?} was not reserved");
+    }
+
+    /// Adds to the next record the receipts of those appends to `ino` whose offset `is_settled`.
+    /// The same transaction must have changed the inode.
+    pub(crate) fn journal_receipts(&mut self, ino: InodeNo, is_settled: impl Fn(u64) -> bool) {
+        for (at, receipt) in self.served_appends.take_receipts(ino, is_settled) {
+            self.journal.put_inline(at, ino.lock(), Bytes::copy_from_slice(&receipt.encode()));
+        }
     }
 
     /// Adds `ino` to the write-back queue or removes it, according to its cached state.

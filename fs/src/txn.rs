@@ -18,8 +18,11 @@ use world::Wall;
 
 pub(crate) use self::need::{Found, Need, PageKind, RecalledUsage, Stop};
 use crate::{
+    barrier::state::BarrierState,
+    cache::state::entry::{CachedPage, Content},
     context::Context,
     error::Error,
+    journal::state::MAX_UNCOMMITTED_BYTES,
     layout::{
         Damaged,
         bitmap::Bitmap,
@@ -29,13 +32,8 @@ use crate::{
         inode::{FileType, InodeBlock, Timestamp},
         text::TextPage,
     },
-    state::{
-        State,
-        allocator::ExtentClass,
-        barrier::BarrierState,
-        cache::entry::{CachedPage, Content},
-        journal::MAX_UNCOMMITTED_BYTES,
-    },
+    space::state::ExtentClass,
+    state::State,
 };
 
 /// A change of the state that is applied only if the attempt succeeds.

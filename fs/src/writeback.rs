@@ -15,6 +15,7 @@ mod periodic;
 mod pipeline;
 mod plan;
 mod reserve;
+pub(crate) mod state;
 
 use std::sync::Arc;
 

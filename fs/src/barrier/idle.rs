@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use lockservice::Span;
 
-use crate::{barrier::Barrier, layout::geometry::LOCK_BARRIER, state::barrier::BarrierState};
+use crate::{
+    barrier::{Barrier, state::BarrierState},
+    layout::geometry::LOCK_BARRIER,
+};
 
 /// A mount is idle after this time without a change.
 const IDLE_TIME: Duration = Duration::from_millis(250);

@@ -15,6 +15,10 @@ use lockservice::{Mode, Name};
 
 use crate::{
     bug::{self, Bug},
+    cache::state::{
+        entry::CachedInode,
+        file_pages::{address, bytes_of},
+    },
     context::Context,
     error::Error,
     layout::{
@@ -23,14 +27,7 @@ use crate::{
         inode::{Inode, InodeBlock},
         version::Version,
     },
-    state::{
-        State,
-        cache::{
-            entry::CachedInode,
-            file_pages::{address, bytes_of},
-        },
-        gates::GateSnapshot,
-    },
+    state::{State, gates::GateSnapshot},
     txn::{Access, PageKind, decode_page},
 };
 

@@ -4,12 +4,12 @@ use blockstore::PAGE;
 use bytes::Bytes;
 
 use crate::{
-    layout::geometry::InodeNo,
-    state::cache::{
+    cache::state::{
         entry::CachedInode,
         file_pages::{ZEROS, slice},
         stream::MIN_READ_AHEAD,
     },
+    layout::geometry::InodeNo,
     txn::{Need, Stop},
 };
 

@@ -5,7 +5,7 @@
 //! `open_files`) exclusively: a mount with the file open would have taken the open lock before it
 //! gave up the inode. Local locks are *published* to the service before the inode's lock is
 //! released, and before a process waits, because only the service can detect deadlocks. Locks that
-//! several mounts take in tight loops rotate in turns; see `state::advisory::turns`.
+//! several mounts take in tight loops rotate in turns; see `coherence::state::advisory::turns`.
 
 use std::{
     future::{Future, pending},
@@ -19,16 +19,16 @@ use lockservice::{
 };
 
 use crate::{
-    coherence::open_files::OpenLocks,
+    coherence::{
+        open_files::OpenLocks,
+        state::advisory::{Control, Step},
+    },
     context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
     error::Error,
     layout::geometry::InodeNo,
     span::inodes_in,
-    state::{
-        State,
-        advisory::{Control, Step},
-    },
+    state::State,
     txn::driver::Driver,
 };
 

@@ -2,10 +2,7 @@
 
 use world::Time;
 
-use crate::{
-    context::Context,
-    state::{State, journal::MAX_UNCOMMITTED_BYTES},
-};
+use crate::{context::Context, journal::state::MAX_UNCOMMITTED_BYTES, state::State};
 
 /// The estimate of uncommitted bytes at which the estimate is refined. If half of it remains, a
 /// commit starts early.

@@ -26,8 +26,8 @@ use crate::{
     journal::{
         CHECKPOINT_THRESHOLD, JournalWriter, Trim,
         ring::{Journal, RING_BYTES},
+        state::{CheckpointBatch, CheckpointTick},
     },
-    state::journal::{CheckpointBatch, CheckpointTick},
     truncations,
 };
 

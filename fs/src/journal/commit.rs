@@ -10,18 +10,16 @@ use lockservice::Mode;
 use tokio::sync::MutexGuard;
 
 use crate::{
+    barrier::state::BarrierState,
     disk::RETRY_INTERVAL,
     error::Error,
     journal::{
         CHECKPOINT_THRESHOLD, JournalWriter, Prerequisites, Trim,
         ring::{AppendError, Journal, Purpose, Route},
+        state::{JournalState, record::Grants},
     },
     layout::record::{Lsn, MAX_RECORD, Record},
-    state::{
-        State,
-        barrier::BarrierState,
-        journal::{JournalState, record::Grants},
-    },
+    state::State,
 };
 
 /// Beyond this many bytes in use, the checkpoint is overdue and syncs are paced.

@@ -24,6 +24,7 @@ use world::World;
 use super::{seal::seal, stale_extents};
 use crate::{
     bug::{self, Bug},
+    cache::state::file_pages::ZEROS,
     cache_token,
     error::Error,
     features,
@@ -38,7 +39,6 @@ use crate::{
         record::{Change, Lsn, Record},
         version::version_of,
     },
-    state::cache::file_pages::ZEROS,
     truncations,
 };
 

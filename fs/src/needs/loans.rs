@@ -7,8 +7,7 @@ use crate::{
     error::Error,
     layout::geometry::InodeNo,
     needs::NeedProvider,
-    sharing::policy::Policy,
-    state::loans::Want,
+    sharing::{policy::Policy, state::loans::Want},
     txn::{
         Found,
         retry::{NoLoans, RetryState},

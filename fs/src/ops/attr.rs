@@ -5,13 +5,13 @@ use lockservice::Mode;
 
 use super::{PERMISSIONS, SETGID, SETUID, stamp};
 use crate::{
+    cache::state::allocation::Edit,
     error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
         inode::FileType,
     },
-    state::cache::allocation::Edit,
     txn::{Access, Effect, Need, Stop, Tx},
     types::{Entry, SetAttributes, SetTime},
 };

@@ -7,6 +7,7 @@ use lockservice::{Mode, Span};
 
 use super::{PERMISSIONS, SETGID, SETUID, type_of};
 use crate::{
+    cache::state::entry::Content,
     dir::check_name,
     error::Error,
     fs::Fs,
@@ -17,7 +18,6 @@ use crate::{
         text::{TEXT_CAPACITY, TextPage},
     },
     ops::flags::protects,
-    state::cache::entry::Content,
     txn::{Effect, Need, Stop, Tx},
     types::{Caller, Entry, Kind, Node},
 };

@@ -10,10 +10,10 @@ use lockservice::Mode;
 
 use super::{SETGID, SETUID};
 use crate::{
+    cache::state::{allocation::Edit, entry::CachedInode, file_pages::disk_ranges},
     error::Error,
     fs::Fs,
     layout::geometry::{InodeNo, MAX_SIZE},
-    state::cache::{allocation::Edit, entry::CachedInode, file_pages::disk_ranges},
     txn::{Need, Stop, Tx},
     types::Allocate,
 };

@@ -8,17 +8,18 @@ use bytes::Bytes;
 use lockservice::Mode;
 
 use crate::{
-    cache::{load::CacheAs, read::gather},
+    cache::{
+        load::CacheAs,
+        read::gather,
+        state::{entry::CachedInode, file_pages::patch, write_data::WriteData},
+    },
     error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
         inode::{FileType, InodeFlags},
     },
-    state::{
-        cache::{entry::CachedInode, file_pages::patch, write_data::WriteData},
-        loans::Want,
-    },
+    sharing::state::loans::Want,
     txn::{Access, Need, Stop, Tx},
 };
 

@@ -9,7 +9,7 @@ use crate::{
     fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash, inode::FileType},
     ops::kind_of,
-    state::loans::{Want, borrowed::MAX_BATCH},
+    sharing::state::loans::{Want, borrowed::MAX_BATCH},
     txn::{Access, Stop},
     types::{DirEntry, Entry, Kind},
 };

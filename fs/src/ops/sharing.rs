@@ -5,12 +5,12 @@ use bytes::Bytes;
 use lockservice::{Holder, Mode, SessionId, Span};
 
 use crate::{
+    cache::state::write_data::WriteData,
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
     sharing::appends::AppendTarget,
     span::inodes_in,
-    state::cache::write_data::WriteData,
     txn::{Stop, Tx, loans::LoanPolicy},
 };
 

@@ -4,9 +4,9 @@
 use lockservice::Mode;
 
 use crate::{
+    cache::state::PAGE_COST,
     layout::geometry::InodeNo,
-    prefetch::Prefetcher,
-    state::{cache::PAGE_COST, prefetch::REGION_INODES},
+    prefetch::{Prefetcher, state::REGION_INODES},
 };
 
 /// A region is prefetched only if the cache could hold a page for each inode this many times.

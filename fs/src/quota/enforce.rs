@@ -5,6 +5,7 @@ use lockservice::Mode;
 
 use super::grants;
 use crate::{
+    cache::state::entry::Content,
     error::Error,
     layout::{
         geometry::InodeNo,
@@ -12,7 +13,6 @@ use crate::{
         quota::{INDEX_LOCK, QuotaId, QuotaRecord, Usage, UsageBySlot, index_address},
         text::TextPage,
     },
-    state::cache::entry::Content,
     txn::{Need, Stop, Tx},
 };
 

@@ -8,7 +8,7 @@ use lockservice::SessionId;
 use crate::{
     disk::RETRY_INTERVAL,
     error::Error,
-    journal::Trim,
+    journal::{Trim, state::ledger::Ledger},
     layout::{
         Damaged,
         features::Features,
@@ -19,7 +19,6 @@ use crate::{
     },
     quota::Quotas,
     slots,
-    state::journal::ledger::Ledger,
 };
 
 /// Reads page `number` of every ledger. The result is indexed by journal slot.

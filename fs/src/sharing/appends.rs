@@ -4,8 +4,8 @@ mod forward;
 mod serve;
 
 use crate::{
+    cache::state::write_data::WriteData,
     layout::geometry::InodeNo,
-    state::cache::write_data::WriteData,
     txn::{Stop, Tx},
 };
 

@@ -21,11 +21,12 @@ use bytes::Bytes;
 use lockservice::{Mode, Span};
 
 use crate::{
+    cache::state::entry::CachedInode,
     context::Context,
     journal::ring::Journal,
     layout::geometry::{InodeNo, journal_lock},
-    sharing::message::append::Append,
-    state::{State, cache::entry::CachedInode, loans::hints::Hint},
+    sharing::{message::append::Append, state::loans::hints::Hint},
+    state::State,
     txn::loans::LoanPolicy,
 };
 

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use lockservice::Mode;
 
-use crate::{layout::geometry::InodeNo, sharing::Sharing, state::loans::hints::Hint};
+use crate::{
+    layout::geometry::InodeNo,
+    sharing::{Sharing, state::loans::hints::Hint},
+};
 
 /// A turn ends after an interval of this length with fewer than [`MIN_TURN_USES`] of the lock. A
 /// program that pauses between its writes gains nothing from a turn, and its readers would wait.

@@ -8,7 +8,7 @@ use lockservice::{Mode, Name, Pin, Span};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::{
-    cache::load::Loader,
+    cache::{load::Loader, state::entry::Content},
     context::{Context, owner::WeakOwner},
     dirty_segments,
     error::Error,
@@ -23,7 +23,6 @@ use crate::{
         version::Version,
     },
     search::{Search, Segments},
-    state::cache::entry::Content,
     txn::{Access, Effect, Need, PageKind, Stop, Tx, driver::Driver},
 };
 

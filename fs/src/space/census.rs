@@ -8,6 +8,7 @@ use tokio::sync::Mutex;
 use world::Time;
 
 use crate::{
+    cache::state::{Cache, entry::Content},
     context::Context,
     error::Error,
     layout::{
@@ -16,7 +17,6 @@ use crate::{
         geometry::{JOURNAL_SLOTS, SEGMENTS, SegmentNo},
     },
     slots,
-    state::cache::{Cache, entry::Content},
 };
 
 /// How long to wait for the bitmaps.

@@ -1,17 +1,15 @@
-//! Updates the allocation maps of sparse files within transactions. `state::cache::allocation`
+//! Updates the allocation maps of sparse files within transactions. `cache::state::allocation`
 //! describes the representation.
 
 use blockstore::Offset;
 
 use crate::{
-    layout::geometry::InodeNo,
-    state::{
-        cache::{
-            allocation::{Edit, map_entries},
-            entry::CachedInode,
-        },
-        journal::MAX_UNCOMMITTED_BYTES,
+    cache::state::{
+        allocation::{Edit, map_entries},
+        entry::CachedInode,
     },
+    journal::state::MAX_UNCOMMITTED_BYTES,
+    layout::geometry::InodeNo,
     txn::{Need, Stop, Tx},
 };
 

@@ -5,7 +5,7 @@
 //! takes an eighth. `throttle` sets the share of dirty file data. All changes wait when the three
 //! together take seven eighths.
 
-use crate::state::{State, cache::INODE_COST};
+use crate::{cache::state::INODE_COST, state::State};
 
 impl State {
     /// The bytes that count against the capacity.

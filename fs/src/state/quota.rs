@@ -1,8 +1,9 @@
 //! The part of quota usage that needs both the ledger and the reclaim queue.
 
 use crate::{
+    journal::state::ledger::UsageByQuota,
     layout::quota::{LedgerEntry, QuotaId, UsageBySlot},
-    state::{State, journal::ledger::UsageByQuota},
+    state::State,
 };
 
 /// The most deleted files that are examined. Further ones count as in use.

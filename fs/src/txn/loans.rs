@@ -7,15 +7,13 @@ use world::Time;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::entry::Content,
     layout::geometry::InodeNo,
-    state::{
-        State,
-        cache::entry::Content,
-        loans::{
-            Want,
-            borrowed::{Loan, Phase},
-        },
+    sharing::state::loans::{
+        Want,
+        borrowed::{Loan, Phase},
     },
+    state::State,
     txn::{Access, Need, Stop, Tx},
 };
 

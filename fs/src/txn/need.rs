@@ -11,7 +11,8 @@ use crate::{
         hash::NameHash,
         quota::{QuotaId, UsageBySlot},
     },
-    state::{gates::GateSnapshot, loans::Want},
+    sharing::state::loans::Want,
+    state::gates::GateSnapshot,
 };
 
 /// What an attempt lacks. The driver provides it and retries.

@@ -1,6 +1,10 @@
-//! Makes writers wait while there is too much dirty data. `state::throttle` decides the limit.
+//! Makes writers wait while there is too much dirty data. `writeback::state::throttle` decides the
+//! limit.
 
-use crate::{error::Error, state::throttle::hard_limit, writeback::Writeback};
+use crate::{
+    error::Error,
+    writeback::{Writeback, state::throttle::hard_limit},
+};
 
 impl Writeback {
     /// Waits until one write is admitted.

@@ -7,11 +7,12 @@ use lockservice::Span;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::entry::CachedInode,
     disk::RETRY_INTERVAL,
     error::Error,
     journal::Trim,
     layout::geometry::{InodeNo, journal_lock},
-    state::{State, cache::entry::CachedInode},
+    state::State,
     writeback::Writeback,
 };
 

@@ -4,10 +4,10 @@
 use blockstore::PAGE;
 
 use crate::{
+    cache::state::entry::CachedInode,
     error::Error,
-    journal::JournalWriter,
+    journal::{JournalWriter, state::MAX_UNCOMMITTED_BYTES},
     layout::geometry::InodeNo,
-    state::{cache::entry::CachedInode, journal::MAX_UNCOMMITTED_BYTES},
     txn::{Access, Effect, Stop, Tx},
     writeback::{Writeback, extent_pool::ExtentPool},
 };

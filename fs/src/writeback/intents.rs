@@ -7,13 +7,14 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::entry::Content,
     error::Error,
     layout::{
         geometry::{Extent, class_slots},
         write_intents,
     },
-    state::{State, cache::entry::Content, intents::part_around},
-    writeback::{Writeback, plan::Plan},
+    state::State,
+    writeback::{Writeback, plan::Plan, state::intents::part_around},
 };
 
 /// A window ends after this many runs of free extents, or this many bytes. Recovery sends a request

@@ -9,10 +9,10 @@ use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 
 use crate::{
+    cache::state::INODE_COST,
     disk::{WhenFull, coalesce::coalesce_pages},
     error::Error,
     layout::geometry::{Extent, InodeNo},
-    state::cache::INODE_COST,
     txn::Access,
     writeback::{Writeback, plan::Plan},
 };

@@ -11,8 +11,7 @@ use crate::{
     context::Context,
     disk::{MAX_CONCURRENT_WRITES, coalesce::DiskWrite},
     error::Error,
-    state::throttle::RELIABLE_SAMPLE,
-    writeback::Writeback,
+    writeback::{Writeback, state::throttle::RELIABLE_SAMPLE},
 };
 
 fn length((_, data): &DiskWrite) -> u64 {

@@ -8,12 +8,12 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::allocation::Edit,
     error::Error,
     layout::{
         geometry::{Extent, InodeNo, extent_class, first_class, locate},
         inode::{Body, Inode},
     },
-    state::cache::allocation::Edit,
     txn::{Effect, Need, Stop, Tx},
     writeback::extent_pool::{ExtentPool, Reservation},
 };

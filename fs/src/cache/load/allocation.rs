@@ -1,16 +1,18 @@
-//! Reads the allocation map of a sparse file into the cache. See `state::cache::allocation`.
+//! Reads the allocation map of a sparse file into the cache. See `cache::state::allocation`.
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 
 use crate::{
-    cache::load::Loader,
+    cache::{
+        load::Loader,
+        state::{
+            allocation::{BLOCKS_PER_PAGE, map_entries},
+            allocation_map::{AllocationMap, CachedMap, ENTRY_BYTES},
+        },
+    },
     error::Error,
     layout::geometry::{ALLOCATION_MAP_BYTES, InodeNo},
-    state::cache::{
-        allocation::{BLOCKS_PER_PAGE, map_entries},
-        allocation_map::{AllocationMap, CachedMap, ENTRY_BYTES},
-    },
     txn::Access,
 };
 

@@ -10,6 +10,7 @@ use super::{
     planner::{MAX_CONCURRENT_REQUESTS, Node, Planner, features_of},
 };
 use crate::{
+    cache::state::{allocation::map_entries, allocation_map::ENTRY_BYTES},
     error::Error,
     fsck::check::xattrs::is_intact,
     layout::{
@@ -18,7 +19,6 @@ use crate::{
         inode::{Body, FileType, InodeBlock},
         text::{TEXT_CAPACITY, TextPage},
     },
-    state::cache::{allocation::map_entries, allocation_map::ENTRY_BYTES},
 };
 
 /// A target has at most 4,095 bytes.

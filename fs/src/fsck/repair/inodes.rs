@@ -11,6 +11,7 @@ use super::{
     planner::{MAX_CONCURRENT_REQUESTS, Planner, is_zero},
 };
 use crate::{
+    cache::state::allocation::MAP_WRITTEN,
     error::Error,
     layout::{
         geometry::{
@@ -20,7 +21,6 @@ use crate::{
         inode::{Body, FileType, InodeBlock},
     },
     slots,
-    state::cache::allocation::MAP_WRITTEN,
 };
 
 const SEGMENTS_PER_READ: u32 = 128;

@@ -10,6 +10,7 @@ use blockstore::{Offset, VirtualDisk};
 
 use super::{action::Action, tolerant_disk::TolerantDisk};
 use crate::{
+    cache::state::allocation::map_entries,
     error::Error,
     layout::{
         Damaged,
@@ -21,7 +22,6 @@ use crate::{
         inode::{FileType, Inode, InodeBlock, Timestamp},
         version::Version,
     },
-    state::cache::allocation::map_entries,
 };
 
 /// Maximum number of disk requests in flight.

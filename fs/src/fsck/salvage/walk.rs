@@ -11,6 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::journals::describe_damage;
 use crate::{
+    cache::state::allocation::MAP_WRITTEN,
     error::Error,
     fsck::check::tree::{FoundEntry, scan_directory},
     layout::{
@@ -19,7 +20,6 @@ use crate::{
         inode::{FileType, InodeBlock},
     },
     mkfs::superblock,
-    state::cache::allocation::MAP_WRITTEN,
 };
 
 /// The most inodes that are examined concurrently.

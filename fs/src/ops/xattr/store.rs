@@ -6,6 +6,7 @@ use std::ops::Range;
 use blockstore::{Offset, PAGE};
 
 use crate::{
+    cache::state::entry::Content,
     error::Error,
     layout::{
         Damaged,
@@ -17,7 +18,6 @@ use crate::{
             overflow::{self, INDEX_PAGES, Index, MAX_INLINE, Value, page_address},
         },
     },
-    state::cache::entry::Content,
     txn::{Need, Stop, Tx},
 };
 

@@ -21,8 +21,8 @@ use crate::{
             Body,
             append::{Append, Reply},
         },
+        state::appends::{forwarded::Holder, served::Outcome},
     },
-    state::appends::{forwarded::Holder, served::Outcome},
     txn::cancel::check_cancelled,
 };
 

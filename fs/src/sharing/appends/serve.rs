@@ -5,6 +5,7 @@ use lockservice::SessionId;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::write_data::WriteData,
     error::Error,
     layout::{
         geometry::{InodeNo, MAX_JOURNAL_SLOTS, receipt_address},
@@ -15,10 +16,7 @@ use crate::{
         appends::AppendTarget,
         message::append::{Append, Reply},
         policy::{MAX_RECORD_BYTES, Policy},
-    },
-    state::{
-        appends::served::{Arrival, Outcome, ReceiptStage},
-        cache::write_data::WriteData,
+        state::appends::served::{Arrival, Outcome, ReceiptStage},
     },
 };
 

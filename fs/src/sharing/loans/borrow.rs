@@ -17,15 +17,13 @@ use crate::{
             Body,
             loan::{Borrow, Loans},
         },
-    },
-    state::{
-        gates::{GateId, Stage},
-        loans::{
+        state::loans::{
             GRACE, TERM, Want,
             borrowed::{Phase, RequestId},
             hints::Hint,
         },
     },
+    state::gates::{GateId, Stage},
 };
 
 /// How long to wait for a loan before the lock is requested instead.

@@ -8,7 +8,7 @@ use lockservice::{SessionId, Span};
 
 use crate::{
     bug::{self, Bug},
-    cache::read::gather,
+    cache::{read::gather, state::entry::Content},
     error::Error,
     layout::{geometry::InodeNo, hash::NameHash},
     sharing::{
@@ -17,13 +17,10 @@ use crate::{
             Body,
             loan::{self, Borrow, LentInode, LentPage, Loans},
         },
+        state::loans::{GRACE, TERM, Want, borrowed::MAX_BATCH, lent::Recall},
     },
     span::inodes_in,
-    state::{
-        State,
-        cache::entry::Content,
-        loans::{GRACE, TERM, Want, borrowed::MAX_BATCH, lent::Recall},
-    },
+    state::State,
     txn::{Access, Tx},
 };
 

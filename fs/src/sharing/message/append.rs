@@ -5,7 +5,7 @@ use prost::Message;
 
 use crate::{
     layout::geometry::{MAX_JOURNAL_SLOTS, MAX_SIZE},
-    state::appends::served::Outcome,
+    sharing::state::appends::served::Outcome,
 };
 
 /// A record for the end of a file. With an empty record, only asks for the holder's journal slot.

@@ -14,7 +14,7 @@ use crate::{
         hash::NameHash,
         inode::{FileType, InodeBlock},
     },
-    state::loans::{
+    sharing::state::loans::{
         Want,
         borrowed::{Loan, Phase},
     },

@@ -3,6 +3,10 @@
 //! A module depends on a sibling if it or one of its submodules has a `crate::` or `super::` path
 //! into the sibling, directly or through a re-export in their parent. Test code and `compat`
 //! modules are ignored.
+//!
+//! In a crate with a top-level `state` module, each `x::state` counts as `state::x`. A folder can
+//! then hold both its part of the state and the logic that locks the whole state, and a part that
+//! imports such logic is still a cycle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,6 +39,9 @@ const ALLOWED_CYCLES: &[(&str, &[&str])] = &[
     // `JobDriver`
     ("mapreduce::coordinator::job", &["attempt", "driver", "feed", "standbys"]),
 ];
+
+/// The name of the modules that form one layer, in whichever folder they are.
+const STATE: &str = "state";
 
 /// For each child of one module, the siblings that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
@@ -102,6 +109,9 @@ fn import_graphs(root: &Path, sources: &Sources) -> Result<BTreeMap<ModulePath, 
     };
     let mut walker = Walker { sources, modules: BTreeMap::new(), references: Vec::new() };
     walker.walk_module(&tokens, &[], folder)?;
+    if walker.modules.contains_key(&vec![STATE.to_owned()]) {
+        walker.gather_state();
+    }
     for (name, parent) in walker.modules.keys().filter_map(|module| module.split_last()) {
         graphs.entry(parent.to_vec()).or_default().entry(name.clone()).or_default();
     }
@@ -157,6 +167,20 @@ struct Walker<'a> {
 }
 
 impl Walker<'_> {
+    /// Renames each `x::state` to `state::x`.
+    fn gather_state(&mut self) {
+        let rename = |mut path: ModulePath| {
+            if path.get(1).is_some_and(|name| name == STATE) {
+                path.swap(0, 1);
+            }
+            path
+        };
+        let modules = std::mem::take(&mut self.modules).into_iter();
+        self.modules = modules.map(|(module, origins)| (rename(module), origins)).collect();
+        let references = std::mem::take(&mut self.references).into_iter();
+        self.references = references.map(|(module, path)| (rename(module), rename(path))).collect();
+    }
+
     /// Visits the whole body of `module`.
     fn walk_module(&mut self, body: &[TokenTree], module: &[String], folder: &Path) -> Result<()> {
         self.modules.insert(module.to_vec(), import_origins(&tokens::without_test_items(body)));
@@ -296,6 +320,21 @@ mod tests {
             let expected = "demo::b: modules import each other: x -> y; y -> x";
             assert_eq!(findings(&files), [expected], "{text}");
         }
+    }
+
+    #[test]
+    fn state_modules_form_one_layer() {
+        let with_part = |part| {
+            findings(&[
+                ("lib.rs", "mod a; mod state;"),
+                ("state.rs", "use crate::a::state::Part;"),
+                ("a.rs", "mod state; use crate::state::State;"),
+                ("a/state.rs", part),
+            ])
+        };
+        assert_eq!(with_part(""), [""; 0]);
+        let expected = "demo: modules import each other: a -> state; state -> a";
+        assert_eq!(with_part("use super::Owner;"), [expected]);
     }
 
     #[test]

@@ -103,7 +103,7 @@ impl ServedAppends {
         self.applied.values().any(|it| it.is_invalidating && span.contains(it.ino.lock()))
     }
 
-    pub(super) fn take_receipts(
+    pub(crate) fn take_receipts(
         &mut self,
         ino: InodeNo,
         is_settled: impl Fn(u64) -> bool,
@@ -117,7 +117,7 @@ impl ServedAppends {
     }
 
     /// Records that `ino` has left the cache with any dirty data.
-    pub(in crate::state) fn on_dropped(&mut self, ino: InodeNo) {
+    pub(crate) fn on_dropped(&mut self, ino: InodeNo) {
         self.waiting(ino).for_each(|applied| applied.stage = ReceiptStage::Dropped);
     }
 

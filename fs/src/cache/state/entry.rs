@@ -6,6 +6,7 @@ use blockstore::{Offset, PAGE};
 use lockservice::Name;
 
 use crate::{
+    cache::state::file_pages::{FilePages, disk_ranges, on_disk},
     error::Error,
     layout::{
         bitmap::Bitmap,
@@ -16,7 +17,6 @@ use crate::{
         text::TextPage,
         version::Version,
     },
-    state::cache::file_pages::{FilePages, disk_ranges, on_disk},
 };
 
 /// A cached inode with its file pages.
@@ -37,7 +37,7 @@ pub(crate) struct CachedInode {
     /// Pages that are being discarded. They read as zeros whatever the disk still holds.
     pub discarding: Range<u64>,
     /// The file's key in the write-back queue, if it is queued.
-    pub(in crate::state) queue_key: Option<u64>,
+    pub(crate) queue_key: Option<u64>,
     /// The reference bit for CLOCK eviction.
     pub referenced: bool,
     /// Changes whenever the file's data on disk may change. A load that began in an earlier epoch
@@ -53,7 +53,7 @@ pub(crate) struct CachedInode {
     /// What the mount's ledger counts for the inode now. Maintained by `JournalState`.
     pub charge: Option<Charge>,
     /// What the ledger counts for the inode as last journaled. Maintained by `JournalState`.
-    pub(in crate::state) journaled_charge: Option<Charge>,
+    pub(crate) journaled_charge: Option<Charge>,
     /// The number of cached metadata pages of this inode. They are evicted before the inode.
     pub(super) metadata_pages: u32,
 }
@@ -171,11 +171,11 @@ pub(crate) struct CachedPage {
     pub lock: Name,
     /// The content as last journaled, if the page has changed since. Without it, the next record
     /// holds the whole page instead of a delta.
-    pub(in crate::state) base: Option<Content>,
+    pub(crate) base: Option<Content>,
     /// The page has changed since the last journal record.
-    pub(in crate::state) changed: bool,
+    pub(crate) changed: bool,
     /// An upper bound on the bytes that the change takes in the next record.
-    pub(in crate::state) record_bytes: u64,
+    pub(crate) record_bytes: u64,
     /// The reference bit for CLOCK eviction.
     pub referenced: bool,
 }

@@ -1,9 +1,6 @@
 //! Asserts the invariants that relate the journal to the whole cache.
 
-use crate::{
-    layout::quota::Usage,
-    state::{cache::Cache, journal::JournalState},
-};
+use crate::{cache::state::Cache, journal::state::JournalState, layout::quota::Usage};
 
 impl JournalState {
     /// Called after a record has taken all changes. A walk of the cache takes place only after as

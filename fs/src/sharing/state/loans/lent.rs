@@ -153,7 +153,7 @@ impl Lent {
     }
 
     /// One item for each handle that stands for a borrower.
-    pub(in crate::state) fn unanswered(&self) -> impl Iterator<Item = InodeNo> {
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = InodeNo> {
         self.unanswered.iter().flat_map(|(ino, count)| (0..*count).map(|_| *ino))
     }
 }

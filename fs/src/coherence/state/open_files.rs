@@ -61,7 +61,7 @@ impl OpenFiles {
     }
 
     /// As [`Self::open`]. Without `generation`, the file's other handles determine it.
-    pub(super) fn add_handle(&mut self, ino: InodeNo, generation: Option<u32>) {
+    pub(crate) fn add_handle(&mut self, ino: InodeNo, generation: Option<u32>) {
         let current = self.open.get(&ino).map(|file| file.generation);
         self.open(ino, current.or(generation).unwrap_or(0));
     }
@@ -79,7 +79,7 @@ impl OpenFiles {
     }
 
     /// Removes the lookups and the handles of `ino`, and returns their counts.
-    pub(super) fn take_references(&mut self, ino: InodeNo) -> (u64, u32) {
+    pub(crate) fn take_references(&mut self, ino: InodeNo) -> (u64, u32) {
         let handles = self.open.remove(&ino).map_or(0, |file| file.handles);
         (self.lookups.remove(&ino).unwrap_or(0), handles)
     }
@@ -137,7 +137,7 @@ impl OpenFiles {
     }
 
     /// Keeps the write-back error of a file that leaves the cache, if the file is open.
-    pub(super) fn keep_error(&mut self, ino: InodeNo, error: Error) {
+    pub(crate) fn keep_error(&mut self, ino: InodeNo, error: Error) {
         if self.is_open(ino) {
             self.errors.insert(ino, error);
         }
@@ -147,11 +147,11 @@ impl OpenFiles {
         self.errors.remove(&ino)
     }
 
-    pub(super) fn has_errors(&self) -> bool {
+    pub(crate) fn has_errors(&self) -> bool {
         !self.errors.is_empty()
     }
 
-    pub(super) fn without_errors(self) -> Self {
+    pub(crate) fn without_errors(self) -> Self {
         Self { errors: BTreeMap::new(), ..self }
     }
 

@@ -150,7 +150,7 @@ impl Cache {
     }
 
     /// Removes an inode with all its pages, clean or dirty.
-    pub(super) fn remove_inode(&mut self, ino: InodeNo) -> Option<CachedInode> {
+    pub(crate) fn remove_inode(&mut self, ino: InodeNo) -> Option<CachedInode> {
         for range in self.inodes.get(&ino)?.metadata_ranges() {
             self.remove_pages(range);
         }
@@ -236,7 +236,7 @@ impl Cache {
     }
 
     /// Removes the bitmaps of the segments whose lock is in `span`.
-    pub(super) fn remove_bitmaps(&mut self, span: Span) {
+    pub(crate) fn remove_bitmaps(&mut self, span: Span) {
         let bitmaps = self
             .pages_in(..)
             .filter(|(_, page)| page.lock.index() == 0 && span.contains(page.lock));

@@ -21,14 +21,14 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
-    layout::{
-        geometry::{InodeNo, extent_start},
-        inode::InodeBlock,
-    },
-    state::cache::{
+    cache::state::{
         Cache,
         allocation_map::{AllocationMap, CachedMap, ENTRY_BYTES, MAX_ENTRIES},
         entry::CachedInode,
+    },
+    layout::{
+        geometry::{InodeNo, extent_start},
+        inode::InodeBlock,
     },
 };
 

@@ -13,11 +13,12 @@ use world::Time;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::entry::Content,
     layout::{
         geometry::InodeNo,
         inode::{FileType, InodeBlock},
     },
-    state::{cache::entry::Content, gates::GateId},
+    state::gates::GateId,
 };
 
 /// The most requests in a row without a recall or a revocation. A program that needs more is

@@ -14,9 +14,9 @@ use std::{
 
 use world::Time;
 
-use super::open_files::OpenFiles;
 use crate::{
     bug::{self, Bug},
+    coherence::state::open_files::OpenFiles,
     error::Error,
     layout::{
         geometry::InodeNo,

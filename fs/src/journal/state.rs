@@ -18,11 +18,11 @@ use lockservice::{Name, Span};
 
 use self::{blocks::JournaledBlocks, inline::InlinePages, ledger::Ledger};
 use crate::{
+    cache::state::{Cache, INODE_COST, PAGE_COST, entry::Content},
     layout::{
         geometry::InodeNo,
         record::{Change, Lsn},
     },
-    state::cache::{Cache, INODE_COST, PAGE_COST, entry::Content},
 };
 
 /// Operations wait for a commit once the uncommitted changes exceed this size, because all of them

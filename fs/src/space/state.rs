@@ -96,7 +96,7 @@ impl Allocator {
     }
 
     /// Returns whether the extent was reserved.
-    pub(super) fn unreserve(&mut self, extent: Extent) -> bool {
+    pub(crate) fn unreserve(&mut self, extent: Extent) -> bool {
         self.reserved.remove(&(extent.map(), extent.slot()))
     }
 

@@ -1,15 +1,18 @@
 //! The queue of files that need write-back, and the claims that make I/O on a file exclusive.
 
+pub(crate) mod intents;
+pub(crate) mod throttle;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockservice::Span;
 use world::Time;
 
 use crate::{
+    cache::state::{Cache, entry::CachedInode},
     error::Error,
     layout::geometry::InodeNo,
     span::inodes_in,
-    state::cache::{Cache, entry::CachedInode},
 };
 
 /// A file that has grown by this much dirty data is written back at once, so that the disk works
@@ -92,7 +95,7 @@ impl WritebackQueue {
         streams.filter(|ino| self.can_start(cache, *ino) && is_stream(&cache[*ino])).collect()
     }
 
-    pub(super) fn dequeue(&mut self, cached: &mut CachedInode) {
+    pub(crate) fn dequeue(&mut self, cached: &mut CachedInode) {
         if let Some(key) = cached.queue_key.take() {
             self.queue.remove(&key);
         }

@@ -10,15 +10,13 @@ use bytes::Bytes;
 use lockservice::{Name, SessionId, Span};
 
 use crate::{
+    cache::state::entry::CachedInode,
+    journal::state::{JournalState, PAGE_RECORD_BYTES, blocks::JournaledBlock, record::Grants},
     layout::{
         geometry::journal_lock,
         quota::{Charge, LedgerEntry, LedgerPage, QuotaId, Usage, ledger_address},
         record::{Change, Lsn},
         text::TextPage,
-    },
-    state::{
-        cache::entry::CachedInode,
-        journal::{JournalState, PAGE_RECORD_BYTES, blocks::JournaledBlock, record::Grants},
     },
 };
 

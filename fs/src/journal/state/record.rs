@@ -7,14 +7,12 @@ use bytes::Bytes;
 use lockservice::{Grant, Name};
 
 use crate::{
+    cache::state::Cache,
+    journal::state::{JournalState, blocks::JournaledBlock},
     layout::{
         geometry::InodeNo,
         record::{Change, Lsn, Record},
         version::Version,
-    },
-    state::{
-        cache::Cache,
-        journal::{JournalState, blocks::JournaledBlock},
     },
 };
 

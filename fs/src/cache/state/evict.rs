@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use blockstore::{Offset, PAGE};
 
 use crate::{
+    cache::state::{Cache, INODE_COST},
     layout::geometry::InodeNo,
-    state::cache::{Cache, INODE_COST},
 };
 
 /// The fewest and the most keys that one eviction visits. Each takes about 100 ns.

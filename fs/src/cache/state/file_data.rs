@@ -4,12 +4,12 @@ use blockstore::PAGE;
 use bytes::Bytes;
 
 use crate::{
-    layout::geometry::InodeNo,
-    state::cache::{
+    cache::state::{
         Cache,
         evict::Key,
         file_pages::{Delta, FilePages, ZEROS, bytes_of, patch},
     },
+    layout::geometry::InodeNo,
 };
 
 impl Cache {

@@ -10,7 +10,7 @@ use blockstore::{CHUNK, Offset, PAGE};
 
 use crate::{
     layout::{geometry::Extent, write_intents::MAX_RANGES},
-    state::allocator::Allocator,
+    space::state::Allocator,
 };
 
 /// Ranges that are further apart than this are never joined to make the list fit.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use blockstore::PAGE;
 use world::Time;
 
-use crate::{layout::geometry::InodeNo, state::cache::stream::base_window};
+use crate::{cache::state::stream::base_window, layout::geometry::InodeNo};
 
 /// The window covers one latency at this rate, which is 2 GiB/s.
 const PAGES_PER_MILLISECOND: u128 = 512;

@@ -10,13 +10,13 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::{
+        allocation_map::CachedMap,
+        stream::{ReadCursor, StreamBuffers},
+    },
     layout::{
         geometry::{extent_start, locate},
         inode::Inode,
-    },
-    state::cache::{
-        allocation_map::CachedMap,
-        stream::{ReadCursor, StreamBuffers},
     },
 };
 

@@ -1,0 +1,4 @@
+//! What a mount keeps about open files and advisory locks.
+
+pub(crate) mod advisory;
+pub(crate) mod open_files;
