@@ -128,7 +128,7 @@ async fn reclaim_task(fs: Arc<Fs>, signalled: bool) {
     if has_work && let Err(error) = fs.reclaim.run().await {
         tracing::warn!(%error, "cannot free deleted files; will retry");
     }
-    if fs.ctx.state.lock().journal.take_reclaim_awaited() {
+    if fs.quotas.take_reclaim_awaited() {
         // A separate task, because on a full disk the commit waits for further reclaim.
         fs.ctx.world.clone().spawn("publish quota usage", async move {
             if let Err(error) = fs.quotas.publish_usage().await {

@@ -14,7 +14,7 @@ use lockservice::{Mode, Name, Span};
 use tokio::sync::Mutex;
 
 use crate::{
-    barrier::state::BarrierState,
+    barrier::state::BarrierHold,
     bug::{self, Bug},
     context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
@@ -68,8 +68,8 @@ impl Barrier {
         let mut is_held = false;
         self.ctx
             .wait_until(|state| {
-                is_held = state.barrier == BarrierState::Held;
-                state.barrier != BarrierState::Draining
+                is_held = state.barrier.hold == BarrierHold::Held;
+                state.barrier.hold != BarrierHold::Draining
             })
             .await?;
         if is_held {
@@ -88,7 +88,7 @@ impl Barrier {
         let mut state = self.ctx.state.lock();
         // Without an answer, overwrites are charged as if there were snapshots.
         state.credit.set_has_snapshots(has_snapshots.unwrap_or(true));
-        state.barrier = BarrierState::Held;
+        state.barrier.hold = BarrierHold::Held;
         Ok(())
     }
 
@@ -108,7 +108,7 @@ impl Barrier {
         let started = self.ctx.world.clock.now();
         {
             let mut state = self.ctx.state.lock();
-            if state.barrier != BarrierState::Held || state.status.is_closing() {
+            if state.barrier.hold != BarrierHold::Held || state.status.is_closing() {
                 return Ok(());
             }
             state.throttle.start_shrinking(started + MAX_SHRINKING);
@@ -169,8 +169,8 @@ impl Barrier {
     /// Ends a drain early. The mount still holds the barrier, because the revocation has not returned.
     fn resume_writers(&self) {
         let mut state = self.ctx.state.lock();
-        if state.barrier == BarrierState::Draining {
-            state.barrier = BarrierState::Held;
+        if state.barrier.hold == BarrierHold::Draining {
+            state.barrier.hold = BarrierHold::Held;
         }
         self.ctx.signals.state_changed.notify_waiters();
     }
@@ -178,10 +178,10 @@ impl Barrier {
     async fn drain(&self) -> Result<(), Error> {
         {
             let mut state = self.ctx.state.lock();
-            if state.barrier == BarrierState::Released || state.status.is_stopped() {
+            if state.barrier.hold == BarrierHold::Released || state.status.is_stopped() {
                 return Ok(());
             }
-            state.barrier = BarrierState::Draining;
+            state.barrier.hold = BarrierHold::Draining;
             state.throttle.stop_shrinking();
         }
         // The disk may have space again.
@@ -205,7 +205,7 @@ impl Barrier {
                 let state = &mut *self.ctx.state.lock();
                 if self.is_drained(state) {
                     state.writeback.require_new_versions(&mut state.cache);
-                    state.barrier = BarrierState::Released;
+                    state.barrier.hold = BarrierHold::Released;
                     return Ok(());
                 }
             }

@@ -120,7 +120,7 @@ impl Tx<'_> {
             at = page_at(extent, prefix);
         }
         self.inode_mut(dir)?.size += 1;
-        self.state.newest_entry = Some((dir, hash));
+        self.state.lent.newest_entry = Some((dir, hash));
         Ok(())
     }
 
@@ -165,7 +165,7 @@ impl Tx<'_> {
         let hash = self.hash(name);
         let (_, at) = self.leaf(dir, hash)?.ok_or(Error::NotFound)?;
         if self.directory_mut(at, dir.lock())?.replace(hash, name, ino, kind) {
-            self.state.newest_entry = Some((dir, hash));
+            self.state.lent.newest_entry = Some((dir, hash));
             Ok(())
         } else {
             Err(Error::NotFound.into())

@@ -1,7 +1,6 @@
 //! Provides what an attempt of a transaction lacked. Every wait has a deadline.
 
 mod loans;
-mod quota;
 
 use std::{future::Future, sync::Arc};
 
@@ -119,8 +118,12 @@ impl NeedProvider {
                 retry.pins.clear();
                 ctx.with_deadline(deadline, LOCK_SERVICE, self.segments.take_space_segment()).await
             }
-            Need::QuotaUsage(quota) => self.recall_usage(quota, retry, deadline).await,
-            Need::QuotaReclaim => self.pause_for_reclaim(retry).await,
+            Need::QuotaUsage(quota) => {
+                let lock = self.lock(retry, quota.lock(), Mode::Exclusive);
+                ctx.with_deadline(deadline, LOCK_HOLDER, lock).await?;
+                self.quotas.recall_usage(quota, retry, deadline).await
+            }
+            Need::QuotaReclaim => self.quotas.pause_for_reclaim(retry).await,
         }
     }
 

@@ -8,14 +8,18 @@
 //! | `grants` | How the remaining quota is divided among mounts |
 //! | `report` | Limits and usage, for tools and `statfs` |
 //! | `scan` | Charging an existing tree to a new quota |
+//! | `state` | This mount's ledger, under the state mutex |
 //! | `usage` | Reading and publishing the ledgers |
+//! | `wait` | The waits of an operation that has used up its grant |
 
 mod admin;
 mod enforce;
 mod grants;
 mod report;
 mod scan;
+pub(crate) mod state;
 mod usage;
+mod wait;
 
 use std::sync::Arc;
 

@@ -10,14 +10,13 @@
 pub(crate) mod contention;
 pub(crate) mod gates;
 mod memory;
-mod quota;
 pub(crate) mod revocation;
 pub(crate) mod status;
 
 use bytes::Bytes;
 use world::Time;
 
-use self::{contention::Contention, gates::Gates, revocation::ScanDetector, status::Status};
+use self::{contention::Contention, gates::Gates, status::Status};
 use crate::{
     barrier::state::BarrierState,
     cache::state::{Cache, file_pages::FilePages},
@@ -26,13 +25,14 @@ use crate::{
     journal::state::JournalState,
     layout::{
         geometry::{Extent, InodeNo},
-        hash::{HashKey, NameHash},
+        hash::HashKey,
     },
     prefetch::state::Prefetch,
     reclaim::state::ReclaimQueue,
     sharing::state::{
         appends::{forwarded::ForwardedAppends, served::ServedAppends},
         loans::{borrowed::Borrowed, hints::Hints, lent::Lent},
+        scans::ScanDetector,
         turns::Turns,
     },
     snapshots::state::ReplicaFiles,
@@ -60,8 +60,6 @@ pub(crate) struct State {
     pub hash_key: HashKey,
     pub status: Status,
     pub barrier: BarrierState,
-    /// A task waits for a pause between changes, to release the barrier.
-    pub is_waiting_for_idle: bool,
     pub cache: Cache,
     pub journal: JournalState,
     pub writeback: WritebackQueue,
@@ -78,8 +76,6 @@ pub(crate) struct State {
     pub loan_hints: Hints,
     pub served_appends: ServedAppends,
     pub forwarded_appends: ForwardedAppends,
-    /// The directory and the hash of the name that was added last. A hint for loans.
-    pub newest_entry: Option<(InodeNo, NameHash)>,
     pub turns: Turns,
     pub scans: ScanDetector,
     pub contention: Contention,
@@ -94,7 +90,6 @@ impl State {
             hash_key: HashKey([0, 0]),
             status: Status::default(),
             barrier: BarrierState::default(),
-            is_waiting_for_idle: false,
             cache: Cache::default(),
             journal: JournalState::default(),
             writeback: WritebackQueue::default(),
@@ -111,7 +106,6 @@ impl State {
             loan_hints: Hints::default(),
             served_appends: ServedAppends::default(),
             forwarded_appends: ForwardedAppends::default(),
-            newest_entry: None,
             turns: Turns::default(),
             scans: ScanDetector::default(),
             contention: Contention::default(),
@@ -160,7 +154,7 @@ impl State {
         self.served_appends.on_dropped(ino);
         // A closing mount may have released its journal slot already.
         if !self.status.is_closing() {
-            self.journal.drop_unwritten_charge(&mut cached);
+            self.journal.update_ledger(|ledger| ledger.drop_unwritten_charge(&mut cached));
         }
         if let Some(error) = cached.error {
             self.open_files.keep_error(ino, error);
@@ -174,7 +168,7 @@ impl State {
         let Some(cached) = cached else { return };
         cached.size = cached.inode.size;
         cached.error = None;
-        self.journal.update_charge(cached);
+        self.journal.update_ledger(|ledger| ledger.update_charge(cached));
         self.writeback.dequeue(cached);
         self.cache.update_pages(ino, FilePages::clear);
     }

@@ -18,7 +18,7 @@ use world::Wall;
 
 pub(crate) use self::need::{Found, Need, PageKind, RecalledUsage, Stop};
 use crate::{
-    barrier::state::BarrierState,
+    barrier::state::BarrierHold,
     cache::state::entry::{CachedPage, Content},
     context::Context,
     error::Error,
@@ -345,7 +345,7 @@ impl<'a> Tx<'a> {
     /// Stops an operation while a snapshot is taken. Write-back passes, because the snapshot waits
     /// for it.
     pub(crate) fn need_barrier(&self) -> Result<(), Stop> {
-        let may_change = self.state.barrier == BarrierState::Held
+        let may_change = self.state.barrier.hold == BarrierHold::Held
             || matches!(self.access, Access::Plan | Access::Finish);
         if may_change { Ok(()) } else { Err(Need::Barrier.into()) }
     }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use lockservice::Span;
 
 use crate::{
-    barrier::{Barrier, state::BarrierState},
+    barrier::{Barrier, state::BarrierHold},
     layout::geometry::LOCK_BARRIER,
 };
 
@@ -18,7 +18,7 @@ impl Barrier {
     pub(crate) fn release_when_idle(&self) {
         let mut seen = {
             let mut state = self.ctx.state.lock();
-            if std::mem::replace(&mut state.is_waiting_for_idle, true) {
+            if std::mem::replace(&mut state.barrier.is_waiting_for_idle, true) {
                 return;
             }
             state.counters.changes
@@ -30,7 +30,7 @@ impl Barrier {
                 clock.sleep(IDLE_TIME).await;
                 let Some(this) = weak.upgrade() else { return };
                 if !this.is_held() || this.flush_if_idle(seen).await {
-                    this.ctx.state.lock().is_waiting_for_idle = false;
+                    this.ctx.state.lock().barrier.is_waiting_for_idle = false;
                     if this.is_held() {
                         // After an error the publisher revokes the barrier instead.
                         let _ = this.ctx.locks.give_up(Span::one(LOCK_BARRIER)).await;
@@ -44,7 +44,7 @@ impl Barrier {
 
     fn is_held(&self) -> bool {
         let state = self.ctx.state.lock();
-        state.barrier == BarrierState::Held
+        state.barrier.hold == BarrierHold::Held
             && !state.status.is_closing()
             && !state.status.is_stopped()
     }

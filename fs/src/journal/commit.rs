@@ -10,7 +10,7 @@ use lockservice::Mode;
 use tokio::sync::MutexGuard;
 
 use crate::{
-    barrier::state::BarrierState,
+    barrier::state::BarrierHold,
     disk::RETRY_INTERVAL,
     error::Error,
     journal::{
@@ -200,7 +200,7 @@ impl JournalWriter {
             state.journal.mark_committed(last_change);
             return Ok(Append::NothingToDo);
         }
-        if state.barrier == BarrierState::Released {
+        if state.barrier.hold == BarrierHold::Released {
             return Ok(Append::BarrierReleased);
         }
         if journal.available(Purpose::Operation) < MAX_RECORD as u64 {
@@ -276,7 +276,7 @@ impl JournalWriter {
 
     /// Lets a write-back or commit proceed. Only a retry after a failure finds the barrier released.
     pub(crate) async fn wait_for_snapshot(&self) -> Result<(), Error> {
-        let is_released = self.ctx.state.lock().barrier == BarrierState::Released;
+        let is_released = self.ctx.state.lock().barrier.hold == BarrierHold::Released;
         if is_released { self.prerequisites()?.acquire_barrier().await } else { Ok(()) }
     }
 }

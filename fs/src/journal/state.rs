@@ -7,7 +7,7 @@
 mod audit;
 pub(crate) mod blocks;
 pub(crate) mod inline;
-pub(crate) mod ledger;
+mod ledger;
 pub(crate) mod record;
 
 use std::collections::BTreeSet;
@@ -16,13 +16,14 @@ use blockstore::Offset;
 use bytes::Bytes;
 use lockservice::{Name, Span};
 
-use self::{blocks::JournaledBlocks, inline::InlinePages, ledger::Ledger};
+use self::{blocks::JournaledBlocks, inline::InlinePages};
 use crate::{
     cache::state::{Cache, INODE_COST, PAGE_COST, entry::Content},
     layout::{
         geometry::InodeNo,
         record::{Change, Lsn},
     },
+    quota::state::ledger::Ledger,
 };
 
 /// Operations wait for a commit once the uncommitted changes exceed this size, because all of them
@@ -90,7 +91,7 @@ impl JournalState {
     pub(crate) fn inode_changed(&mut self, cache: &mut Cache, ino: InodeNo) {
         self.last_change += 1;
         let Some(cached) = cache.inode_mut(ino) else { return };
-        self.update_charge(cached);
+        self.update_ledger(|ledger| ledger.update_charge(cached));
         cached.needs_new_version = false;
         if !cached.changed {
             cached.changed = true;

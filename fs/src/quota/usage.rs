@@ -8,7 +8,7 @@ use lockservice::SessionId;
 use crate::{
     disk::RETRY_INTERVAL,
     error::Error,
-    journal::{Trim, state::ledger::Ledger},
+    journal::Trim,
     layout::{
         Damaged,
         features::Features,
@@ -17,7 +17,7 @@ use crate::{
         quota::{LEDGER_PAGES, LedgerEntry, LedgerPage, QuotaId, UsageBySlot, ledger_address},
         text::TextPage,
     },
-    quota::Quotas,
+    quota::{Quotas, state::ledger::Ledger},
     slots,
 };
 
@@ -96,13 +96,18 @@ impl Quotas {
         Ok(header.is_none_or(|header| header.session != session).then_some(session))
     }
 
+    /// Whether another mount may be waiting for the usage after a reclaim. Reading the flag clears it.
+    pub(crate) fn take_reclaim_awaited(&self) -> bool {
+        self.ctx.state.lock().journal.update_ledger(Ledger::take_reclaim_awaited)
+    }
+
     /// Makes this mount's ledger readable on the disk. On a full disk this waits for space, as any
     /// revocation does.
     pub(crate) async fn publish_usage(&self) -> Result<(), Error> {
         {
             let mut state = self.ctx.state.lock();
             state.update_deleted_usage();
-            state.journal.expect_wait_for_reclaim();
+            state.journal.update_ledger(Ledger::expect_wait_for_reclaim);
         }
         while self.ctx.state.lock().journal.ledger_needs_commit() {
             match self.journal.commit().await {

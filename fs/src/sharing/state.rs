@@ -1,5 +1,6 @@
-//! What a mount keeps about loans, forwarded appends and turns.
+//! What a mount keeps about loans, forwarded appends, scans and turns.
 
 pub(crate) mod appends;
 pub(crate) mod loans;
+pub(crate) mod scans;
 pub(crate) mod turns;

@@ -1,6 +1,6 @@
 //! Asserts the invariants that relate the journal to the whole cache.
 
-use crate::{cache::state::Cache, journal::state::JournalState, layout::quota::Usage};
+use crate::{cache::state::Cache, journal::state::JournalState};
 
 impl JournalState {
     /// Called after a record has taken all changes. A walk of the cache takes place only after as
@@ -11,15 +11,10 @@ impl JournalState {
             return;
         }
         self.last_audit = self.last_change;
-        let mut unjournaled = self.ledger.unjournaled();
         for (ino, cached) in cache.inodes_in(..) {
             assert!(!cached.changed, "the record lacks the change of inode {ino}");
-            super::ledger::replace_charge(&mut unjournaled, cached.charge, cached.journaled_charge);
         }
-        assert!(
-            unjournaled.values().all(|usage| *usage == Usage::ZERO),
-            "the quota ledger differs from the cached inodes by {unjournaled:?}"
-        );
+        self.ledger.audit(cache.inodes_in(..).map(|(_, cached)| cached));
         for (at, page) in cache.pages_in(..) {
             assert!(!page.changed, "the record lacks the change of the page at {}", at.0);
         }

@@ -6,7 +6,7 @@ use lockservice::SessionId;
 use world::Time;
 
 use super::{GRACE, RECALL_TIMEOUT, TERM};
-use crate::layout::{geometry::InodeNo, inode::Timestamp};
+use crate::layout::{geometry::InodeNo, hash::NameHash, inode::Timestamp};
 
 /// How long the first loan of an unchanged inode is remembered.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(10);
@@ -42,6 +42,8 @@ pub(crate) struct Lent {
     unanswered: BTreeMap<InodeNo, u32>,
     /// For each inode: its change time, and when it was first lent with that time.
     history: BTreeMap<InodeNo, (Timestamp, Time)>,
+    /// The directory and the hash of the name that was added last, which a borrower may want.
+    pub newest_entry: Option<(InodeNo, NameHash)>,
 }
 
 impl Lent {

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use lockservice::Mode;
 use world::Time;
 
-use super::{DISK, LOCK_HOLDER};
 use crate::{
     error::Error,
     layout::quota::QuotaId,
-    needs::NeedProvider,
+    quota::Quotas,
     txn::{RecalledUsage, retry::RetryState},
 };
 
@@ -18,25 +16,25 @@ use crate::{
 const QUOTA_RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 const QUOTA_RECLAIM_INTERVAL: Duration = Duration::from_millis(50);
 
-impl NeedProvider {
-    /// Stops all other mounts from adding to `quota`, and reads their usage.
-    pub(super) async fn recall_usage(
+impl Quotas {
+    /// Reads the usage of the other mounts. The caller holds the lock of `quota` exclusively, so
+    /// none adds to it.
+    pub(crate) async fn recall_usage(
         &self,
         quota: QuotaId,
         retry: &mut RetryState<'_>,
         deadline: Time,
     ) -> Result<(), Error> {
-        let lock = self.lock(retry, quota.lock(), Mode::Exclusive);
-        self.ctx.with_deadline(deadline, LOCK_HOLDER, lock).await?;
         let gates = self.ctx.state.lock().gates.snapshot();
-        let by_slot = self.ctx.with_deadline(deadline, DISK, self.quotas.read_usage(quota)).await?;
+        let read = self.read_usage(quota);
+        let by_slot = self.ctx.with_deadline(deadline, "the virtual disk", read).await?;
         let may_wait = retry.reclaim_deadline.is_none_or(|end| self.ctx.world.clock.now() < end);
         retry.recalled = Some(Box::new(RecalledUsage { quota, by_slot, may_wait, gates }));
         Ok(())
     }
 
     /// Waits before the usage is read again. No lock stays pinned, because reclaim may need any.
-    pub(super) async fn pause_for_reclaim(&self, retry: &mut RetryState<'_>) -> Result<(), Error> {
+    pub(crate) async fn pause_for_reclaim(&self, retry: &mut RetryState<'_>) -> Result<(), Error> {
         retry.pins.clear();
         retry.recalled = None;
         let timeout = QUOTA_RECLAIM_TIMEOUT.min(self.ctx.config.patience / 2);

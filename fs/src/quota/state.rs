@@ -1,7 +1,10 @@
-//! The part of quota usage that needs both the ledger and the reclaim queue.
+//! A mount's part of the usage of each quota: its `ledger`, and the deleted files that wait for
+//! reclaim.
 
+pub(crate) mod ledger;
+
+use self::ledger::UsageByQuota;
 use crate::{
-    journal::state::ledger::UsageByQuota,
     layout::quota::{LedgerEntry, QuotaId, UsageBySlot},
     state::State,
 };
@@ -12,7 +15,8 @@ const MAX_DELETED_FILES: usize = 4096;
 impl State {
     /// Records in the ledger which usage ends with the next reclaim.
     pub(crate) fn update_deleted_usage(&mut self) {
-        self.journal.set_deleted_usage(self.deleted_usage());
+        let deleted = self.deleted_usage();
+        self.journal.update_ledger(|ledger| ledger.set_deleted_usage(deleted));
     }
 
     /// Replaces the published entry of this mount's slot in `usage` by the current one.
