@@ -311,10 +311,8 @@ impl SnapshotSession {
 }
 
 fn fs_error(error: fs::Error) -> Error {
-    match error {
-        fs::Error::Format(reason) => Error::Refused(reason),
-        other => {
-            Error::Failed { context: "cannot stop the writers".to_owned(), source: other.into() }
-        }
+    if error.refusal().is_some() {
+        return Error::Refused(error.to_string());
     }
+    Error::Failed { context: "cannot stop the writers".to_owned(), source: error.into() }
 }

@@ -2,7 +2,7 @@
 //! what dead mounts have left.
 
 use crate::{
-    error::Error,
+    error::{Error, Refusal},
     fs::Fs,
     journal::Trim,
     layout::{features::Features, geometry::InodeNo, quota::Limits},
@@ -111,12 +111,10 @@ impl Fs {
     }
 
     async fn nesting_error(&self, other: InodeNo) -> Error {
-        let name = match path::of_directory(self, other).await {
+        let directory = match path::of_directory(self, other).await {
             Ok(path) => format!("{path:?}"),
             Err(_) => format!("directory {other}"),
         };
-        Error::Format(format!(
-            "quotas cannot be nested, and {name} of the volume has one: change or remove that quota"
-        ))
+        Refusal::NestedQuota { directory }.into()
     }
 }

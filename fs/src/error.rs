@@ -1,5 +1,11 @@
 //! The errors of file operations, and the errno of each.
 
+mod codec;
+mod refusal;
+
+pub(crate) use self::refusal::Refusal;
+pub use self::refusal::RefusalKind;
+
 /// An error of the file system.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -67,9 +73,8 @@ pub enum Error {
     /// A structure on the disk is corrupt.
     #[error("damaged: {0}; run fsck")]
     Damaged(String),
-    /// The volume has no file system, or one that this program cannot use. This variant also
-    /// carries the errors of quotas, such as [`Error::quota_exceeded`], because a released enum
-    /// cannot get new variants.
+    /// The request was refused: the volume has no file system that this program can use, a quota
+    /// is exceeded, or for another reason that [`Error::refusal`] classifies.
     #[error("{0}")]
     Format(String),
     /// The virtual disk failed.
@@ -86,21 +91,26 @@ impl From<crate::layout::Damaged> for Error {
     }
 }
 
-const QUOTA_EXCEEDED: &str =
-    "disk quota exceeded: delete files, or raise the limit with `plumeria quota set`";
-const CROSSES_QUOTA: &str = "cannot move or link across a quota's boundary: copy instead";
-
 impl Error {
     /// A change would exceed a limit of a directory quota (`EDQUOT`).
     #[must_use]
     pub fn quota_exceeded() -> Self {
-        Self::Format(QUOTA_EXCEEDED.to_owned())
+        Refusal::QuotaExceeded.into()
     }
 
     /// A rename or link would take an inode into or out of a directory quota (`EXDEV`).
     #[must_use]
     pub fn crosses_quota() -> Self {
-        Self::Format(CROSSES_QUOTA.to_owned())
+        Refusal::CrossesQuota.into()
+    }
+
+    /// Why the request was refused, if this is an [`Error::Format`].
+    #[must_use]
+    pub const fn refusal(&self) -> Option<RefusalKind> {
+        match self {
+            Self::Format(text) => Some(codec::decode(text.as_str())),
+            _ => None,
+        }
     }
 
     /// Whether a retry may succeed. A full disk counts, because files may be deleted.
@@ -123,11 +133,12 @@ impl Error {
     /// The errno for the kernel.
     #[must_use]
     pub const fn errno(&self) -> i32 {
-        const EDQUOT_TEXT: &[u8] = QUOTA_EXCEEDED.as_bytes();
-        const EXDEV_TEXT: &[u8] = CROSSES_QUOTA.as_bytes();
         match self {
-            Self::Format(text) if matches!(text.as_bytes(), EDQUOT_TEXT) => 122,
-            Self::Format(text) if matches!(text.as_bytes(), EXDEV_TEXT) => 18,
+            Self::Format(_) => match self.refusal() {
+                Some(RefusalKind::QuotaExceeded) => 122,
+                Some(RefusalKind::CrossesQuota) => 18,
+                _ => 5,
+            },
             Self::NotPermitted => 1,
             Self::NotFound => 2,
             Self::NoSuchPlace => 6,
@@ -149,7 +160,6 @@ impl Error {
             | Self::Expired
             | Self::Closed
             | Self::Damaged(_)
-            | Self::Format(_)
             | Self::Disk(_)
             | Self::Lock(_) => 5,
         }

@@ -15,7 +15,7 @@ use world::World;
 use crate::{
     clients,
     context::{Context, owner::WeakOwner},
-    error::Error,
+    error::{Error, Refusal},
     layout::{
         features::{Features, LOCK_KNOWS_FEATURES, LOCK_SUPERBLOCK},
         geometry::{MAX_JOURNAL_SLOTS, SUPERBLOCK},
@@ -40,11 +40,7 @@ pub(crate) fn check_supported(features: Features, write: bool) -> Result<(), Err
     if unknown == Features::NONE {
         return Ok(());
     }
-    let alternative = if unknown.incompatible == 0 { ", or mount read-only" } else { "" };
-    Err(Error::Format(format!(
-        "the volume uses features that this program does not know ({unknown}): \
-         upgrade the program{alternative}"
-    )))
+    Err(Refusal::UnknownFeatures(unknown).into())
 }
 
 /// Fails while a client of version 4 is connected. Dead sessions do not count: their leases have
@@ -67,10 +63,7 @@ pub(crate) async fn check_no_version_4(world: &World, locks: &dyn Locks) -> Resu
             return Ok(());
         }
         if is_last {
-            return Err(Error::Format(format!(
-                "version 4 clients are connected: {}; upgrade or stop them, then try again",
-                old.join(", ")
-            )));
+            return Err(Refusal::Version4Clients(old).into());
         }
         world.clock.sleep(RETRY_INTERVAL).await;
     }
@@ -128,7 +121,8 @@ impl VolumeFeatures {
         match Box::pin(self.enable(feature)).await {
             Ok(()) => self.driver.run(op).await,
             // An errno cannot carry the reason and the remedy.
-            Err(Error::Format(reason)) => {
+            Err(error) if error.refusal().is_some() => {
+                let reason = error.to_string();
                 tracing::warn!(%feature, reason, "cannot enable a volume feature");
                 Err(Error::NotSupported)
             }
@@ -214,12 +208,7 @@ impl VolumeFeatures {
         let mut pins = Vec::new();
         for name in wanted.locks() {
             let pin = self.ctx.locks.try_acquire(Span::one(name), Mode::Exclusive).await?;
-            pins.push(pin.ok_or_else(|| {
-                Error::Format(format!(
-                    "a connected client does not know the feature {wanted}: upgrade or unmount \
-                     the holders of lock {name}, which `plumeria locks` lists"
-                ))
-            })?);
+            pins.push(pin.ok_or(Refusal::ClientLacksFeature { feature: wanted, lock: name })?);
         }
         if enabled == Features::NONE {
             self.exclude_version_4(&page).await?;

@@ -8,7 +8,7 @@ use world::World;
 
 use crate::{
     clients,
-    error::Error,
+    error::{Error, Refusal},
     features::check_no_version_4,
     layout::{
         features::{Features, LOCK_IN_USE},
@@ -82,10 +82,7 @@ impl<'a> Freeze<'a> {
             |row: &SessionRow| format!("{:?} on {:?}", row.client.owner, row.client.host);
         let users: Vec<String> = users.await?.iter().map(describe).collect();
         if !users.is_empty() {
-            let users = users.join(", ");
-            return Err(Error::Format(format!(
-                "the volume is in use by {users}; unmount it first"
-            )));
+            return Err(Refusal::InUseDuringRevert(users).into());
         }
         self.acquire(LOCK_IN_USE).await?;
         self.stop_writers().await?;

@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use crate::{
     barrier::Barrier,
     context::Context,
-    error::Error,
+    error::{Error, Refusal},
     features::VolumeFeatures,
     journal::JournalWriter,
     layout::{
@@ -93,10 +93,7 @@ impl JournalSlot {
             if !(JOURNAL_SLOTS..MAX_JOURNAL_SLOTS).contains(&count)
                 || self.ctx.locks.try_acquire(connection, Mode::Shared).await?.is_none()
             {
-                return Err(Error::Format(format!(
-                    "all {count} journal slots are in use: unmount another client first, or wait \
-                     for the end of `plumeria fsck --repair`"
-                )));
+                return Err(Refusal::NoJournalSlot { slots: count }.into());
             }
             count = self.features.add_journal_slots(count).await?;
         }

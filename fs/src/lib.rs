@@ -134,7 +134,7 @@ mod types;
 mod writeback;
 
 pub use config::{Config, Stats};
-pub use error::Error;
+pub use error::{Error, RefusalKind};
 pub use fs::Fs;
 pub use fsck::{check, repair, salvage};
 pub use journal::recover::Recovery;

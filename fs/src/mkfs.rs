@@ -10,13 +10,13 @@ use bytes::Bytes;
 use world::World;
 
 use crate::{
-    error::Error,
+    error::{Error, Refusal},
     layout::{
         bitmap::Bitmap,
         geometry::{InodeNo, JOURNAL_SLOTS, SUPERBLOCK},
         hash::HashKey,
         inode::{FileType, Inode, Timestamp},
-        superblock::{FORMAT, FORMAT_WITH_FEATURES, Superblock},
+        superblock::{FORMAT, Superblock},
         version::Version,
     },
 };
@@ -37,9 +37,7 @@ pub struct Root {
 /// # Errors
 /// If the volume is not formatted, or in a format that this program does not know.
 pub async fn superblock(disk: &Arc<dyn VirtualDisk>) -> Result<Superblock, Error> {
-    read_superblock(disk).await?.ok_or_else(|| {
-        Error::Format("the volume has no file system yet: format it first".to_owned())
-    })
+    Ok(read_superblock(disk).await?.ok_or(Refusal::NotFormatted)?)
 }
 
 /// Formats the volume on `disk`, unless it is already formatted. Returns the superblock and whether
@@ -91,11 +89,9 @@ pub async fn format(
 async fn read_superblock(disk: &Arc<dyn VirtualDisk>) -> Result<Option<Superblock>, Error> {
     let found = Superblock::decode(&disk.read(SUPERBLOCK, PAGE).await?)?;
     match found {
-        Some(superblock) if !superblock.is_known_format() => Err(Error::Format(format!(
-            "the volume has format version {}, this program knows {FORMAT} and \
-             {FORMAT_WITH_FEATURES}: upgrade the program",
-            superblock.format
-        ))),
+        Some(superblock) if !superblock.is_known_format() => {
+            Err(Refusal::UnknownFormat(superblock.format).into())
+        }
         found => Ok(found),
     }
 }

@@ -106,7 +106,9 @@ impl Repair<'_> {
         let (deadline, mut is_first) = (clock.now() + wait, true);
         loop {
             match Exclusion::acquire(self.world, self.clerk, self.timeout).await {
-                Err(fs::Error::Format(_)) if clock.now() < deadline => {}
+                Err(error)
+                    if error.refusal() == Some(fs::RefusalKind::VolumeInUse)
+                        && clock.now() < deadline => {}
                 result => return result,
             }
             if std::mem::take(&mut is_first) {

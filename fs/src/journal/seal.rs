@@ -14,7 +14,7 @@ use lockservice::SessionId;
 use super::ring::write_to_ring;
 use crate::{
     bug::{self, Bug},
-    error::Error,
+    error::{Error, Refusal},
     layout::{geometry::journal_start, journal_header::JournalHeader},
 };
 
@@ -37,9 +37,7 @@ pub(crate) async fn seal(
     slot: u32,
 ) -> Result<(), Error> {
     let Some((header, set)) = replica_set(disk, session, slot).await? else { return Ok(()) };
-    let unsupported =
-        || Error::Format("this disk cannot read the replicas of a journal".to_owned());
-    let store = disk.journal_store().ok_or_else(unsupported)?;
+    let store = disk.journal_store().ok_or(Refusal::NoJournalStore)?;
     let batches = store.seal(&set).await?;
     let sector = Bytes::copy_from_slice(&header.encode());
     let unlist = || disk.write(journal_start(slot), vec![sector.clone()], Durability::Now);

@@ -4,7 +4,7 @@
 use lockservice::Mode;
 
 use crate::{
-    error::Error,
+    error::{Error, Refusal},
     layout::{
         features::Features,
         geometry::InodeNo,
@@ -104,9 +104,7 @@ impl Quotas {
                 Err(error) => return Err(error),
             }
         }
-        let count = ID_LIMIT - 1;
-        let full = format!("all {count} quota numbers are in use: remove a quota and its tree");
-        Err(damage.unwrap_or(Error::Format(full)))
+        Err(damage.unwrap_or_else(|| Refusal::NoQuotaNumber.into()))
     }
 }
 
@@ -170,8 +168,7 @@ impl Tx<'_> {
             return Ok(false);
         }
         if self.quota_of(record.root)?.is_some() {
-            let message = "another quota was set on the directory meanwhile: try again";
-            return Err(Error::Format(message.into()).into());
+            return Err(Refusal::QuotaSetMeanwhile.into());
         }
         self.inode_mut(record.root)?.quota = quota.get();
         self.bitmap_mut(index_address(), INDEX_LOCK)?.put(quota.get(), true);

@@ -6,7 +6,7 @@ use lockservice::Mode;
 use super::grants;
 use crate::{
     cache::state::entry::Content,
-    error::Error,
+    error::{Error, Refusal},
     layout::{
         geometry::InodeNo,
         inode::FileType,
@@ -83,7 +83,7 @@ impl Tx<'_> {
             if may_wait && grants::has_room(&record, usage.total_without_deleted(), wanted) {
                 return Err(Need::QuotaReclaim.into());
             }
-            return Err(Error::quota_exceeded().into());
+            return Err(Refusal::QuotaExceeded.into());
         };
         record.grants = grants;
         self.put_quota(quota, &record)
@@ -126,11 +126,11 @@ impl Tx<'_> {
                 }
                 // The new name may be in a part of the tree that the scan has passed.
                 if self.inode(ino)?.file_type() == Some(FileType::Directory) {
-                    return Err(Error::crosses_quota().into());
+                    return Err(Refusal::CrossesQuota.into());
                 }
                 self.adopt(ino, target).map(drop)
             }
-            _ => Err(Error::crosses_quota().into()),
+            _ => Err(Refusal::CrossesQuota.into()),
         }
     }
 
@@ -142,7 +142,7 @@ impl Tx<'_> {
             (None, Some((target, record))) if !record.is_complete => {
                 self.adopt(ino, target).map(drop)
             }
-            _ => Err(Error::crosses_quota().into()),
+            _ => Err(Refusal::CrossesQuota.into()),
         }
     }
 

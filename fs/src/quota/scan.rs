@@ -7,7 +7,7 @@
 use lockservice::Mode;
 
 use crate::{
-    error::Error,
+    error::{Error, Refusal},
     layout::{
         geometry::InodeNo,
         hash::NameHash,
@@ -102,8 +102,7 @@ impl Tx<'_> {
         root: InodeNo,
     ) -> Result<QuotaRecord, Stop> {
         let record = self.quota_record(quota)?.filter(|record| record.root == root);
-        let removed = || Error::Format("the quota was removed while its tree was counted".into());
-        Ok(record.ok_or_else(removed)?)
+        Ok(record.ok_or(Refusal::QuotaRemovedDuringScan)?)
     }
 
     /// Up to `max` entries of `dir`. There are none if the directory was removed.

@@ -4,7 +4,7 @@ use blockstore::Offset;
 use lockservice::{Mode, Name};
 
 use crate::{
-    error::Error,
+    error::{Error, Refusal},
     layout::{
         Damaged,
         geometry::InodeNo,
@@ -104,6 +104,12 @@ pub(crate) enum Stop {
 impl From<Error> for Stop {
     fn from(error: Error) -> Self {
         Self::Fail(error)
+    }
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Self {
+        Self::Fail(refusal.into())
     }
 }
 

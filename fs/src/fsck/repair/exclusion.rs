@@ -15,7 +15,7 @@ use world::World;
 
 use crate::{
     clients,
-    error::Error,
+    error::{Error, Refusal},
     layout::{
         features::LOCK_KNOWS_FEATURES,
         geometry::{LOCK_JOURNALS, MAX_JOURNAL_SLOTS, SegmentNo},
@@ -116,9 +116,5 @@ async fn refuse_clients(world: &World, locks: &dyn Locks) -> Result<(), Error> {
     if clients.is_empty() {
         return Ok(());
     }
-    Err(Error::Format(format!(
-        "the volume is in use by {}: unmount it everywhere and stop the workers first; a client \
-         that was killed counts until its lease ends",
-        clients.join(", ")
-    )))
+    Err(Refusal::InUseDuringRepair(clients).into())
 }

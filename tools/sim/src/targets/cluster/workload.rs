@@ -74,7 +74,7 @@ fn is_lease_loss(error: &Error) -> bool {
 
 /// Returns whether a quota refused the call, which then has no effect.
 fn is_refused_by_quota(error: &Error) -> bool {
-    [Error::quota_exceeded(), Error::crosses_quota()].contains(error)
+    matches!(error.refusal(), Some(fs::RefusalKind::QuotaExceeded | fs::RefusalKind::CrossesQuota))
 }
 
 impl Worker {
