@@ -296,7 +296,7 @@ impl Check<'_> {
 async fn check_journal(disk: &Arc<dyn VirtualDisk>, slot: u32) -> Result<Option<Finding>, Error> {
     let sector = disk.read(journal_start(slot), blockstore::SECTOR).await?;
     let session = match JournalHeader::decode(&sector) {
-        Ok(Some(header)) if header.session.0 != 0 => header.session,
+        Ok(Some(header)) if header.is_used() => header.session,
         Ok(_) => return Ok(None),
         Err(damaged) => return Ok(Some(Finding::BadLog { slot, what: damaged.to_string() })),
     };

@@ -123,8 +123,7 @@ impl Recoverer for Recovery {
 
 /// Durably marks the journal in `slot` as unused.
 pub(crate) async fn clear(disk: &Arc<dyn VirtualDisk>, slot: u32) -> Result<(), Error> {
-    let header = JournalHeader { session: SessionId(0), ring: SECTOR, tail: Lsn(0) };
-    let sector = Bytes::copy_from_slice(&header.encode());
+    let sector = Bytes::copy_from_slice(&JournalHeader::UNUSED.encode());
     Ok(disk.write(journal_start(slot), vec![sector], Durability::Now).await?)
 }
 

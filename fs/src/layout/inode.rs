@@ -163,6 +163,11 @@ pub struct Inode {
 }
 
 impl Inode {
+    /// Whether the inode has a quota number. That quota may have been removed.
+    pub(crate) const fn has_quota_number(&self) -> bool {
+        self.quota != 0
+    }
+
     /// A new inode with no links, size, timestamps or extents.
     #[must_use]
     pub fn new(mode: u32, uid: u32, gid: u32) -> Self {

@@ -34,6 +34,13 @@ pub struct JournalHeader {
 }
 
 impl JournalHeader {
+    /// The header of a journal that no session owns.
+    pub(crate) const UNUSED: Self = Self { session: SessionId(0), ring: SECTOR, tail: Lsn(0) };
+
+    pub(crate) const fn is_used(&self) -> bool {
+        self.session.0 != Self::UNUSED.session.0
+    }
+
     /// Encodes the header sector.
     #[must_use]
     pub fn encode(&self) -> [u8; SECTOR as usize] {

@@ -280,6 +280,11 @@ impl LedgerPage {
         Self { session, entries: Vec::new() }
     }
 
+    /// Whether no session has written the page.
+    pub(crate) const fn is_blank(&self) -> bool {
+        self.session.0 == 0
+    }
+
     /// The entry of `quota`, which must belong to this page.
     pub(crate) fn get(&self, quota: QuotaId) -> LedgerEntry {
         self.entries.get(quota.ledger_index()).copied().unwrap_or_default()

@@ -55,7 +55,7 @@ impl Tx<'_> {
     /// quota's lock too, so that a mount that runs out learns of the freed bytes.
     pub(crate) fn admit_size(&mut self, ino: InodeNo, size: u64) -> Result<(), Stop> {
         let cached = &self.state.cache[ino];
-        if cached.inode.quota == 0 || size == cached.size {
+        if !cached.inode.has_quota_number() || size == cached.size {
             return Ok(());
         }
         let growth = Usage::of_bytes(size.saturating_sub(cached.size));

@@ -44,7 +44,7 @@ pub(super) struct Charges {
 impl Charges {
     pub(super) fn add(&mut self, ino: InodeNo, inode: &Inode) {
         let Some(charge) = Charge::of(inode, inode.size) else {
-            return self.invalid.extend((inode.quota != 0).then_some(ino));
+            return self.invalid.extend(inode.has_quota_number().then_some(ino));
         };
         let (usage, _) = self.usage.entry(charge.quota).or_insert((Usage::ZERO, ino));
         *usage = *usage + charge.usage();
@@ -133,7 +133,7 @@ impl Check<'_> {
             for (slot, block) in (0..).zip(bytes.chunks_exact(PAGE as usize)) {
                 let page = TextPage::decode(block).and_then(|page| LedgerPage::decode(&page));
                 let page = self.undamaged(ledger_address(number, slot), page);
-                let Some(page) = page.filter(|page| page.session.0 != 0) else { continue };
+                let Some(page) = page.filter(|page| !page.is_blank()) else { continue };
                 for quota in QuotaId::in_ledger_page(number) {
                     let total = totals.entry(quota).or_default();
                     *total = *total + page.get(quota).used;

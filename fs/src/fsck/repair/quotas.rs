@@ -152,7 +152,7 @@ impl Planner {
                 }
                 let at = ledger_address(number, slot);
                 match TextPage::decode(block).and_then(|page| LedgerPage::decode(&page)) {
-                    Ok(page) if page.session.0 == 0 => {}
+                    Ok(page) if page.is_blank() => {}
                     Ok(page) => {
                         for (quota, sum) in missing.iter_mut().filter(in_page(number)) {
                             *sum = *sum - page.get(*quota).used;

@@ -174,13 +174,11 @@ async fn read_journal(
     slot: u32,
     lost_servers: &[u64],
 ) -> Result<Option<(ReplayedJournal, Vec<Record>)>, Error> {
-    let mut session = SessionId(0);
+    let mut session = JournalHeader::UNUSED.session;
     let read = async {
         let header = JournalHeader::decode(&disk.read(journal_start(slot), SECTOR).await?)?;
-        session = header.map_or(SessionId(0), |header| header.session);
-        if session.0 == 0 {
-            return Ok(None);
-        }
+        let Some(header) = header.filter(JournalHeader::is_used) else { return Ok(None) };
+        session = header.session;
         crate::journal::seal::fence_and_seal(&**disk, session, slot, lost_servers).await?;
         scan(disk, session, slot).await
     };
