@@ -150,6 +150,7 @@ impl Invalidator {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl fs::KernelCache for Invalidator {
     async fn drop_pages(&self, ino: fs::InodeNo, size: fs::CurrentSize<'_>) {
         // Invalidate even without a lookup count: the reply that creates one may be in flight.

@@ -1,9 +1,12 @@
 //! The disk of a read replica, which forwards to the current snapshot.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
-use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk};
+use blockstore::{
+    BlockVersion, Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk,
+    quorum::JournalStore,
+};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -25,6 +28,7 @@ impl CurrentDisk {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl VirtualDisk for CurrentDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         self.current().read(at, length).await
@@ -52,6 +56,27 @@ impl VirtualDisk for CurrentDisk {
 
     async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {
         self.current().reserve(request).await
+    }
+
+    async fn version(&self, _: Offset) -> Result<BlockVersion, Error> {
+        Err(Error::Invalid("this disk does not report block versions"))
+    }
+
+    async fn write_if(&self, _: Offset, _: Vec<Bytes>, _: BlockVersion) -> Result<(), Error> {
+        Err(Error::Invalid("this disk does not support conditional writes"))
+    }
+
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    /// A read replica has no journal.
+    fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
+        None
+    }
+
+    fn hosts(&self, _: Offset) -> BTreeSet<String> {
+        BTreeSet::new()
     }
 
     fn traffic(&self) -> Traffic {

@@ -63,6 +63,7 @@ impl Fs {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Holder for Fs {
     async fn revoke(&self, span: Span, keep: Option<Mode>) {
         self.revoker.revoke(span, keep).await;

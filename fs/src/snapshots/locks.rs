@@ -6,10 +6,13 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lockservice::{
     Error, Grant, Held, Locks, Mode, Name, Pin, SessionId, Span,
     advisory::{LockOutcome, LockRequest, WaitMode},
+    message::SessionRow,
+    relay::{Recipient, RelayError},
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -107,6 +110,7 @@ impl SnapshotLocks {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Locks for SnapshotLocks {
     fn session(&self) -> SessionId {
         SessionId(0)
@@ -171,6 +175,19 @@ impl Locks for SnapshotLocks {
         _: BoxFuture<'_, ()>,
     ) -> Result<LockOutcome, Error> {
         Ok(LockOutcome::Done)
+    }
+
+    async fn sessions_without(&self, _: Name) -> Result<Vec<SessionRow>, Error> {
+        Err(Error::Protocol("this client cannot list sessions".to_owned()))
+    }
+
+    async fn call_peer(
+        &self,
+        _: Recipient,
+        _: Bytes,
+        _: Time,
+    ) -> Result<(SessionId, Bytes), RelayError> {
+        Err(RelayError::Unreachable)
     }
 
     fn report(&self, _: String) {}

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use blockstore::{
-    Durability, Error, Fence, Offset, PAGE, Space, SpaceRequest, Traffic, VirtualDisk,
+    BlockVersion, Durability, Error, Fence, Offset, PAGE, Space, SpaceRequest, Traffic,
+    VirtualDisk, quorum::JournalStore,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -37,6 +38,7 @@ impl TolerantDisk {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl VirtualDisk for TolerantDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         match self.disk.read(at, length).await {
@@ -77,6 +79,27 @@ impl VirtualDisk for TolerantDisk {
 
     async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {
         self.disk.reserve(request).await
+    }
+
+    async fn version(&self, _: Offset) -> Result<BlockVersion, Error> {
+        Err(Error::Invalid("this disk does not report block versions"))
+    }
+
+    async fn write_if(&self, _: Offset, _: Vec<Bytes>, _: BlockVersion) -> Result<(), Error> {
+        Err(Error::Invalid("this disk does not support conditional writes"))
+    }
+
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        self.disk.has_snapshots().await
+    }
+
+    /// Journals are sealed through the underlying disk.
+    fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
+        None
+    }
+
+    fn hosts(&self, at: Offset) -> BTreeSet<String> {
+        self.disk.hosts(at)
     }
 
     fn traffic(&self) -> Traffic {
