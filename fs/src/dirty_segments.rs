@@ -9,6 +9,7 @@ use bytes::Bytes;
 use world::World;
 
 use crate::{
+    disk::read_unless_damaged,
     error::Error,
     layout::{
         bitmap::Bitmap,
@@ -46,10 +47,8 @@ pub(crate) async fn request_cleaning(world: &World, disk: &dyn VirtualDisk) -> R
 
 /// The current request, if there is one. An unreadable one only delays the return of space.
 pub(crate) async fn read_request(disk: &dyn VirtualDisk) -> Result<Option<Bytes>, Error> {
-    match disk.read(CLEANING_REQUEST, SECTOR).await {
-        Err(blockstore::Error::Damaged { .. }) => Ok(None),
-        sector => Ok(Some(sector?).filter(|sector| sector.iter().any(|byte| *byte != 0))),
-    }
+    let sector = read_unless_damaged(disk, CLEANING_REQUEST, SECTOR).await?;
+    Ok(sector.iter().any(|byte| *byte != 0).then_some(sector))
 }
 
 /// Removes `request`, unless a recovery has replaced it. If one does so during this call, its

@@ -1,8 +1,13 @@
-//! The sizes of disk requests, and the rules for repeating them.
+//! The sizes of disk requests, and the rules for those that fail.
 
 pub(crate) mod coalesce;
 
 use std::time::Duration;
+
+use blockstore::{Offset, VirtualDisk};
+use bytes::Bytes;
+
+use crate::error::Error;
 
 /// The delay before a failed request is retried.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -17,4 +22,16 @@ pub(crate) enum WhenFull {
     Fail,
     /// Retry until there is space. For checkpoints, without which the journal would fill up.
     Wait,
+}
+
+/// Reads a hint. Returns no bytes for a range with a lost block.
+pub(crate) async fn read_unless_damaged(
+    disk: &dyn VirtualDisk,
+    at: Offset,
+    length: u64,
+) -> Result<Bytes, Error> {
+    match disk.read(at, length).await {
+        Err(blockstore::Error::Damaged { .. }) => Ok(Bytes::new()),
+        read => Ok(read?),
+    }
 }

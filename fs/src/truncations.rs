@@ -5,7 +5,7 @@
 //! and a recovery add it there before they drop the record. A list is only a hint, and may name
 //! finished truncations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blockstore::{Durability, Offset, VirtualDisk};
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::{
     bug::{self, Bug},
+    disk::read_unless_damaged,
     error::Error,
     layout::{
         geometry::{Block, INODE_BYTES, InodeNo, JOURNAL_SLOTS},
@@ -38,27 +39,23 @@ pub async fn list(disk: &dyn VirtualDisk) -> Result<Vec<InodeNo>, Error> {
     Ok(Vec::from_iter(found))
 }
 
-/// Updates `files` with the image of the block at `at`, if that is an inode.
-pub(crate) fn note_block(files: &mut BTreeSet<InodeNo>, at: Offset, image: &[u8]) {
-    let Some(Block::Inode(ino)) = Block::at(at) else { return };
-    if is_unfinished(image) {
-        files.insert(ino);
-    } else {
-        files.remove(&ino);
-    }
+/// If the block at `at` is an inode: its number, and whether `image` has extents past its end.
+pub(crate) fn in_block(at: Offset, image: &[u8]) -> Option<(InodeNo, bool)> {
+    let Some(Block::Inode(ino)) = Block::at(at) else { return None };
+    Some((ino, is_unfinished(image)))
 }
 
 /// The files that `records` leave with extents past their end.
 pub(crate) fn in_records(records: &[Record]) -> BTreeSet<InodeNo> {
-    let mut files = BTreeSet::new();
+    let mut latest = BTreeMap::new();
     for change in records.iter().flat_map(|record| &record.changes) {
         // A record holds the whole inode.
         let mut image = [0; INODE_BYTES as usize];
         if change.apply(&mut image).is_ok() {
-            note_block(&mut files, change.address, &image);
+            latest.extend(in_block(change.address, &image));
         }
     }
-    files
+    latest.into_iter().filter_map(|(ino, is_unfinished)| is_unfinished.then_some(ino)).collect()
 }
 
 /// Durably adds `files` to the list of `slot`, and drops its finished truncations. The caller holds
@@ -106,16 +103,4 @@ async fn unfinished_in(disk: &dyn VirtualDisk, range: InodeRange) -> Result<Vec<
 
 fn is_unfinished(image: &[u8]) -> bool {
     matches!(InodeBlock::decode(image), Ok(Some(inode)) if inode.has_extents_past_eof())
-}
-
-/// Returns no bytes for a range with a lost block.
-async fn read_unless_damaged(
-    disk: &dyn VirtualDisk,
-    at: Offset,
-    length: u64,
-) -> Result<Bytes, Error> {
-    match disk.read(at, length).await {
-        Err(blockstore::Error::Damaged { .. }) => Ok(Bytes::new()),
-        read => Ok(read?),
-    }
 }

@@ -98,11 +98,10 @@ impl JournalWriter {
         let committed = journal.committed();
         self.retry_journal(|| journal.commit(committed)).await?;
         let Some(CheckpointBatch { blocks, pages }) = batch else { return Ok(()) };
-        let mut truncated = self.ctx.state.lock().reclaim.take_unlisted();
-        for (at, image) in &blocks {
-            truncations::note_block(&mut truncated, *at, image);
-        }
-        self.ctx.state.lock().reclaim.set_unlisted(truncated);
+        // Collected first, so that the inodes are not decoded under the state mutex.
+        let inodes = blocks.iter().filter_map(|(at, image)| truncations::in_block(*at, image));
+        let inodes = Vec::from_iter(inodes);
+        self.ctx.state.lock().reclaim.update_unlisted(inodes);
         let writes = coalesce_blocks(blocks);
         // Durable writes save the flush request, but each is a separate sync on every server.
         // Several are worthwhile only when a flush would also wait for file data.
@@ -185,8 +184,12 @@ impl JournalWriter {
             state.status.check()?;
             (state.journal.trim_point(journal.copied()), state.reclaim.unlisted().clone())
         };
-        truncations::add(&*self.ctx.disk, journal.slot(), truncated).await?;
-        self.ctx.state.lock().reclaim.take_unlisted();
+        truncations::add(&*self.ctx.disk, journal.slot(), truncated.clone()).await?;
+        self.ctx
+            .state
+            .lock()
+            .reclaim
+            .update_unlisted(truncated.into_iter().map(|ino| (ino, false)));
         journal.trim(tail).await?;
         self.ctx.state.lock().journal.trimmed(tail);
         Ok(())

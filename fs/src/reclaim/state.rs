@@ -46,12 +46,15 @@ impl ReclaimQueue {
         &self.unlisted
     }
 
-    pub(crate) fn take_unlisted(&mut self) -> BTreeSet<InodeNo> {
-        std::mem::take(&mut self.unlisted)
-    }
-
-    pub(crate) fn set_unlisted(&mut self, files: BTreeSet<InodeNo>) {
-        self.unlisted = files;
+    /// Adds each file that comes with `true` to the unlisted ones, and removes the others.
+    pub(crate) fn update_unlisted(&mut self, files: impl IntoIterator<Item = (InodeNo, bool)>) {
+        for (ino, is_unlisted) in files {
+            if is_unlisted {
+                self.unlisted.insert(ino);
+            } else {
+                self.unlisted.remove(&ino);
+            }
+        }
     }
 
     /// Records that an unnamed file got a name.
