@@ -214,7 +214,8 @@ impl Tx<'_> {
         count: usize,
         max_pages: usize,
     ) -> (BTreeSet<Offset>, Vec<InodeNo>) {
-        let (mut pages, mut inodes) = (BTreeSet::new(), Vec::new());
+        let mut pages = BTreeSet::new();
+        let mut inodes = Vec::new();
         while let Ok(Some((depth, at))) = self.leaf(dir, from) {
             let Ok(inode) = self.inode(dir) else { break };
             let on_path =

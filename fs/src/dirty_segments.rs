@@ -64,7 +64,9 @@ pub(crate) async fn end_request(disk: &dyn VirtualDisk, request: &Bytes) -> Resu
 /// The segments that are marked on the disk. The scan takes no locks, and ends at a gap that is
 /// longer than [`crate::search`] leaves.
 pub(crate) async fn list(disk: &dyn VirtualDisk) -> Result<Vec<SegmentNo>, Error> {
-    let (max_gap, mut gap, mut dirty) = (slots::count(disk).await?, 0, Vec::new());
+    let max_gap = slots::count(disk).await?;
+    let mut gap = 0;
+    let mut dirty = Vec::new();
     for first in (0..SEGMENTS).step_by(SEGMENTS_PER_READ as usize).filter_map(SegmentNo::new) {
         if gap > max_gap {
             break;

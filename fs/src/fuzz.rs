@@ -94,7 +94,8 @@ fn superblock(input: &[u8]) -> Option<()> {
 }
 
 fn superblocks() -> Vec<Vec<u8>> {
-    let (format, birth) = (superblock::FORMAT_WITH_FEATURES, Timestamp::default());
+    let format = superblock::FORMAT_WITH_FEATURES;
+    let birth = Timestamp::default();
     let superblock = Superblock { format, volume: 1, log_slots: 1, hash_key: KEY, birth };
     vec![superblock.encode()[..SECTOR].into()]
 }
@@ -178,7 +179,8 @@ fn quota_record(input: &[u8]) -> Option<()> {
 }
 
 fn quota_records() -> Vec<Vec<u8>> {
-    let (limits, grants) = (Limits::default(), vec![(3, Usage::ONE_INODE)]);
+    let limits = Limits::default();
+    let grants = vec![(3, Usage::ONE_INODE)];
     let record = QuotaRecord { root: InodeNo::ROOT, limits, is_complete: true, grants };
     vec![record.encode().text().into()]
 }

@@ -35,7 +35,8 @@ const FREEING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// If the disk fails.
 pub async fn list(disk: &dyn VirtualDisk) -> Result<Vec<InodeNo>, Error> {
-    let (mut walk, mut orphans) = (Walk::default(), Vec::new());
+    let mut walk = Walk::default();
+    let mut orphans = Vec::new();
     while walk.ahead().is_some() {
         for maps in walk.read(disk).await? {
             let bits = maps.orphans.iter().flat_map(Bitmap::ones);

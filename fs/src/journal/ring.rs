@@ -329,7 +329,8 @@ pub(super) async fn write_to_ring(
     ring: u64,
     batch: &Batch,
 ) -> Result<(), blockstore::Error> {
-    let (start, in_ring) = (journal_start(slot).0 + PAGE, batch.at % ring);
+    let start = journal_start(slot).0 + PAGE;
+    let in_ring = batch.at % ring;
     let first = (ring - in_ring).min(batch.bytes.len() as u64) as usize;
     let rest = batch.bytes.slice(first..);
     let durability = if rest.is_empty() { Durability::Now } else { Durability::Later };
@@ -399,7 +400,8 @@ mod tests {
     async fn full_journal_wraps_after_trim() {
         let disk = MemoryDisk::new();
         let journal = start(&disk, 16 << 10).await;
-        let (mut number, mut positions) = (0, Vec::new());
+        let mut number = 0;
+        let mut positions = Vec::new();
         for _ in 0..20 {
             loop {
                 match journal.append(&record(number, 400), Purpose::Operation) {
@@ -481,7 +483,9 @@ mod tests {
             runtime.block_on(async {
                 let disk = MemoryDisk::new();
                 let journal = start(&disk, 8 << 10).await;
-                let (mut next, mut committed, mut trimmed) = (0, 0, 0);
+                let mut next = 0;
+                let mut committed = 0;
+                let mut trimmed = 0;
                 for (size, commit, trim) in sizes {
                     if journal.append(&record(next, size), Purpose::WriteOut).is_ok() {
                         next += 1;

@@ -103,7 +103,8 @@ impl DirPage {
     }
 
     fn check(&self) -> Result<(), Damaged> {
-        let (count, heap) = (self.len(), self.heap());
+        let count = self.len();
+        let heap = self.heap();
         if self.page[STATE] > 1 || (self.is_split() && count > 0) {
             return Err(Damaged("directory page: invalid state"));
         }
@@ -228,7 +229,8 @@ impl DirPage {
         self.page[start + 17] = name.len() as u8;
         self.page[start + ENTRY_HEADER_BYTES..start + need].copy_from_slice(name);
         self.set_target(start, inode, kind);
-        let (from, to) = (SLOTS + 2 * at, SLOTS + 2 * self.len());
+        let from = SLOTS + 2 * at;
+        let to = SLOTS + 2 * self.len();
         self.page.copy_within(from..to, from + 2);
         put_u16(self.page.as_mut_slice(), from, start as u16);
         self.set_len(self.len() + 1);
@@ -261,7 +263,8 @@ impl DirPage {
     /// hashes. The caller replaces the page itself with a [`DirPage::split_mark`].
     #[must_use]
     pub fn split(&self, depth: u8) -> (Self, Self) {
-        let (mut low, mut high) = (Self::blank(), Self::blank());
+        let mut low = Self::blank();
+        let mut high = Self::blank();
         for entry in self.entries_from(NameHash(0)) {
             let half = if entry.hash.prefix(depth + 1) & 1 == 0 { &mut low } else { &mut high };
             half.append(entry);
@@ -326,7 +329,8 @@ impl DirPage {
 
     /// The index of the first entry whose stored hash is at least `hash`.
     fn lower_bound(&self, hash: NameHash) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             if self.entry_hash(middle) < hash { low = middle + 1 } else { high = middle }

@@ -508,7 +508,8 @@ impl Block {
     pub fn at(at: Offset) -> Option<Self> {
         let region = at.0 >> REGION_BITS;
         if region >= 64 {
-            let (class, inside) = ((region - 64) as u8, at.0 & ((1 << REGION_BITS) - 1));
+            let class = (region - 64) as u8;
+            let inside = at.0 & ((1 << REGION_BITS) - 1);
             let segment = SegmentNo::new((inside >> EXTENT_SEGMENT_BITS) as u32)?;
             let inside = inside & ((1 << EXTENT_SEGMENT_BITS) - 1);
             if class > MAX_CLASS {

@@ -76,7 +76,8 @@ impl Inline {
         if length == CANCEL {
             return Ok(Self::Cancel(at));
         }
-        let (lock, grant) = (Name(cursor.u64()?), Grant(cursor.u64()?));
+        let lock = Name(cursor.u64()?);
+        let grant = Grant(cursor.u64()?);
         if u64::from(length) > PAGE || InodeNo::of_lock(lock).is_none() {
             return Err(Damaged("journal record: inline data is too long or has no inode lock"));
         }

@@ -123,7 +123,8 @@ impl Usage {
     }
 
     fn decode(cursor: &mut Cursor<'_>) -> Result<Self, Damaged> {
-        let (low, high) = (cursor.u64()?, cursor.u64()?.cast_signed());
+        let low = cursor.u64()?;
+        let high = cursor.u64()?.cast_signed();
         let bytes = i128::from(high) << 64 | i128::from(low);
         Ok(Self { bytes, inodes: cursor.u64()?.cast_signed() })
     }
@@ -218,7 +219,8 @@ impl QuotaRecord {
             return Ok(None);
         }
         let mut cursor = Cursor::new(page.text(), "quota record: truncated");
-        let (state, root) = (cursor.u8()?, InodeNo(cursor.u64()?));
+        let state = cursor.u8()?;
+        let root = InodeNo(cursor.u64()?);
         if state > 1 || !root.is_valid() {
             return Err(Damaged("quota record: invalid state or directory"));
         }

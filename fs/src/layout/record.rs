@@ -177,7 +177,9 @@ impl Iterator for Differences<'_> {
     type Item = (usize, usize);
 
     fn next(&mut self) -> Option<(usize, usize)> {
-        let (old, new, mut at) = (self.old, self.new, self.at);
+        let old = self.old;
+        let new = self.new;
+        let mut at = self.at;
         while at < new.len() {
             let words = old[at..].chunks_exact(8).zip(new[at..].chunks_exact(8));
             at += 8 * words.take_while(|(a, b)| a == b).count();
@@ -188,7 +190,8 @@ impl Iterator for Differences<'_> {
                 at = VERSION_BYTES.end;
                 continue;
             }
-            let (start, mut end) = (at, at);
+            let start = at;
+            let mut end = at;
             while at < new.len() && at - end < MERGE_GAP && !VERSION_BYTES.contains(&at) {
                 if old[at] != new[at] {
                     end = at + 1;
@@ -227,7 +230,8 @@ impl Record {
     /// # Panics
     /// If the record is larger than [`MAX_RECORD`].
     pub fn encode(&self, session: SessionId, lsn: Lsn, out: &mut Vec<u8>) {
-        let (start, length) = (out.len(), self.length());
+        let start = out.len();
+        let length = self.length();
         assert!(length <= MAX_RECORD, "transaction of {length} bytes exceeds MAX_RECORD");
         out.resize(start + RECORD_HEADER_BYTES, 0);
         for change in &self.changes {
@@ -336,11 +340,13 @@ mod tests {
     #[test]
     fn first_change_applies_to_zeros() {
         use crate::layout::bitmap::Bitmap;
-        let (blank, segment) = (Bitmap::decode(&[0; PAGE as usize]).unwrap(), SegmentNo::default());
+        let blank = Bitmap::decode(&[0; PAGE as usize]).unwrap();
+        let segment = SegmentNo::default();
         let mut map = blank.clone();
         map.put(9, true);
         map.set_version(Version { grant: 1, counter: 1 });
-        let (at, lock) = (segment.inode_map(), segment.inode_map_lock());
+        let at = segment.inode_map();
+        let lock = segment.inode_map_lock();
         let mut disk = [0; PAGE as usize];
         Change::between(at, lock, Grant(1), blank.bytes(), map.bytes()).apply(&mut disk).unwrap();
         assert_eq!(Bitmap::decode(&disk).unwrap(), map);
@@ -352,7 +358,8 @@ mod tests {
             old in prop::collection::vec(0..3_u8, 512), new in prop::collection::vec(0..3_u8, 512),
             same in 0..512_usize,
         ) {
-            let (mut old, mut new) = (old, new);
+            let mut old = old;
+            let mut new = new;
             new[same..].copy_from_slice(&old[same..]);
             old[8] = 1;
             let root = InodeNo::ROOT;
@@ -372,7 +379,8 @@ mod tests {
             pages in prop::collection::vec(prop::option::of(prop::collection::vec(any::<u8>(), 0..4096)), 0..4),
         ) {
             let images: Vec<_> = noise.iter().map(|noise| image(noise)).collect();
-            let (lock, grant) = (InodeNo::ROOT.lock(), Grant(4));
+            let lock = InodeNo::ROOT.lock();
+            let grant = Grant(4);
             let inline = pages.into_iter().zip(1..).map(|(bytes, slot)| {
                 let at = Extent::new(ExtentKind::Data, 0, SegmentNo::default(), slot).unwrap().address();
                 match bytes {

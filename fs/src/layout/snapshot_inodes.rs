@@ -22,7 +22,8 @@ impl InodeNo {
 
     /// The number of this inode in the snapshot `id`.
     pub(crate) const fn in_snapshot(self, id: u32) -> Self {
-        let (high, low) = (id as u64 >> LOW_ID_BITS, id as u64 & ((1 << LOW_ID_BITS) - 1));
+        let high = id as u64 >> LOW_ID_BITS;
+        let low = id as u64 & ((1 << LOW_ID_BITS) - 1);
         Self(low << Self::BITS | high << INDEX_BITS | self.0)
     }
 
@@ -32,7 +33,8 @@ impl InodeNo {
             return None;
         }
         let id_bits = self.0 & Self::SNAPSHOT_MASK;
-        let (high, low) = (id_bits as u32 >> INDEX_BITS, (id_bits >> Self::BITS) as u32);
+        let high = id_bits as u32 >> INDEX_BITS;
+        let low = (id_bits >> Self::BITS) as u32;
         Some((high << LOW_ID_BITS | low, Self(self.0 ^ id_bits)))
     }
 }

@@ -58,7 +58,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<InodeRange>> {
         && get_u32(bytes, COUNT) as usize <= MAX_RANGES;
     let entries = is_intact.then(|| bytes[FIRST_RANGE..].chunks_exact(RANGE_BYTES))?;
     let decode = |entry: &[u8]| {
-        let (first, last) = (InodeNo(get_u64(entry, 0)), InodeNo(get_u64(entry, 8)));
+        let first = InodeNo(get_u64(entry, 0));
+        let last = InodeNo(get_u64(entry, 8));
         let is_valid = first.is_valid() && last.is_valid() && first.segment() == last.segment();
         (is_valid && first <= last).then_some(first..=last)
     };

@@ -57,7 +57,8 @@ pub(crate) fn decode(bytes: &[u8], session: SessionId) -> Option<Vec<Range<u64>>
         && get_u32(bytes, COUNT) as usize <= MAX_RANGES;
     let entries = is_intact.then(|| bytes[FIRST_RANGE..].chunks_exact(RANGE_BYTES))?;
     let decode = |entry: &[u8]| {
-        let (start, end) = (get_u64(entry, 0), get_u64(entry, 8));
+        let start = get_u64(entry, 0);
+        let end = get_u64(entry, 8);
         (start < end && (start | end).is_multiple_of(PAGE)).then_some(start..end)
     };
     entries.take(get_u32(bytes, COUNT) as usize).map(decode).collect()
@@ -71,7 +72,8 @@ mod tests {
     fn list_is_valid_only_whole_and_for_its_session() {
         let ranges: Vec<_> =
             (0..=MAX_RANGES as u64).map(|i| 2 * i * PAGE..(2 * i + 1) * PAGE).collect();
-        let (session, most) = (SessionId(7), &ranges[..MAX_RANGES]);
+        let session = SessionId(7);
+        let most = &ranges[..MAX_RANGES];
         let mut bytes = encode(session, most);
         assert_eq!(decode(&bytes, session).unwrap(), most);
         assert_eq!(decode(&bytes, SessionId(8)), None);

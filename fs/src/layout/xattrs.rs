@@ -19,7 +19,8 @@ pub fn decode(bytes: &[u8]) -> Result<Xattrs, Damaged> {
     let mut all = Xattrs::new();
     let mut remaining = bytes.len();
     while remaining > 0 {
-        let (name, value) = (cursor.u8()? as usize, cursor.u16()? as usize);
+        let name = cursor.u8()? as usize;
+        let value = cursor.u16()? as usize;
         if name == 0 {
             return Err(Damaged("extended attributes: empty name"));
         }

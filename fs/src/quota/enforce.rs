@@ -117,7 +117,8 @@ impl Tx<'_> {
         from: InodeNo,
         to: InodeNo,
     ) -> Result<(), Stop> {
-        let (source, target) = (self.quota_of(from)?, self.quota_of(to)?);
+        let source = self.quota_of(from)?;
+        let target = self.quota_of(to)?;
         match (source, target) {
             (None, None) => Ok(()),
             (Some((source, record)), Some((target, _))) if source == target => {

@@ -95,7 +95,9 @@ mod tests {
         fn request_succeeds_exactly_if_it_fits(
             requests in prop::collection::vec((0..200_u32, 1..300_u64, any::<bool>()), 0..600),
         ) {
-            let (mut record, mut usage, mut total) = (record(5000), UsageBySlot::default(), 0);
+            let mut record = record(5000);
+            let mut usage = UsageBySlot::default();
+            let mut total = 0;
             for (slot, bytes, frees) in requests {
                 if frees && bytes * 4 <= total {
                     let used = usage.get(slot) - Usage::of_bytes(bytes);
@@ -112,7 +114,8 @@ mod tests {
 
     #[test]
     fn eight_busy_mounts_rarely_divide() {
-        let (mut record, mut usage) = (record(100_000), UsageBySlot::default());
+        let mut record = record(100_000);
+        let mut usage = UsageBySlot::default();
         let divides =
             |turn: &u32| request(&mut record, &mut usage, turn % 8, Usage::of_bytes(1)).unwrap();
         assert!((0..100_000).filter(divides).count() < 50);

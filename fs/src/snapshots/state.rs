@@ -120,11 +120,9 @@ impl ReplicaFiles {
         now: Time,
     ) -> u64 {
         for ino in gone.iter().filter(|_| !bug::is_enabled(Bug::ReplicaIgnoresDeletions)) {
-            let (Some(identity), (lookups, handles)) =
-                (self.known.remove(ino), open_files.take_references(*ino))
-            else {
-                continue;
-            };
+            let identity = self.known.remove(ino);
+            let (lookups, handles) = open_files.take_references(*ino);
+            let Some(identity) = identity else { continue };
             if lookups > 0 || handles > 0 {
                 // The kernel starts a path walk again after `ESTALE` from a directory.
                 let step = (!identity.is_directory).then_some(self.step);

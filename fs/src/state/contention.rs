@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn frequent_file_outlasts_a_scan_and_then_ages_out() {
-        let (mut contention, hot) = (Contention::default(), InodeNo(1));
+        let mut contention = Contention::default();
+        let hot = InodeNo(1);
         for number in 2..10_000 {
             contention.record_revocation(InodeNo(number), Time::ZERO);
             if number % 100 == 0 {

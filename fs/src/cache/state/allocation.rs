@@ -102,7 +102,8 @@ pub(crate) fn map_entries(inode: &InodeBlock) -> Option<u64> {
 impl CachedInode {
     fn allocation(&self) -> Allocation<'_> {
         let inode = &self.inode;
-        let (counted, all) = (inode.blocks / BLOCKS_PER_PAGE, inode.size.div_ceil(PAGE));
+        let counted = inode.blocks / BLOCKS_PER_PAGE;
+        let all = inode.size.div_ceil(PAGE);
         match (inode.allocation() & !MAP_WRITTEN, self.data.allocation_map()) {
             (UNRECORDED, _) if counted >= all => Allocation::Prefix(all),
             (UNRECORDED, _) if inode.extents().next().is_none() => Allocation::Prefix(0),
@@ -138,7 +139,8 @@ impl CachedInode {
             Allocation::Prefix(pages) => (page < pages).then_some(0..pages),
             Allocation::Map(map) => map.next_range(page),
             Allocation::Unknown => {
-                let (inode, end) = (&self.inode, self.inode.size.div_ceil(PAGE));
+                let inode = &self.inode;
+                let end = self.inode.size.div_ceil(PAGE);
                 let mut extents = inode.extents().map(|(index, extent)| {
                     let first = extent_start(inode.first_class, index) / PAGE;
                     first..end.min(first + extent.bytes() / PAGE)

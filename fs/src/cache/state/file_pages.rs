@@ -138,7 +138,8 @@ impl FilePages {
 
     /// Stores a dirty or clean page. A page that was not cached gets `key`.
     pub(crate) fn put(&mut self, page: u64, bytes: Bytes, dirty: Option<u64>, key: u64) -> Delta {
-        let (old_bytes, old_dirty) = (self.bytes, self.dirty_bytes);
+        let old_bytes = self.bytes;
+        let old_dirty = self.dirty_bytes;
         let old = self.pages.get(&page);
         let (key, unallocated) = old.map_or((key, false), |page| (page.key, page.unallocated));
         let new = FilePage { bytes, dirty, key, referenced: true, unallocated };
@@ -212,7 +213,8 @@ impl FilePages {
 
     /// Removes a page if it is clean.
     pub(crate) fn evict(&mut self, page: u64) -> Option<Delta> {
-        let (old_bytes, old_dirty) = (self.bytes, self.dirty_bytes);
+        let old_bytes = self.bytes;
+        let old_dirty = self.dirty_bytes;
         let Entry::Occupied(entry) = self.pages.entry(page) else { return None };
         if entry.get().dirty.is_some() {
             return None;
@@ -223,7 +225,8 @@ impl FilePages {
 
     /// Removes everything from byte `size` on.
     pub(crate) fn truncate(&mut self, size: u64) -> Delta {
-        let (old_bytes, old_dirty) = (self.bytes, self.dirty_bytes);
+        let old_bytes = self.bytes;
+        let old_dirty = self.dirty_bytes;
         self.bytes -= self.buffers.remove(size..u64::MAX);
         self.dirty_numbers.split_off(&size.div_ceil(PAGE));
         for page in self.pages.split_off(&size.div_ceil(PAGE)).into_values() {
@@ -250,7 +253,8 @@ impl FilePages {
 
     /// Removes the pages of a range, dirty or not.
     pub(crate) fn remove(&mut self, range: Range<u64>) -> Delta {
-        let (old_bytes, old_dirty) = (self.bytes, self.dirty_bytes);
+        let old_bytes = self.bytes;
+        let old_dirty = self.dirty_bytes;
         self.bytes -= self.buffers.remove(bytes_of(range.clone()));
         let removed: Vec<u64> = self.pages.range(range).map(|(page, _)| *page).collect();
         for page in removed {

@@ -12,7 +12,8 @@ use crate::layout::{
 #[test]
 fn removed_directory_owns_no_pages() {
     let mut cache = Cache::default();
-    let (ino, segment) = (InodeNo(9), SegmentNo::default());
+    let ino = InodeNo(9);
+    let segment = SegmentNo::default();
     let extent = Extent::new(ExtentKind::Metadata, 0, segment, 7).unwrap();
     let mut extents = Box::new([None; EXTENTS_PER_INODE]);
     extents[0] = Some(extent);

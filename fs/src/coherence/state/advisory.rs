@@ -296,7 +296,8 @@ mod tests {
     #[test]
     fn local_locks_are_published_before_a_wait() {
         let mut locks = AdvisoryLocks::default();
-        let (one, two) = (request(1, Some(Mode::Exclusive)), request(2, Some(Mode::Shared)));
+        let one = request(1, Some(Mode::Exclusive));
+        let two = request(2, Some(Mode::Shared));
         assert_eq!(
             locks.request(&one, WaitMode::Try, Control::Sole),
             Step::Reply(LockOutcome::Done)
@@ -314,7 +315,8 @@ mod tests {
     #[test]
     fn locking_is_local_again_after_unlock() {
         let mut locks = AdvisoryLocks::default();
-        let (lock, unlock) = (request(1, Some(Mode::Shared)), request(1, None));
+        let lock = request(1, Some(Mode::Shared));
+        let unlock = request(1, None);
         let lock_number = send(&mut locks, &lock);
         // Another thread of the process unlocks before the reply. The service decides the order.
         let unlock_number = send(&mut locks, &unlock);

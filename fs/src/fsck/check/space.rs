@@ -51,14 +51,20 @@ impl Check<'_> {
                 let at = segment.extent_bitmap(kind, class);
                 let from = (at.0 - segment.space_head().0) as usize;
                 let page = &pages[from..from + PAGE as usize];
-                used |= self.extent_bitmap((segment, kind, class), at, page);
+                used |= self.extent_bitmap(segment, kind, class, at, page);
             }
         }
         Ok(used)
     }
 
-    fn extent_bitmap(&mut self, map: (SegmentNo, ExtentKind, u8), at: Offset, page: &[u8]) -> bool {
-        let (segment, kind, class) = map;
+    fn extent_bitmap(
+        &mut self,
+        segment: SegmentNo,
+        kind: ExtentKind,
+        class: u8,
+        at: Offset,
+        page: &[u8],
+    ) -> bool {
         let low = Extent::new(kind, class, segment, 0).expect("every class has a slot");
         let owned: Vec<_> = self
             .extents

@@ -33,7 +33,7 @@ impl Planner {
         let taken = self.edited_entries(tree, directory).await?;
         for ino in unreachable {
             let name = unused_name(&format!("#{ino}"), &taken);
-            add_name(tree, (directory, name), (ino, self.nodes[&ino].kind));
+            add_name(tree, directory, name, ino, self.nodes[&ino].kind);
             self.actions.push(Action::Reconnect { ino });
         }
         Ok(())
@@ -52,7 +52,7 @@ impl Planner {
         }
         let ino = self.unused_inode(tree)?;
         self.create_directory(ino, MODE, root.uid, root.gid);
-        add_name(tree, (InodeNo::ROOT, unused_name(NAME, &taken)), (ino, FileType::Directory));
+        add_name(tree, InodeNo::ROOT, unused_name(NAME, &taken), ino, FileType::Directory);
         Ok(ino)
     }
 
@@ -70,12 +70,12 @@ impl Planner {
     }
 }
 
-fn add_name(tree: &mut Tree, (directory, name): (InodeNo, Vec<u8>), target: (InodeNo, FileType)) {
-    tree.edits.entry(directory).or_default().added.insert(name.clone(), target);
-    if target.1 == FileType::Directory {
-        tree.parents.insert(target.0, Link { directory, name, has_type: true });
+fn add_name(tree: &mut Tree, directory: InodeNo, name: Vec<u8>, ino: InodeNo, kind: FileType) {
+    tree.edits.entry(directory).or_default().added.insert(name.clone(), (ino, kind));
+    if kind == FileType::Directory {
+        tree.parents.insert(ino, Link { directory, name, has_type: true });
     } else {
-        tree.names.insert(target.0, 1);
+        tree.names.insert(ino, 1);
     }
 }
 

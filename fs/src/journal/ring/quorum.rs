@@ -91,7 +91,8 @@ impl Journal {
 
     /// As [`Journal::commit`], which continues if the caller is cancelled.
     async fn commit_in_task(self: &Arc<Self>, world: &World, lsn: Lsn) -> Result<(), Error> {
-        let (journal, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        let journal = Arc::clone(self);
+        let (sender, receiver) = oneshot::channel();
         world.spawn("journal write", async move {
             let _ = sender.send(journal.commit(lsn).await);
         });

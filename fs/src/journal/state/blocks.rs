@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn block_keeps_its_first_record() {
         let mut blocks = JournaledBlocks::default();
-        let (at, lock) = (Offset(4096), Name::new(1, 0, 1));
+        let at = Offset(4096);
+        let lock = Name::new(1, 0, 1);
         let block =
             |lsn, byte| JournaledBlock { lsn: Lsn(lsn), lock, image: Bytes::from(vec![byte; 8]) };
         blocks.put(at, block(100, 1));

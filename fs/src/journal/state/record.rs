@@ -93,7 +93,8 @@ impl JournalState {
             if !std::mem::take(&mut cached.changed) {
                 continue;
             }
-            let (at, lock) = (ino.address(), ino.lock());
+            let at = ino.address();
+            let lock = ino.lock();
             let Some(grant) = grants.of(lock) else {
                 tracing::error!(%ino, "inode was changed without its lock; dropping the change");
                 continue;

@@ -68,7 +68,9 @@ impl Index {
         let mut cursor = Cursor::new(bytes, INVALID.0);
         let mut index = Self::default();
         while !cursor.rest().is_empty() {
-            let (name_length, first, length) = (cursor.u8()?, cursor.u16()?, cursor.u32()?);
+            let name_length = cursor.u8()?;
+            let first = cursor.u16()?;
+            let length = cursor.u32()?;
             let name = cursor.take(name_length.into())?.to_vec();
             if name.is_empty() || length as usize > MAX_VALUE {
                 return Err(INVALID);

@@ -168,13 +168,13 @@ impl Tx<'_> {
         };
         let replaced = index.0.remove(name).map_or(0..0, |old| old.pages());
         if let Some(value) = value {
-            let stored = self.put_value((ino, extent), &index, replaced, value)?;
+            let stored = self.put_value(ino, extent, &index, replaced, value)?;
             index.0.insert(name.to_vec(), stored);
         }
         for (page, text) in (0..).zip(index.encode().ok_or(Error::NoSpace)?) {
             let old = old_pages.get(usize::from(page));
             if old != Some(&text) {
-                self.put_page((ino, extent), page, &text, old.is_some());
+                self.put_page(ino, extent, page, &text, old.is_some());
             }
         }
         Ok(index)
@@ -183,7 +183,8 @@ impl Tx<'_> {
     /// Stores `value`, in the pages of the `replaced` value if they suffice.
     fn put_value(
         &mut self,
-        extent: (InodeNo, Extent),
+        ino: InodeNo,
+        extent: Extent,
         index: &Index,
         replaced: Range<u16>,
         value: &[u8],
@@ -201,15 +202,16 @@ impl Tx<'_> {
             return Err(Need::DataCredit(bytes).into());
         }
         for (page, text) in (first..).zip(value.chunks(TEXT_CAPACITY)) {
-            self.put_page(extent, page, text, in_place);
+            self.put_page(ino, extent, page, text, in_place);
         }
         Ok(Value::Pages { first, length: value.len() as u32 })
     }
 
     /// Pages of the extent are always journaled whole: the extent is discarded with its inode, and
     /// a delta that is replayed onto a discarded page would leave an invalid block.
-    fn put_page(&mut self, (ino, extent): (InodeNo, Extent), page: u16, text: &[u8], exists: bool) {
-        let (at, content) = (page_address(extent, page), Content::Text(TextPage::of(text)));
+    fn put_page(&mut self, ino: InodeNo, extent: Extent, page: u16, text: &[u8], exists: bool) {
+        let at = page_address(extent, page);
+        let content = Content::Text(TextPage::of(text));
         if exists {
             self.overwrite(at, ino.lock(), content);
         } else {

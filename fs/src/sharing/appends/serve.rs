@@ -89,8 +89,8 @@ impl Sharing {
             }
             let data = WriteData::new(request.record.clone(), tx.state.cache[ino].size);
             let offset = target.write_at_end(tx, ino, &data)?;
-            let receipt = (receipt_address(own_slot, slot), Receipt { id, offset });
-            tx.state.served_appends.on_applied(slot, ino, receipt);
+            let at = receipt_address(own_slot, slot);
+            tx.state.served_appends.on_applied(slot, ino, at, Receipt { id, offset });
             Ok(Ok(offset))
         });
         // After a refusal, the appender gets any error from its own attempt.

@@ -208,30 +208,31 @@ impl Sharing {
     /// may depend on another mount's rename.
     pub(crate) async fn commit_lenders(&self) -> Result<(), Error> {
         let lenders = self.ctx.state.lock().borrowed.uncommitted_lenders();
-        try_join_all(lenders.into_iter().map(|lender| self.commit_lender(lender))).await.map(drop)
+        let commit = |(lender, sequence)| self.commit_lender(lender, sequence);
+        try_join_all(lenders.into_iter().map(commit)).await.map(drop)
     }
 
     /// Makes former lenders commit in the background. A later sync then does not depend on them.
     pub(crate) fn commit_former_lenders(&self) {
         let due = self.ctx.state.lock().borrowed.tick();
-        for lender in due {
+        for (lender, sequence) in due {
             let Some(this) = self.weak_self.upgrade() else { return };
             // This fails only if the mount has stopped.
-            self.ctx
-                .world
-                .spawn("commit lender", async move { drop(this.commit_lender(lender).await) });
+            self.ctx.world.spawn("commit lender", async move {
+                drop(this.commit_lender(lender, sequence).await)
+            });
         }
     }
 
-    async fn commit_lender(&self, lender: (SessionId, u64)) -> Result<(), Error> {
+    async fn commit_lender(&self, lender: SessionId, sequence: u64) -> Result<(), Error> {
         if !bug::is_enabled(Bug::LenderNotCommitted)
-            && self.call_until_answered(lender.0, Body::Commit(()), || Ok(())).await?.is_none()
+            && self.call_until_answered(lender, Body::Commit(()), || Ok(())).await?.is_none()
         {
             // The lender is dead, and what it lost must not be visible after the sync.
-            let lost = self.ctx.state.lock().borrowed.on_lender_ended(lender.0);
+            let lost = self.ctx.state.lock().borrowed.on_lender_ended(lender);
             self.end_loans(&lost).await?;
         }
-        self.ctx.state.lock().borrowed.on_committed(lender);
+        self.ctx.state.lock().borrowed.on_committed(lender, sequence);
         Ok(())
     }
 }

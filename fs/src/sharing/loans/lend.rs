@@ -98,7 +98,7 @@ impl Sharing {
     fn record_loan(&self, state: &mut State, copy: LentInode, to: SessionId) -> Option<LentInode> {
         let ino = InodeNo(copy.ino);
         let loan =
-            state.lent.lend((ino, state.cache[ino].inode.ctime), to, self.ctx.world.clock.now())?;
+            state.lent.lend(ino, state.cache[ino].inode.ctime, to, self.ctx.world.clock.now())?;
         Some(LentInode { loan, ..copy })
     }
 

@@ -69,7 +69,9 @@ mod tests {
 
     #[test]
     fn unused_turn_suspends_the_next_ones() {
-        let (mut turns, name, cost) = (Turns::default(), Name(1), Duration::from_millis(3));
+        let mut turns = Turns::default();
+        let name = Name(1);
+        let cost = Duration::from_millis(3);
         turns.on_revoked(name, true, cost, Time::ZERO);
         turns.on_unused_turn(name);
         for revocation in 0..=SKIPPED_TURNS {
@@ -80,7 +82,9 @@ mod tests {
 
     #[test]
     fn only_a_recent_interruption_earns_a_turn() {
-        let (mut turns, name, ms) = (Turns::default(), Name(1), Duration::from_millis);
+        let mut turns = Turns::default();
+        let name = Name(1);
+        let ms = Duration::from_millis;
         turns.on_revoked(name, true, ms(3), Time::ZERO);
         assert_eq!(turns.length(name, ms(8), Time::ZERO), Some(ms(12)));
         assert_eq!(turns.length(name, ms(8), Time::ZERO + LIFETIME), None);

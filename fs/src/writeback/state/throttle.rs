@@ -181,10 +181,12 @@ mod tests {
 
     #[test]
     fn shrinking_is_gradual_and_ends() {
-        let (mut throttle, end) = (Throttle::default(), Time::ZERO + Duration::from_secs(9));
+        let mut throttle = Throttle::default();
+        let end = Time::ZERO + Duration::from_secs(9);
         throttle.start_shrinking(end);
         let mut flush = |now| {
-            let (before, bytes) = (throttle.limit, throttle.window());
+            let before = throttle.limit;
+            let bytes = throttle.window();
             throttle.record_flush(bytes, before, now);
             throttle.end_job(bytes);
             assert!(throttle.has_room(before - bytes, CAPACITY), "writers continue");

@@ -53,7 +53,9 @@ pub(crate) enum ReceiptStage {
 /// An append that is in the cache and not answered yet.
 struct Applied {
     ino: InodeNo,
-    receipt: (Offset, Receipt),
+    /// The disk address of the receipt.
+    at: Offset,
+    receipt: Receipt,
     stage: ReceiptStage,
     /// The kernel may still have the file's earlier size.
     is_invalidating: bool,
@@ -85,10 +87,10 @@ impl ServedAppends {
         Some(Arrival::New)
     }
 
-    /// Records that the record from `slot` is in the cache. `receipt` includes its disk address.
-    pub(crate) fn on_applied(&mut self, slot: u32, ino: InodeNo, receipt: (Offset, Receipt)) {
+    /// Records that the record from `slot` is in the cache. `at` is the disk address of `receipt`.
+    pub(crate) fn on_applied(&mut self, slot: u32, ino: InodeNo, at: Offset, receipt: Receipt) {
         let stage = ReceiptStage::Waiting;
-        self.applied.insert(slot, Applied { ino, receipt, stage, is_invalidating: true });
+        self.applied.insert(slot, Applied { ino, at, receipt, stage, is_invalidating: true });
     }
 
     pub(crate) fn on_invalidated(&mut self, slot: u32) {
@@ -109,9 +111,11 @@ impl ServedAppends {
         is_settled: impl Fn(u64) -> bool,
     ) -> Vec<(Offset, Receipt)> {
         let mut receipts = Vec::new();
-        for applied in self.waiting(ino).filter(|it| is_settled(it.receipt.1.offset)) {
+        for applied in self.waiting(ino).filter(|it| is_settled(it.receipt.offset)) {
             applied.stage = ReceiptStage::Journaled;
-            receipts.extend((!bug::is_enabled(Bug::AppendNoReceipt)).then_some(applied.receipt));
+            receipts.extend(
+                (!bug::is_enabled(Bug::AppendNoReceipt)).then_some((applied.at, applied.receipt)),
+            );
         }
         receipts
     }
@@ -161,12 +165,13 @@ mod tests {
 
     #[test]
     fn receipt_is_taken_once_its_record_is_settled() {
-        let (mut served, ino) = (ServedAppends::default(), InodeNo(7));
-        let receipt = (Offset(0), Receipt { id: id(1, 1), offset: 100 });
-        served.on_applied(SLOT, ino, receipt);
+        let mut served = ServedAppends::default();
+        let ino = InodeNo(7);
+        let receipt = Receipt { id: id(1, 1), offset: 100 };
+        served.on_applied(SLOT, ino, Offset(0), receipt);
         assert_eq!(served.take_receipts(ino, |offset| offset < 100), []);
         assert_eq!(served.take_receipts(InodeNo(8), |_| true), []);
-        assert_eq!(served.take_receipts(ino, |offset| offset < 101), [receipt]);
+        assert_eq!(served.take_receipts(ino, |offset| offset < 101), [(Offset(0), receipt)]);
         served.on_dropped(ino);
         assert_eq!(served.stage(SLOT), Some(ReceiptStage::Journaled));
     }

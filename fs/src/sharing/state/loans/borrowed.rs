@@ -64,7 +64,8 @@ impl Loan {
             return Some(Bytes::new());
         }
         let (start, bytes) = &self.data;
-        let (from, to) = (offset.checked_sub(*start)?, end - start);
+        let from = offset.checked_sub(*start)?;
+        let to = end - start;
         (to <= bytes.len() as u64).then(|| bytes.slice(from as usize..to as usize))
     }
 }
@@ -184,7 +185,7 @@ impl Borrowed {
         due.collect()
     }
 
-    pub(crate) fn on_committed(&mut self, (lender, sequence): (SessionId, u64)) {
+    pub(crate) fn on_committed(&mut self, lender: SessionId, sequence: u64) {
         if self.uncommitted.get(&lender).is_some_and(|(latest, _)| *latest == sequence) {
             self.uncommitted.remove(&lender);
         }

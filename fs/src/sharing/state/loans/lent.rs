@@ -78,7 +78,8 @@ impl Lent {
     /// has not changed for long, which a shared lock serves better.
     pub(crate) fn lend(
         &mut self,
-        (ino, changed): (InodeNo, Timestamp),
+        ino: InodeNo,
+        changed: Timestamp,
         to: SessionId,
         now: Time,
     ) -> Option<u64> {
@@ -176,39 +177,39 @@ mod tests {
     const FILE: InodeNo = InodeNo(7);
     const READER: SessionId = SessionId(2);
 
-    fn version(seconds: i64) -> (InodeNo, Timestamp) {
-        (FILE, Timestamp { seconds, nanos: 0 })
+    fn version(seconds: i64) -> Timestamp {
+        Timestamp { seconds, nanos: 0 }
     }
 
     #[test]
     fn loan_ends_with_its_last_borrower() {
         let mut lent = Lent::default();
-        let id = lent.lend(version(1), READER, Time::ZERO);
-        assert_eq!(lent.lend(version(1), SessionId(3), Time::ZERO + GRACE), id);
+        let id = lent.lend(FILE, version(1), READER, Time::ZERO);
+        assert_eq!(lent.lend(FILE, version(1), SessionId(3), Time::ZERO + GRACE), id);
         let recalls = lent.begin_recall(&[FILE]);
         assert_eq!(recalls[&SessionId(3)].deadline, Time::ZERO + GRACE + RECALL_TIMEOUT);
         assert!(lent.begin_recall(&[FILE]).is_empty());
         lent.finish_recall(&[FILE], READER);
-        assert!(lent.contains(FILE) && lent.lend(version(1), READER, Time::ZERO).is_none());
+        assert!(lent.contains(FILE) && lent.lend(FILE, version(1), READER, Time::ZERO).is_none());
         lent.finish_recall(&[FILE], SessionId(3));
         assert!(!lent.contains(FILE));
-        assert!(lent.lend(version(2), READER, Time::ZERO) > id);
+        assert!(lent.lend(FILE, version(2), READER, Time::ZERO) > id);
     }
 
     #[test]
     fn unchanged_inode_is_lent_for_a_limited_time() {
         let mut lent = Lent::default();
-        assert!(lent.lend(version(1), READER, Time::ZERO).is_some());
-        assert!(lent.lend(version(1), READER, Time::ZERO + MAX_UNCHANGED_TIME).is_none());
-        assert!(lent.lend(version(2), READER, Time::ZERO + MAX_UNCHANGED_TIME).is_some());
+        assert!(lent.lend(FILE, version(1), READER, Time::ZERO).is_some());
+        assert!(lent.lend(FILE, version(1), READER, Time::ZERO + MAX_UNCHANGED_TIME).is_none());
+        assert!(lent.lend(FILE, version(2), READER, Time::ZERO + MAX_UNCHANGED_TIME).is_some());
     }
 
     #[test]
     fn waiting_writer_goes_first() {
         let mut lent = Lent::default();
         lent.add_writer(FILE);
-        assert!(lent.lend(version(1), READER, Time::ZERO).is_none());
+        assert!(lent.lend(FILE, version(1), READER, Time::ZERO).is_none());
         lent.remove_writer(FILE);
-        assert!(lent.lend(version(1), READER, Time::ZERO).is_some());
+        assert!(lent.lend(FILE, version(1), READER, Time::ZERO).is_some());
     }
 }
