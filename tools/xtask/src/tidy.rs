@@ -1,11 +1,11 @@
-//! Repository rules that the compiler does not check: crate dependencies, module cycles, the tests
-//! of seeded bugs, source file conventions, and paths in documents.
-//!
-//! Clippy checks the length of functions (`too_many_lines`, 70 lines).
+//! Repository rules that the compiler does not check: crate dependencies, module cycles, the
+//! number of methods of a type, the tests of seeded bugs, source file conventions, and paths in
+//! documents.
 
 mod bug_tests;
 mod cycles;
 mod dependencies;
+mod methods;
 mod tokens;
 
 use std::{
@@ -14,9 +14,6 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-
-/// The maximum number of lines in a source file.
-const MAX_FILE_LINES: usize = 600;
 
 /// Checks the workspace at `root` and reports all violations.
 pub(crate) fn check(root: &Path) -> Result<()> {
@@ -39,6 +36,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     }
     for member in &members {
         findings.extend(cycles::check(member, &sources)?);
+        findings.extend(methods::check(member, &sources)?);
         findings.extend(bug_tests::check(member, &sources)?);
     }
     if findings.is_empty() {
@@ -71,11 +69,6 @@ fn check_source(file: &Path, text: &str, findings: &mut Vec<String>) {
         findings.push(format!(
             "{name}: must start with a `//!` comment that says what the file is for"
         ));
-    }
-    let lines = text.lines().count();
-    if lines > MAX_FILE_LINES {
-        findings
-            .push(format!("{name}: {lines} lines, more than {MAX_FILE_LINES}; split it by role"));
     }
     // Each marker is split so that this file passes its own check.
     let markers = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("XX", "X")];
@@ -139,10 +132,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_header_and_length_are_reported() {
+    fn missing_header_is_reported() {
         let mut findings = Vec::new();
-        check_source(Path::new("x.rs"), &"fn f() {}\n".repeat(MAX_FILE_LINES + 1), &mut findings);
-        assert_eq!(findings.len(), 2, "{findings:?}");
+        check_source(Path::new("x.rs"), "fn f() {}\n", &mut findings);
+        assert_eq!(findings.len(), 1, "{findings:?}");
     }
 
     #[test]
