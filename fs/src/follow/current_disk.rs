@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use blockstore::{
-    BlockVersion, Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk,
+    Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk, ids::BlockVersion,
     quorum::JournalStore,
 };
 use bytes::Bytes;

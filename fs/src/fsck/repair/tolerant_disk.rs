@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use blockstore::{
-    BlockVersion, Durability, Error, Fence, Offset, PAGE, Space, SpaceRequest, Traffic,
-    VirtualDisk, quorum::JournalStore,
+    Durability, Error, Fence, Offset, PAGE, Space, SpaceRequest, Traffic, VirtualDisk,
+    ids::BlockVersion, quorum::JournalStore,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
