@@ -41,6 +41,11 @@ use crate::{
     writeback::state::{WritebackQueue, intents::WriteIntents, throttle::Throttle},
 };
 
+/// Where tests start a counter: just below 2^32, and just below a multiple of 2^32 that is beyond
+/// ten years at 100 million a second. The second value that a test draws is that multiple.
+#[cfg(test)]
+pub(crate) const LARGE_COUNTS: [u64; 2] = [(1 << 32) - 2, (1 << 55) - 2];
+
 /// Event counts for [`crate::Stats`].
 #[derive(Default)]
 pub(crate) struct Counters {

@@ -376,4 +376,20 @@ mod tests {
                 && gates.untouched_since(&gates.snapshot(), Name(5))
         );
     }
+
+    #[test]
+    fn gate_ids_of_ten_years_order_loads_and_revocations() {
+        for last_id in crate::state::LARGE_COUNTS {
+            let mut gates = Gates { last_id, ..Gates::default() };
+            gates.open(span(100, 101), None);
+            let before = gates.snapshot();
+            let id = gates.open(span(5, 6), None);
+            assert_eq!(id, last_id + 2);
+            gates.advance(id, Stage::Finished);
+            gates.lift(span(5, 6), Mode::Exclusive);
+            assert!(!gates.untouched_since(&before, Name(5)));
+            assert!(gates.untouched_since(&before, Name(6)));
+            assert!(gates.untouched_since(&gates.snapshot(), Name(5)));
+        }
+    }
 }

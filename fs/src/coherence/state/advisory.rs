@@ -338,4 +338,20 @@ mod tests {
         assert_eq!(locks.next_to_publish(INO..InodeNo(8)), Some((INO, false)));
         assert_eq!(locks.next_to_publish(InodeNo(8)..InodeNo(9)), None);
     }
+
+    #[test]
+    fn requests_of_ten_years_match_their_replies() {
+        let lock = request(1, Some(Mode::Shared));
+        let unlock = request(1, None);
+        for last_request in crate::state::LARGE_COUNTS {
+            let mut locks = AdvisoryLocks { last_request, ..AdvisoryLocks::default() };
+            let numbers = [&unlock, &lock, &unlock].map(|request| send(&mut locks, request));
+            assert_eq!(numbers, [1, 2, 3].map(|count| last_request + count));
+            locks.on_reply(&unlock, numbers[0], true);
+            locks.on_reply(&lock, numbers[1], true);
+            assert!(!locks.is_empty());
+            locks.on_reply(&unlock, numbers[2], true);
+            assert!(locks.is_empty());
+        }
+    }
 }

@@ -98,3 +98,44 @@ impl ForwardedAppends {
         self.routes.retain(|_, route| now.since(route.used) < ROUTE_LIFETIME);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::{
+        layout::receipt::{AppendId, Receipt},
+        sharing::{
+            message::append::Append,
+            state::appends::served::{Arrival, Outcome, ServedAppends},
+        },
+        state::LARGE_COUNTS,
+    };
+
+    #[test]
+    fn appends_of_ten_years_apply_once() {
+        const SLOT: u32 = 3;
+        for start in LARGE_COUNTS {
+            let mut appender =
+                ForwardedAppends { last_sequence: start, ..ForwardedAppends::default() };
+            let mut holder = ServedAppends::default();
+            for offset in 1..=3 {
+                let sequence = appender.begin(SLOT).unwrap();
+                let sent = Append { grant: start, sequence, ..Append::default() };
+                let received = Append::decode(&sent.encode_to_vec()[..]).unwrap();
+                let id = AppendId { grant: received.grant, sequence: received.sequence };
+                assert_eq!(id, AppendId { grant: start, sequence: start + offset });
+                assert_eq!(holder.begin(SLOT, id), Some(Arrival::New));
+                let receipt = Receipt { id, offset };
+                assert_eq!(Receipt::decode(&receipt.encode()), Some(receipt));
+                let outcome = Outcome::Appended { offset, is_busy: false };
+                holder.finish(SLOT, outcome);
+                assert_eq!(holder.begin(SLOT, id), Some(Arrival::Repeated(outcome)));
+                let previous = AppendId { sequence: sequence - 1, ..id };
+                assert_eq!(holder.begin(SLOT, previous), Some(Arrival::Outdated));
+                appender.end(SLOT);
+            }
+        }
+    }
+}

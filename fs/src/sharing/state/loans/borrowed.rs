@@ -210,8 +210,13 @@ impl Borrowed {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+
     use super::*;
-    use crate::layout::{inode::Inode, version::Version};
+    use crate::{
+        layout::{inode::Inode, version::Version},
+        sharing::message::loan::LentInode,
+    };
 
     const FILE: InodeNo = InodeNo(7);
 
@@ -253,5 +258,43 @@ mod tests {
         assert_eq!(loan().read(6, 100).unwrap(), "6789");
         assert_eq!(loan().read(10, u64::MAX).unwrap(), "");
         assert_eq!(loan().read(3, 2), None);
+    }
+
+    #[test]
+    fn recall_overtakes_a_request_of_ten_years() {
+        for sequence in crate::state::LARGE_COUNTS {
+            let mut borrowed = Borrowed { sequence, ..Borrowed::default() };
+            let (early, _) = borrowed.begin_request(Time::ZERO).unwrap();
+            borrowed.on_recall(&[FILE]);
+            let (late, _) = borrowed.begin_request(Time::ZERO).unwrap();
+            assert_eq!([early, late], [sequence + 1, sequence + 2]);
+            assert!(!borrowed.insert(early, FILE, loan()));
+            assert!(borrowed.insert(late, FILE, loan()));
+        }
+    }
+
+    #[test]
+    fn loan_ids_of_ten_years_are_compared_in_full() {
+        let lent = |id, data: &'static str| {
+            let message = LentInode {
+                ino: FILE.0,
+                loan: id,
+                block: Bytes::copy_from_slice(&Inode::freed(Version::ZERO, 0).encode()),
+                data: data.into(),
+                ..LentInode::default()
+            };
+            let received = LentInode::decode(&message.encode_to_vec()[..]).unwrap();
+            received.into_loan(SessionId(1), Time::ZERO).unwrap().1
+        };
+        for id in crate::state::LARGE_COUNTS {
+            let mut borrowed = Borrowed::default();
+            let (request, _) = borrowed.begin_request(Time::ZERO).unwrap();
+            assert!(borrowed.insert(request, FILE, lent(id, "first")));
+            borrowed.insert(request, FILE, lent(id, "same loan"));
+            borrowed.insert(request, FILE, lent(id + (1 << 32), "other loan"));
+            let loan = borrowed.get(FILE).unwrap();
+            assert_eq!(loan.id.1, id);
+            assert_eq!(loan.data.1, "same loan");
+        }
     }
 }

@@ -212,4 +212,18 @@ mod tests {
         lent.remove_writer(FILE);
         assert!(lent.lend(FILE, version(1), READER, Time::ZERO).is_some());
     }
+
+    #[test]
+    fn loan_ids_of_ten_years_stay_distinct() {
+        for last_id in crate::state::LARGE_COUNTS {
+            let mut lent = Lent { last_id, ..Lent::default() };
+            for round in 1..=3 {
+                let id = lent.lend(FILE, version(round), READER, Time::ZERO);
+                assert_eq!(id, Some(last_id + round.cast_unsigned()));
+                assert_eq!(lent.begin_recall(&[FILE])[&READER].inodes, [FILE]);
+                lent.finish_recall(&[FILE], READER);
+                assert!(!lent.contains(FILE));
+            }
+        }
+    }
 }
