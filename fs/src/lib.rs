@@ -9,10 +9,11 @@
 //! [`Fs`] has the public operations and the life cycle of a mount. The work behind them belongs to
 //! *owners*: types with private fields, each of which holds the owners that it calls. A module of
 //! this table uses only those before it. An owner's part of the state is in the `state` module of
-//! its folder, which counts as part of the first row.
+//! its folder, which counts as part of `state`.
 //!
 //! | Module | Owner | Role |
 //! |---|---|---|
+//! | `error` | | [`Error`], and the codec between refusals and their released texts |
 //! | `state` | | Everything under the one state mutex. Performs no I/O |
 //! | `context` | | The disk, the clerk, the state mutex, signals and deadlines |
 //! | `txn` | `Driver` | Transactions, and their retries |

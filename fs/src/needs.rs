@@ -1,7 +1,5 @@
 //! Provides what an attempt of a transaction lacked. Every wait has a deadline.
 
-mod loans;
-
 use std::{future::Future, sync::Arc};
 
 use lockservice::{Mode, Name, Span};
@@ -64,9 +62,11 @@ impl NeedProvider {
                 ctx.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, name, mode)).await
             }
             Need::Entry(found, mode) => self.lock_entry(found, mode, retry, deadline).await,
-            Need::Loan(ino, want, entry) => self.provide_loan(ino, want, entry, retry).await,
-            Need::LoanEnded(ino) => self.provide_loan_end(ino, retry, deadline).await,
-            Need::Recall(ino) => self.provide_recall(ino, retry, deadline).await,
+            Need::Loan(ino, want, entry) => {
+                self.sharing.provide_loan(ino, want, entry, retry).await
+            }
+            Need::LoanEnded(ino) => self.sharing.provide_loan_end(ino, retry, deadline).await,
+            Need::Recall(ino) => self.sharing.provide_recall(ino, retry, deadline).await,
             Need::IoResumed(name) => self.await_io_resumed(name, deadline).await,
             Need::Inode(ino) => {
                 let load = self.prefetcher.load_inode_with_prefetch(ino, access);

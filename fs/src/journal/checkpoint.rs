@@ -185,11 +185,8 @@ impl JournalWriter {
             (state.journal.trim_point(journal.copied()), state.reclaim.unlisted().clone())
         };
         truncations::add(&*self.ctx.disk, journal.slot(), truncated.clone()).await?;
-        self.ctx
-            .state
-            .lock()
-            .reclaim
-            .update_unlisted(truncated.into_iter().map(|ino| (ino, false)));
+        let listed = truncated.into_iter().map(|ino| (ino, false));
+        self.ctx.state.lock().reclaim.update_unlisted(listed);
         journal.trim(tail).await?;
         self.ctx.state.lock().journal.trimmed(tail);
         Ok(())

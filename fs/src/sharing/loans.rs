@@ -2,3 +2,4 @@
 
 mod borrow;
 mod lend;
+mod wait;

@@ -128,7 +128,7 @@ impl Sharing {
     }
 
     /// Waits until the current loans of `inodes` have ended.
-    pub(crate) async fn end_loans(&self, inodes: &[InodeNo]) -> Result<(), Error> {
+    pub(in crate::sharing) async fn end_loans(&self, inodes: &[InodeNo]) -> Result<(), Error> {
         self.start_ending_loans(inodes);
         self.ctx
             .wait_until(|state| {

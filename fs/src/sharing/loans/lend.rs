@@ -160,7 +160,7 @@ impl Sharing {
     }
 
     /// Waits until none of `inodes` is lent. That takes at most `RECALL_TIMEOUT`.
-    pub(crate) async fn recall(&self, inodes: &[InodeNo]) -> Result<(), Error> {
+    pub(super) async fn recall(&self, inodes: &[InodeNo]) -> Result<(), Error> {
         if inodes.is_empty() {
             return Ok(());
         }

@@ -2,21 +2,22 @@
 
 use world::Time;
 
-use super::LOCK_HOLDER;
 use crate::{
     error::Error,
     layout::geometry::InodeNo,
-    needs::NeedProvider,
-    sharing::{policy::Policy, state::loans::Want},
+    sharing::{Sharing, policy::Policy, state::loans::Want},
     txn::{
         Found,
         retry::{NoLoans, RetryState},
     },
 };
 
-impl NeedProvider {
+/// What a timeout error names as the cause of the wait.
+const LOCK_HOLDER: &str = "a lock holder";
+
+impl Sharing {
     /// Asks for a loan of `ino`. If there is none, the next attempt waits for the lock.
-    pub(super) async fn provide_loan(
+    pub(crate) async fn provide_loan(
         &self,
         ino: InodeNo,
         want: Want,
@@ -32,7 +33,7 @@ impl NeedProvider {
         };
         retry.has_asked_directory |= matches!(want, Want::Entries { inodes: 1.., .. });
         let may_ask = Policy::may_request_loan(retry.requests);
-        let is_lent = if may_ask { self.sharing.borrow(target, want).await } else { None };
+        let is_lent = if may_ask { self.borrow(target, want).await } else { None };
         match (is_lent, &mut retry.borrowing) {
             (None, borrowing) => *borrowing = None,
             (Some(false), Some(borrowing)) if target == ino => borrowing.refused.push(ino),
@@ -42,7 +43,7 @@ impl NeedProvider {
     }
 
     /// Waits until this mount has no loan of `ino`.
-    pub(super) async fn provide_loan_end(
+    pub(crate) async fn provide_loan_end(
         &self,
         ino: InodeNo,
         retry: &mut RetryState<'_>,
@@ -50,17 +51,17 @@ impl NeedProvider {
     ) -> Result<(), Error> {
         // The end of a loan may wait for the recovery of its lender.
         retry.pins.clear();
-        self.ctx.with_deadline(deadline, LOCK_HOLDER, self.sharing.end_loans(&[ino])).await
+        self.ctx.with_deadline(deadline, LOCK_HOLDER, self.end_loans(&[ino])).await
     }
 
     /// Waits until `ino` is not lent.
-    pub(super) async fn provide_recall<'a>(
+    pub(crate) async fn provide_recall<'a>(
         &'a self,
         ino: InodeNo,
         retry: &mut RetryState<'a>,
         deadline: Time,
     ) -> Result<(), Error> {
         retry.loans.recalled.push(NoLoans::new(&self.ctx, ino));
-        self.ctx.with_deadline(deadline, LOCK_HOLDER, self.sharing.recall(&[ino])).await
+        self.ctx.with_deadline(deadline, LOCK_HOLDER, self.recall(&[ino])).await
     }
 }
