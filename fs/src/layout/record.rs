@@ -355,11 +355,10 @@ mod tests {
     proptest! {
         #[test]
         fn change_turns_old_block_into_new(
-            old in prop::collection::vec(0..3_u8, 512), new in prop::collection::vec(0..3_u8, 512),
+            mut old in prop::collection::vec(0..3_u8, 512),
+            mut new in prop::collection::vec(0..3_u8, 512),
             same in 0..512_usize,
         ) {
-            let mut old = old;
-            let mut new = new;
             new[same..].copy_from_slice(&old[same..]);
             old[8] = 1;
             let root = InodeNo::ROOT;

@@ -96,7 +96,7 @@ impl Quotas {
         Ok(header.is_none_or(|header| header.session != session).then_some(session))
     }
 
-    /// Whether another mount may be waiting for the usage after a reclaim. Reading the flag clears it.
+    /// Whether another mount may be waiting for the usage after a reclaim. Clears that flag.
     pub(crate) fn take_reclaim_awaited(&self) -> bool {
         self.ctx.state.lock().journal.update_ledger(Ledger::take_reclaim_awaited)
     }

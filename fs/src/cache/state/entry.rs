@@ -50,9 +50,9 @@ pub(crate) struct CachedInode {
     /// A failed write-back left dirty data when the snapshot barrier was released, and the inode has
     /// not changed since. A retry must change the inode, or read replicas would miss what it writes.
     pub needs_new_version: bool,
-    /// What the mount's ledger counts for the inode now. Maintained by `JournalState`.
+    /// What the mount's ledger counts for the inode now. Maintained by `Ledger`.
     pub charge: Option<Charge>,
-    /// What the ledger counts for the inode as last journaled. Maintained by `JournalState`.
+    /// What the ledger counts for the inode as last journaled. Maintained by `Ledger`.
     pub(crate) journaled_charge: Option<Charge>,
     /// The number of cached metadata pages of this inode. They are evicted before the inode.
     pub(super) metadata_pages: u32,

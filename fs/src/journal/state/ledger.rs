@@ -1,4 +1,4 @@
-//! Puts the changed pages of the quota [`Ledger`] into the same record as the inodes that they count.
+//! Puts the changed pages of the quota [`Ledger`] into the same record as their inodes.
 
 use bytes::Bytes;
 use lockservice::Span;

@@ -219,7 +219,7 @@ impl Sharing {
             let Some(this) = self.weak_self.upgrade() else { return };
             // This fails only if the mount has stopped.
             self.ctx.world.spawn("commit lender", async move {
-                drop(this.commit_lender(lender, sequence).await)
+                drop(this.commit_lender(lender, sequence).await);
             });
         }
     }
