@@ -7,7 +7,7 @@
 use lockservice::Mode;
 
 use crate::{
-    error::{Error, Refusal},
+    error::Refusal,
     layout::{
         geometry::InodeNo,
         hash::NameHash,

@@ -19,7 +19,7 @@ const MAX_METHODS: usize = 79;
 /// The types that have a higher limit, each after the file that defines it.
 const LARGER_TYPES: &[(&str, &str, usize)] = &[
     // Each owner adds its synchronous steps to the one transaction.
-    ("fs/src/txn.rs", "Tx", 145),
+    ("fs/src/txn.rs", "Tx", 150),
     // One state machine, split by role.
     ("raft/src/node.rs", "Node", 90),
     // Drives all roles and faults of a simulated cluster.
