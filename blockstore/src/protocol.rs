@@ -2,7 +2,7 @@
 //!
 //! - [`message`]: requests from clients to block servers, and between the members of a chain.
 //! - [`extended`]: the requests to block servers that version 5 added.
-//! - `request` and `mutation`: the typed form of both, which block servers use internally.
+//! - `request` and `mutation`: the typed form of both, which clients and block servers use.
 //! - `codec`: the translation between the typed form and those messages.
 //! - [`bulk`]: the transport for the messages, over `wire::bulk` or within one process.
 //! - [`link`]: requests from block servers to the volume map.

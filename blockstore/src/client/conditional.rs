@@ -53,7 +53,7 @@ impl ClientCore {
         part: &Part,
         options: MutationOptions,
     ) -> Result<BlockVersion, Error> {
-        let change = self.change(part, options);
+        let mutation = self.mutation(part, options);
         let mut retries = 0;
         loop {
             let state = self.group_at(part.offset);
@@ -67,7 +67,7 @@ impl ClientCore {
                     }
                     tracker.begin_request()
                 };
-                let outcome = self.attempt(&state, &chain, sequence, change.clone()).await;
+                let outcome = self.attempt(&state, &chain, sequence, mutation.clone()).await;
                 let mut tracker = state.tracker.lock();
                 tracker.end_request(sequence);
                 match outcome {

@@ -21,8 +21,10 @@ use crate::{
     error::Error,
     ids::{ChainVersion, Group, ServerId},
     protocol::{
+        codec,
         link::Chain,
-        message::{Refusal, Reply, Request},
+        message::Refusal,
+        request::{MemberRequest, ServerReply, ServerRequest},
     },
 };
 
@@ -203,10 +205,12 @@ impl ClientCore {
         }
         let requests = batches.into_iter().map(|(server, batch)| async move {
             let service = self.service(server, &batch.address);
-            let request = Request::Flush { groups: batch.groups.clone() };
+            let request =
+                ServerRequest::Member(MemberRequest::Flush { groups: batch.groups.clone() });
             let limit = deadline.min(self.world.clock.now() + ATTEMPT_TIMEOUT);
-            let call =
-                DetachOnDrop::new(&self.world, async move { service.call(request, limit).await });
+            let call = DetachOnDrop::new(&self.world, async move {
+                codec::call(&*service, request, limit).await
+            });
             // A machine that has died never replies, and the new chain may not include it.
             let outdated = pin!(self.map_cache.until(|view| {
                 let mut groups = batch.groups.iter();
@@ -217,9 +221,11 @@ impl ClientCore {
                 Ok(Either::Right(_)) | Err(_) => None,
             };
             let blocked_by = match reply {
-                Some(Reply::Done { .. }) => return Vec::new(),
-                Some(Reply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other))) => other,
-                Some(Reply::Refused(Refusal::Stale(newer))) => {
+                Some(ServerReply::Done { .. }) => return Vec::new(),
+                Some(ServerReply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other))) => {
+                    other
+                }
+                Some(ServerReply::Refused(Refusal::Stale(newer))) => {
                     // The reply does not name the stale group. A needless map query is harmless.
                     batch
                         .groups

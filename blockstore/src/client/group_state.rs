@@ -20,6 +20,8 @@ pub(super) enum Content {
     Bytes(Bytes),
     /// A discard, which affects only the group's chunks.
     Discard,
+    /// A barrier at this revision of the catalog; see [`Part::barrier`].
+    Barrier { revision: u32 },
 }
 
 /// The part of a mutation that goes to one group.
@@ -31,11 +33,22 @@ pub(super) struct Part {
 }
 
 impl Part {
+    /// A barrier, which concerns the whole volume. A tracker that has one must have no other parts,
+    /// because it would treat them as overwritten.
+    pub(super) const fn barrier(revision: u32) -> Self {
+        Self { offset: 0, length: u64::MAX, content: Content::Barrier { revision } }
+    }
+
+    /// Whether all children of a split group get the part. A write belongs to only one.
+    pub(super) const fn goes_to_all_children(&self) -> bool {
+        !matches!(self.content, Content::Bytes(_))
+    }
+
     /// The bytes of memory that retaining the part costs.
     pub(super) fn retained_bytes(&self) -> u64 {
         match &self.content {
             Content::Bytes(bytes) => bytes.len() as u64,
-            Content::Discard => 0,
+            Content::Discard | Content::Barrier { .. } => 0,
         }
     }
 
@@ -50,7 +63,7 @@ impl Part {
                 let (from, to) = (start - self.offset, end - self.offset);
                 Content::Bytes(bytes.slice(from as usize..to as usize))
             }
-            Content::Discard => Content::Discard,
+            Content::Discard | Content::Barrier { .. } => self.content.clone(),
         };
         Self { offset: start, length: end - start, content }
     }
@@ -174,12 +187,10 @@ impl WriteTracker {
         (id, sequence)
     }
 
-    /// Copies the state for the child group that contains the offsets accepted by `contains`. A
-    /// write belongs to one child, a discard to all.
+    /// Copies the state for the child group that contains the offsets accepted by `contains`.
     fn for_child(&self, contains: impl Fn(u64) -> bool) -> Self {
-        let belongs = |retained: &Retained| match retained.part.content {
-            Content::Bytes(_) => contains(retained.part.offset),
-            Content::Discard => true,
+        let belongs = |retained: &Retained| {
+            retained.part.goes_to_all_children() || contains(retained.part.offset)
         };
         let retained = self.retained.iter().filter(|(_, retained)| belongs(retained));
         let retained: BTreeMap<_, _> =

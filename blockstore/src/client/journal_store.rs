@@ -19,9 +19,10 @@ use crate::{
     map::{LossRequest, ServerInfo, ServerState},
     protocol::{
         bulk::PRIORITY_HOP,
-        extended::{ExtendedReply, JournalId, JournalOp},
+        extended::{JournalId, JournalOp},
         link::ReplicaState,
         message::Refusal,
+        request::ServerReply,
     },
     quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
 };
@@ -201,14 +202,14 @@ async fn seal_replica(replica: &Arc<Replica>) -> Sealed {
     loop {
         let from = all.last().map_or(0, Batch::end);
         match replica.call(JournalOp::Seal { from }).await {
-            Ok(ExtendedReply::Batches { batches, more, .. }) => {
+            Ok(ServerReply::Batches { batches, more, .. }) => {
                 let has_advanced = batches.last().is_some_and(|last| last.end() > from);
                 all.extend(batches);
                 if !(more && has_advanced) {
                     return Sealed::Intact(all);
                 }
             }
-            Ok(ExtendedReply::UnknownJournal) => return Sealed::Lost,
+            Ok(ServerReply::UnknownJournal) => return Sealed::Lost,
             Ok(_) | Err(_) => return Sealed::Unanswered,
         }
     }

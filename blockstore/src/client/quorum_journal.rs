@@ -19,8 +19,10 @@ use crate::{
     error::Error,
     ids::ServerId,
     protocol::{
-        extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp},
+        codec,
+        extended::{JournalId, JournalOp},
         message::{Refusal, Service},
+        request::{ServerReply, ServerRequest},
     },
     quorum::{Batch, QuorumJournal},
 };
@@ -57,19 +59,19 @@ impl Replica {
     pub(super) fn call(
         self: &Arc<Self>,
         op: JournalOp,
-    ) -> DetachOnDrop<Result<ExtendedReply, Refusal>> {
+    ) -> DetachOnDrop<Result<ServerReply, Refusal>> {
         let replica = Arc::clone(self);
         DetachOnDrop::new(&self.world, async move { replica.send(op).await })
     }
 
-    async fn send(&self, op: JournalOp) -> Result<ExtendedReply, Refusal> {
+    async fn send(&self, op: JournalOp) -> Result<ServerReply, Refusal> {
         let unanswered = Refusal::Waiting(self.server);
         let _permit = self.window.try_acquire().map_err(|_| unanswered.clone())?;
         let deadline = self.world.clock.now() + REQUEST_TIMEOUT;
         let reply =
-            self.service.call_extended(ExtendedRequest::Journal(self.id, op), deadline).await;
+            codec::call(&*self.service, ServerRequest::Journal(self.id, op), deadline).await;
         let reply = reply.map_err(|_| unanswered)?.into_result()?;
-        self.is_lost.fetch_or(reply == ExtendedReply::UnknownJournal, Relaxed);
+        self.is_lost.fetch_or(reply == ServerReply::UnknownJournal, Relaxed);
         Ok(reply)
     }
 }
@@ -88,10 +90,11 @@ impl Writer {
             async move { (replica.server, call.await) }
         });
         let mut calls: FuturesUnordered<_> = calls.collect();
-        let (mut done, mut failed) = (0, Vec::new());
+        let mut done = 0;
+        let mut failed = Vec::new();
         while done < needed {
             match calls.next().await.filter(|_| self.replicas.len() - failed.len() >= needed) {
-                Some((_, Ok(ExtendedReply::Basic(_)))) => done += 1,
+                Some((_, Ok(ServerReply::Done { .. }))) => done += 1,
                 Some((_, Err(Refusal::Fenced(session)))) => return Err(Error::Fenced(session.0)),
                 Some((server, _)) => failed.push(server.to_string()),
                 None => return Err(Error::Stalled { server: failed.join(", ") }),

@@ -17,8 +17,10 @@ use crate::{
     error::Error,
     ids::{ServerId, Volume},
     protocol::{
+        codec,
         link::{Chain, Member},
-        message::{Freshness, Refusal, Reply, Request, page_sums},
+        message::{Freshness, Refusal, page_sums},
+        request::{Read, ServerReply, ServerRequest},
     },
 };
 
@@ -66,8 +68,9 @@ impl ClientCore {
             let mut damaged = Vec::new();
             let members = self.read_order(&chain, offset);
             let mut next = members.iter();
-            let (mut requests, mut slow) = (FuturesUnordered::new(), None);
-            let read = Request::Read {
+            let mut requests = FuturesUnordered::new();
+            let mut slow = None;
+            let read = Read {
                 group: state.group,
                 chain: chain.version,
                 volume,
@@ -75,9 +78,8 @@ impl ClientCore {
                 length: length as u32,
                 freshness,
             };
-            let start_read = |member: &Member| {
-                self.read_tagged(&state, &chain, member.clone(), read.clone(), round)
-            };
+            let start_read =
+                |member: &Member| self.read_tagged(&state, &chain, member.clone(), read, round);
             loop {
                 if requests.is_empty() {
                     match next.next() {
@@ -190,10 +192,10 @@ impl ClientCore {
         state: &GroupState,
         chain: &Chain,
         member: Member,
-        read: Request,
+        read: Read,
         round: u32,
     ) -> (ServerId, Outcome) {
-        let unverified = self.read_member(state, chain, &member, read.clone(), false, round).await;
+        let unverified = self.read_member(state, chain, &member, read, false, round).await;
         let Outcome::Mismatch = unverified else { return (member.server, unverified) };
         // If the member's copy is damaged, a verified read makes the member repair it.
         let verified = self.read_member(state, chain, &member, read, true, round).await;
@@ -208,49 +210,48 @@ impl ClientCore {
         state: &GroupState,
         chain: &Chain,
         member: &Member,
-        request: Request,
+        read: Read,
         server_verifies: bool,
         round: u32,
     ) -> Outcome {
-        let Request::Read { offset, length, .. } = request else { return Outcome::TryAnother };
-        let length = u64::from(length);
+        let length = u64::from(read.length);
         increment(&self.counters.reads, 1);
         let service = self.service(member.server, &member.address);
         let now = self.world.clock.now();
         let deadline = now + ATTEMPT_TIMEOUT * (1 << round.min(4));
         let call = DetachOnDrop::new(&self.world, async move {
             if server_verifies {
-                service.call(request, deadline).await
+                codec::call(&*service, ServerRequest::Read(read), deadline).await
             } else {
-                service.read_unverified(request, deadline).await
+                codec::read_unverified(&*service, read, deadline).await
             }
         });
         match self.unless_outdated(state, chain.version, call).await {
             None => Outcome::Outdated,
-            Some(Ok(Reply::Data { chain: version, .. })) if version > chain.version => {
+            Some(Ok(ServerReply::Data { chain: version, .. })) if version > chain.version => {
                 Outcome::Outdated
             }
-            Some(Ok(Reply::Data { sums, body, .. })) => {
+            Some(Ok(ServerReply::Data { sums, body, .. })) => {
                 self.hedging.lock().record(length, self.world.clock.now().since(now));
                 if body.is_empty() {
                     increment(&self.counters.read_bytes, length);
                     return Outcome::Bytes(body);
                 }
-                if body.len() as u64 != length || page_sums(offset, &body) != sums {
+                if body.len() as u64 != length || page_sums(read.offset, &body) != sums {
                     return Outcome::Mismatch;
                 }
                 increment(&self.counters.read_bytes, length);
                 Outcome::Bytes(body)
             }
-            Some(Ok(Reply::Refused(Refusal::Damaged { offset }))) => {
+            Some(Ok(ServerReply::Refused(Refusal::Damaged { offset }))) => {
                 tracing::warn!(server = %member.server, offset, "replica is damaged; trying another one");
                 Outcome::Damaged(offset)
             }
-            Some(Ok(Reply::Refused(Refusal::Invalid(reason)))) => {
+            Some(Ok(ServerReply::Refused(Refusal::Invalid(reason)))) => {
                 tracing::error!(server = %member.server, reason, "block server refused a read");
                 Outcome::Failed(Error::Invalid("refused by the block server; see the log"))
             }
-            Some(Ok(Reply::Refused(Refusal::Stale(version)))) if version > chain.version => {
+            Some(Ok(ServerReply::Refused(Refusal::Stale(version)))) if version > chain.version => {
                 Outcome::Outdated
             }
             Some(Ok(_)) => Outcome::TryAnother,

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use super::{
     ClientCore,
-    group_state::{Content, GroupState, GroupTable, Part},
+    group_state::{GroupState, GroupTable, Part},
 };
 use crate::{
     disk::CHUNK,
@@ -90,7 +90,7 @@ impl ClientCore {
             if table.bits > state.bits {
                 let all = state.bits.parts(state.group, table.bits);
                 let target = table.bits.of(self.config.volume, part.offset);
-                let is_affected = |group| part.content == Content::Discard || group == target;
+                let is_affected = |group| part.goes_to_all_children() || group == target;
                 let affected = all.filter(|group| is_affected(*group));
                 return Ok(affected.map(|group| Arc::clone(table.of(group))).collect());
             }

@@ -22,8 +22,11 @@ use crate::{
     error::Error,
     ids::{BlockVersion, ChainVersion, Sequence, ServerId},
     protocol::{
+        codec,
         link::Chain,
-        message::{Change, Discard, Refusal, Reply, Request, Ticket, Unanswered, Write, page_sums},
+        message::{Change, Discard, Refusal, Ticket, Unanswered, Write, page_sums},
+        mutation::{Barrier, Mutation},
+        request::{ServerReply, ServerRequest},
     },
 };
 
@@ -44,9 +47,9 @@ pub(super) enum Outcome {
 
 /// A mutation in flight.
 #[derive(Clone)]
-struct Mutation {
+struct InFlight {
     part: Part,
-    change: Change,
+    mutation: Mutation,
     options: MutationOptions,
     /// The chain version of the first attempt.
     first_version: Option<ChainVersion>,
@@ -77,19 +80,19 @@ impl ClientCore {
         options: MutationOptions,
     ) -> Result<(), Error> {
         self.retained.fetch_add(part.retained_bytes(), Ordering::Relaxed);
-        let change = self.change(&part, options);
-        let mutation = Mutation { part, change, options, first_version: None, entry: None };
-        self.send_until_answered(state, mutation).await
+        let mutation = self.mutation(&part, options);
+        let in_flight = InFlight { part, mutation, options, first_version: None, entry: None };
+        self.send_until_answered(state, in_flight).await
     }
 
     async fn send_until_answered(
         self: Arc<Self>,
         state: Arc<GroupState>,
-        mut mutation: Mutation,
+        mut in_flight: InFlight,
     ) -> Result<(), Error> {
-        match self.send_in_group(&state, &mut mutation).await? {
+        match self.send_in_group(&state, &mut in_flight).await? {
             Some(()) => Ok(()),
-            None => self.send_to_children(state, mutation).await,
+            None => self.send_to_children(state, in_flight).await,
         }
     }
 
@@ -97,13 +100,13 @@ impl ClientCore {
     fn send_to_children(
         self: Arc<Self>,
         state: Arc<GroupState>,
-        mutation: Mutation,
+        in_flight: InFlight,
     ) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
-            let children = self.children(&state, &mutation.part).await?;
+            let children = self.children(&state, &in_flight.part).await?;
             let parts = children
                 .into_iter()
-                .map(|state| Arc::clone(&self).send_until_answered(state, mutation.clone()));
+                .map(|state| Arc::clone(&self).send_until_answered(state, in_flight.clone()));
             join_all(parts).await.into_iter().collect()
         })
     }
@@ -112,20 +115,21 @@ impl ClientCore {
     async fn send_in_group(
         self: &Arc<Self>,
         state: &Arc<GroupState>,
-        mutation: &mut Mutation,
+        in_flight: &mut InFlight,
     ) -> Result<Option<()>, Error> {
         let (id, sequence) = {
             let mut tracker = state.tracker.lock();
-            match mutation.entry {
+            match in_flight.entry {
                 _ if tracker.retired => return Ok(None),
                 Some(issued) => issued,
                 None => {
                     self.mark_unflushed(state);
-                    *mutation.entry.insert(tracker.issue(mutation.part.clone()))
+                    *in_flight.entry.insert(tracker.issue(in_flight.part.clone()))
                 }
             }
         };
-        let (mut retries, mut first) = (0, None);
+        let mut retries = 0;
+        let mut first = None;
         loop {
             let done = {
                 let Some(chain) = self.ready(state).await? else { return Ok(None) };
@@ -143,16 +147,19 @@ impl ClientCore {
                     }
                 };
                 first = Some((chain.version, acks));
-                let first_version = *mutation.first_version.get_or_insert(chain.version);
+                let first_version = *in_flight.first_version.get_or_insert(chain.version);
                 let outcome =
-                    match self.attempt(state, &chain, sequence, mutation.change.clone()).await {
+                    match self.attempt(state, &chain, sequence, in_flight.mutation.clone()).await {
                         Outcome::Failed(Error::Changed(now)) => {
                             Outcome::Failed(classify_rejection(now, first_version, chain.intact))
                         }
                         other => other,
                     };
-                let covers =
-                    mutation.options.durable.then_some((mutation.part.offset, acks, chain.version));
+                let covers = in_flight.options.durable.then_some((
+                    in_flight.part.offset,
+                    acks,
+                    chain.version,
+                ));
                 self.record_outcome(state, id, sequence, outcome, covers)
             };
             if let Some(result) = done {
@@ -199,19 +206,23 @@ impl ClientCore {
         Some(result)
     }
 
-    pub(super) fn change(&self, part: &Part, options: MutationOptions) -> Change {
+    pub(super) fn mutation(&self, part: &Part, options: MutationOptions) -> Mutation {
         let volume = self.config.volume;
         match &part.content {
-            Content::Bytes(bytes) => Change::Write(Write {
+            Content::Bytes(bytes) => Mutation::Data(Change::Write(Write {
                 volume,
                 offset: part.offset,
                 durable: options.durable,
                 condition: options.condition,
                 sums: page_sums(part.offset, bytes),
                 body: bytes.clone(),
-            }),
+            })),
             Content::Discard => {
-                Change::Discard(Discard { volume, offset: part.offset, length: part.length })
+                let discard = Discard { volume, offset: part.offset, length: part.length };
+                Mutation::Data(Change::Discard(discard))
+            }
+            &Content::Barrier { revision } => {
+                Mutation::Barrier(Barrier { volume: volume.base(), revision, chunk: None })
             }
         }
     }
@@ -222,24 +233,27 @@ impl ClientCore {
         state: &GroupState,
         chain: &Chain,
         sequence: Sequence,
-        change: Change,
+        mutation: Mutation,
     ) -> Outcome {
         let Some(head) = chain.members.first() else { return Outcome::Retry(ServerId(0)) };
-        match &change {
-            Change::Write(write) => {
+        match mutation.data() {
+            Some(Change::Write(write)) => {
                 increment(&self.counters.writes, 1);
                 increment(&self.counters.written_bytes, write.body.len() as u64);
             }
-            Change::Discard(_) => increment(&self.counters.discards, 1),
+            Some(Change::Discard(_)) => increment(&self.counters.discards, 1),
+            None => {}
         }
         let floor = state.tracker.lock().floor();
         let ticket = Ticket { writer: self.writer, sequence, floor };
-        let request = Request::Mutate { group: state.group, chain: chain.version, ticket, change };
+        let request =
+            ServerRequest::Mutate { group: state.group, chain: chain.version, ticket, mutation };
         let service = self.service(head.server, &head.address);
         let deadline = self.world.clock.now() + ATTEMPT_TIMEOUT;
         // An abandoned call must run to completion, because the server may be in this process.
-        let call =
-            DetachOnDrop::new(&self.world, async move { service.call(request, deadline).await });
+        let call = DetachOnDrop::new(&self.world, async move {
+            codec::call(&*service, request, deadline).await
+        });
         let reply = self.unless_outdated(state, chain.version, call).await;
         self.classify_reply(head.server, reply)
     }
@@ -249,22 +263,28 @@ impl ClientCore {
         &self,
         state: &GroupState,
         version: ChainVersion,
-        call: DetachOnDrop<Result<Reply, Unanswered>>,
-    ) -> Option<Result<Reply, Unanswered>> {
+        call: DetachOnDrop<Result<ServerReply, Unanswered>>,
+    ) -> Option<Result<ServerReply, Unanswered>> {
         let changed = self.map_cache.until(|view| Self::is_outdated(view, state, version));
         futures_util::pin_mut!(changed);
         let Either::Left((reply, _)) = select(call, changed).await else { return None };
-        if let Ok(Reply::Refused(Refusal::Stale(newer)) | Reply::Data { chain: newer, .. }) = &reply
+        if let Ok(
+            ServerReply::Refused(Refusal::Stale(newer)) | ServerReply::Data { chain: newer, .. },
+        ) = &reply
         {
             self.note_chain_version(state, *newer);
         }
         Some(reply)
     }
 
-    fn classify_reply(&self, head: ServerId, reply: Option<Result<Reply, Unanswered>>) -> Outcome {
+    fn classify_reply(
+        &self,
+        head: ServerId,
+        reply: Option<Result<ServerReply, Unanswered>>,
+    ) -> Outcome {
         match reply {
-            Some(Ok(Reply::Done { chain })) => Outcome::Done(chain),
-            Some(Ok(Reply::Refused(refusal))) => match refusal {
+            Some(Ok(ServerReply::Done { chain })) => Outcome::Done(chain),
+            Some(Ok(ServerReply::Refused(refusal))) => match refusal {
                 Refusal::Fenced(_) => {
                     self.fenced.store(true, Ordering::Relaxed);
                     Outcome::Failed(Error::Fenced(self.config.session.0))
@@ -391,12 +411,13 @@ impl ClientCore {
         part: &Part,
     ) -> Option<Result<ChainVersion, Error>> {
         let sequence = state.tracker.lock().begin_request();
-        let change = self.change(part, MutationOptions::default());
-        let (mut acked, mut retries) = (None, 0);
+        let mutation = self.mutation(part, MutationOptions::default());
+        let mut acked = None;
+        let mut retries = 0;
         while let Some(chain) = self.chain(state)
             && !self.closed.load(Ordering::Relaxed)
         {
-            match self.attempt(state, &chain, sequence, change.clone()).await {
+            match self.attempt(state, &chain, sequence, mutation.clone()).await {
                 Outcome::Done(version) => {
                     acked = Some(Ok(version));
                     break;

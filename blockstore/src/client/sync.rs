@@ -2,13 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Client, ClientConfig};
-use crate::{
-    disk::{Offset, VirtualDisk as _},
-    error::Error,
-    protocol::codec,
-    snapshot::Catalog,
-};
+use super::{Client, MutationOptions, group_state::Part};
+use crate::{error::Error, snapshot::Catalog};
 
 impl Client {
     /// Sends a barrier, which changes nothing, through every chain, and flushes it.
@@ -23,11 +18,13 @@ impl Client {
     /// As for a write.
     pub async fn sync_catalog(&self, catalog: &Catalog) -> Result<(), Error> {
         let core = &self.core;
-        let barrier = codec::encode_barrier(core.config.volume, catalog.revision());
-        let config = ClientConfig { volume: barrier.volume, ..core.config.clone() };
-        let sync =
-            Self::open(&core.world, core.map.clone(), Arc::clone(&core.dial), config).await?;
-        sync.discard(Offset(barrier.offset), barrier.length).await?;
-        sync.flush().await
+        // A separate client keeps the barrier apart from the writes of this one.
+        let dial = Arc::clone(&core.dial);
+        let sender = Self::open(&core.world, core.map.clone(), dial, core.config.clone()).await?;
+        let barrier = Part::barrier(catalog.revision());
+        let table = sender.core.table();
+        let parts = table.all.iter().map(|state| (Arc::clone(state), barrier.clone())).collect();
+        sender.core.mutate(parts, MutationOptions::default()).await?;
+        sender.core.flush().await
     }
 }

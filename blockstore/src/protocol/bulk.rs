@@ -16,8 +16,10 @@ use world::{Address, Time, World};
 use crate::{
     ids::ServerId,
     protocol::{
+        codec as typed,
         extended::{ExtendedReply, ExtendedRequest},
         message::{Dial, MAX_BODY, Refusal, Reply, Request, Service, Unanswered},
+        request::{ServerReply, ServerRequest},
     },
 };
 
@@ -50,9 +52,12 @@ pub struct BulkService {
 
 /// A decoded request.
 struct Call {
-    request: Request,
+    request: ServerRequest,
     deadline: Time,
-    is_unverified_read: bool,
+    /// Only block servers may send the request.
+    is_internal: bool,
+    /// The body is [`UNVERIFIED`].
+    is_unverified: bool,
 }
 
 impl BulkService {
@@ -64,10 +69,15 @@ impl BulkService {
 
     fn decode(&self, message: Message) -> Result<Call, Malformed> {
         let (deadline, header) = self.split_head(&message.head)?;
-        let is_marked = message.body == UNVERIFIED;
-        let request = decode_request(message.kind, header, message.body)?;
-        let is_unverified_read = is_marked && matches!(request, Request::Read { .. });
-        Ok(Call { request, deadline, is_unverified_read })
+        let is_unverified = message.body == UNVERIFIED;
+        let (is_internal, request) = if message.kind == extended_codec::REQUEST {
+            let request = extended_codec::decode_request(message.body)?;
+            (request.is_internal(), typed::decode_extended_request(request))
+        } else {
+            let request = decode_request(message.kind, header, message.body)?;
+            (request.is_internal(), typed::decode_request(request))
+        };
+        Ok(Call { request, deadline, is_internal, is_unverified })
     }
 
     /// Returns the deadline of a request, and its header.
@@ -77,66 +87,35 @@ impl BulkService {
         Ok((self.world.clock.now() + timeout, header))
     }
 
-    /// Decodes and executes an extended request. `principal` is absent without TLS.
-    async fn execute_extended(
-        &self,
-        peer: Identity,
-        principal: Option<&Principal>,
-        message: Message,
-    ) -> Result<Message, Denied> {
-        let (Ok((deadline, _)), Ok(request)) =
-            (self.split_head(&message.head), extended_codec::decode_request(message.body))
-        else {
-            return Ok(invalid(&Malformed.to_string()));
-        };
-        if let Some(principal) = principal
-            && let Some(refusal) = access::check_extended(principal, &request, &*self.service)?
-        {
-            return Ok(to_message(&Reply::Refused(refusal)));
-        }
-        if request.is_internal() && peer.role != Role::Block {
-            return Ok(invalid("only block servers may send this request"));
-        }
-        let reply = self.service.call_extended(request, deadline).await;
-        let reply = reply.unwrap_or_else(|_| Refusal::NotReady.into());
-        let (kind, head, body) = extended_codec::encode_reply(reply);
-        Ok(Message { kind, head, body })
-    }
-
     async fn execute(&self, peer: Identity, call: Call) -> Message {
-        let Call { request, deadline, is_unverified_read } = call;
-        if request.is_internal() && peer.role != Role::Block {
+        if call.is_internal && peer.role != Role::Block {
             return invalid("only block servers may send this request");
         }
-        let reply = if is_unverified_read {
-            self.service.read_unverified(request, deadline).await
-        } else {
-            self.service.call(request, deadline).await
+        let reply = match call.request {
+            ServerRequest::Read(read) if call.is_unverified => {
+                typed::read_unverified(&*self.service, read, call.deadline).await
+            }
+            request => typed::call(&*self.service, request, call.deadline).await,
         };
-        let reply = reply.unwrap_or_else(|error| {
+        to_message(reply.unwrap_or_else(|error| {
             tracing::debug!(%error, "block request failed without a reply");
-            Reply::Refused(Refusal::NotReady)
-        });
-        to_message(&reply)
+            ServerReply::Refused(Refusal::NotReady)
+        }))
     }
 }
 
-fn to_message(reply: &Reply) -> Message {
-    let (kind, header, body) = encode_reply(reply);
-    Message { kind, head: header, body }
+fn to_message(reply: ServerReply) -> Message {
+    let (kind, head, body) = extended_codec::encode_reply(typed::encode_extended_reply(reply));
+    Message { kind, head, body }
 }
 
 fn invalid(reason: &str) -> Message {
-    to_message(&Reply::Refused(Refusal::Invalid(reason.to_owned())))
+    to_message(ServerReply::Refused(Refusal::Invalid(reason.to_owned())))
 }
 
 #[async_trait]
 impl wire::bulk::Service for BulkService {
     async fn call(&self, peer: Identity, request: Message) -> Message {
-        if request.kind == extended_codec::REQUEST {
-            let reply = self.execute_extended(peer, None, request).await;
-            return reply.unwrap_or_else(|denied| invalid(&denied.0));
-        }
         match self.decode(request) {
             Ok(decoded) => self.execute(peer, decoded).await,
             Err(error) => invalid(&error.to_string()),
@@ -149,15 +128,12 @@ impl wire::bulk::Service for BulkService {
         principal: &Principal,
         request: Message,
     ) -> Result<Message, Denied> {
-        if request.kind == extended_codec::REQUEST {
-            return self.execute_extended(peer, Some(principal), request).await;
-        }
         let call = match self.decode(request) {
             Ok(decoded) => decoded,
             Err(error) => return Ok(invalid(&error.to_string())),
         };
         Ok(match access::check(principal, &call.request, &*self.service)? {
-            Some(refusal) => to_message(&Reply::Refused(refusal)),
+            Some(refusal) => to_message(ServerReply::Refused(refusal)),
             None => self.execute(peer, call).await,
         })
     }

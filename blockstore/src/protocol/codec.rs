@@ -51,30 +51,21 @@ pub(crate) const MAX_SUMMARY_CHUNKS: usize = BLOCK as usize / 8 - 3;
 pub(crate) const DISCARD_ALL_VOLUMES: Discard =
     Discard { volume: operation(Volume(0), ALL_VOLUMES, 0), offset: 0, length: WHOLE_VOLUME };
 
-/// Whether `volume` is that of [`DISCARD_ALL_VOLUMES`].
-pub(crate) fn is_all_volumes(volume: Volume) -> bool {
-    volume == DISCARD_ALL_VOLUMES.volume
-}
-
-/// Whether a change of `volume` encodes a mutation that changes no data.
-pub(crate) const fn is_barrier(volume: Volume) -> bool {
-    matches!(volume.target(), Target::Operation { code: BARRIER, .. })
+/// The volume that `discard` affects; `None` for [`DISCARD_ALL_VOLUMES`].
+pub(crate) fn discarded_volume(discard: &Discard) -> Option<Volume> {
+    (discard.volume != DISCARD_ALL_VOLUMES.volume).then_some(discard.volume)
 }
 
 const fn operation(volume: Volume, code: u16, argument: u32) -> Volume {
     volume.with(Target::Operation { code, argument })
 }
 
-/// Encodes a [`Barrier`] without a chunk, which a client sends to every group.
-pub(crate) const fn encode_barrier(volume: Volume, revision: u32) -> Discard {
-    Discard { volume: operation(volume, BARRIER, revision), offset: 0, length: WHOLE_VOLUME }
-}
-
 pub(crate) fn encode_mutation(mutation: &Mutation) -> Cow<'_, Change> {
     Cow::Owned(match mutation {
         Mutation::Data(change) => return Cow::Borrowed(change),
         Mutation::Barrier(Barrier { volume, revision, chunk: None }) => {
-            Change::Discard(encode_barrier(*volume, *revision))
+            let volume = operation(*volume, BARRIER, *revision);
+            Change::Discard(Discard { volume, offset: 0, length: WHOLE_VOLUME })
         }
         Mutation::Barrier(Barrier { volume, revision, chunk: Some(chunk) }) => {
             let zeros = vec![0; SECTOR as usize];
@@ -224,12 +215,15 @@ enum Encoded {
     Extended(ExtendedRequest),
 }
 
+const fn encode_read(read: Read) -> Request {
+    let Read { group, chain, volume, offset, length, freshness } = read;
+    Request::Read { group, chain, volume, offset, length, freshness }
+}
+
 fn encode_request(request: ServerRequest) -> Encoded {
     use Encoded::{Basic, Extended};
     match request {
-        ServerRequest::Read(Read { group, chain, volume, offset, length, freshness }) => {
-            Basic(Request::Read { group, chain, volume, offset, length, freshness })
-        }
+        ServerRequest::Read(read) => Basic(encode_read(read)),
         ServerRequest::Applied { group, chain } => Basic(Request::Applied { group, chain }),
         ServerRequest::Mutate { group, chain, ticket, mutation } => {
             Basic(Request::Mutate { group, chain, ticket, change: into_change(mutation) })
@@ -277,6 +271,16 @@ pub(crate) async fn call(
     Ok(decode_reply(reply))
 }
 
+/// As [`call`], for a read whose caller verifies the checksums: see [`Service::read_unverified`].
+pub(crate) async fn read_unverified(
+    server: &dyn Service,
+    read: Read,
+    deadline: Time,
+) -> Result<ServerReply, Unanswered> {
+    let reply = server.read_unverified(encode_read(read), deadline).await?;
+    Ok(decode_reply(ExtendedReply::Basic(reply)))
+}
+
 fn decode_reply(reply: ExtendedReply) -> ServerReply {
     match reply {
         ExtendedReply::Basic(reply) => match reply {
@@ -299,7 +303,7 @@ fn decode_reply(reply: ExtendedReply) -> ServerReply {
     }
 }
 
-/// Encodes the reply to an [`ExtendedRequest`].
+/// Encodes the reply to a request of either type.
 pub(crate) fn encode_extended_reply(reply: ServerReply) -> ExtendedReply {
     let basic = ExtendedReply::Basic;
     match reply {

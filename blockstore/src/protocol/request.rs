@@ -1,6 +1,5 @@
-//! The requests that a block server handles and sends, and their replies, whichever version of the
-//! protocol introduced them. The fields are documented on the messages in [`super::message`] and
-//! [`super::extended`].
+//! The requests to a block server and their replies, whichever version of the protocol introduced
+//! them. The fields are documented on the messages in [`super::message`] and [`super::extended`].
 
 use std::time::Duration;
 
@@ -151,4 +150,11 @@ pub(crate) enum ServerReply {
 impl ServerReply {
     /// The reply to a request that has no result and concerns no chain.
     pub(crate) const DONE: Self = Self::Done { chain: ChainVersion(0) };
+
+    pub(crate) fn into_result(self) -> Result<Self, Refusal> {
+        match self {
+            Self::Refused(refusal) => Err(refusal),
+            reply => Ok(reply),
+        }
+    }
 }

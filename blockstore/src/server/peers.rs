@@ -46,11 +46,8 @@ impl Peers {
         request: ServerRequest,
         deadline: Time,
     ) -> Result<ServerReply, Refusal> {
-        match self.call_at_hop(peer, 0, request, deadline).await {
-            Ok(ServerReply::Refused(refusal)) => Err(refusal),
-            Ok(reply) => Ok(reply),
-            Err(_) => Err(Refusal::Waiting(peer.server)),
-        }
+        let reply = self.call_at_hop(peer, 0, request, deadline).await;
+        reply.map_err(|_| Refusal::Waiting(peer.server))?.into_result()
     }
 
     /// Sends a request on the connection for `hops`; see [`Dial::dial_hop`].

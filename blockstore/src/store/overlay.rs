@@ -10,7 +10,7 @@ use crate::{
     disk::{BLOCK, CHUNK, PAGE, SECTOR},
     ids::{BlockId, BlockVersion, Volume, chunk_hash},
     protocol::{
-        codec::is_all_volumes,
+        codec::discarded_volume,
         message::{BlockContent, Change, Discard, Write, checksum},
     },
 };
@@ -102,7 +102,8 @@ pub(crate) struct DirtyBlock {
 #[derive(Clone, Copy)]
 pub(crate) struct RangeDiscard {
     pub(crate) group: HashRange,
-    pub(crate) volume: Volume,
+    /// `None` discards all volumes entirely.
+    pub(crate) volume: Option<Volume>,
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) version: BlockVersion,
@@ -113,25 +114,26 @@ impl RangeDiscard {
     pub(crate) fn covers(&self, key: Key) -> u16 {
         match self.volume {
             _ if !self.group.contains(key.hash) => 0,
-            volume if is_all_volumes(volume) => u16::MAX,
-            volume if volume == key.id.volume => covered(key.id, self.first, self.last),
-            _ => 0,
+            None => u16::MAX,
+            Some(volume) if volume == key.id.volume => covered(key.id, self.first, self.last),
+            Some(_) => 0,
         }
     }
 
     /// The hashes of the group's chunks in the range; `None` if there are too many to compute.
     pub(crate) fn chunk_hashes(&self) -> Option<impl Iterator<Item = u64>> {
-        let (first, last) = (self.first / CHUNK, self.last / CHUNK);
-        let hashes = (first..=last).map(|chunk| chunk_hash(self.volume, chunk));
-        (!is_all_volumes(self.volume) && last - first < MAX_HASHED_CHUNKS)
-            .then(|| hashes.filter(|hash| self.group.contains(*hash)))
+        let volume = self.volume?;
+        let first = self.first / CHUNK;
+        let last = self.last / CHUNK;
+        let hashes = (first..=last).map(move |chunk| chunk_hash(volume, chunk));
+        (last - first < MAX_HASHED_CHUNKS).then(|| hashes.filter(|hash| self.group.contains(*hash)))
     }
 
     /// Whether the range overlaps the chunk that contains `id`.
     pub(crate) fn overlaps_chunk(&self, id: BlockId) -> bool {
         let chunk = id.start() / CHUNK;
         let is_in_range = (self.first / CHUNK..=self.last / CHUNK).contains(&chunk);
-        is_all_volumes(self.volume) || id.volume.base() == self.volume.base() && is_in_range
+        self.volume.is_none_or(|volume| id.volume.base() == volume.base() && is_in_range)
     }
 }
 
@@ -232,7 +234,7 @@ impl Layer {
         }
         self.discard_range(RangeDiscard {
             group,
-            volume: discard.volume,
+            volume: discarded_volume(&discard),
             first: discard.offset,
             last,
             version,

@@ -9,9 +9,9 @@ use wire::{
 use crate::{
     ids::{ChainVersion, Group, ServerId, Target, Volume},
     protocol::{
-        codec::is_barrier,
-        extended::{ExtendedRequest, JournalOp},
-        message::{Refusal, Request, Service},
+        extended::{JournalId, JournalOp},
+        message::{Refusal, Service},
+        request::{MemberRequest, OrderedMutation, Read, ServerRequest},
     },
 };
 
@@ -19,20 +19,28 @@ use crate::{
 /// the request names a chain version that `server` does not have.
 pub(super) fn check(
     principal: &Principal,
-    request: &Request,
+    request: &ServerRequest,
     server: &dyn Service,
 ) -> Result<Option<Refusal>, Denied> {
     let is_block_server = principal.has(GrantKind::Block);
     let (group, chain) = match request {
-        Request::Status => return Ok(None),
-        Request::Mutate { ticket, change, .. } => {
+        ServerRequest::Status => return Ok(None),
+        ServerRequest::Ping => {
+            return principal.require(&[GrantKind::Block], "probe block servers").map(|()| None);
+        }
+        ServerRequest::Journal(id, op) => return check_journal(principal, *id, op, server),
+        ServerRequest::Mutate { ticket, mutation, .. } => {
             rights::require_writable_session(principal, ticket.writer.session.0, "write blocks")?;
+            // A barrier changes nothing, and the head refuses all other mutations without data.
+            let Some(change) = mutation.data() else { return Ok(None) };
             return check_volume(principal, change.volume(), Access::ReadWrite, server);
         }
         // A head flushes the other members, and a member relays a read to the tail.
-        Request::Flush { .. } if is_block_server => return Ok(None),
-        Request::Flush { .. } => return principal.require(WRITERS, "flush blocks").map(|()| None),
-        Request::Read { volume, group, chain, .. }
+        ServerRequest::Member(MemberRequest::Flush { .. }) if is_block_server => return Ok(None),
+        ServerRequest::Member(MemberRequest::Flush { .. }) => {
+            return principal.require(WRITERS, "flush blocks").map(|()| None);
+        }
+        ServerRequest::Read(Read { volume, group, chain, .. })
             if principal.has_any(READERS) || !is_block_server =>
         {
             principal.require(READERS, "read blocks")?;
@@ -42,51 +50,42 @@ pub(super) fn check(
                 checked => return checked,
             }
         }
-        Request::Read { group, chain, .. }
-        | Request::Forward { group, chain, .. }
-        | Request::Applied { group, chain }
-        | Request::List { group, chain, .. }
-        | Request::Fetch { group, chain, .. }
-        | Request::Install { group, chain, .. }
-        | Request::Serve { group, chain, .. } => (*group, *chain),
+        ServerRequest::Read(Read { group, chain, .. })
+        | ServerRequest::Forward(group, OrderedMutation { chain, .. })
+        | ServerRequest::Applied { group, chain }
+        | ServerRequest::Member(
+            MemberRequest::Digests { group, chain, .. }
+            | MemberRequest::List { group, chain, .. }
+            | MemberRequest::Fetch { group, chain, .. }
+            | MemberRequest::Install { group, chain, .. }
+            | MemberRequest::Serve { group, chain, .. },
+        ) => (*group, *chain),
     };
     check_member(principal, group, chain, server)
 }
 
-/// As [`check`], for an extended request.
-pub(super) fn check_extended(
+/// Checks that `principal` may execute `op` on a replica of the journal `id`.
+fn check_journal(
     principal: &Principal,
-    request: &ExtendedRequest,
+    id: JournalId,
+    op: &JournalOp,
     server: &dyn Service,
 ) -> Result<Option<Refusal>, Denied> {
-    match request {
-        ExtendedRequest::Digests { group, chain, .. }
-        | ExtendedRequest::ListChunks { group, chain, .. } => {
-            check_member(principal, *group, *chain, server)
-        }
-        ExtendedRequest::Ping => {
-            principal.require(&[GrantKind::Block], "probe block servers").map(|()| None)
-        }
-        ExtendedRequest::Journal(_, JournalOp::Read { by, .. }) => {
+    match op {
+        JournalOp::Read { by, .. } => {
             if principal.grants.contains(&Grant::Block(NodeId(by.0))) {
                 return Ok(None);
             }
-            Err(Denied(format!("{principal} may not act as block server {by}")))
+            return Err(Denied(format!("{principal} may not act as block server {by}")));
         }
         // The server accepts a seal only for a fenced session.
-        ExtendedRequest::Journal(id, JournalOp::Seal { .. }) => {
+        JournalOp::Seal { .. } => principal.require(WRITERS, "recover journals")?,
+        JournalOp::Remove if server.is_fenced(id.session) => {
             principal.require(WRITERS, "recover journals")?;
-            check_volume(principal, id.volume, Access::ReadWrite, server)
         }
-        ExtendedRequest::Journal(id, op) => {
-            if *op == JournalOp::Remove && server.is_fenced(id.session) {
-                principal.require(WRITERS, "recover journals")?;
-            } else {
-                rights::require_writable_session(principal, id.session.0, "write a journal")?;
-            }
-            check_volume(principal, id.volume, Access::ReadWrite, server)
-        }
+        _ => rights::require_writable_session(principal, id.session.0, "write a journal")?,
     }
+    check_volume(principal, id.volume, Access::ReadWrite, server)
 }
 
 /// Checks that `principal` is a block server in this version of the group's chain.
@@ -113,8 +112,6 @@ fn check_volume(
     server: &dyn Service,
 ) -> Result<Option<Refusal>, Denied> {
     let name = match volume.target() {
-        // Such a mutation changes nothing.
-        _ if is_barrier(volume) => return Ok(None),
         Target::Base if volume.is_empty_base() => {
             return Err(Denied(format!("volume {} is reserved", volume.0)));
         }

@@ -129,15 +129,6 @@ pub enum ExtendedReply {
     UnknownJournal,
 }
 
-impl ExtendedReply {
-    pub(crate) fn into_result(self) -> Result<Self, Refusal> {
-        match self {
-            Self::Basic(Reply::Refused(refusal)) => Err(refusal),
-            reply => Ok(reply),
-        }
-    }
-}
-
 impl From<Refusal> for ExtendedReply {
     fn from(refusal: Refusal) -> Self {
         Self::Basic(Reply::Refused(refusal))
