@@ -4,7 +4,7 @@
 //! [`Map`] is the replicated state machine, [`MapServer`] the leader's service around it, and
 //! [`MapClient`] finds that leader. The map is never on the data path.
 
-mod api;
+pub(crate) mod api;
 mod client;
 pub(crate) mod codec;
 pub(crate) mod log;

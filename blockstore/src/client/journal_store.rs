@@ -216,6 +216,7 @@ async fn seal_replica(replica: &Arc<Replica>) -> Sealed {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl JournalStore for ClusterJournals {
     async fn choose_servers(&self, offset: u64, quorum: Quorum) -> Result<Vec<u64>, Error> {
         let mut servers = match quorum {

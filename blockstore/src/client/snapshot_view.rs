@@ -1,6 +1,6 @@
 //! Reads a snapshot through the connections and the cached map of its volume's client.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -9,8 +9,9 @@ use super::Client;
 use crate::{
     disk::{Durability, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk},
     error::Error,
-    ids::Volume,
+    ids::{BlockVersion, Volume},
     protocol::message::Freshness,
+    quorum::JournalStore,
 };
 
 const READ_ONLY: Error = Error::Invalid("a snapshot cannot be changed");
@@ -29,6 +30,7 @@ impl Client {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl VirtualDisk for SnapshotView {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         self.client.read_from((self.snapshot, Freshness::Strong), at, length).await
@@ -60,5 +62,25 @@ impl VirtualDisk for SnapshotView {
 
     fn traffic(&self) -> Traffic {
         self.client.traffic()
+    }
+
+    async fn version(&self, _: Offset) -> Result<BlockVersion, Error> {
+        Err(Error::Invalid("a snapshot does not report block versions"))
+    }
+
+    async fn write_if(&self, _: Offset, _: Vec<Bytes>, _: BlockVersion) -> Result<(), Error> {
+        Err(READ_ONLY)
+    }
+
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
+        None
+    }
+
+    fn hosts(&self, _: Offset) -> BTreeSet<String> {
+        BTreeSet::new()
     }
 }

@@ -339,8 +339,8 @@ pub trait MapService: Send + Sync {
         Ok(Arc::default())
     }
 
-    /// The catalog of this replica, which may lag behind the leader's. Handles of remote replicas
-    /// keep the default.
+    /// The catalog of this replica, which may lag behind the leader's. The handle of a remote
+    /// replica has an empty one.
     fn local_catalog(&self) -> Arc<Catalog> {
         Arc::default()
     }
@@ -378,18 +378,18 @@ pub trait MapService: Send + Sync {
 }
 
 /// The error of a coordinator that does not support snapshots.
-pub(super) fn no_snapshots() -> MapError {
+pub(crate) fn no_snapshots() -> MapError {
     MapError::Refused("a snapshot needs all coordinators to be upgraded and running".to_owned())
 }
 
 /// The error of a leader that runs version 5 or older.
-pub(super) fn no_disk_replacement() -> MapError {
+pub(crate) fn no_disk_replacement() -> MapError {
     MapError::Refused("replacing a disk needs upgraded coordinators".to_owned())
 }
 
 /// [`MapService::check_disk`] for a leader that runs version 5 or older. It knows no consent and no
 /// journals, so a disk is replaced only while all other servers run.
-pub(super) async fn check_disk_from_servers(
+pub(crate) async fn check_disk_from_servers(
     service: &(impl MapService + ?Sized),
     report: &DiskReport,
     deadline: Time,
@@ -418,7 +418,7 @@ pub(super) async fn check_disk_from_servers(
 }
 
 /// The error of a coordinator that cannot record a loss.
-pub(super) fn no_losses() -> MapError {
+pub(crate) fn no_losses() -> MapError {
     MapError::Refused(
         "accepting a loss needs all coordinators to be upgraded and running".to_owned(),
     )

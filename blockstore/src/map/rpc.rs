@@ -319,6 +319,7 @@ impl From<Malformed> for MapError {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapService for RemoteMap {
     async fn register(
         &self,
@@ -555,5 +556,9 @@ impl MapService for RemoteMap {
     ) -> Result<Arc<Catalog>, MapError> {
         let answer = self.send(RequestBody::Snapshot(command.to_message(volume)), deadline).await?;
         if answer.checks_claims { unpack_catalog(answer) } else { Err(no_snapshots()) }
+    }
+
+    fn local_catalog(&self) -> Arc<Catalog> {
+        Arc::default()
     }
 }

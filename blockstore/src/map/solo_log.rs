@@ -42,6 +42,7 @@ impl SoloLog {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Log for SoloLog {
     async fn propose(&self, command: Bytes, _: Time) -> Result<Bytes, MapError> {
         let reply = apply(&mut self.map.lock(), &command);
@@ -63,5 +64,9 @@ impl Log for SoloLog {
 
     fn moves(&self) -> BoxStream<'static, ()> {
         WatchStream::from_changes(self.applied.subscribe()).map(|_| ()).boxed()
+    }
+
+    fn version(&self) -> wire::Version {
+        wire::VERSIONS.newest
     }
 }

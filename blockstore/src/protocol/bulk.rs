@@ -10,11 +10,13 @@ use wire::{
     Identity, Role,
     auth::{Denied, Principal},
     bulk::{Client, Message},
+    rights::MAIN_VOLUME,
 };
 use world::{Address, Time, World};
 
 use crate::{
-    ids::ServerId,
+    disk::Fence,
+    ids::{ChainVersion, Group, ServerId, Volume},
     protocol::{
         codec as typed,
         extended::{ExtendedReply, ExtendedRequest},
@@ -202,6 +204,7 @@ impl Remote {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Remote {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
         self.send(request, None, deadline).await
@@ -225,6 +228,20 @@ impl Service for Remote {
             Err(error) if error.is_denied() => Ok(Refusal::Invalid(error.to_string()).into()),
             Err(error) => Err(Unanswered(error.to_string())),
         }
+    }
+
+    // The access check runs in the server's process, so no message asks for the following.
+
+    fn chain_members(&self, _: Group, _: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
+        Ok(Vec::new())
+    }
+
+    fn is_fenced(&self, _: Fence) -> bool {
+        false
+    }
+
+    fn volume_name(&self, _: Volume) -> Result<String, Refusal> {
+        Ok(MAIN_VOLUME.to_owned())
     }
 }
 
@@ -300,15 +317,21 @@ struct PooledService {
     hops: usize,
 }
 
+impl PooledService {
+    fn service(&self) -> Arc<dyn Service> {
+        self.pool.resolve(self.server, &self.address, self.hops)
+    }
+}
+
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for PooledService {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        self.pool.resolve(self.server, &self.address, self.hops).call(request, deadline).await
+        self.service().call(request, deadline).await
     }
 
     async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let service = self.pool.resolve(self.server, &self.address, self.hops);
-        service.read_unverified(read, deadline).await
+        self.service().read_unverified(read, deadline).await
     }
 
     async fn call_extended(
@@ -316,7 +339,18 @@ impl Service for PooledService {
         request: ExtendedRequest,
         deadline: Time,
     ) -> Result<ExtendedReply, Unanswered> {
-        let service = self.pool.resolve(self.server, &self.address, self.hops);
-        service.call_extended(request, deadline).await
+        self.service().call_extended(request, deadline).await
+    }
+
+    fn chain_members(&self, group: Group, chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
+        self.service().chain_members(group, chain)
+    }
+
+    fn is_fenced(&self, session: Fence) -> bool {
+        self.service().is_fenced(session)
+    }
+
+    fn volume_name(&self, volume: Volume) -> Result<String, Refusal> {
+        self.service().volume_name(volume)
     }
 }

@@ -519,7 +519,7 @@ pub trait Service: Send + Sync {
     }
 
     /// The members of version `chain` of a group's chain. Over TLS, only they may send this server
-    /// replication requests. Handles of remote servers keep the default.
+    /// replication requests. The handle of a remote server knows none.
     ///
     /// # Errors
     /// [`Refusal::Stale`] unless the server has that version.
@@ -527,13 +527,13 @@ pub trait Service: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Whether this server refuses `session`. Handles of remote servers keep the default.
+    /// Whether this server refuses `session`. The handle of a remote server answers `false`.
     fn is_fenced(&self, _session: Fence) -> bool {
         false
     }
 
-    /// The name under which the right to use `volume` is granted. Handles of remote servers keep
-    /// the default.
+    /// The name under which the right to use `volume` is granted. The handle of a remote server
+    /// knows only the main volume.
     ///
     /// # Errors
     /// If the server knows no such snapshot or named volume.

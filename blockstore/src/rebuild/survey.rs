@@ -12,15 +12,22 @@ use world::{Time, World};
 use super::report::Report;
 use crate::{
     disk::{Fence, SpaceRequest},
-    ids::{Incarnation, ServerId},
-    map::{Change, MapError, MapService, MapView, ServerInfo},
+    ids::{Incarnation, ServerId, Volume},
+    map::{
+        Change, LossRequest, MapError, MapService, MapView, Publication, ReplicaActivity,
+        ReplicaReport, ServerInfo, ViewUpdate,
+        api::{check_disk_from_servers, no_disk_replacement, no_losses, no_snapshots},
+    },
     protocol::{
-        identity::{Claim, Stamp},
+        empty_disk::{DiskReport, DiskVerdict},
+        identity::{Claim, MapStatus, Stamp},
         inventory::{Inventory, REBUILD_IN_PROGRESS},
         link::{
-            Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration,
+            Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice,
+            Registration, Verdict,
         },
     },
+    snapshot::{self, Catalog},
 };
 
 /// A server that has not called for this long is taken to have stopped.
@@ -93,6 +100,7 @@ fn unavailable<T>() -> Result<T, MapError> {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapService for Survey {
     async fn checked(&self, claim: Claim, call: Call, _: Time) -> Result<Checked, MapError> {
         let mut contacts = self.contacts.lock();
@@ -155,5 +163,77 @@ impl MapService for Survey {
 
     async fn servers(&self, _: Time) -> Result<Vec<ServerInfo>, MapError> {
         unavailable()
+    }
+
+    async fn view_update(&self, _: u64, _: Time) -> Result<Option<ViewUpdate>, MapError> {
+        unavailable()
+    }
+
+    async fn fence_and_flush(&self, _: Fence, _: Time) -> Result<bool, MapError> {
+        unavailable()
+    }
+
+    async fn status(&self, _: Time) -> Result<MapStatus, MapError> {
+        unavailable()
+    }
+
+    async fn notify(
+        &self,
+        _: (ServerId, Incarnation),
+        _: Notice,
+        _: Time,
+    ) -> Result<Verdict, MapError> {
+        Ok(Verdict::Declined)
+    }
+
+    /// A server that has its directory starts and reports. One with an empty directory waits.
+    async fn check_disk(
+        &self,
+        report: DiskReport,
+        deadline: Time,
+    ) -> Result<DiskVerdict, MapError> {
+        check_disk_from_servers(self, &report, deadline).await
+    }
+
+    async fn replace_disk(&self, _: ServerId, _: Time) -> Result<(), MapError> {
+        Err(no_disk_replacement())
+    }
+
+    async fn journal_loss(&self, _: LossRequest, _: Time) -> Result<bool, MapError> {
+        Err(no_losses())
+    }
+
+    async fn mark_formatted(&self, _: Time) -> Result<(), MapError> {
+        Ok(())
+    }
+
+    async fn catalog(&self, _: Time) -> Result<Arc<Catalog>, MapError> {
+        Ok(Arc::default())
+    }
+
+    fn local_catalog(&self) -> Arc<Catalog> {
+        Arc::default()
+    }
+
+    async fn follow(&self, _: Volume, _: Duration, _: Time) -> Result<Publication, MapError> {
+        Err(no_snapshots())
+    }
+
+    async fn replicas(
+        &self,
+        _: Volume,
+        _: Option<ReplicaReport>,
+        _: Time,
+    ) -> Result<ReplicaActivity, MapError> {
+        Err(no_snapshots())
+    }
+
+    async fn snapshot(
+        &self,
+        _: Volume,
+        _: snapshot::Command,
+        _: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        Err(no_snapshots())
     }
 }
