@@ -46,6 +46,8 @@ pub mod scrub;
 pub mod server;
 pub mod snapshot;
 pub mod store;
+#[cfg(test)]
+mod ten_years;
 pub mod testing;
 pub mod usage;
 mod version;

@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     ids::{Group, Sequence},
     protocol::message::{Discard, Writer, page_sums},
+    ten_years::COUNTER_STARTS,
 };
 
 const V1: ChainVersion = ChainVersion(1);
@@ -284,4 +285,29 @@ fn record_of_an_ended_session_stays_while_its_mutation_is_in_flight() {
     head.drop_sessions(&ended);
     assert!(!head.is_duplicate(&ticket(1, 1)));
     assert_eq!(head.sessions().count(), 0);
+}
+
+#[test]
+fn chain_continues_at_its_ten_year_order() {
+    for start in COUNTER_STARTS {
+        let aged =
+            |server| Machine { applied: Order(start), complete: Order(start), ..member(server) };
+        let mut head = aged(1);
+        let mut tail = aged(3);
+        for number in start + 1..=start + 4 {
+            let ticket = ticket(number, start);
+            let order = Order(number);
+            let admit =
+                |head: &mut Machine| head.admit(V1, &ticket, &write(0), false, no_condition);
+            assert_eq!(admit(&mut head), Admission::New(order));
+            assert_eq!(admit(&mut head), Admission::Wait(order));
+            assert_eq!(head.dirty(Volume(1), 0, 4096), Some(order));
+            assert_eq!(tail.receive(V1, Order(number + 1), &ticket, &write(0)), Delivery::Early);
+            assert_eq!(tail.receive(V1, order, &ticket, &write(0)), Delivery::Apply);
+            assert_eq!(tail.receive(V1, order, &ticket, &write(0)), Delivery::Duplicate);
+            head.acknowledge(V1, order);
+            assert_eq!(admit(&mut head), Admission::Done);
+            assert_eq!(head.dirty(Volume(1), 0, 4096), None);
+        }
+    }
 }

@@ -19,6 +19,7 @@ mod host;
 mod lost_commits;
 mod resources;
 mod space;
+mod ten_years;
 
 const VOLUME: Volume = Volume(1);
 

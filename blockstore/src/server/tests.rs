@@ -24,6 +24,7 @@ use crate::{
     },
     server::Server,
     store::{HashRange, Store},
+    ten_years::COUNTER_STARTS,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,6 +144,30 @@ async fn restarted_member_is_resynced() {
     assert!(matches!(again, Reply::Done { .. }));
     let read = cluster.read(0, 39 * PAGE, 4096).await;
     assert_eq!(read, pattern(PAGE, 39), "deduplication survives the restarts");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_year_tickets_apply_once_across_a_restart() {
+    let mut cluster = Cluster::start().await;
+    for start in COUNTER_STARTS {
+        for step in 1..=4 {
+            let page = pattern(PAGE, step as u8);
+            let done = cluster.write_with_floor(start + step, start + 1, 0, &page, false).await;
+            assert!(matches!(done, Reply::Done { .. }), "{done:?}");
+        }
+        let head = cluster.member(0, 0);
+        cluster.crash(head);
+        cluster.restart(head).await;
+        cluster.serving().await;
+        let other = pattern(PAGE, 99);
+        let retry = cluster.write_with_floor(start + 3, start + 1, 0, &other, false).await;
+        assert!(matches!(retry, Reply::Done { .. }), "{retry:?}");
+        let late = cluster.write_with_floor(start, start, 0, &other, false).await;
+        assert_eq!(late, Reply::Refused(Refusal::Answered));
+        for position in 0..3 {
+            assert_eq!(cluster.read(position, 0, 4096).await, pattern(PAGE, 4));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

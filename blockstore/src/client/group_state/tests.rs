@@ -3,6 +3,7 @@
 use proptest::prelude::{prop, proptest};
 
 use super::*;
+use crate::ten_years::COUNTER_STARTS;
 
 fn bytes(offset: u64, length: u64, byte: u8) -> Part {
     let content = Content::Bytes(Bytes::from(vec![byte; length as usize]));
@@ -300,4 +301,36 @@ fn split_divides_the_tracker() {
     assert_eq!(parts[1].tracker.lock().retained.len(), 2);
     let (_, next) = parts[1].tracker.lock().issue(bytes(second, 512, 4));
     assert!(next > both.1, "no sequence is used twice");
+}
+
+#[test]
+fn barrier_is_replayed_whole_and_reaches_all_children() {
+    let mut tracker = WriteTracker::default();
+    let (id, _) = tracker.issue(Part::barrier(9));
+    tracker.ack(id, OLD);
+    for tracker in [tracker.for_child(|_| false), tracker] {
+        let lost: Vec<Part> = tracker.lost(NEW).into_iter().map(|(_, part)| part).collect();
+        assert_eq!(lost, [Part::barrier(9)]);
+    }
+}
+
+#[test]
+fn tracker_continues_at_its_ten_year_numbers() {
+    for start in COUNTER_STARTS {
+        let mut tracker =
+            WriteTracker { issued: start, sequence: start, acks: start, ..WriteTracker::default() };
+        let part = |step: u64| bytes(step * 512, 512, step as u8);
+        let issued = [1, 2, 3].map(|step| tracker.issue(part(step)));
+        for (step, (id, sequence)) in (1..).zip(issued) {
+            assert_eq!(sequence, Sequence(start + step));
+            assert_eq!(tracker.floor(), sequence);
+            tracker.ack(id, OLD);
+            tracker.end_request(sequence);
+        }
+        let target = tracker.unflushed().unwrap();
+        let (later, _) = tracker.issue(part(4));
+        tracker.ack(later, OLD);
+        assert_eq!(tracker.flushed(target, (OLD, OLD)), 3 * 512);
+        assert_eq!(tracker.lost(NEW), [((start + 4, 1), part(4))]);
+    }
 }

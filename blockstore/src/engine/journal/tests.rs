@@ -3,7 +3,10 @@
 use std::os::unix::fs::FileExt;
 
 use super::*;
-use crate::ids::{BlockId, BlockVersion, ChainVersion, Order, Volume};
+use crate::{
+    ids::{BlockId, BlockVersion, ChainVersion, Order, Volume},
+    ten_years::COUNTER_STARTS,
+};
 
 /// Opens the journal. Returns the block number and first byte of each page in the older and newer
 /// generation.
@@ -180,4 +183,27 @@ async fn file_grows_rarely() {
         sizes.insert(journal.files[0].size / GROWTH_STEP);
     }
     assert_eq!(Vec::from_iter(sizes), [1, 8]);
+}
+
+#[tokio::test]
+async fn ten_year_generations_are_replayed() {
+    for start in COUNTER_STARTS {
+        let dir = tempfile::tempdir().unwrap();
+        // Only the first generation creates the files.
+        drop(open(dir.path(), Generation::default()));
+        let mut older = Generation { number: start, previous_sum: 7 };
+        let (mut journal, _) = open(dir.path(), older);
+        fill(&mut journal, 0..1);
+        for step in 1..=4 {
+            let newer = journal.rotate().unwrap();
+            assert_eq!(newer.number, start + step);
+            fill(&mut journal, step..step + 1);
+            let (reopened, found) = open(dir.path(), older);
+            let page = |block: u64| [(block, Some(block as u8 + 1))];
+            assert_eq!(found, [page(step - 1), page(step)]);
+            assert_eq!(reopened.generation(), newer);
+            journal = reopened;
+            older = newer;
+        }
+    }
 }

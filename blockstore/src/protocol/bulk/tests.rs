@@ -13,6 +13,7 @@ use crate::{
         BlockContent, Change, DedupRecord, Discard, Freshness, ServerStatus, Ticket, Tombstone,
         Write, Writer, page_sums,
     },
+    ten_years::COUNTER_STARTS,
 };
 
 fn ticket() -> Ticket {
@@ -198,4 +199,23 @@ async fn pool_drops_the_routes_of_old_addresses() {
     (1..=MAX_REMOTE_ROUTES).for_each(|number| drop(resolve(number)));
     assert_eq!(pool.table.lock().remote.len(), 2);
     assert!(Arc::ptr_eq(&in_use, &resolve(0)));
+}
+
+#[test]
+fn ten_year_tickets_and_orders_survive_encoding() {
+    for start in COUNTER_STARTS {
+        let request = Request::Forward {
+            group: Group(1),
+            chain: ChainVersion(start + 2),
+            order: Order(start + 3),
+            ticket: Ticket {
+                sequence: Sequence(start + 5),
+                floor: Sequence(start + 4),
+                ..ticket()
+            },
+            change: Change::Discard(Discard { volume: Volume(1), offset: 0, length: 4096 }),
+        };
+        let (kind, header, body) = encode_request(&request);
+        assert_eq!(decode_request(kind, &header, body).unwrap(), request);
+    }
 }

@@ -234,3 +234,25 @@ impl Table {
         records
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{disk::Fence, ids::Volume, ten_years::COUNTER_STARTS};
+
+    #[test]
+    fn ten_year_operations_get_their_own_outcomes() {
+        let id = JournalId { volume: Volume(1), session: Fence(1), epoch: 1 };
+        for start in COUNTER_STARTS {
+            let mut table = Table { executed: start, finished: start, ..Table::default() };
+            for (step, succeeds) in [(1, false), (2, true), (3, true)] {
+                let number = table.execute(id, JournalOp::Open { servers: Vec::new(), copied: 0 });
+                assert_eq!(number, start + step);
+                assert!(table.outcome(number).is_none());
+                let (_, last) = table.take_pending();
+                table.finish_commit(last, succeeds);
+                assert_eq!(table.outcome(number).unwrap().is_ok(), succeeds);
+            }
+        }
+    }
+}

@@ -1,9 +1,12 @@
 //! Tests of the files of journal replicas.
 
 use parking_lot::Mutex;
-use world::World;
+use world::{OpenMode, World};
 
-use super::{segments::Segments, table::Table};
+use super::{
+    segments::{Segments, encode_frame, encode_records},
+    table::Table,
+};
 use crate::{
     disk::Fence,
     ids::Volume,
@@ -12,6 +15,7 @@ use crate::{
         request::ServerReply,
     },
     quorum::Batch,
+    ten_years::COUNTER_STARTS,
 };
 
 const BYTES: u64 = 512;
@@ -60,4 +64,28 @@ fn full_table_refuses_replicas_until_one_is_removed() {
     assert!(table.has_room_for(id(0), &open) && !table.has_room_for(id(1 << 16), &open));
     table.apply(id(0), JournalOp::Remove, None);
     assert!(table.has_room_for(id(1 << 16), &open));
+}
+
+#[tokio::test]
+async fn segments_continue_at_their_ten_year_generation() {
+    let world = World::real();
+    for start in COUNTER_STARTS {
+        let directory = tempfile::tempdir().unwrap();
+        let records = [(id(1), JournalOp::Open { servers: Vec::new(), copied: 0 })];
+        let file = world.disk.open(&directory.path().join("0"), OpenMode::Create).unwrap();
+        file.write_all_at(&encode_frame(&encode_records(&records), start, 5), 0).unwrap();
+        let load = || Segments::load(&world, directory.path().to_owned(), 16 << 10).unwrap();
+        // The first commit after a restart begins a new segment.
+        for number in 0..4 {
+            let (mut segments, table) = load();
+            let table = Mutex::new(table);
+            table.lock().execute(id(1), JournalOp::Append { batch: batch(number), copied: 0 });
+            segments.commit(&table).unwrap();
+            let (_, stored) = load();
+            assert_eq!(stored.needed_bytes().into_keys().last(), Some(start + number + 1));
+            let batches = (0..=number).map(batch).collect();
+            let expected = ServerReply::Batches { batches, more: false, copied: 0 };
+            assert_eq!(stored.read(id(1), 0, None), expected);
+        }
+    }
 }
