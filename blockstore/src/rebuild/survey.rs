@@ -15,8 +15,7 @@ use crate::{
     ids::{Incarnation, ServerId, Volume},
     map::{
         Change, LossRequest, MapError, MapService, MapView, Publication, ReplicaActivity,
-        ReplicaReport, ServerInfo, ViewUpdate,
-        api::{check_disk_from_servers, no_disk_replacement, no_losses, no_snapshots},
+        ReplicaReport, ServerInfo, ViewUpdate, api::check_disk_from_servers,
     },
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
@@ -196,19 +195,19 @@ impl MapService for Survey {
     }
 
     async fn replace_disk(&self, _: ServerId, _: Time) -> Result<(), MapError> {
-        Err(no_disk_replacement())
+        unavailable()
     }
 
     async fn journal_loss(&self, _: LossRequest, _: Time) -> Result<bool, MapError> {
-        Err(no_losses())
+        unavailable()
     }
 
     async fn mark_formatted(&self, _: Time) -> Result<(), MapError> {
-        Ok(())
+        unavailable()
     }
 
     async fn catalog(&self, _: Time) -> Result<Arc<Catalog>, MapError> {
-        Ok(Arc::default())
+        unavailable()
     }
 
     fn local_catalog(&self) -> Arc<Catalog> {
@@ -216,7 +215,7 @@ impl MapService for Survey {
     }
 
     async fn follow(&self, _: Volume, _: Duration, _: Time) -> Result<Publication, MapError> {
-        Err(no_snapshots())
+        unavailable()
     }
 
     async fn replicas(
@@ -225,7 +224,7 @@ impl MapService for Survey {
         _: Option<ReplicaReport>,
         _: Time,
     ) -> Result<ReplicaActivity, MapError> {
-        Err(no_snapshots())
+        unavailable()
     }
 
     async fn snapshot(
@@ -234,6 +233,22 @@ impl MapService for Survey {
         _: snapshot::Command,
         _: Time,
     ) -> Result<Arc<Catalog>, MapError> {
-        Err(no_snapshots())
+        unavailable()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::MAIN;
+
+    /// A read replica takes a refusal and a catalog without its volume for a deletion.
+    #[tokio::test]
+    async fn clients_are_told_to_wait() {
+        let survey = Survey::new(&World::real());
+        let wait = unavailable::<()>().err();
+        assert_eq!(survey.follow(MAIN, Duration::ZERO, Time::NEVER).await.err(), wait);
+        assert_eq!(survey.catalog(Time::NEVER).await.err(), wait);
+        assert_eq!(survey.mark_formatted(Time::NEVER).await.err(), wait);
     }
 }
