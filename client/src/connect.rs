@@ -14,7 +14,7 @@ use fs::{
     layout::geometry::{LOCK_INODES, LOCK_VOLUME},
     mkfs::Root,
 };
-use lockservice::{Clerk, Locks as _, Mode, Name, Span, clerk, message::Kind};
+use lockservice::{Clerk, Locks as _, Mode, Name, RecoveryClass, Span, clerk, message::Kind};
 use world::{Task, Time, World};
 
 use crate::{
@@ -212,8 +212,10 @@ impl Connector {
         let is_upgraded = |status: MapStatus| status.stamp.is_some();
         let restrict = self.quorum.is_some()
             && self.cluster.map.status(now + timeout / 2).await.is_ok_and(is_upgraded);
-        let config = (self.config.session.clone(), restrict);
-        let (clerk, is_restricted) = self.open_session_until(config, now + timeout).await?;
+        let class = if restrict { RecoveryClass::Restricted } else { RecoveryClass::Unrestricted };
+        let config = self.config.session.clone();
+        let (clerk, class) = self.open_session_until(config, class, now + timeout).await?;
+        let is_restricted = class == RecoveryClass::Restricted;
         if self.quorum.is_some() && !is_restricted {
             tracing::info!("the cluster may have members of version 4; the journal uses no quorum");
         }
@@ -258,17 +260,18 @@ impl Connector {
 
     pub(crate) async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
-        Ok(self.open_session_until((config, false), deadline).await?.0)
+        Ok(self.open_session_until(config, RecoveryClass::Unrestricted, deadline).await?.0)
     }
 
-    /// See [`Clerk::open_restricted`] for the flags.
+    /// See [`Clerk::open_in_class`] for the recovery class.
     async fn open_session_until(
         &self,
-        (config, restrict): (clerk::Config, bool),
+        config: clerk::Config,
+        class: RecoveryClass,
         deadline: Time,
-    ) -> Result<(Arc<Clerk>, bool), Error> {
+    ) -> Result<(Arc<Clerk>, RecoveryClass), Error> {
         let config = clerk::Config { owner: self.volume.owner(&config.owner), ..config };
-        let open = self.cluster.open_with_retries(&self.world, (config, restrict), deadline);
+        let open = self.cluster.open_with_retries(&self.world, config, class, deadline);
         open.await.inspect(|(clerk, _)| self.hooks.session_opened(clerk))
     }
 

@@ -49,7 +49,8 @@ impl Connector {
         let rows = rows.or_unreachable("cannot list the sessions")?;
         let mut journals = Vec::new();
         for volume in VolumeRef::all(&*self.catalog().await?) {
-            let own = rows.iter().filter(|row| row.client.namespace() == volume.namespace);
+            let own =
+                rows.iter().filter(|row| row.client.profile().namespace() == volume.namespace);
             let sessions: BTreeMap<u64, &SessionRow> =
                 own.map(|row| (row.session.0, row)).collect();
             if volume.size.is_some() || sessions.is_empty() {

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
 
 use blockstore::{ids::Volume, map::MapServer, snapshot::Snapshot};
+use lockservice::Purpose;
 use tokio::sync::{mpsc, watch};
 use world::{Time, World};
 
@@ -17,9 +18,6 @@ use crate::{
     volume_ref::VolumeRef,
 };
 
-/// The sessions of all coordinators have this owner, so that a new leader's sessions replace those of
-/// a dead one. Otherwise writers would wait for its lease.
-pub(crate) const OWNER: &str = "publisher";
 /// How often the requests of replicas are checked.
 const TICK: Duration = Duration::from_millis(100);
 /// Limit on the writers' pause. It doubles after each failure, up to the second value.
@@ -83,7 +81,9 @@ struct Publisher {
 
 impl Publisher {
     fn new(mut connector: Connector, volume: Volume, rate: PublicationRate) -> Self {
-        OWNER.clone_into(&mut connector.config.session.owner);
+        // The sessions of all coordinators have one owner, so that a new leader's sessions replace
+        // those of a dead one. Otherwise writers would wait for its lease.
+        Purpose::Publisher.owner().clone_into(&mut connector.config.session.owner);
         connector.config.session.replace = true;
         let max_pause = FIRST_MAX_PAUSE;
         Self {

@@ -83,7 +83,7 @@ pub async fn run_recoverer(
 fn without_recoverer(locks: &Server) -> BTreeSet<(Namespace, SessionId)> {
     let rows = if locks.leading_term().is_some() { locks.local_sessions() } else { Vec::new() };
     let unassigned = rows.iter().filter(|row| !row.live && row.recoverer.is_none());
-    unassigned.map(|row| (row.client.namespace(), row.session)).collect()
+    unassigned.map(|row| (row.client.profile().namespace(), row.session)).collect()
 }
 
 /// The volume whose locks are in `namespace`; `None` if it was deleted.
@@ -171,7 +171,7 @@ impl RecoverySession {
                 break;
             }
             let can_recover = |row: &SessionRow| {
-                row.live && row.client.able && row.client.namespace() == namespace
+                row.live && row.client.able && row.client.profile().namespace() == namespace
             };
             if self.recoverer.has_failed.swap(false, Ordering::Relaxed)
                 && (rows.iter().any(can_recover) || self.has_volume_changed().await)

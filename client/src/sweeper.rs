@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use blockstore::snapshot::Catalog;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lockservice::{
-    Server,
+    Profile, Purpose, Server,
     message::{Client, Kind},
     server::SessionEnd,
 };
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use world::World;
 
 use self::schedule::Schedule;
-use crate::{connect::Connector, publisher, volume_ref::VolumeRef};
+use crate::{connect::Connector, volume_ref::VolumeRef};
 
 /// How often the sweeper checks for due work. The check sends no request.
 const TICK: Duration = Duration::from_millis(500);
@@ -37,8 +37,9 @@ pub async fn run_orphan_sweeper(
     let ended = Arc::new(Mutex::new(BTreeSet::new()));
     let observed = Arc::clone(&ended);
     locks.observe_session_ends(move |client, end| {
-        if may_leave_orphans(client, end) {
-            observed.lock().insert((client.namespace(), end));
+        let profile = client.profile();
+        if may_leave_orphans(client, &profile, end) {
+            observed.lock().insert((profile.namespace(), end));
         }
     });
     let (mut schedule, mut rounds) = (Schedule::default(), FuturesUnordered::new());
@@ -76,10 +77,10 @@ pub async fn run_orphan_sweeper(
 
 /// Whether the volume may have new orphans that no mount will free. A tool changes a volume only if
 /// it can recover sessions, as a revert and a repair do. The publisher changes nothing.
-fn may_leave_orphans(client: &Client, end: SessionEnd) -> bool {
+fn may_leave_orphans(client: &Client, profile: &Profile, end: SessionEnd) -> bool {
     end == SessionEnd::Recovered
         || client.kind != Kind::Tool
-        || (client.able && !client.owner.ends_with(publisher::OWNER))
+        || (client.able && profile.purpose != Some(Purpose::Publisher))
 }
 
 fn file_systems(catalog: &Catalog) -> Vec<VolumeRef> {

@@ -84,6 +84,10 @@ impl Connector {
         let deadline = self.world.clock.now() + self.config.timeout;
         let sessions = self.cluster.locks.sessions(deadline).await;
         let sessions = sessions.or_unreachable("cannot list the sessions")?;
-        Ok(sessions.iter().filter(|row| !row.live).map(|row| row.client.namespace()).collect())
+        Ok(sessions
+            .iter()
+            .filter(|row| !row.live)
+            .map(|row| row.client.profile().namespace())
+            .collect())
     }
 }

@@ -50,9 +50,10 @@ use crate::{
         message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
         namespace::Namespace,
-        recovery_class,
+        profile::{ClassRefusal, RecoveryClass},
         relay::{Recipient, RelayError},
         service::Service,
+        session_codec,
     },
     registry::{Registry, Store},
 };
@@ -198,25 +199,31 @@ impl Clerk {
         config: Config,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
     ) -> Result<Arc<Self>, Error> {
-        Ok(Self::open_restricted(world, service, (config, false), renewal_service).await?.0)
+        let class = RecoveryClass::Unrestricted;
+        Ok(Self::open_in_class(world, service, config, class, renewal_service).await?.0)
     }
 
-    /// Like [`Clerk::open_with_renewal_service`]. If `is_restricted`, no client of version 4 recovers
-    /// the session. That needs all coordinators to run version 5. While such a client is connected, the
-    /// session is opened without the restriction. Also returns whether it has one.
+    /// Like [`Clerk::open_with_renewal_service`], in a recovery class. A restricted session needs
+    /// all coordinators to run version 5. While a client of version 4 is connected, the session is
+    /// opened unrestricted instead. Also returns the class that the session has.
     ///
     /// # Errors
     /// See [`Clerk::open`].
-    pub async fn open_restricted(
+    pub async fn open_in_class(
         world: World,
         service: Arc<dyn Service>,
-        (config, mut is_restricted): (Config, bool),
+        config: Config,
+        mut class: RecoveryClass,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
-    ) -> Result<(Arc<Self>, bool), Error> {
+    ) -> Result<(Arc<Self>, RecoveryClass), Error> {
         let random = world.rng().next_u64();
-        let nonce = recovery_class::nonce(random, is_restricted);
-        let (owner, host, kind) = (config.owner, config.host, config.kind);
-        let mut client = Client { owner, host, kind, able: false, nonce };
+        let mut client = Client {
+            owner: config.owner,
+            host: config.host,
+            kind: config.kind,
+            able: false,
+            nonce: session_codec::encode_nonce(random, class),
+        };
         let acquire_timeout = config.patience.unwrap_or(Duration::from_secs(30));
         let deadline = world.clock.now() + acquire_timeout;
         loop {
@@ -227,18 +234,23 @@ impl Clerk {
                     let acquire_timeout =
                         config.patience.unwrap_or(opened.lease * 3 + Duration::from_secs(30));
                     let clerk = Self::begin(
-                        (world, service),
-                        (opened, client.namespace()),
+                        world,
+                        service,
+                        opened,
+                        client.profile().namespace(),
                         sent,
                         acquire_timeout,
                         renewal_service,
                     );
-                    return Ok((clerk, is_restricted));
+                    return Ok((clerk, class));
                 }
-                Ok(Err(Error::Denied(reason)))
-                    if is_restricted && reason.contains(recovery_class::VERSION_4_IS_CONNECTED) =>
+                Ok(Err(error))
+                    if class == RecoveryClass::Restricted
+                        && session_codec::decode_refusal(&error)
+                            == Some(ClassRefusal::Version4IsConnected) =>
                 {
-                    (is_restricted, client.nonce) = (false, recovery_class::nonce(random, false));
+                    class = RecoveryClass::Unrestricted;
+                    client.nonce = session_codec::encode_nonce(random, class);
                 }
                 Ok(Err(error @ (Error::Protocol(_) | Error::Denied(_)))) => return Err(error),
                 Ok(Err(_)) if world.clock.now() < deadline => {
@@ -250,8 +262,10 @@ impl Clerk {
     }
 
     fn begin(
-        (world, service): (World, Arc<dyn Service>),
-        (opened, namespace): (Opened, Namespace),
+        world: World,
+        service: Arc<dyn Service>,
+        opened: Opened,
+        namespace: Namespace,
         sent: Time,
         acquire_timeout: Duration,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Deprecated aliases for names that release 0.1.0 exported.
+//! Deprecated aliases for names that earlier releases exported.
 
 mod methods;
 

@@ -41,6 +41,7 @@ pub use protocol::{
     message,
     name::{Grant, Held, Mode, Name, SessionId, Span},
     namespace::Namespace,
+    profile::{Profile, Purpose, RecoveryClass, SessionVolume},
     relay,
     remote::{self, Remote, adapter, adapter_with_volumes},
     router::{Member, Router},

@@ -4,6 +4,7 @@
 //!
 //! 1. `name`, `group`, `path`, `advisory`: value types.
 //! 2. `message`, `relay`, `error`: requests, events, log commands and errors.
+//!    `namespace`, `profile`, `session_codec`: the properties of a session, and their encoding.
 //! 3. `store`, `service`: the traits of the registry and of the lock service.
 //! 4. `proto`, `convert`: generated protobuf code and validating conversions.
 //! 5. `access`: what each grant of a secured cluster may request.
@@ -18,11 +19,12 @@ pub mod message;
 pub(crate) mod name;
 pub(crate) mod namespace;
 pub(crate) mod path;
+pub(crate) mod profile;
 pub(crate) mod proto;
-pub(crate) mod recovery_class;
 pub mod relay;
 pub mod remote;
 pub(crate) mod router;
 pub mod service;
+pub(crate) mod session_codec;
 pub mod shards;
 pub(crate) mod store;

@@ -48,9 +48,10 @@ use crate::{
         },
         name::{Grant, Name, SessionId},
         namespace::Namespace,
-        recovery_class::VERSION_4_IS_CONNECTED,
+        profile::ClassRefusal,
         relay::Relay,
         service::{Events, Service},
+        session_codec,
     },
     server::{engine::Engine, watchers::Watchers},
     table::Table,
@@ -335,9 +336,10 @@ impl Server {
 #[async_trait]
 impl Service for Server {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        if self.look(|table| table.has_unfit_recoverer(&client)) {
+        let profile = client.profile();
+        if self.look(|table| table.has_unfit_recoverer(&profile)) {
             self.engine.barrier(deadline).await?;
-            return Err(Error::Denied(VERSION_4_IS_CONNECTED.to_owned()));
+            return Err(session_codec::encode_refusal(ClassRefusal::Version4IsConnected));
         }
         self.commit_open(Command::Open { client, replace }, deadline).await
     }

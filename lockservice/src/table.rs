@@ -47,6 +47,7 @@ use crate::{
         group::{LockGroup, MoveId, Shard},
         message::{Client, Command, Event, LockOp, Reply, Seq, Ticket},
         name::{Grant, Held, SessionId, Span},
+        profile::Profile,
     },
     registry::{NodeError, Op, OpResults, Tree},
 };
@@ -90,6 +91,8 @@ pub struct Table {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Session {
     client: Client,
+    /// Decoded from `client` when the row is created.
+    profile: Profile,
     /// The last batch of lock operations received.
     seq: Seq,
     /// The group and move for which the last batch was rejected, if it was.

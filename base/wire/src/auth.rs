@@ -3,10 +3,12 @@
 //! Only TLS connections have a [`Principal`]. Unix sockets, in-process calls and plain TCP have
 //! none, and keep all rights.
 
+mod denial;
 mod grant;
 mod principal;
 mod rules;
 
+pub use denial::Denied;
 pub use grant::{Grant, GrantError, GrantKind, JobUser, VolumeRight, check_volume_name};
-pub use principal::{Denied, Principal};
+pub use principal::Principal;
 pub use rules::{Rule, Rules};

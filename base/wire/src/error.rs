@@ -106,12 +106,6 @@ impl Error {
         }
     }
 
-    /// Returns whether the caller's certificate is valid but lacks the grant for the call.
-    #[must_use]
-    pub fn is_denied(&self) -> bool {
-        matches!(self, Self::Refused { reason, .. } if reason.starts_with(DENIED_PREFIX))
-    }
-
     pub(crate) fn unreachable(address: &Address, reason: &(impl ToString + ?Sized)) -> Self {
         Self::Unreachable { address: address.to_string(), reason: reason.to_string() }
     }
@@ -129,8 +123,6 @@ impl From<Elapsed> for Error {
 
 /// The metadata key that marks a status as a refusal of the caller's identity.
 const REFUSED_KEY: &str = "plumeria-refused";
-/// The start of the reason for a call that lacks a grant.
-pub(crate) const DENIED_PREFIX: &str = "permission denied: ";
 
 /// Returns a status that clients convert to [`Error::Refused`].
 pub(crate) fn refusal_status(code: Code, server: &str, reason: String) -> Status {

@@ -9,6 +9,7 @@ use client::{
     diagnose,
     failure::{Failure, Kind, Outcome},
 };
+use lockservice::message::Kind as SessionKind;
 use monitor::{ClusterState, Health, Role, Server, Verdict};
 use serde_json::{Value, json};
 use server::admin::{
@@ -126,7 +127,7 @@ fn print_status(observation: &Observation, output: Output) {
     output.heading("mounts");
     output.table(
         &["session", "state", "lease left", "dirty", "locks", "location"],
-        sessions_of(contents, "mount").map(SessionRow::cells).collect(),
+        sessions_of(contents, SessionKind::Mount).map(SessionRow::cells).collect(),
     );
     output.heading("workers");
     print_servers(state, Role::Worker, output);
@@ -144,7 +145,7 @@ fn print_servers(state: &ClusterState, role: Role, output: Output) {
     output.table(&["node", "state", "address"], state.servers_of(role).map(cells).collect());
 }
 
-fn sessions_of<'a>(contents: &'a Contents, kind: &str) -> impl Iterator<Item = &'a SessionRow> {
+fn sessions_of(contents: &Contents, kind: SessionKind) -> impl Iterator<Item = &SessionRow> {
     contents.sessions.iter().filter(move |session| session.kind == kind)
 }
 
@@ -164,8 +165,8 @@ pub(super) fn status_json(client: &Client, observation: &Observation) -> Value {
         let more = json!({
             "block_servers": contents.servers.iter().map(ServerRow::json).collect::<Value>(),
             "volume_map": map_json(&contents.map),
-            "mounts": sessions_of(contents, "mount").map(SessionRow::json).collect::<Value>(),
-            "workers": sessions_of(contents, "worker").map(SessionRow::json).collect::<Value>(),
+            "mounts": sessions_of(contents, SessionKind::Mount).map(SessionRow::json).collect::<Value>(),
+            "workers": sessions_of(contents, SessionKind::Worker).map(SessionRow::json).collect::<Value>(),
             "registered": contents.registered.iter().map(Registration::json).collect::<Value>(),
         });
         merge(&mut json, more);

@@ -19,7 +19,7 @@ impl Shared {
                 owners.flat_map(|row| &row.owners).map(|owner| owner.session).collect();
             sessions.retain(|row| {
                 row.live
-                    && row.client.namespace() == self.namespace
+                    && row.client.profile().namespace() == self.namespace
                     && !holders.contains(&row.session)
             });
             Ok(sessions)

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use world::{Time, World};
 
 use crate::{
-    Clerk, Error, LockGroup, Member, Mode, MoveId, Name, Registry, Router, Service, SessionId,
-    Shard, Span, Table,
+    Clerk, Error, LockGroup, Member, Mode, MoveId, Name, Namespace, RecoveryClass, Registry,
+    Router, Service, SessionId, Shard, Span, Table,
     advisory::{Conflict, FileLocks, LockRequest, WaitMode},
     clerk::{
         Config,
         machine::{AcquireStatus, Effect, Machine, RevocationId},
     },
-    message::{GroupPart, LocksToRecover, Seq, SessionRow, SessionUpdate, Ticket},
+    message::{Client, GroupPart, LocksToRecover, Seq, SessionRow, SessionUpdate, Ticket},
+    protocol::{profile::Release, session_codec},
     registry::{
         Change, NodePath, Tree, Watch, WatchSpec,
         recipes::{Candidate, Election, Members},
@@ -159,7 +160,45 @@ impl Members {
     }
 }
 
+impl Client {
+    #[doc(hidden)]
+    #[deprecated(note = "use `profile`")]
+    #[must_use]
+    pub fn namespace(&self) -> Namespace {
+        self.profile().namespace()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `profile`")]
+    #[must_use]
+    pub fn split_owner(&self) -> Option<(Namespace, &str, &str)> {
+        session_codec::decode_owner(&self.owner)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "unused; the lock table compares the releases")]
+    #[must_use]
+    pub const fn is_version_4(&self) -> bool {
+        matches!(session_codec::decode_nonce(self.nonce), (Release::Version4, _))
+    }
+}
+
 impl Clerk {
+    #[doc(hidden)]
+    #[deprecated(note = "use `open_in_class`")]
+    pub async fn open_restricted(
+        world: World,
+        service: Arc<dyn Service>,
+        (config, is_restricted): (Config, bool),
+        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
+    ) -> Result<(Arc<Self>, bool), Error> {
+        let class =
+            if is_restricted { RecoveryClass::Restricted } else { RecoveryClass::Unrestricted };
+        let (clerk, class) =
+            Self::open_in_class(world, service, config, class, renewal_service).await?;
+        Ok((clerk, class == RecoveryClass::Restricted))
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `open_with_renewal_service`")]
     pub async fn open_apart(

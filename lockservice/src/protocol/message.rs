@@ -170,7 +170,8 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Describes the client that opens a session.
+/// Describes the client that opens a session. `owner` and `nonce` also encode the session's
+/// properties, which [`Client::profile`] returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Client {
     /// An identity that survives restarts of the client, such as a mount point or data directory.

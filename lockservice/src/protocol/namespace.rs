@@ -3,12 +3,9 @@
 //! The upper 16 bits of a name's segment are its namespace. A clerk translates all names at its API,
 //! so its user works with segments below 65,536 in any namespace. A dead session is recovered only
 //! by a session of its own namespace, because only such a client has the volume open.
-//!
-//! The owner of a session outside the default namespace starts with `volume NAME (NAMESPACE): `.
-//! The log, the checkpoints and the listings therefore carry it in their released formats.
 
 use crate::protocol::{
-    message::{Client, LockOp},
+    message::LockOp,
     name::{Held, Name, Span},
 };
 
@@ -24,16 +21,6 @@ impl Namespace {
     #[must_use]
     pub const fn of(name: Name) -> Self {
         Self((name.0 >> SHIFT) as u16)
-    }
-
-    /// The owner with which `owner` opens a session in this namespace. The name of the `volume` is
-    /// only for display.
-    #[must_use]
-    pub fn owner(self, volume: &str, owner: &str) -> String {
-        match self.0 {
-            0 => owner.to_owned(),
-            number => format!("volume {volume} ({number}): {owner}"),
-        }
     }
 
     /// Translates a user's name into the service's, or the service's into the user's.
@@ -77,22 +64,6 @@ impl Namespace {
     }
 }
 
-impl Client {
-    /// The namespace of the client's session.
-    #[must_use]
-    pub fn namespace(&self) -> Namespace {
-        self.split_owner().map_or_else(Namespace::default, |(namespace, ..)| namespace)
-    }
-
-    /// The arguments of [`Namespace::owner`]; `None` in the default namespace.
-    #[must_use]
-    pub fn split_owner(&self) -> Option<(Namespace, &str, &str)> {
-        let (prefix, owner) = self.owner.strip_prefix("volume ")?.split_once("): ")?;
-        let (volume, number) = prefix.split_once(" (")?;
-        Some((Namespace(number.parse().ok()?), volume, owner))
-    }
-}
-
 impl LockOp {
     /// The namespaces in which the operation asks for locks. `None` stands for a span that reaches
     /// beyond one kind of one namespace.
@@ -129,22 +100,6 @@ mod tests {
             let all = Span::new(Name(0), Name::new(2, 0, 0)).unwrap();
             assert_eq!(namespace.to_user(all)[1..], [usable]);
             assert_eq!(namespace.to_service(Span::one(Name::new(1, 1 << 16, 0))), None);
-        }
-    }
-
-    #[test]
-    fn owner_carries_the_namespace() {
-        let client = |owner: &str| Client {
-            owner: owner.to_owned(),
-            host: String::new(),
-            kind: crate::message::Kind::Mount,
-            able: false,
-            nonce: 0,
-        };
-        let named = client(&Namespace(12).owner("v", "mount /a (1): b"));
-        assert_eq!(named.split_owner(), Some((Namespace(12), "v", "mount /a (1): b")));
-        for plain in ["mount /volume v (3): x", "volume 17", "volume v (70000): x"] {
-            assert_eq!(client(plain).namespace(), Namespace(0));
         }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
+use wire::auth::Denied;
 use world::{Address, Time, World};
 
 use crate::protocol::{
@@ -46,7 +47,7 @@ pub(crate) const MAX_RPC_TIMEOUT: std::time::Duration = std::time::Duration::fro
 
 pub(crate) fn to_status(error: &Error) -> Status {
     let (code, tag) = match error {
-        Error::Denied(reason) => return wire::auth::Denied(reason.clone()).into(),
+        Error::Denied(reason) => return Denied(reason.clone()).into(),
         Error::Expired => (Code::FailedPrecondition, "expired".to_owned()),
         Error::Closed => (Code::FailedPrecondition, "closed".to_owned()),
         Error::Recovering => (Code::FailedPrecondition, "recovering".to_owned()),
@@ -81,16 +82,18 @@ pub(crate) fn from_status(status: Status) -> Error {
         Some(("not-leader", id)) => Error::NotLeader { leader: id.parse().ok() },
         Some(("protocol", _)) => Error::Protocol(status.message().to_owned()),
         Some(_) => Error::Unreachable,
-        None => match wire::Error::from(status) {
-            ref error @ wire::Error::Refused { ref reason, .. } if error.is_denied() => {
-                Error::Denied(reason.trim_start_matches("permission denied: ").to_owned())
-            }
-            wire::Error::Refused { reason, .. } => Error::Protocol(reason),
-            error => {
-                tracing::debug!(%error, "a call to a coordinator failed");
-                Error::Unreachable
-            }
-        },
+        None => from_transport(wire::Error::from(status)),
+    }
+}
+
+fn from_transport(error: wire::Error) -> Error {
+    match (error.denial(), error) {
+        (Some(Denied(reason)), _) => Error::Denied(reason),
+        (None, wire::Error::Refused { reason, .. }) => Error::Protocol(reason),
+        (None, error) => {
+            tracing::debug!(%error, "a call to a coordinator failed");
+            Error::Unreachable
+        }
     }
 }
 
@@ -413,7 +416,8 @@ impl LockService for Adapter {
         let client = required(open.client).and_then(decode_client).map_err(invalid_request)?;
         let opened = match principal {
             Some(principal) => {
-                let owner = access::session_owner(&principal, client.namespace(), &self.names)?;
+                let namespace = client.profile().namespace();
+                let owner = access::session_owner(&principal, namespace, &self.names)?;
                 self.service.open_owned(client, open.replace, owner, self.deadline()).await
             }
             None => self.service.open(client, open.replace, self.deadline()).await,

@@ -18,7 +18,6 @@ use crate::{
     bug::{self, Bug},
     protocol::{
         error::Error,
-        message::Client,
         name::{Name, SessionId},
         namespace::Namespace,
         relay::{Envelope, MAX_REPLY_LIFETIME, Recipient, Relay, RelayError},
@@ -193,9 +192,8 @@ impl Server {
         if inner.term.is_none() || inner.term != self.engine.leading() {
             return Err(Error::NotLeader { leader: None });
         }
-        let actual = self.look(|table| {
-            table.client(session).filter(|_| table.is_live(session)).map(Client::namespace)
-        });
+        let actual =
+            self.look(|table| table.namespace_of(session).filter(|_| table.is_live(session)));
         if actual.ok_or(Error::Expired)? != namespace {
             return Err(Error::Denied("the session belongs to another volume".to_owned()));
         }

@@ -69,8 +69,8 @@ impl Table {
                 }
                 State::Dead { recoverer: None }
                     if able.clone().any(|it| {
-                        it.client.namespace() == row.client.namespace()
-                            && it.client.can_recover(&row.client)
+                        it.profile.namespace() == row.profile.namespace()
+                            && it.profile.can_recover(&row.profile)
                     }) =>
                 {
                     return Err(InvariantViolation(format!("{session:?} is not being recovered")));

@@ -265,6 +265,7 @@ fn decode_session(row: proto::SessionState) -> Result<Session, DecodeError> {
     };
     let client = decode_client(required(row.client)?)?;
     Ok(Session {
+        profile: client.profile(),
         client,
         seq: Seq(row.seq),
         refused: row.refused.map(|at| decode_group_at(Some(at))).transpose()?,

@@ -382,6 +382,7 @@ fn announced_session(session: SessionId, state: State) -> Session {
 impl Session {
     pub(super) fn new(client: Client, state: State) -> Self {
         Self {
+            profile: client.profile(),
             client,
             seq: Seq(0),
             refused: None,

@@ -21,7 +21,7 @@ impl Table {
     /// The namespace of a session that the home shard knows.
     #[must_use]
     pub fn namespace_of(&self, session: SessionId) -> Option<Namespace> {
-        self.sessions.get(&session).map(|row| row.client.namespace())
+        self.sessions.get(&session).map(|row| row.profile.namespace())
     }
 
     /// Whether other sessions hold locks that conflict with `request`, and all are read-only.

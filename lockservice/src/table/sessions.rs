@@ -15,6 +15,7 @@ use crate::{
         message::{Client, Event, Kind, Reply},
         name::{Grant, SessionId, Span},
         namespace::Namespace,
+        profile::Profile,
     },
 };
 
@@ -74,14 +75,14 @@ impl Table {
     /// The live sessions that can recover others, each with its namespace.
     pub(crate) fn recoverers(&self) -> impl Iterator<Item = (SessionId, Namespace)> {
         let able = self.sessions.iter().filter(|(_, it)| it.state == State::Live && it.client.able);
-        able.map(|(session, row)| (*session, row.client.namespace()))
+        able.map(|(session, row)| (*session, row.profile.namespace()))
     }
 
-    /// Whether `client` asks that no client of version 4 recovers it, while such a client could.
-    pub(crate) fn has_unfit_recoverer(&self, client: &Client) -> bool {
+    /// Whether the namespace of `profile` has a recoverer that its recovery class excludes.
+    pub(crate) fn has_unfit_recoverer(&self, profile: &Profile) -> bool {
         self.sessions.values().any(|it| {
-            let is_unfit = it.client.able && !it.client.can_recover(client);
-            is_unfit && it.state == State::Live && it.client.namespace() == client.namespace()
+            let is_unfit = it.client.able && !it.profile.can_recover(profile);
+            is_unfit && it.state == State::Live && it.profile.namespace() == profile.namespace()
         })
     }
 
@@ -195,15 +196,14 @@ impl Table {
             }
         }
         for dead in unassigned {
-            let dead_client = &self.sessions[&dead].client;
-            let namespace = self.namespace_of(dead);
+            let dead_profile = &self.sessions[&dead].profile;
             let recoverer = self
                 .sessions
                 .iter()
                 .filter(|(_, row)| row.state == State::Live && row.client.able)
-                .filter(|(_, row)| row.client.can_recover(dead_client))
+                .filter(|(_, row)| row.profile.can_recover(dead_profile))
                 .filter(|(_, row)| {
-                    Some(row.client.namespace()) == namespace
+                    row.profile.namespace() == dead_profile.namespace()
                         || bug::is_enabled(Bug::RecovererOfOtherVolume)
                 })
                 .map(|(&able, _)| able)
@@ -239,7 +239,8 @@ mod tests {
     use super::*;
     use crate::protocol::{
         message::{Command, Kind},
-        recovery_class::nonce,
+        profile::RecoveryClass::{Restricted, Unrestricted},
+        session_codec::encode_nonce,
     };
 
     #[test]
@@ -258,10 +259,11 @@ mod tests {
             table.recoveries_of(by).into_iter().filter_map(dead).collect()
         };
         let [old, restricted, plain] =
-            [7, nonce(0, true), nonce(0, false)].map(|it| open(&mut table, it));
+            [7, encode_nonce(0, Restricted), encode_nonce(0, Unrestricted)]
+                .map(|it| open(&mut table, it));
         table.mark_dead(plain);
         table.mark_dead(restricted);
-        let new = open(&mut table, nonce(u64::MAX, false));
+        let new = open(&mut table, encode_nonce(u64::MAX, Unrestricted));
         assert_eq!([recoveries(&table, old), recoveries(&table, new)], [[plain], [restricted]]);
     }
 }

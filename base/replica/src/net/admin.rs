@@ -18,6 +18,8 @@ use crate::{
 
 /// The upper limit on an administrative command's timeout.
 const MAX_COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
+/// The end of the failure in a reply that stands for [`Error::Busy`].
+const BUSY_SUFFIX: &str = "; try again";
 
 /// The state of one group on a remote node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +158,20 @@ pub(crate) fn encode_failure(error: &Error) -> Ordered {
     }
 }
 
+impl Error {
+    /// Whether the group refused only for the moment, as just after an election or during another
+    /// change. [`send_admin_command`] reports such a refusal as [`Error::Unchanged`].
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        match self {
+            Self::Busy(_) => true,
+            // A reply carries only the message of `Busy`.
+            Self::Unchanged(failure) => failure.ends_with(BUSY_SUFFIX),
+            _ => false,
+        }
+    }
+}
+
 /// Decodes a command, with its group and timeout.
 pub(crate) fn decode_command(
     message: proto::Order,
@@ -265,4 +281,21 @@ fn decode_report(row: Row) -> GroupReport {
         stopped: Some(row.stopped).filter(|why| !why.is_empty()),
     };
     GroupReport { status, book: decode_addresses(row.book) }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::Refusal;
+
+    use super::*;
+
+    #[test]
+    fn reply_says_whether_the_group_is_busy() {
+        let is_busy = |why| {
+            let reply = encode_failure(&Error::refused(why, None));
+            Error::Unchanged(reply.failure).is_busy()
+        };
+        assert!([Refusal::Busy, Refusal::NotReady, Refusal::Changing].into_iter().all(is_busy));
+        assert!(![Refusal::Deposed, Refusal::GaveUp].into_iter().any(is_busy));
+    }
 }

@@ -1,14 +1,12 @@
-//! The authenticated holder of a certificate, and the error for an action that lacks a grant.
+//! The authenticated holder of a certificate.
 
 use std::{collections::BTreeSet, fmt};
 
-use tonic::{Code, Status};
-
-use super::grant::{Grant, GrantKind};
-use crate::{
-    error::{DENIED_PREFIX, refusal_status},
-    identity::{ClusterId, Identity, Role},
+use super::{
+    denial::Denied,
+    grant::{Grant, GrantKind},
 };
+use crate::identity::{ClusterId, Identity, Role};
 
 /// The holder of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,17 +17,6 @@ pub struct Principal {
     pub node: u64,
     /// What the holder may do.
     pub grants: BTreeSet<Grant>,
-}
-
-/// The caller may not do what it asked. Clients get [`crate::Error::Refused`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{DENIED_PREFIX}{0}")]
-pub struct Denied(pub String);
-
-impl From<Denied> for Status {
-    fn from(denied: Denied) -> Self {
-        refusal_status(Code::PermissionDenied, "the server", denied.to_string())
-    }
 }
 
 impl Principal {

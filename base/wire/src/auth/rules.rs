@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    grant::GrantKind,
-    principal::{Denied, Principal},
-};
+use super::{denial::Denied, grant::GrantKind, principal::Principal};
 
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

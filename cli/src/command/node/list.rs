@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::{config::Client, failure::Outcome};
+use lockservice::message::Kind;
 use nodes::NodeRecord;
 use serde_json::json;
 use server::admin::{self, cluster_state::ClusterState, is_up};
@@ -68,7 +69,7 @@ pub(super) async fn run(
 fn state(record: &NodeRecord, cluster: &ClusterState) -> &'static str {
     let mut sessions = cluster.sessions_of(record.node).peekable();
     let has_session = sessions.peek().is_some();
-    let has_worker = sessions.any(|row| row.kind == "worker");
+    let has_worker = sessions.any(|row| row.kind == Kind::Worker);
     let is_running = |grant: &Grant| match grant {
         Grant::Coordinator(id) => Some(cluster.coordinators.get(&id.0) == Some(&true)),
         // A block server that is not in the map was removed, or has never run.

@@ -167,7 +167,7 @@ impl<'a> RaftAdmin<'a> {
                         return Ok(());
                     }
                     Ok(Err(replica::Error::NotLeader { .. })) => {}
-                    Ok(Err(error)) if is_busy(&error) => busy = Some(error),
+                    Ok(Err(error)) if error.is_busy() => busy = Some(error),
                     Ok(Err(error)) => return Err(refused(error.to_string())),
                     Err(error @ wire::Error::Refused { .. }) => {
                         return Err(refused(error.to_string()));
@@ -185,10 +185,4 @@ impl<'a> RaftAdmin<'a> {
             (None, None) => Err(Failure::new(Kind::Unreachable, context())),
         }
     }
-}
-
-/// Whether the leader refused only for the moment, as just after its election or during another
-/// change. A reply carries only the text of [`replica::Error::Busy`].
-fn is_busy(error: &replica::Error) -> bool {
-    error.to_string().ends_with(&replica::Error::Busy("").to_string())
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use blockstore::map::{ServerInfo, ServerState};
-use lockservice::{Name, Namespace};
+use lockservice::{Name, SessionVolume, message::Kind};
 use monitor::{ClientReport, SessionState};
 use serde_json::{Value, json};
 
@@ -24,16 +24,43 @@ pub struct CoordinatorRow {
     pub status: Option<replica::Status>,
 }
 
+/// The state of a coordinator's replica, from the most notable to the least.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CoordinatorState {
+    Down,
+    Rebuilding,
+    Candidate,
+    Leader,
+    Follower,
+}
+
+impl CoordinatorState {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Rebuilding => "rebuilding",
+            Self::Candidate => "candidate",
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+        }
+    }
+}
+
 impl CoordinatorRow {
+    pub(crate) fn replica_state(&self) -> CoordinatorState {
+        let Some(status) = &self.status else { return CoordinatorState::Down };
+        match status.role {
+            replica::Role::Leader { .. } => CoordinatorState::Leader,
+            _ if status.rebuilding => CoordinatorState::Rebuilding,
+            replica::Role::Follower { .. } => CoordinatorState::Follower,
+            replica::Role::Candidate => CoordinatorState::Candidate,
+            replica::Role::Stopped => CoordinatorState::Down,
+        }
+    }
+
     /// The state to display.
     pub fn state(&self) -> &'static str {
-        match self.status.as_ref().map(|status| status.role) {
-            Some(replica::Role::Leader { .. }) => "leader",
-            Some(_) if self.status.as_ref().is_some_and(|status| status.rebuilding) => "rebuilding",
-            Some(replica::Role::Follower { .. }) => "follower",
-            Some(replica::Role::Candidate) => "candidate",
-            Some(replica::Role::Stopped) | None => "down",
-        }
+        self.replica_state().name()
     }
 
     /// The row as JSON.
@@ -110,8 +137,8 @@ impl ServerRow {
 pub struct SessionRow {
     /// The session ID.
     pub session: u64,
-    /// The kind of client, such as `mount`.
-    pub kind: String,
+    /// The kind of client.
+    pub kind: Kind,
     /// The host and the mount point or owner name.
     pub location: String,
     /// False while the session awaits recovery.
@@ -131,16 +158,16 @@ impl From<lockservice::message::SessionRow> for SessionRow {
         let mut stats: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
         let latest = stats.as_object_mut().and_then(|stats| stats.remove(MONITOR_KEY));
         let latest = latest.and_then(|latest| serde_json::from_value(latest).ok());
-        let (mut latest, mut suffix, mut owner) =
-            (latest.unwrap_or_default(), String::new(), &*row.client.owner);
-        if let Some((namespace, volume, rest)) = row.client.split_owner() {
-            (latest, suffix, owner) =
-                (qualify(latest, namespace, volume), format!(" (volume {volume})"), rest);
-        }
-        let name = stats["mountpoint"].as_str().unwrap_or(owner);
+        let latest = latest.unwrap_or_default();
+        let profile = row.client.profile();
+        let (latest, suffix) = match &profile.volume {
+            Some(volume) => (qualify(latest, volume), format!(" (volume {})", volume.name)),
+            None => (latest, String::new()),
+        };
+        let name = stats["mountpoint"].as_str().unwrap_or(&profile.name);
         Self {
             session: row.session.0,
-            kind: row.client.kind.to_string(),
+            kind: row.client.kind,
             location: format!("{}:{name}{suffix}", row.client.host),
             live: row.live,
             lease_left: row.lease_left,
@@ -153,10 +180,12 @@ impl From<lockservice::message::SessionRow> for SessionRow {
 
 /// Makes the files in the report of a named volume's client unique in the cluster. An inode gets the
 /// number that the lock service has for it.
-fn qualify(report: ClientReport, namespace: Namespace, volume: &str) -> ClientReport {
-    let number = |inode| namespace.translate(Name(inode)).0;
-    let paths =
-        report.paths.iter().map(|(inode, path)| (number(*inode), format!("{volume}:{path}")));
+fn qualify(report: ClientReport, volume: &SessionVolume) -> ClientReport {
+    let number = |inode| volume.namespace.translate(Name(inode)).0;
+    let paths = report
+        .paths
+        .iter()
+        .map(|(inode, path)| (number(*inode), format!("{}:{path}", volume.name)));
     ClientReport {
         revocations: report.revocations.iter().map(|(it, count)| (number(*it), *count)).collect(),
         paths: paths.collect(),
@@ -176,7 +205,7 @@ impl SessionRow {
 
     /// Whether this is a mount that may still have changes to write back.
     pub fn is_live_mount(&self) -> bool {
-        self.live && self.kind == "mount"
+        self.live && self.kind == Kind::Mount
     }
 
     /// Whether `plumeria dev` manages this client.
@@ -188,7 +217,7 @@ impl SessionRow {
     pub fn json(&self) -> Value {
         json!({
             "session": self.session,
-            "kind": self.kind,
+            "kind": self.kind.to_string(),
             "place": self.location,
             "state": self.state().name(),
             "lease_left_ms": millis(self.lease_left),

@@ -13,7 +13,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use lockservice::{Clerk, Holder, Locks as _, Mode, Name, Pin, Span, message::SessionRow};
+use lockservice::{Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, Span, message::SessionRow};
 use tokio::sync::Notify;
 use world::{Time, World};
 
@@ -22,8 +22,6 @@ use super::ClientIdentity;
 /// The lock that the writer of a raw volume holds exclusively.
 pub const LOCK_RAW_WRITER: Name = Name::new(7, 0, 0);
 
-/// The start of the owner name of a writer's session. The process ID follows.
-const OWNER: &str = "writer, process";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A session that holds the writer lock of a volume.
@@ -57,7 +55,8 @@ impl WriterLock {
         timeout: Duration,
     ) -> Outcome<Self> {
         let services = &Remote::new(world, client, wire::Role::Tool, 0)?.access(world).services;
-        let (volume, mut session) = (connector.volume(), ClientIdentity::tool(OWNER).session());
+        let volume = connector.volume();
+        let mut session = ClientIdentity::tool(Purpose::RawWriter.owner()).session();
         session.owner = volume.owner(&session.owner);
         let clerk =
             services.open_session_until(world, session, world.clock.now() + timeout).await?;
@@ -184,8 +183,12 @@ impl Contest<'_> {
         let locks = Arc::clone(&self.services.locks);
         let sessions = lockservice::shards::sessions(locks, self.deadline).await;
         let sessions = sessions.or_fail(Kind::Unreachable, || "cannot list the sessions".into())?;
-        let prefix = self.volume.owner(OWNER);
-        Ok(sessions.into_iter().find(|row| row.spans > 0 && row.client.owner.starts_with(&prefix)))
+        let is_writer = |row: &SessionRow| {
+            let profile = row.client.profile();
+            profile.purpose == Some(Purpose::RawWriter)
+                && profile.namespace() == self.volume.namespace
+        };
+        Ok(sessions.into_iter().find(|row| row.spans > 0 && is_writer(row)))
     }
 
     fn refusal(&self, holder: &SessionRow) -> Failure {

@@ -9,6 +9,7 @@ use blockstore::{
     protocol::link::{Chain, ReplicaState},
 };
 use client::config::Client;
+use lockservice::message::Kind;
 use monitor::{
     ClusterState, Conditions, JournalLoss, MissingDisk, Role, Server, Session, Storage, Volume,
 };
@@ -17,7 +18,7 @@ use wire::{NodeId, auth::Grant};
 use super::Contents;
 use crate::admin::{
     redundancy::count_incomplete,
-    rows::{CoordinatorRow, ServerRow, SessionRow},
+    rows::{CoordinatorRow, CoordinatorState, ServerRow, SessionRow},
 };
 
 /// Without `contents`, the result has only the coordinators.
@@ -74,11 +75,12 @@ pub(super) fn server(role: Role, node: u64, address: String, up: bool) -> Server
 
 /// Summarizes the rows of one coordinator by the most notable of their states.
 fn coordinator(groups: &[CoordinatorRow]) -> Server {
-    let has = |state: &&str| groups.iter().any(|row| row.state() == *state);
-    let state = ["down", "rebuilding", "candidate", "leader"].into_iter().find(has);
-    let (first, state) = (&groups[0], state.unwrap_or("follower"));
-    let plain = server(Role::Coordinator, first.node, first.address.clone(), state != "down");
-    Server { state: state.to_owned(), ..plain }
+    let first = &groups[0];
+    let state =
+        groups.iter().map(CoordinatorRow::replica_state).fold(first.replica_state(), Ord::min);
+    let is_up = state != CoordinatorState::Down;
+    let plain = server(Role::Coordinator, first.node, first.address.clone(), is_up);
+    Server { state: state.name().to_owned(), ..plain }
 }
 
 fn block_server(row: &ServerRow) -> Server {
@@ -125,7 +127,11 @@ fn add_machines(servers: &mut Vec<Server>, contents: &Contents) {
 
 /// Returns `None` for the session of a command.
 pub fn session(row: &SessionRow) -> Option<Session> {
-    let role = [Role::Mount, Role::Worker].into_iter().find(|role| role.key() == row.kind)?;
+    let role = match row.kind {
+        Kind::Mount => Role::Mount,
+        Kind::Worker => Role::Worker,
+        Kind::Tool => return None,
+    };
     let (name, state, latest) = (row.location.clone(), row.state(), row.latest.clone());
     Some(Session { id: row.session, role, name, state, latest })
 }
