@@ -21,7 +21,7 @@ use rustix::{
 };
 use world::World;
 
-use crate::{Error, ExtraOptions, Options, Restriction, loop_device::LoopDevice};
+use crate::{Error, ExtraOptions, Options, Restriction, fusermount, loop_device::LoopDevice};
 
 /// All options that determine how the kernel mounts.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl MountRequest {
             Ok(None) => fuser::Session::new(fs, path, &config),
             Err(error) => Err(error),
         };
-        session.map_err(|error| mount_error(path, error))
+        session.map_err(|error| fusermount::mount_error(path, error))
     }
 
     /// Returns the FUSE device of the new mount, or `None` if only `fusermount3` may mount.
@@ -177,24 +177,4 @@ fn enter_empty_root() -> io::Result<()> {
     fchdir(&new_root)?;
     chroot(".")?;
     Ok(fchdir(&old_root)?)
-}
-
-fn mount_error(path: &Path, error: io::Error) -> Error {
-    let text = error.to_string();
-    if text.contains("user_allow_other") {
-        let remedy = "allow_other needs the line user_allow_other in /etc/fuse.conf";
-        let error = io::Error::new(io::ErrorKind::PermissionDenied, remedy);
-        return Error::io(format!("mounting on {}", path.display()), error);
-    }
-    if error.kind() == io::ErrorKind::PermissionDenied
-        || text.contains("EPERM")
-        || text.contains("ermission")
-    {
-        return Error::NotPermitted { path: path.to_owned(), reason: text.trim().to_owned() };
-    }
-    if error.kind() == io::ErrorKind::NotFound {
-        let reason = "the helper fusermount3 is missing".to_owned();
-        return Error::NotPermitted { path: path.to_owned(), reason };
-    }
-    Error::io(format!("mounting on {}", path.display()), error)
 }

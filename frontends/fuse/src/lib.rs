@@ -14,6 +14,7 @@ mod convert;
 mod descriptor;
 mod error;
 mod filesystem;
+mod fusermount;
 mod init;
 mod intake;
 mod interrupt;

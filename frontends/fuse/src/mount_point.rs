@@ -3,7 +3,6 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use rustix::{
@@ -13,7 +12,7 @@ use rustix::{
 };
 
 use crate::{
-    Error,
+    Error, fusermount,
     mount_table::{absolute, mounted},
 };
 
@@ -63,31 +62,9 @@ pub fn unmount(path: &Path, detach: bool) -> Result<(), Error> {
         Ok(()) => Ok(()),
         Err(Errno::BUSY) => Err(Error::Busy(path)),
         Err(Errno::INVAL | Errno::NOENT) => Err(Error::NotMounted(path)),
-        Err(Errno::PERM) => unmount_as_user(&path, detach),
+        Err(Errno::PERM) => fusermount::unmount(&path, detach),
         Err(error) => Err(Error::io(format!("unmounting {}", path.display()), error)),
     }
-}
-
-/// An ordinary user can unmount only through the setuid helper.
-fn unmount_as_user(path: &Path, detach: bool) -> Result<(), Error> {
-    let mut helper = Command::new("fusermount3");
-    helper.arg("-u");
-    if detach {
-        helper.arg("-z");
-    }
-    let output = helper
-        .arg("--")
-        .arg(path)
-        .output()
-        .map_err(|error| Error::io("running fusermount3 -u", error))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if stderr.contains("busy") {
-        return Err(Error::Busy(path.to_owned()));
-    }
-    Err(Error::io(format!("unmounting {}", path.display()), io::Error::other(stderr)))
 }
 
 /// Checks that FUSE is available and `path` is a suitable mount point, and returns the canonical
