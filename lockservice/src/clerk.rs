@@ -166,9 +166,18 @@ struct Attached {
 pub struct NoopHolder;
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Holder for NoopHolder {
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
     fn expired(&self) {}
+
+    fn uses_relay(&self) -> bool {
+        false
+    }
+
+    async fn answer(&self, _from: SessionId, _request: Bytes) -> Option<Bytes> {
+        None
+    }
 }
 
 impl Clerk {
@@ -494,6 +503,7 @@ impl Shared {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Locks for Clerk {
     fn abandon(&self) {
         Self::abandon(self);

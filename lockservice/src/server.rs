@@ -334,6 +334,7 @@ impl Server {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Server {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
         let profile = client.profile();

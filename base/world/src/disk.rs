@@ -162,6 +162,35 @@ pub(crate) fn write_cached(
     Ok(())
 }
 
+/// [`Disk::read`] through [`Disk::open`].
+pub(crate) fn read_whole(disk: &(impl Disk + ?Sized), path: &Path) -> io::Result<Vec<u8>> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let size = usize::try_from(file.size()?).map_err(io::Error::other)?;
+    let mut bytes = vec![0; size];
+    file.read_exact_at(&mut bytes, 0)?;
+    Ok(bytes)
+}
+
+/// [`Disk::replace`] through a temporary file.
+pub(crate) fn replace_by_rename(
+    disk: &(impl Disk + ?Sized),
+    path: &Path,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".new");
+    let temp_path = PathBuf::from(temp_path);
+    let file = disk.open(&temp_path, OpenMode::Create)?;
+    file.set_size(0)?;
+    file.write_all_at(bytes, 0)?;
+    file.sync()?;
+    disk.rename(&temp_path, path)?;
+    match path.parent() {
+        Some(parent) => disk.sync_dir(parent),
+        None => Ok(()),
+    }
+}
+
 /// Membership in a group whose members share a file system. Dropping the value ends the membership.
 pub trait Sharers: Send + Sync {
     /// The number of live members, the caller included.
@@ -314,11 +343,7 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// Any I/O error.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let file = self.open(path, OpenMode::Read)?;
-        let size = usize::try_from(file.size()?).map_err(io::Error::other)?;
-        let mut bytes = vec![0; size];
-        file.read_exact_at(&mut bytes, 0)?;
-        Ok(bytes)
+        read_whole(self, path)
     }
 
     /// Atomically and durably replaces a file's contents: writes and syncs a temporary file,
@@ -328,18 +353,7 @@ pub trait Disk: Send + Sync {
     /// Any I/O error. The file then has its old contents, or its new ones if only the directory
     /// sync failed.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let mut temp_path = path.as_os_str().to_owned();
-        temp_path.push(".new");
-        let temp_path = PathBuf::from(temp_path);
-        let file = self.open(&temp_path, OpenMode::Create)?;
-        file.set_size(0)?;
-        file.write_all_at(bytes, 0)?;
-        file.sync()?;
-        self.rename(&temp_path, path)?;
-        match path.parent() {
-            Some(parent) => self.sync_dir(parent),
-            None => Ok(()),
-        }
+        replace_by_rename(self, path, bytes)
     }
 
     #[doc(hidden)]

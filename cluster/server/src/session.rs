@@ -21,8 +21,10 @@ use client::{
     identity,
     remote::{Access, Remote},
 };
-use fs::Fs;
-use lockservice::{Clerk, Locks as _, clerk, message::Kind as SessionKind};
+use fs::{Fs, Recovery};
+use lockservice::{
+    Clerk, Holder, Locks as _, Recoverer, SessionId, clerk, message::Kind as SessionKind,
+};
 use serde_json::json;
 use world::{Task, World};
 
@@ -152,7 +154,22 @@ struct StatusPublisher {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Hooks for StatusPublisher {
+    fn session_opened(&self, _clerk: &Arc<Clerk>) {}
+
+    fn wrap_disk(&self, _session: SessionId, disk: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
+        disk
+    }
+
+    fn wrap_holder(&self, fs: Arc<Fs>) -> Arc<dyn Holder> {
+        fs
+    }
+
+    fn wrap_recoverer(&self, _session: SessionId, recovery: Arc<Recovery>) -> Arc<dyn Recoverer> {
+        recovery
+    }
+
     async fn connected(
         &self,
         clerk: &Arc<Clerk>,

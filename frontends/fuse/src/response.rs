@@ -48,9 +48,7 @@ pub(crate) trait Response: Sized + Send + 'static {
     fn send(self, reply: Self::Reply, fs: &impl FileSystem);
 
     /// Releases the lookup counts and file handles that the kernel will never receive.
-    fn discard(self, _system: &impl FileSystem) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
-    }
+    fn discard(self, fs: &impl FileSystem) -> impl Future<Output = ()> + Send;
 }
 
 impl Response for () {
@@ -59,6 +57,8 @@ impl Response for () {
     fn send(self, reply: ReplyEmpty, _: &impl FileSystem) {
         reply.ok();
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 impl Response for Entry {
@@ -105,6 +105,8 @@ impl Response for (Attributes, Duration) {
     fn send(self, reply: ReplyAttr, _: &impl FileSystem) {
         reply.attr(&self.1, &attributes_out(&self.0));
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 impl Response for (Attributes, Option<Wall>, Duration) {
@@ -115,6 +117,8 @@ impl Response for (Attributes, Option<Wall>, Duration) {
         let basic = StatxAttr::from(attributes_out(&attributes));
         reply.statx(&ttl, &StatxAttr { btime: birth.map(time_out), ..basic });
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 impl Response for Vec<Bytes> {
@@ -129,6 +133,8 @@ impl Response for Vec<Bytes> {
             }
         }
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 /// The number of bytes written.
@@ -140,6 +146,8 @@ impl Response for Written {
     fn send(self, reply: ReplyWrite, _: &impl FileSystem) {
         reply.written(self.0);
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 pub(crate) struct OpenFile(pub(crate) Ino, pub(crate) Opened, pub(crate) OpenFlags);
@@ -203,6 +211,8 @@ impl Response for Vec<DirEntry> {
     fn send(self, reply: ReplyDirectory, _: &impl FileSystem) {
         readdir::reply(reply, &self);
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 /// A directory listing with attributes.
@@ -236,6 +246,8 @@ impl Response for FileLock {
     fn send(self, reply: ReplyLock, _: &impl FileSystem) {
         reply.locked(self.first, self.last, lock_kind_out(self.kind), self.process);
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 impl Response for Space {
@@ -245,6 +257,8 @@ impl Response for Space {
         let Self { block_size, blocks, free, inodes, free_inodes } = self;
         reply.statfs(blocks, free, free, inodes, free_inodes, block_size, 255, block_size);
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 /// An xattr value or name list, and the size of the caller's buffer. Size 0 asks for the length.
@@ -261,6 +275,8 @@ impl Response for Xattr {
             _ => reply.fail(Errno::RANGE),
         }
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 pub(crate) struct Offset(pub(crate) u64);
@@ -271,6 +287,8 @@ impl Response for Offset {
     fn send(self, reply: ReplyLseek, _: &impl FileSystem) {
         reply.offset(i64::try_from(self.0).unwrap_or(i64::MAX));
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 pub(crate) struct IoctlOutput(pub(crate) Vec<u8>);
@@ -281,6 +299,8 @@ impl Response for IoctlOutput {
     fn send(self, reply: ReplyIoctl, _: &impl FileSystem) {
         reply.ioctl(0, &self.0);
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }
 
 /// The result of DESTROY, to which fuser replies itself once the handler returns.
@@ -298,4 +318,6 @@ impl Response for Destroyed {
     fn send(self, reply: Self::Reply, _: &impl FileSystem) {
         let _ = reply.send(Ok(()));
     }
+
+    async fn discard(self, _: &impl FileSystem) {}
 }

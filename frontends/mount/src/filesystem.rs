@@ -125,6 +125,7 @@ impl MountedFs {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl FileSystem for MountedFs {
     fn poll_cancelled<T>(&self, poll: impl FnOnce() -> T) -> T {
         Fs::poll_cancelled(poll)
@@ -511,6 +512,10 @@ impl FileSystem for MountedFs {
 
     async fn removexattr(&self, ino: Ino, name: &[u8]) -> Result<()> {
         self.commit_if_sync(self.fs().removexattr(ino_in(ino), name).await).await
+    }
+
+    async fn allocate(&self, ino: Ino, offset: u64, length: u64, mode: Allocate) -> Result<()> {
+        self.allocate_by(ino, offset, length, mode, Process::UNKNOWN).await
     }
 
     async fn allocate_by(

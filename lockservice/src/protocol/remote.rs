@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
-use wire::auth::Denied;
+use wire::{auth::Denied, rights::SessionOwner};
 use world::{Address, Time, World};
 
 use crate::protocol::{
@@ -37,7 +37,7 @@ use crate::protocol::{
         lock_service_server::{LockService, LockServiceServer},
     },
     relay::Relay,
-    service::{Events, Service},
+    service::{self, Events, Service},
 };
 
 /// The gRPC metadata key that carries the [`Error`] variant.
@@ -186,6 +186,7 @@ impl Remote {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Remote {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
         let message = proto::Open { client: Some((&client).into()), replace };
@@ -197,6 +198,16 @@ impl Service for Remote {
             session: decode_session_id(opened.session).map_err(invalid_reply)?,
             lease: std::time::Duration::from_millis(opened.lease_ms),
         })
+    }
+
+    async fn open_owned(
+        &self,
+        _: Client,
+        _replace: bool,
+        _: SessionOwner,
+        _: Time,
+    ) -> Result<Opened, Error> {
+        Err(service::no_owned_sessions_error())
     }
 
     async fn request(

@@ -8,6 +8,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use tokio::sync::{Notify, watch};
+use wire::rights::SessionOwner;
 use world::{Time, World};
 
 use crate::protocol::{
@@ -21,7 +22,7 @@ use crate::protocol::{
     name::{Grant, Name, SessionId},
     namespace::Namespace,
     relay::Relay,
-    service::{Events, Service},
+    service::{self, Events, Service},
     store::{Store, WatchBatches},
 };
 
@@ -200,6 +201,7 @@ impl Router {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Router {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
         let client = &client;
@@ -207,6 +209,16 @@ impl Service for Router {
             member.open(client.clone(), replace, until).await
         })
         .await
+    }
+
+    async fn open_owned(
+        &self,
+        _: Client,
+        _replace: bool,
+        _: SessionOwner,
+        _: Time,
+    ) -> Result<Opened, Error> {
+        Err(service::no_owned_sessions_error())
     }
 
     async fn request(

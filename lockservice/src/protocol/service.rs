@@ -40,7 +40,7 @@ pub trait Service: Store {
         _: SessionOwner,
         _: Time,
     ) -> Result<Opened, Error> {
-        Err(Error::Denied("this service opens no sessions over TLS".to_owned()))
+        Err(no_owned_sessions_error())
     }
 
     /// Commits a batch of operations, once per `seq`. The results arrive as events.
@@ -132,4 +132,9 @@ pub trait Service: Store {
 
 fn single_shard_error() -> Error {
     Error::Protocol("this service has only one shard".to_owned())
+}
+
+/// The reply to [`Service::open_owned`] from anything but a server.
+pub(super) fn no_owned_sessions_error() -> Error {
+    Error::Denied("this service opens no sessions over TLS".to_owned())
 }

@@ -53,6 +53,7 @@ impl Default for InMemory {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Engine for InMemory {
     async fn propose(&self, command: Command, _: Time) -> Result<Bytes, Error> {
         let reply = self.table.lock().handle(command);
@@ -74,6 +75,10 @@ impl Engine for InMemory {
 
     fn moves(&self) -> BoxStream<'static, ()> {
         WatchStream::from_changes(self.applied.subscribe()).map(|_| ()).boxed()
+    }
+
+    fn version(&self) -> wire::Version {
+        wire::VERSIONS.newest
     }
 }
 
@@ -105,6 +110,7 @@ fn convert_error(error: replica::Error) -> Error {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Engine for Replicated {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
         self.host.propose(command.encode().into(), deadline).await.map_err(convert_error)

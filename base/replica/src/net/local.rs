@@ -70,6 +70,7 @@ pub struct LocalTransport {
     me: NodeId,
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Transport for LocalTransport {
     fn send(&self, group: GroupId, to: NodeId, message: Message) {
         {
@@ -109,6 +110,12 @@ impl Transport for LocalTransport {
 
     fn detach(&self, group: GroupId) {
         self.hub.inboxes.lock().remove(&(group, self.me));
+    }
+
+    fn learn(&self, _node: NodeId, _address: &str) {}
+
+    fn addresses(&self) -> BTreeMap<NodeId, String> {
+        BTreeMap::new()
     }
 }
 

@@ -133,6 +133,7 @@ impl Mesh {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Transport for Mesh {
     fn send(&self, group: GroupId, to: NodeId, message: Message) {
         if let Some(peer) = self.peers.lock().get(&to) {

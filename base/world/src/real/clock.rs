@@ -15,6 +15,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(crate) struct RealClock;
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Clock for RealClock {
     fn now(&self) -> Time {
         let now = clock_gettime(ClockId::Boottime);
@@ -40,5 +41,9 @@ impl Clock for RealClock {
                 tokio::time::sleep(remaining.min(RECHECK_INTERVAL)).await;
             }
         })
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.sleep_until(self.now() + duration)
     }
 }

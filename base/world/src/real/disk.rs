@@ -18,7 +18,10 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flo
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
 use super::{descriptors, direct, private, sharing::Membership, user};
-use crate::disk::{Disk, File, FileKind, Metadata, OpenMode, Sharers, Space, write_cached};
+use crate::disk::{
+    Disk, File, FileKind, Metadata, OpenMode, Sharers, Space, read_whole, replace_by_rename,
+    write_cached,
+};
 
 pub(crate) struct RealDisk {
     /// New files and directories give no access to group and others.
@@ -33,6 +36,7 @@ impl RealDisk {
 
 struct RealFile(fs::File);
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = fs::OpenOptions::new();
@@ -151,8 +155,17 @@ impl Disk for RealDisk {
     fn look(&self, path: &Path) -> io::Result<Metadata> {
         self.stat(path)
     }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        read_whole(self, path)
+    }
+
+    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        replace_by_rename(self, path, bytes)
+    }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl File for RealFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.0.read_exact_at(buffer, offset)

@@ -51,6 +51,7 @@ struct Unix {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Net for RealNet {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
         match address {
@@ -87,6 +88,10 @@ impl Net for RealNet {
             }
         }
     }
+
+    fn extension(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
 }
 
 /// Removes a Unix socket on which nobody listens, and refuses any other file at `path`.
@@ -108,6 +113,7 @@ async fn clear_stale(path: &Path) -> io::Result<()> {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Listener for Tcp {
     async fn accept(&self) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self.listener.accept().await?;
@@ -126,6 +132,7 @@ impl Listener for Tcp {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Listener for Unix {
     async fn accept(&self) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self.listener.accept().await?;

@@ -22,6 +22,7 @@ impl RealTasks {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Tasks for RealTasks {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
         tracing::trace!(name, "spawning a task");

@@ -238,6 +238,7 @@ impl Observer {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Source for Observer {
     async fn cluster(&self) -> ClusterState {
         self.observe(LEADER_TIMEOUT).await.state

@@ -4,12 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::VirtualDisk;
+use bytes::Bytes;
 use client::{
     config::Client,
     failure::{Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use lockservice::{Holder, Locks, Mode, Span};
+use lockservice::{Holder, Locks, Mode, SessionId, Span};
 use world::World;
 
 use super::ClientIdentity;
@@ -19,9 +20,18 @@ use super::ClientIdentity;
 struct NoCache;
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Holder for NoCache {
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
     fn expired(&self) {}
+
+    fn uses_relay(&self) -> bool {
+        false
+    }
+
+    async fn answer(&self, _from: SessionId, _request: Bytes) -> Option<Bytes> {
+        None
+    }
 }
 
 /// Runs `work` in a session of the command `name`, which also recovers dead mounts.

@@ -7,13 +7,16 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use client::{
     Connector, VolumeRef,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use lockservice::{Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, Span, message::SessionRow};
+use lockservice::{
+    Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, message::SessionRow,
+};
 use tokio::sync::Notify;
 use world::{Time, World};
 
@@ -37,12 +40,21 @@ pub struct WriterLock {
 struct LeaseWatch(Notify);
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Holder for LeaseWatch {
     /// The pin keeps the lock until all writes are flushed.
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
 
     fn expired(&self) {
         self.0.notify_one();
+    }
+
+    fn uses_relay(&self) -> bool {
+        false
+    }
+
+    async fn answer(&self, _from: SessionId, _request: Bytes) -> Option<Bytes> {
+        None
     }
 }
 
