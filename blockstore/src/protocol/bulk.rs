@@ -116,6 +116,7 @@ fn invalid(reason: &str) -> Message {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl wire::bulk::Service for BulkService {
     async fn call(&self, peer: Identity, request: Message) -> Message {
         match self.decode(request) {
