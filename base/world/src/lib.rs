@@ -15,6 +15,7 @@ pub mod net;
 pub mod process;
 pub mod rng;
 pub mod task;
+pub mod testing;
 
 mod compat;
 mod real;

@@ -7,12 +7,9 @@ use bytes::Bytes;
 use fs::{Config, Error, InodeFlags, InodeNo, SetAttributes};
 use futures_util::future::join_all;
 use lockservice::{Locks, Mode};
-use world::World;
+use world::{World, testing::simulate};
 
-use crate::{
-    clock::simulate,
-    common::{Mount, ROOT, RecordingKernel, SlowPages, Volume, close},
-};
+use crate::common::{Mount, ROOT, RecordingKernel, SlowPages, Volume, close};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 

@@ -267,7 +267,7 @@ enum AfterRename {
 fn fsync_keeps_the_renames_of_ancestors_that_the_mount_has_seen() {
     use AfterRename::{FileIsRenamed, LookUp, Nothing, SyncDirectory, SyncParent};
     for step in [Nothing, LookUp, SyncDirectory, SyncParent, FileIsRenamed] {
-        crate::clock::simulate(|world| async move {
+        world::testing::simulate(|world| async move {
             let volume = Volume::in_world(world, blockstore::testing::MemoryDisk::new()).await;
             let (a, b) = (volume.mount().await, volume.mount().await);
             let jobs = a.dir(ROOT, "jobs").await;

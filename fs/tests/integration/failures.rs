@@ -210,7 +210,7 @@ async fn segment_owner_frees_dead_mounts_orphan() {
 /// A failure drops the list of blocks that await a checkpoint, so the journal looks unneeded.
 #[test]
 fn lost_lease_during_a_checkpoint_trims_nothing() {
-    crate::clock::simulate(|world| async move {
+    world::testing::simulate(|world| async move {
         let volume = Volume::in_world(world.clone(), blockstore::testing::MemoryDisk::new()).await;
         let config = no_periodic_commit(Duration::from_secs(1));
         let (mount, disk) = volume.mount_faulty_with(config).await;

@@ -10,12 +10,9 @@ use lockservice::{
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
     relay::MAX_REPLY_LIFETIME,
 };
-use world::World;
+use world::{World, testing::simulate};
 
-use crate::{
-    clock::simulate,
-    common::{ME, Mount, ROOT, RecordingKernel, SlowPages, Volume, close, seeded},
-};
+use crate::common::{ME, Mount, ROOT, RecordingKernel, SlowPages, Volume, close, seeded};
 
 /// Two mounts whose relay streams are open, and which write nothing in the background.
 async fn lender_and_borrower(world: &World) -> (Volume, Mount, Mount) {

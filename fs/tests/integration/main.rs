@@ -9,8 +9,6 @@
 mod advisory;
 mod appends;
 mod cache_limit;
-#[path = "../model/clock.rs"]
-mod clock;
 mod coherence;
 mod common;
 mod disk_full;

@@ -4,31 +4,9 @@ use std::sync::Arc;
 
 use blockstore::{Fence, VirtualDisk, testing::MemoryDisk};
 use fs::layout::geometry::JOURNAL_SLOTS;
-use futures_util::future::BoxFuture;
-use world::{Task, Tasks, World};
+use world::{World, testing::simulate};
 
-use crate::{
-    clock::simulate,
-    common::{ROOT, Volume},
-};
-
-/// Runs dedicated work on the shared runtime. A runtime for each mount would exceed the limit on
-/// open files.
-struct SharedRuntime(Arc<dyn Tasks>);
-
-impl Tasks for SharedRuntime {
-    fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-        self.0.spawn(name, future)
-    }
-
-    fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        work();
-    }
-
-    fn thread(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
-        self.0.thread(name, work);
-    }
-}
+use crate::common::{ROOT, Volume};
 
 #[test]
 fn slots_grow_and_a_late_mount_starts_with_few_requests() {
@@ -43,7 +21,6 @@ fn ten_thousand_mounts_write_at_once() {
 
 #[expect(clippy::print_stdout, reason = "the capacity guide quotes these counts")]
 async fn write_from(world: World, count: usize) {
-    let world = World { tasks: Arc::new(SharedRuntime(Arc::clone(&world.tasks))), ..world };
     // Each mount gets a space grant of 256 MiB, and no time passes in which to return it.
     let volume = Volume::in_world(world, MemoryDisk::with_capacity(4 << 40)).await;
     let mut mounts = Vec::new();

@@ -8,11 +8,9 @@ use std::{
 use blockstore::{Fence, VirtualDisk, testing::MemoryDisk};
 use fs::{Config, InodeNo, layout::geometry::LOCK_BARRIER, orphans};
 use lockservice::{Clerk, Locks, Mode, Span, clerk::NoopHolder};
+use world::testing::simulate;
 
-use crate::{
-    clock::simulate,
-    common::{Mount, ROOT, Volume},
-};
+use crate::common::{Mount, ROOT, Volume};
 
 /// A session without a file system, as `fsck` and the sweeper have.
 struct Tool {

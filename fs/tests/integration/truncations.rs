@@ -6,11 +6,9 @@ use blockstore::{Fence, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{Config, InodeNo, SetAttributes, truncations};
 use lockservice::Locks as _;
+use world::testing::simulate;
 
-use crate::{
-    clock::simulate,
-    common::{Mount, ROOT, Volume},
-};
+use crate::common::{Mount, ROOT, Volume};
 
 /// Empties a synced file and fills it again, as `cp` does. The new data stays in the cache, so the
 /// old extents stay in use.

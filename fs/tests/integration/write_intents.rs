@@ -9,12 +9,9 @@ use fs::{
     layout::geometry::{Extent, ExtentKind, SegmentNo},
 };
 use lockservice::Locks as _;
-use world::World;
+use world::{World, testing::simulate};
 
-use crate::{
-    clock::simulate,
-    common::{Mount, ROOT, Volume},
-};
+use crate::common::{Mount, ROOT, Volume};
 
 const NEVER: Duration = Duration::from_secs(3000);
 

@@ -8,7 +8,6 @@
 
 #![expect(clippy::unwrap_used, clippy::print_stderr, reason = "tests may panic and print")]
 
-mod clock;
 mod cluster;
 mod concurrent;
 mod crash;

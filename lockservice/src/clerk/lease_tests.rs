@@ -1,28 +1,34 @@
-//! Lease timing, tested with a manual clock.
+//! Lease timing, tested with a manual clock and in virtual time.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use world::{Time, World};
+use tokio::sync::Notify;
+use world::{
+    Time, World,
+    testing::{FakeClock, simulate_from},
+};
 
 use super::{Clerk, Config, NoopHolder, usable_lease};
 use crate::{
-    Error, Grant, Locks, Mode, Name, Server, Service, SessionId, Span,
+    Error, Grant, Held, Holder, Locks, Mode, Name, RecoverError, Recoverer, Server, Service,
+    SessionId, Span,
     protocol::{
         message::{Client, Kind, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
         service::Events,
     },
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     server::{self, engine::InMemory},
-    testing::clock::ManualClock,
 };
 
 const LEASE: Duration = Duration::from_secs(30);
 
 /// A service whose renewals take two seconds each way.
 struct SlowService {
-    clock: Arc<ManualClock>,
+    clock: Arc<FakeClock>,
     inner: Arc<Server>,
+    /// If set, renewals never arrive, and each is reported here.
+    lost_renewals: Option<Arc<Notify>>,
 }
 
 const ONE_WAY_DELAY: Duration = Duration::from_secs(2);
@@ -45,6 +51,10 @@ impl Service for SlowService {
         self.inner.listen(session, deadline).await
     }
     async fn renew(&self, session: SessionId, renewal: Renewal, at: Time) -> Result<(), Error> {
+        if let Some(lost) = &self.lost_renewals {
+            lost.notify_one();
+            return std::future::pending().await;
+        }
         self.clock.advance(ONE_WAY_DELAY);
         self.inner.renew(session, renewal, at).await?;
         self.clock.advance(ONE_WAY_DELAY);
@@ -103,27 +113,34 @@ impl Store for SlowService {
 }
 
 struct Fixture {
-    clock: Arc<ManualClock>,
+    clock: Arc<FakeClock>,
     clerk: Arc<Clerk>,
     opened: Time,
 }
 
-async fn fixture() -> Fixture {
-    let opened = Time(1_000_000_000_000);
-    let clock = ManualClock::new(opened);
-    let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
-    let engine = Arc::new(InMemory::default());
-    let inner = Server::start(world.clone(), engine, server::Config { lease: LEASE });
-    let slow = Arc::new(SlowService { clock: Arc::clone(&clock), inner });
-    let config = Config {
-        owner: "a".to_owned(),
+fn config(owner: &str) -> Config {
+    Config {
+        owner: owner.to_owned(),
         host: "h".to_owned(),
         kind: Kind::Mount,
         replace: false,
         patience: None,
-    };
-    let clerk = Clerk::open(world, slow, config).await.unwrap();
-    clerk.attach(Arc::new(NoopHolder), None);
+    }
+}
+
+async fn fixture() -> Fixture {
+    fixture_with(Arc::new(NoopHolder), None).await
+}
+
+async fn fixture_with(holder: Arc<dyn Holder>, lost_renewals: Option<Arc<Notify>>) -> Fixture {
+    let opened = Time(1_000_000_000_000);
+    let clock = FakeClock::manual(opened);
+    let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
+    let engine = Arc::new(InMemory::default());
+    let inner = Server::start(world.clone(), engine, server::Config { lease: LEASE });
+    let slow = Arc::new(SlowService { clock: Arc::clone(&clock), inner, lost_renewals });
+    let clerk = Clerk::open(world, slow, config("a")).await.unwrap();
+    clerk.attach(holder, None);
     let name = Span::one(Name(1));
     drop(clerk.acquire(name, name, Mode::Exclusive).await.unwrap());
     Fixture { clock, clerk, opened }
@@ -155,6 +172,79 @@ async fn lease_counts_from_renewal_send_time() {
         sent + usable_lease(LEASE),
         "must not count from the reply"
     );
+}
+
+/// Reports the expiry of its session.
+#[derive(Default)]
+struct ExpiryWatcher(Notify);
+
+#[async_trait]
+impl Holder for ExpiryWatcher {
+    async fn revoke(&self, _: Span, _: Option<Mode>) {}
+
+    fn expired(&self) {
+        self.0.notify_one();
+    }
+}
+
+#[tokio::test]
+async fn isolated_clerk_expires_before_its_lease() {
+    let watcher = Arc::new(ExpiryWatcher::default());
+    let lost_renewals = Arc::new(Notify::new());
+    let fixture = fixture_with(Arc::clone(&watcher) as _, Some(Arc::clone(&lost_renewals))).await;
+    let real = World::real();
+    let deadline = real.clock.now() + Duration::from_secs(60);
+    fixture.clock.advance(LEASE / 2);
+    real.until(deadline, lost_renewals.notified()).await.expect("a renewal is sent");
+    // The clock stops just before the end of the lease.
+    fixture.clock.advance(LEASE / 2 - Duration::from_millis(1));
+    real.until(deadline, watcher.0.notified()).await.expect("the holder is notified");
+    assert!(fixture.clerk.held(Name(1), Mode::Shared).is_none());
+}
+
+struct NoopRecoverer;
+
+#[async_trait]
+impl Recoverer for NoopRecoverer {
+    async fn recover(&self, _: SessionId, _: Vec<Held>) -> Result<(), RecoverError> {
+        Ok(())
+    }
+}
+
+/// One clerk dies with a lock, and the other one renews its lease while it waits for that lock.
+async fn regrant_the_lock_of_a_dead_clerk(world: World) {
+    let engine = Arc::new(InMemory::default());
+    let server = Server::start(world.clone(), engine, server::Config { lease: LEASE });
+    let join = async |owner: &str| {
+        let config = Config { patience: Some(2 * LEASE), ..config(owner) };
+        let clerk = Clerk::open(world.clone(), Arc::clone(&server) as _, config).await.unwrap();
+        clerk.attach(Arc::new(NoopHolder), Some(Arc::new(NoopRecoverer)));
+        clerk
+    };
+    let dead = join("dead").await;
+    let survivor = join("survivor").await;
+    let name = Span::one(Name(1));
+    drop(dead.acquire(name, name, Mode::Exclusive).await.unwrap());
+    let died = world.clock.now();
+    dead.abandon();
+    drop(survivor.acquire(name, name, Mode::Exclusive).await.unwrap());
+    let took = world.clock.now().since(died);
+    assert!(took > usable_lease(LEASE), "the lock was granted before the lease expired: {took:?}");
+    assert!(took < LEASE + Duration::from_secs(1), "{took:?}");
+}
+
+#[test]
+fn lock_of_a_dead_clerk_is_granted_when_its_lease_ends() {
+    simulate_from(Time(1_000_000_000_000), regrant_the_lock_of_a_dead_clerk);
+}
+
+#[test]
+fn leases_work_after_ten_years_of_uptime() {
+    let ten_years = Time::ZERO + Duration::from_secs(3653 * 24 * 3600);
+    // The leases span 2^32 nanoseconds, ten years, and 2^63 nanoseconds.
+    for start in [Time(1 << 31), ten_years - LEASE / 2, Time(1 << 63) - LEASE / 2] {
+        simulate_from(start, regrant_the_lock_of_a_dead_clerk);
+    }
 }
 
 #[test]

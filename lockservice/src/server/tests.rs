@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
-use world::{Clock, Time, World};
+use world::{Clock, Time, World, testing::FakeClock};
 
 use super::{Config, Server};
 use crate::{
@@ -13,7 +13,6 @@ use crate::{
         service::Events,
     },
     server::engine::InMemory,
-    testing::clock::ManualClock,
 };
 
 mod announce;
@@ -24,20 +23,20 @@ mod relay;
 const LEASE: Duration = Duration::from_secs(30);
 
 struct Fixture {
-    clock: Arc<ManualClock>,
+    clock: Arc<FakeClock>,
     server: Arc<Server>,
     holder: SessionId,
     waiter: SessionId,
     events: Events,
 }
 
-fn later(clock: &ManualClock) -> Time {
+fn later(clock: &FakeClock) -> Time {
     clock.now() + Duration::from_secs(3600)
 }
 
 /// Sets up one session that holds a lock and another that waits for it.
 async fn fixture() -> Fixture {
-    let clock = ManualClock::new(Time(1_000_000_000_000));
+    let clock = FakeClock::manual(Time(1_000_000_000_000));
     let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
     let engine = Arc::new(InMemory::default());
     let server = Server::start(world, engine, Config { lease: LEASE });

@@ -115,37 +115,13 @@ impl Drop for ThreadWaiter {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        sync::{
-            Arc,
-            atomic::{AtomicU64, Ordering},
-        },
-        time::Duration,
-    };
+    use std::sync::Arc;
 
-    use futures_util::future::{BoxFuture, FutureExt as _, ready};
-    use world::{Clock, Time, Wall, World};
+    use futures_util::FutureExt as _;
+    use world::{World, testing::FakeClock};
 
-    use super::{MAX_ABANDONED, UserThreads, wait_for_hung_threads};
+    use super::{MAX_ABANDONED, POLL_INTERVAL, UserThreads, wait_for_hung_threads};
     use crate::worker::store::Store;
-
-    /// A clock that advances by one second on every read.
-    #[derive(Default)]
-    struct FastClock(AtomicU64);
-
-    impl Clock for FastClock {
-        fn now(&self) -> Time {
-            Time::ZERO + Duration::from_secs(self.0.fetch_add(1, Ordering::Relaxed))
-        }
-
-        fn wall(&self) -> Wall {
-            Wall::default()
-        }
-
-        fn sleep_until(&self, _: Time) -> BoxFuture<'static, ()> {
-            ready(()).boxed()
-        }
-    }
 
     #[tokio::test]
     async fn hung_threads_trigger_restart() {
@@ -172,7 +148,7 @@ mod tests {
         assert!(
             wait_for_hung_threads(real, tracker.clone(), store.clone()).now_or_never().is_none()
         );
-        let fast_world = World { clock: Arc::new(FastClock::default()), ..World::real() };
+        let fast_world = World { clock: FakeClock::stepping(POLL_INTERVAL), ..World::real() };
         wait_for_hung_threads(fast_world, tracker, store).await;
     }
 }

@@ -389,38 +389,20 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::{BoxFuture, pending};
-    use world::{Clock, Wall};
+    use world::testing::FakeClock;
 
     use super::*;
 
-    struct SetClock(Mutex<Time>);
-
-    impl Clock for SetClock {
-        fn now(&self) -> Time {
-            *self.0.lock()
-        }
-
-        fn wall(&self) -> Wall {
-            Wall::default()
-        }
-
-        fn sleep_until(&self, _: Time) -> BoxFuture<'static, ()> {
-            Box::pin(pending())
-        }
-    }
-
     #[tokio::test]
     async fn expired_job_loses_its_directory() {
-        let clock = Arc::new(SetClock(Mutex::default()));
+        let clock = FakeClock::manual(Time::ZERO);
         let dir = tempfile::tempdir().unwrap();
         let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
         let store = Store::open(&world, dir.path(), dir.path()).unwrap();
         for job in 1..=3 {
             store.job(job);
             world.disk.create_dir_all(&store.job_dir(job)).unwrap();
-            let later = clock.now() + JOB_IDLE_TIMEOUT / 2;
-            *clock.0.lock() = later;
+            clock.advance(JOB_IDLE_TIMEOUT / 2);
         }
         assert_eq!([1, 2, 3].map(|job| store.job_dir(job).exists()), [false, true, true]);
     }

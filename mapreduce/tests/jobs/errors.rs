@@ -2,78 +2,30 @@
 
 use std::{
     io,
-    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
 };
 
 use mapreduce::{JobSpec, Program, RecordFormat};
-use world::{Disk, File, OpenMode, disk::Space};
+use world::{
+    World,
+    testing::{FaultyDisk, Operation},
+};
 
 use crate::{
     harness::{self, Workers, check, until},
     memory::{FaultyFiles, MemoryFiles},
 };
 
-/// A disk that fails writes above a size limit with ENOSPC. A limit of 0 means a full disk.
-struct LimitedDisk(Arc<dyn Disk>, usize);
-
-struct LimitedFile(Arc<dyn File>, usize);
-
-impl File for LimitedFile {
-    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(buffer, offset)
-    }
-    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if bytes.len() > self.1 {
+/// Makes writes of more than `limit` bytes fail with ENOSPC. A limit of 0 means a full disk.
+fn limit_writes(world: &mut World, limit: u64) {
+    let disk = FaultyDisk::on(&world.disk);
+    disk.intercept(move |call| {
+        if call.operation == Operation::Write && call.range.end - call.range.start > limit {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.0.write_all_at(bytes, offset)
-    }
-    fn sync(&self) -> io::Result<()> {
-        self.0.sync()
-    }
-    fn size(&self) -> io::Result<u64> {
-        self.0.size()
-    }
-    fn set_size(&self, size: u64) -> io::Result<()> {
-        self.0.set_size(size)
-    }
-    fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.0.allocate(offset, length)
-    }
-    fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.0.punch(offset, length)
-    }
-    fn lock(&self) -> io::Result<()> {
-        self.0.lock()
-    }
-}
-
-impl Disk for LimitedDisk {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(LimitedFile(self.0.open(path, mode)?, self.1)))
-    }
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.0.create_dir_all(path)
-    }
-    fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        self.0.list(path)
-    }
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.remove(path)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.0.sync_dir(path)
-    }
-    fn exists(&self, path: &Path) -> bool {
-        self.0.exists(path)
-    }
-    fn space(&self, path: &Path) -> io::Result<Space> {
-        self.0.space(path)
-    }
+        Ok(())
+    });
+    world.disk = disk;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +33,7 @@ async fn full_worker_disk_is_reported() {
     let files = Arc::new(MemoryFiles::new());
     harness::small_input(&files, 2, 20_000);
     let mut workers = Workers::new();
-    workers.world.disk = Arc::new(LimitedDisk(workers.world.disk.clone(), 0));
+    limit_writes(&mut workers.world, 0);
     workers.add(files.clone(), 64 << 20).await;
     let error = workers.run(&files, harness::spec("/out")).await.unwrap_err().to_string();
     assert!(error.contains("plumeria-map-") && error.contains("no storage space"), "{error}");
@@ -95,7 +47,7 @@ async fn large_map_output_streams_to_disk() {
     files.put("/in/records", records.as_bytes());
     let mut workers = Workers::new();
     // A part held in memory as a whole would be spilled in one oversized write.
-    workers.world.disk = Arc::new(LimitedDisk(workers.world.disk.clone(), 6 << 20));
+    limit_writes(&mut workers.world, 6 << 20);
     workers.add(files.clone(), 2 << 20).await;
     let arguments = vec!["100".to_owned(), "fixed".to_owned()];
     let spec = JobSpec {

@@ -3,10 +3,12 @@
 use std::{path::Path, time::Duration};
 
 use crate::testing::cluster::{CLUSTER, Sum, number};
-use crate::testing::faulty_disk;
 use replica::{GroupConfig, GroupId, Host, LocalMesh, Runtime};
 use wire::{Identity, NodeId, Role};
-use world::World;
+use world::{
+    World,
+    testing::{FaultyDisk, Operation},
+};
 
 const ME: NodeId = NodeId(1);
 const GROUPS: u64 = 20;
@@ -49,11 +51,12 @@ async fn add_to_all(world: &World, hosts: &[Host<Sum>], times: u64) {
 async fn groups_share_syncs_but_not_state() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::real();
-    let fault = faulty_disk::install(&mut world);
+    let disk = FaultyDisk::on(&world.disk);
+    world.disk = disk.clone();
     let (runtime, hosts) = open(&world, dir.path()).await;
-    let before = fault.syncs();
+    let before = disk.count(Operation::Sync);
     add_to_all(&world, &hosts, 20).await;
-    let spent = fault.syncs() - before;
+    let spent = disk.count(Operation::Sync) - before;
     // Without group commit, each command would need its own sync.
     assert!(spent < GROUPS * 20 / 2, "{spent} syncs for {} commands", GROUPS * 20);
     add_to_all(&world, &hosts, 40).await;
@@ -90,9 +93,10 @@ async fn stopped_group_does_not_affect_others() {
 async fn failed_disk_stops_every_group() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::real();
-    let fault = faulty_disk::install(&mut world);
+    let disk = FaultyDisk::on(&world.disk);
+    world.disk = disk.clone();
     let (_runtime, hosts) = open(&world, dir.path()).await;
-    fault.fail_syncs();
+    disk.fail(Operation::Sync, std::io::ErrorKind::Other);
     let soon = world.clock.now() + Duration::from_secs(10);
     assert!(hosts[3].propose(number(1), soon).await.is_err());
     for host in &hosts {

@@ -11,19 +11,26 @@ use std::{
 };
 
 use crate::testing::cluster::{CLUSTER, GROUP, Sum, number};
-use crate::testing::power_disk::PowerDisk;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore as _, SeedableRng as _};
 use replica::{Caller, Client, ClientId, Endpoint, Error, GroupConfig, Host, LocalMesh};
 use wire::NodeId;
-use world::{Time, World};
+use world::{Time, World, testing::FaultyDisk};
 
 const NODES: u64 = 3;
 
+/// Cuts the power. Each unsynced sector survives with a probability of one in three.
+fn lose_power(disk: &FaultyDisk, seed: u64) {
+    let mut rng = SplitMix64::seed_from_u64(seed);
+    disk.lose_power(|| rng.next_u64().is_multiple_of(3));
+}
+
 struct Machine {
     world: World,
-    disk: Arc<PowerDisk>,
+    disk: Arc<FaultyDisk>,
     host: Arc<Mutex<Option<Host<Sum>>>>,
 }
 
@@ -60,7 +67,7 @@ async fn run_power_losses(seed: u64, all: bool) {
     let mesh = LocalMesh::new(&world);
     let mut machines = BTreeMap::new();
     for me in (1..=NODES).map(NodeId) {
-        let disk = Arc::new(PowerDisk::default());
+        let disk = FaultyDisk::in_memory();
         let world = World { disk: disk.clone(), ..world.clone() };
         let machine = Machine { world, disk, host: Arc::default() };
         machine.start(me, &mesh).await;
@@ -89,7 +96,7 @@ async fn run_power_losses(seed: u64, all: bool) {
         world.clock.sleep(Duration::from_millis(400 + 37 * ((seed + round) % 7))).await;
         let hit = |node: &NodeId| all || node.0 == (seed + round) % NODES + 1;
         for (_, machine) in machines.iter().filter(|(node, _)| hit(node)) {
-            machine.disk.lose_power(seed * 100 + round);
+            lose_power(&machine.disk, seed * 100 + round);
         }
         for (node, machine) in machines.iter().filter(|(node, _)| hit(node)) {
             drop(machine.host.lock().take());
@@ -126,7 +133,7 @@ async fn recovered_segment_survives_power_loss() {
     let node = SingleNode::new();
     let killed = node.start().await;
     node.propose(&killed, number(0)).await;
-    node.disk.lose_power(1);
+    lose_power(&node.disk, 1);
     drop(killed);
     node.disk.unsync_names();
     let host = node.start().await;
@@ -137,12 +144,12 @@ async fn recovered_segment_survives_power_loss() {
 /// The machine of a single-member group, where no peer can restore lost data.
 struct SingleNode {
     world: World,
-    disk: Arc<PowerDisk>,
+    disk: Arc<FaultyDisk>,
 }
 
 impl SingleNode {
     fn new() -> Self {
-        let disk = Arc::new(PowerDisk::default());
+        let disk = FaultyDisk::in_memory();
         Self { world: World { disk: disk.clone(), ..World::real() }, disk }
     }
 
@@ -169,7 +176,7 @@ impl SingleNode {
 
     /// Returns the sum after a power loss and a restart.
     async fn after_power_loss(&self, host: Host<Sum>) -> u64 {
-        self.disk.lose_power(1);
+        lose_power(&self.disk, 1);
         drop(host);
         self.propose(&self.start().await, number(0)).await
     }

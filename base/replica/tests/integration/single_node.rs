@@ -3,9 +3,9 @@
 use std::{fs, time::Duration};
 
 use crate::testing::cluster::{Cluster, number};
-use crate::testing::faulty_disk;
 use replica::{Error, Role};
 use wire::NodeId;
+use world::testing::{FaultyDisk, Operation};
 
 const ME: NodeId = NodeId(1);
 
@@ -123,20 +123,21 @@ async fn expired_deadline_does_not_hang() {
 async fn failed_sync_stops_node_without_retry() {
     let mut cluster = Cluster::empty(1);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
-    let fault = faulty_disk::install(&mut cluster.world);
+    let disk = FaultyDisk::on(&cluster.world.disk);
+    cluster.world.disk = disk.clone();
     cluster.start_all().await;
     cluster.add(1).await;
-    fault.fail_syncs();
+    disk.fail(Operation::Sync, std::io::ErrorKind::Other);
     let failed = cluster.host(ME).propose(number(1), cluster.deadline()).await.unwrap_err();
     assert!(matches!(failed, Error::Stopped(_)), "{failed}");
     assert!(failed.to_string().contains("log-0000000000000000"), "{failed}");
     let status = cluster.host(ME).status();
     assert_eq!((status.role, status.leader), (Role::Stopped, None));
     assert!(status.stopped.unwrap().contains("log-0000000000000000"));
-    let tried = fault.syncs();
+    let tried = disk.count(Operation::Sync);
     let refused = cluster.host(ME).propose(number(1), cluster.deadline()).await;
     assert!(matches!(refused, Err(Error::Stopped(_))), "{refused:?}");
-    assert_eq!(fault.syncs(), tried);
+    assert_eq!(disk.count(Operation::Sync), tried);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

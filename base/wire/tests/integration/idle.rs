@@ -10,10 +10,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use wire::{Acceptor, ClusterId, Identity, NodeId, Role, bulk};
-use world::{Address, Clock, Listener, Stream, Time, Wall, World};
+use world::{Address, Listener, Stream, World, testing::FakeClock};
 
 const LIMIT: usize = 8;
 
@@ -39,25 +38,9 @@ impl Listener for Limited {
     }
 }
 
-/// Runs ten times as fast as the real clock.
-struct FastClock(Arc<dyn Clock>);
-
-impl Clock for FastClock {
-    fn now(&self) -> Time {
-        Time(self.0.now().0 * 10)
-    }
-
-    fn wall(&self) -> Wall {
-        self.0.wall()
-    }
-
-    fn sleep_until(&self, deadline: Time) -> BoxFuture<'static, ()> {
-        self.0.sleep_until(Time(deadline.0.div_ceil(10)))
-    }
-}
-
+/// The same world with a clock that runs ten times as fast.
 pub(crate) fn fast(world: &World) -> World {
-    World { clock: Arc::new(FastClock(world.clock.clone())), ..world.clone() }
+    World { clock: FakeClock::accelerated(&world.clock, 10), ..world.clone() }
 }
 
 struct Echo;

@@ -19,10 +19,10 @@ fn filled(world: &World, dir: &Path) -> (Arc<Host>, Engine) {
 fn adjacent_slots_take_one_call() {
     on_runtime(|world, dir| {
         let (host, engine) = filled(world, dir);
-        assert_eq!(host.direct_bytes.load(SeqCst), MIB);
+        assert_eq!(host.extents.direct_bytes.load(SeqCst), MIB);
         assert!(read(&engine, 0, MIB as usize) == pattern(MIB, 1));
-        assert_eq!(host.reads.load(SeqCst), 1);
-        *host.bad_sector.lock() = Some(5 * BLOCK + PAGE);
+        assert_eq!(host.extents.reads.load(SeqCst), 1);
+        *host.extents.bad_sector.lock() = Some(5 * BLOCK + PAGE);
         let failed = engine.read(VOLUME, 0, MIB as u32).err();
         assert_eq!(failed, Some(StoreError::Damaged { offset: 5 * BLOCK }));
     });

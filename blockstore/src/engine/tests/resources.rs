@@ -2,6 +2,8 @@
 
 use std::{io::ErrorKind, os::unix::fs::MetadataExt as _, sync::atomic::Ordering::SeqCst};
 
+use world::testing::Operation;
+
 use super::{
     host::{Host, OPEN_FILES},
     *,
@@ -54,8 +56,8 @@ fn open_files_are_bounded_and_synced() {
         write_blocks(&engine, 0..100);
         commit(&engine);
         assert_eq!(std::fs::read_dir(dir.join("extents")).unwrap().count(), 100);
-        assert!(host.most_open_extents.load(SeqCst) <= OPEN_FILES);
-        assert!(!host.closed_unsynced.load(SeqCst));
+        assert!(host.extents.most_open.load(SeqCst) <= OPEN_FILES);
+        assert!(!host.extents.closed_unsynced.load(SeqCst));
         // More readers than open files, so readers wait for each other.
         std::thread::scope(|scope| {
             for reader in 0..3 * OPEN_FILES as u64 {
@@ -63,7 +65,7 @@ fn open_files_are_bounded_and_synced() {
                 scope.spawn(|| check_blocks(&engine, blocks));
             }
         });
-        assert!(host.open_extents.load(SeqCst) <= OPEN_FILES);
+        assert!(host.extents.open.load(SeqCst) <= OPEN_FILES);
     });
 }
 
@@ -73,7 +75,7 @@ fn failed_sync_on_eviction_fails_commit() {
         let host = Arc::new(Host::default());
         let engine = nearly_full(&host, world, dir, 30);
         write_blocks(&engine, 0..30);
-        host.fail_sync.store(true, SeqCst);
+        host.extents.fail_sync.store(true, SeqCst);
         let result = engine.commit(vec![HashRange::ALL]).now_or_never().unwrap();
         assert!(result.unwrap_err().to_string().contains("a failed sync"));
     });
@@ -88,7 +90,7 @@ fn start_with_32_tib() {
         let started = std::time::Instant::now();
         let engine = host.open(world, settings(dir)).unwrap();
         println!("{:?} to open {} slots", started.elapsed(), engine.usage().slots);
-        println!("{} extent files open", host.open_extents.load(SeqCst));
+        println!("{} extent files open", host.extents.open.load(SeqCst));
     });
 }
 
@@ -126,7 +128,7 @@ fn steady_rewriting_punches_nothing() {
             commit(&engine);
             host.tick(&engine);
         }
-        assert_eq!((host.punches.load(SeqCst), occupied(dir)), (0, 64));
+        assert_eq!((host.extents.punches.load(SeqCst), occupied(dir)), (0, 64));
     });
 }
 
@@ -143,12 +145,12 @@ fn punched_slots_are_not_allocated() {
         let pass = || reclaim::Reclaimer::new(Arc::clone(&engine.core)).due().unwrap()();
         pass();
         let other = Arc::clone(&engine);
-        *host.before_punch.lock() = Some(Box::new(move || {
+        *host.extents.before_punch.lock() = Some(Box::new(move || {
             write_blocks(&other, 2000..2512);
             commit(&other);
         }));
         pass();
-        assert!(host.punches.load(SeqCst) > 0);
+        assert!(host.extents.punches.load(SeqCst) > 0);
         check_blocks(&engine, 2000..2512);
     });
 }
@@ -163,10 +165,10 @@ fn leftover_space_is_punched_later() {
             commit(&engine);
             discard(&engine, 0, 768 * BLOCK, 1000);
             commit(&engine);
-            host.failing.lock().push(("punch", ErrorKind::StorageFull));
+            host.disk.fail(Operation::Punch, ErrorKind::StorageFull);
             (0..2).for_each(|_| host.tick(&engine));
             assert_eq!((occupied(dir), engine.failure()), (48, None));
-            host.failing.lock().clear();
+            host.disk.stop_failing(Operation::Punch);
             if restart {
                 drop(engine);
                 engine = host.open(world, settings(dir)).unwrap();
@@ -181,8 +183,8 @@ fn leftover_space_is_punched_later() {
 fn free_slots_count_without_hole_punching() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
-        host.failing.lock().push(("punch", ErrorKind::Unsupported));
-        *host.space.lock() = Some(world::disk::Space { total: 100 * MIB, free: 0 });
+        host.disk.fail(Operation::Punch, ErrorKind::Unsupported);
+        host.disk.set_space(world::disk::Space { total: 100 * MIB, free: 0 });
         let engine = host.open(world, settings(dir)).unwrap();
         write_blocks(&engine, 0..768);
         commit(&engine);
@@ -191,17 +193,23 @@ fn free_slots_count_without_hole_punching() {
         drop(engine);
         let engine = host.open(world, settings(dir)).unwrap();
         (0..3).for_each(|_| host.tick(&engine));
-        assert_eq!((host.punches.load(SeqCst), engine.usage().space.free), (0, 48 * MIB));
+        assert_eq!((host.extents.punches.load(SeqCst), engine.usage().space.free), (0, 48 * MIB));
     });
 }
 
 #[test]
 fn probe_refuses_missing_operations_only() {
-    for name in ["flock", "statvfs", "fallocate", "ftruncate", "fdatasync", "fsync of a directory"]
-    {
+    for (name, operation) in [
+        ("flock", Operation::Lock),
+        ("statvfs", Operation::Space),
+        ("fallocate", Operation::Allocate),
+        ("ftruncate", Operation::SetSize),
+        ("fdatasync", Operation::Sync),
+        ("fsync of a directory", Operation::SyncDir),
+    ] {
         on_runtime(|world, dir| {
             let host = Arc::new(Host::default());
-            host.failing.lock().push((name, ErrorKind::Unsupported));
+            host.disk.fail(operation, ErrorKind::Unsupported);
             let refusal = host.open(world, settings(dir)).err().unwrap().to_string();
             assert!(refusal.contains(&format!("{name} failed")), "{refusal}");
             assert!(refusal.contains(dir.to_str().unwrap()), "{refusal}");
@@ -210,7 +218,7 @@ fn probe_refuses_missing_operations_only() {
     }
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
-        host.failing.lock().push(("fallocate", ErrorKind::StorageFull));
+        host.disk.fail(Operation::Allocate, ErrorKind::StorageFull);
         assert!(host.open(world, settings(dir)).is_ok());
     });
 }
@@ -219,7 +227,7 @@ fn probe_refuses_missing_operations_only() {
 fn servers_share_a_disk_and_its_reserve() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
-        *host.space.lock() = Some(world::disk::Space { total: 1000 * MIB, free: 700 * MIB });
+        host.disk.set_space(world::disk::Space { total: 1000 * MIB, free: 700 * MIB });
         let cluster = u128::from(std::process::id()) << 8;
         let open = |cluster, server| {
             let config =
@@ -237,7 +245,7 @@ fn servers_share_a_disk_and_its_reserve() {
         write_blocks(&first, 0..16);
         commit(&first);
         assert_eq!(offer(&first), (300, 200 + 15), "spare slots belong to one server");
-        *host.space.lock() = Some(world::disk::Space { total: 1000 * MIB, free: 70 * MIB });
+        host.disk.set_space(world::disk::Space { total: 1000 * MIB, free: 70 * MIB });
         assert_eq!(offer(&first), (300, 15 - 10), "a third of what the reserve lacks");
     });
 }

@@ -9,7 +9,7 @@ const FREE: u64 = 1 << 30;
 fn pending_slots_are_not_free_space() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
-        *host.space.lock() = Some(world::disk::Space { total: 2 * FREE, free: FREE });
+        host.disk.set_space(world::disk::Space { total: 2 * FREE, free: FREE });
         // A stepped engine runs no idle commits.
         let engine = host.open(world, settings(dir)).unwrap();
         let left = || {

@@ -2,11 +2,11 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use world::{Time, World};
+use world::{Time, World, testing::FakeClock};
 
 use super::{
     registration,
-    service::{LEASE, ManualClock, heartbeat, register_three, solo},
+    service::{LEASE, heartbeat, register_three, solo},
 };
 use crate::{
     ids::ServerId,
@@ -24,7 +24,7 @@ fn report(server: u64, policy: EmptyDiskPolicy) -> DiskReport {
 }
 
 /// A map of three servers, of which those in `down` have expired together.
-async fn with_down(down: &[u64]) -> (ManualClock, Arc<MapServer>) {
+async fn with_down(down: &[u64]) -> (Arc<FakeClock>, Arc<MapServer>) {
     let (clock, map) = solo();
     register_three(&map).await;
     for _ in 0..2 {

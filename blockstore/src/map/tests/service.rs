@@ -2,10 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, future::BoxFuture};
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use world::{Clock, Time, Wall, World};
+use futures_util::FutureExt;
+use world::{Time, World, testing::FakeClock};
 
 use super::{registration, three};
 use crate::{
@@ -21,47 +19,6 @@ use crate::{
 
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 
-/// The state of a [`ManualClock`].
-#[derive(Default)]
-struct ClockState {
-    now: Time,
-    timers: Vec<(Time, oneshot::Sender<()>)>,
-}
-
-#[derive(Clone, Default)]
-pub(super) struct ManualClock(Arc<Mutex<ClockState>>);
-
-impl ManualClock {
-    pub(super) fn advance(&self, by: Duration) {
-        let mut state = self.0.lock();
-        state.now = state.now + by;
-        let now = state.now;
-        for (_, timer) in state.timers.extract_if(.., |(at, _)| *at <= now) {
-            let _ = timer.send(());
-        }
-    }
-}
-
-impl Clock for ManualClock {
-    fn now(&self) -> Time {
-        self.0.lock().now
-    }
-
-    fn wall(&self) -> Wall {
-        Wall { seconds: self.now().since(Time::ZERO).as_secs().cast_signed(), nanos: 0 }
-    }
-
-    fn sleep_until(&self, deadline: Time) -> BoxFuture<'static, ()> {
-        let mut state = self.0.lock();
-        if deadline <= state.now {
-            return futures_util::future::ready(()).boxed();
-        }
-        let (sender, receiver) = oneshot::channel();
-        state.timers.push((deadline, sender));
-        receiver.map(drop).boxed()
-    }
-}
-
 fn config() -> MapConfig {
     MapConfig {
         cluster: 7,
@@ -75,9 +32,9 @@ fn config() -> MapConfig {
     }
 }
 
-pub(super) fn solo() -> (ManualClock, Arc<MapServer>) {
-    let clock = ManualClock::default();
-    let world = World { clock: Arc::new(clock.clone()), ..World::real() };
+pub(super) fn solo() -> (Arc<FakeClock>, Arc<MapServer>) {
+    let clock = FakeClock::manual(Time::ZERO);
+    let world = World { clock: clock.clone(), ..World::real() };
     // No monitor task runs; tests call `run_monitor` themselves.
     (clock, MapServer::new(&world, Arc::new(SoloLog::new()), config()))
 }

@@ -55,7 +55,7 @@ impl Engine for AnnouncingEngine {
 async fn announcement_race_is_not_an_expiry() {
     let mut results = Vec::new();
     for accesses in 0..8 {
-        let clock = ManualClock::new(Time(1_000_000_000_000));
+        let clock = FakeClock::manual(Time(1_000_000_000_000));
         let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
         let engine = Arc::new(AnnouncingEngine(Mutex::new((Table::for_shard(Shard(1)), None))));
         let server = Server::start(world, Arc::clone(&engine) as _, Config { lease: LEASE });

@@ -5,7 +5,7 @@ use super::*;
 /// Opens ten sessions one after another, of which only the last `alive` renew. Returns the recoverers of
 /// the others, once they have expired.
 async fn recoverers_after_a_failure(alive: usize) -> (Vec<SessionId>, Vec<Option<SessionId>>) {
-    let clock = ManualClock::new(Time(1_000_000_000_000));
+    let clock = FakeClock::manual(Time(1_000_000_000_000));
     let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
     let server = Server::start(world, Arc::new(InMemory::default()), Config { lease: LEASE });
     let mut sessions = Vec::new();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use wire::rights::{Access, SessionOwner};
-use world::{Time, World};
+use world::{Time, World, testing::FakeClock};
 
 use super::{LEASE, later};
 use crate::{
@@ -13,7 +13,6 @@ use crate::{
     message::{Acquire, Client, Command, Kind, LockOp, Renewal, Seq, Ticket},
     registry::{CreateOptions, NodeError, NodePath, Op, Store},
     server::{Config, ReadOnlyLocks, engine::InMemory},
-    testing::clock::ManualClock,
 };
 
 const FILES: u8 = 1;
@@ -21,7 +20,7 @@ const OPENS: u8 = 2;
 const JOURNALS: u8 = 3;
 
 struct Fixture {
-    clock: Arc<ManualClock>,
+    clock: Arc<FakeClock>,
     server: Arc<Server>,
     seq: u64,
 }
@@ -40,7 +39,7 @@ fn one(kind: u8) -> Span {
 
 impl Fixture {
     async fn new() -> Self {
-        let clock = ManualClock::new(Time(1_000_000_000_000));
+        let clock = FakeClock::manual(Time(1_000_000_000_000));
         let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
         let server = Server::start(world, Arc::new(InMemory::default()), Config { lease: LEASE });
         let limits = ReadOnlyLocks { lockable: &[FILES, OPENS], revocable: &[FILES] };

@@ -217,8 +217,7 @@ impl Takeover<'_> {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use futures_util::future::{BoxFuture, FutureExt as _, pending};
-    use world::{Clock, Time, Wall, World};
+    use world::{Time, World, testing::FakeClock};
 
     use super::{Decision, MAX_LOST_COORDINATORS, OTHER_RELEASE_TIMEOUT, Submitter, Takeover};
     use crate::{
@@ -235,23 +234,6 @@ mod tests {
     };
 
     const JOB: u64 = 7;
-
-    /// A clock that never advances.
-    struct FrozenClock(Time);
-
-    impl Clock for FrozenClock {
-        fn now(&self) -> Time {
-            self.0
-        }
-
-        fn wall(&self) -> Wall {
-            Wall::default()
-        }
-
-        fn sleep_until(&self, _: Time) -> BoxFuture<'static, ()> {
-            pending().boxed()
-        }
-    }
 
     struct Fixture {
         world: World,
@@ -356,7 +338,7 @@ mod tests {
     async fn other_release_gets_a_grace_period() {
         let fixture = Fixture::started(Some(99)).await;
         let now = Time::ZERO + OTHER_RELEASE_TIMEOUT * 2;
-        let clock = Arc::new(FrozenClock(now));
+        let clock = FakeClock::manual(now);
         let fixture = Fixture { world: World { clock, ..fixture.world.clone() }, ..fixture };
         for term in 2..30 {
             let found = Some(now - OTHER_RELEASE_TIMEOUT + Duration::from_secs(1));

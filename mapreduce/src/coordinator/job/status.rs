@@ -161,16 +161,9 @@ impl JobDriver {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        sync::{
-            Arc,
-            atomic::{AtomicU64, Ordering},
-        },
-        time::Duration,
-    };
+    use std::{sync::Arc, time::Duration};
 
-    use futures_util::future::{BoxFuture, FutureExt as _, pending};
-    use world::{Clock, Time, Wall, World};
+    use world::{World, testing::FakeClock};
 
     use crate::{
         coordinator::{
@@ -188,28 +181,11 @@ mod tests {
         protocol::{cluster::Cluster, election::Term, peers::Peers, spec::JobSpec},
     };
 
-    /// A clock that advances past the next tick on every read.
-    #[derive(Default)]
-    struct FastClock(AtomicU64);
-
-    impl Clock for FastClock {
-        fn now(&self) -> Time {
-            let times = self.0.fetch_add(1, Ordering::Relaxed);
-            Time::ZERO + Duration::from_millis(300) * times as u32
-        }
-
-        fn wall(&self) -> Wall {
-            Wall::default()
-        }
-
-        fn sleep_until(&self, _: Time) -> BoxFuture<'static, ()> {
-            pending().boxed()
-        }
-    }
-
     #[tokio::test]
     async fn status_is_published_under_message_flood() {
-        let world = World { clock: Arc::new(FastClock::default()), ..World::real() };
+        // Each reading of the clock passes the next tick.
+        let world =
+            World { clock: FakeClock::stepping(Duration::from_millis(300)), ..World::real() };
         let (files, peers) = (Arc::new(LocalFiles::new(&world)), Peers::new(&world, None));
         let cluster = Cluster { files, peers, ballots: None };
         let (spec, worker) = (JobSpec::default(), WorkerNo(0));

@@ -1,14 +1,7 @@
 //! The storage engine under power cuts at every operation and under bit rot: committed data
 //! survives, pages are not torn, and corrupt bytes are never returned.
 
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use blockstore::{
     BLOCK, PAGE,
@@ -18,7 +11,7 @@ use blockstore::{
     protocol::message::{Change, Discard, Write, page_sums},
     store::{HashRange, Store, StoreError},
 };
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::FutureExt;
 use sim::{
     runtime::{
         disk::SimDisk,
@@ -27,7 +20,7 @@ use sim::{
     },
     targets::blocks::page_workload::{BLOCKS, Pages, page_of},
 };
-use world::{Clock, Time, Wall, World};
+use world::{World, testing::FakeClock};
 
 /// A machine with a simulated disk.
 struct Machine {
@@ -96,24 +89,6 @@ fn power_cut_keeps_committed_pages() {
     assert!(torn > 15 && kept > 30, "{torn} cuts tore writes, {kept} kept some");
 }
 
-/// A clock that advances by a minute at each reading, so that every commit reclaims space.
-#[derive(Default)]
-struct FastClock(AtomicU64);
-
-impl Clock for FastClock {
-    fn now(&self) -> Time {
-        Time::ZERO + Duration::from_secs(self.0.fetch_add(60, SeqCst))
-    }
-
-    fn wall(&self) -> Wall {
-        Wall::default()
-    }
-
-    fn sleep_until(&self, _: Time) -> BoxFuture<'static, ()> {
-        unreachable!("an engine has no timers")
-    }
-}
-
 #[test]
 fn power_cut_during_punch_keeps_data() {
     const OLD: u64 = 300;
@@ -131,7 +106,8 @@ fn power_cut_during_punch_keeps_data() {
     let mut punched = false;
     for cut in 0.. {
         let mut machine = Machine::new(cut);
-        machine.world.clock = Arc::new(FastClock::default());
+        // A minute passes at each reading, so that every commit reclaims space.
+        machine.world.clock = FakeClock::stepping(Duration::from_secs(60));
         let free = || machine.world.disk.space("/data".as_ref()).unwrap().free;
         let engine = machine.open().unwrap();
         write(&engine, 0..OLD).unwrap();

@@ -7,9 +7,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use world::{Clock, Time, Wall};
+use world::testing::FakeClock;
 
 use super::*;
 use crate::{
@@ -39,23 +38,6 @@ impl Service for LargeReplies {
     }
 }
 
-/// A clock that runs ten times as fast as the real one.
-struct FastClock(Arc<dyn Clock>);
-
-impl Clock for FastClock {
-    fn now(&self) -> Time {
-        Time(self.0.now().0 * 10)
-    }
-
-    fn wall(&self) -> Wall {
-        self.0.wall()
-    }
-
-    fn sleep_until(&self, deadline: Time) -> BoxFuture<'static, ()> {
-        self.0.sleep_until(Time(deadline.0 / 10))
-    }
-}
-
 fn identity(role: Role) -> Identity {
     Identity::new(ClusterId(1), NodeId(5), role)
 }
@@ -79,7 +61,7 @@ async fn start_server(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_that_does_not_read_is_dropped() {
     let real = World::real();
-    let world = World { clock: Arc::new(FastClock(Arc::clone(&real.clock))), ..real };
+    let world = World { clock: FakeClock::accelerated(&real.clock, 10), ..real };
     let large_replies = Arc::new(LargeReplies::default());
     let (_dir, serving) = start_server(&world, large_replies.clone()).await;
     let mut idle = world.net.connect(serving.address()).await.unwrap();
@@ -124,7 +106,7 @@ async fn oversized_request_closes_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_payloads_do_not_block_others() {
     let real = World::real();
-    let world = World { clock: Arc::new(FastClock(Arc::clone(&real.clock))), ..real };
+    let world = World { clock: FakeClock::accelerated(&real.clock, 10), ..real };
     let (_dir, serving) = start_server(&world, Arc::new(LargeReplies::default())).await;
     let hello = Hello { identity: identity(Role::Mount), window: 0 }.encode();
     let announced = frame(FrameType::Request, 1, &Message::new(1, Vec::new(), vec![0; MIB]));

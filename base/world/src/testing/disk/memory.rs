@@ -1,6 +1,5 @@
-//! An in-memory disk that can lose power. Unsynced writes are then lost in part or in full, and
-//! each directory reverts to its last synced entries.
-#![allow(unreachable_pub, reason = "helpers shared by the modules of one test binary")]
+//! The files of a faulty disk that can lose power. Unsynced writes are then lost in part or in
+//! full, and each directory reverts to its last synced entries.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,15 +12,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore as _, SeedableRng as _};
-use world::{Disk, File, OpenMode, disk::Space};
+
+use crate::disk::{Disk, File, OpenMode, Space};
 
 /// The unit of atomic writes.
 const SECTOR: usize = 512;
 
 #[derive(Default)]
-pub struct PowerDisk(Arc<State>);
+pub(super) struct MemoryDisk(Arc<State>);
 
 #[derive(Default)]
 struct State {
@@ -92,16 +90,12 @@ struct OpenFile {
     holds_lock: Mutex<bool>,
 }
 
-impl PowerDisk {
-    /// Marks all directory entries unsynced, as if their creator was killed before the sync.
-    pub fn unsync_names(&self) {
+impl MemoryDisk {
+    pub(super) fn unsync_names(&self) {
         self.0.names.lock().synced.clear();
     }
 
-    /// Simulates a power loss: open files fail, and each unsynced sector is kept or lost at random.
-    pub fn lose_power(&self, seed: u64) {
-        let mut rng = SplitMix64::seed_from_u64(seed);
-        let mut keep = || rng.next_u64().is_multiple_of(3);
+    pub(super) fn lose_power(&self, mut keep: impl FnMut() -> bool) {
         let mut names = self.0.names.lock();
         self.0.epoch.fetch_add(1, Ordering::SeqCst);
         names.locked.clear();
@@ -118,7 +112,7 @@ impl PowerDisk {
     }
 }
 
-impl Disk for PowerDisk {
+impl Disk for MemoryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut names = self.0.names.lock();
         let existing = names.now.get(path).cloned();
