@@ -23,6 +23,7 @@ mod restart;
 mod session_index;
 mod sessions;
 mod slots;
+mod visits;
 
 #[cfg(test)]
 mod advisory_tests;

@@ -22,7 +22,7 @@ use blockstore::{
 };
 use bytes::Bytes;
 use wire::{ClusterId, Identity, NodeId, Role, ServerHandle};
-use world::{Address, World};
+use world::{Address, Time, World, testing::simulate_from};
 
 /// How servers are reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,10 @@ impl Cluster {
 
     /// Starts a cluster with a backfill rate limit in bytes per second; zero means unlimited.
     async fn start_with(transport: Transport, rate: u64) -> Self {
-        let world = World::real();
+        Self::start_in(World::real(), transport, rate).await
+    }
+
+    async fn start_in(world: World, transport: Transport, rate: u64) -> Self {
         let config = MapConfig {
             cluster: 1,
             servers: (1..=3).map(ServerId).collect(),
@@ -165,6 +168,8 @@ impl Cluster {
 }
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+/// Where virtual time starts: a thousand seconds after boot.
+const UPTIME: Time = Time(1_000_000_000_000);
 
 fn page(byte: u8) -> Vec<Bytes> {
     vec![Bytes::from(vec![byte; PAGE as usize])]
@@ -295,7 +300,20 @@ async fn pruned_fence_still_refuses_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returning_server_is_backfilled() {
-    let mut cluster = Cluster::start().await;
+    kill_and_restart_a_server(World::real()).await;
+}
+
+#[test]
+fn dead_server_delays_writes_briefly() {
+    simulate_from(UPTIME, |world| async move {
+        let paused = kill_and_restart_a_server(world).await;
+        assert!(paused < Duration::from_secs(6), "a dead server delayed writes for {paused:?}");
+    });
+}
+
+/// Checks that the server gets the writes that it missed. Returns how long those writes took.
+async fn kill_and_restart_a_server(world: World) -> Duration {
+    let mut cluster = Cluster::start_in(world, Transport::InProcess, 0).await;
     let disk = cluster.open(1, TIMEOUT).await;
     for number in 0..64 {
         disk.write(Offset(number * 3 * CHUNK), page(1), Durability::Later).await.unwrap();
@@ -310,7 +328,6 @@ async fn returning_server_is_backfilled() {
     disk.discard(Offset(50 * 3 * CHUNK), PAGE).await.unwrap();
     disk.flush().await.unwrap();
     let paused = cluster.world.clock.now().since(began);
-    assert!(paused < Duration::from_secs(6), "a dead server delayed writes for {paused:?}");
     cluster.run(2, store).await;
     cluster.wait_until_settled(3).await;
     // Only the server that came back is left.
@@ -326,18 +343,34 @@ async fn returning_server_is_backfilled() {
         let bytes = reader.read(Offset(number * 3 * CHUNK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == expected), "page {number}: {}", bytes[0]);
     }
+    paused
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn add_drain_and_remove_under_load() {
-    let mut cluster = Cluster::start().await;
+    replace_a_server_under_load(World::real(), None).await;
+}
+
+#[test]
+fn drain_delays_writes_briefly() {
+    simulate_from(UPTIME, |world| async move {
+        // Virtual time passes only while the writer waits.
+        let longest = replace_a_server_under_load(world, Some(Duration::from_millis(5))).await;
+        assert!(longest < Duration::from_secs(3), "a write waited for {longest:?}");
+    });
+}
+
+/// Checks that no write is lost, and returns the duration of the slowest one.
+async fn replace_a_server_under_load(world: World, write_interval: Option<Duration>) -> Duration {
+    let mut cluster = Cluster::start_in(world, Transport::InProcess, 0).await;
     let disk = cluster.open(1, TIMEOUT).await;
     let deadline = |cluster: &Cluster| cluster.world.clock.now() + TIMEOUT;
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     cluster.map.change(add, deadline(&cluster)).await.unwrap();
     cluster.run(4, MemStore::new(4)).await;
     cluster.map.change(Change::Drain(ServerId(1)), deadline(&cluster)).await.unwrap();
-    let (mut number, mut longest) = (0_u64, Duration::ZERO);
+    let mut number = 0_u64;
+    let mut longest = Duration::ZERO;
     loop {
         let began = cluster.world.clock.now();
         let bytes = page((number % 255) as u8 + 1);
@@ -350,8 +383,10 @@ async fn add_drain_and_remove_under_load() {
             break;
         }
         assert!(number < 20_000, "server 1 is never empty: {servers:?}");
+        if let Some(interval) = write_interval {
+            cluster.world.clock.sleep(interval).await;
+        }
     }
-    assert!(longest < Duration::from_secs(3), "a write waited for {longest:?}");
     cluster.map.change(Change::Remove(ServerId(1)), deadline(&cluster)).await.unwrap();
     cluster.kill(1);
     cluster.wait_until_settled(3).await;
@@ -360,6 +395,7 @@ async fn add_drain_and_remove_under_load() {
         let bytes = reader.read(Offset(number * 137 * BLOCK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == (number % 255) as u8 + 1), "page {number}");
     }
+    longest
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

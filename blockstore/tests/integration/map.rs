@@ -11,7 +11,7 @@ use blockstore::{
 use replica::{GroupConfig, GroupId, Host, LocalMesh};
 use tempfile::TempDir;
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::{Address, World};
+use world::{Address, World, testing::simulate};
 
 /// Longer than the test, because not all servers send heartbeats.
 const LEASE: Duration = Duration::from_secs(30);
@@ -97,13 +97,14 @@ async fn map_survives_failover_and_restart() {
     assert_eq!(granted.news.chains.len(), 16);
     let before = client.view(0, deadline()).await.unwrap().unwrap();
 
-    let began = cluster.world.clock.now();
+    // This deadline is well within a lease, so the fence cannot wait for leases to run out.
+    let failover_deadline = deadline();
     cluster.mesh.isolate(cluster.leader());
-    let after = client.view(0, deadline()).await.unwrap().unwrap();
+    let after = client.view(0, failover_deadline).await.unwrap().unwrap();
     assert_eq!(before, after);
 
     // Heartbeats confirm the fence to the new leader.
-    let fence = client.fence(Fence(9), deadline());
+    let fence = client.fence(Fence(9), failover_deadline);
     let heartbeats = async {
         loop {
             for server in 1..=3 {
@@ -118,8 +119,6 @@ async fn map_survives_failover_and_restart() {
         fenced = fence => fenced.unwrap(),
         () = heartbeats => {}
     }
-    let took = cluster.world.clock.now().since(began);
-    assert!(took < Duration::from_secs(6), "the failover delayed the fence for {took:?}");
     for (host, _) in &cluster.nodes {
         host.stop().await;
     }
@@ -151,31 +150,38 @@ async fn with_frozen_coordinator(
     (frozen, map, client)
 }
 
-#[tokio::test]
-async fn view_request_skips_frozen_coordinator() {
-    let (world, dir) = (World::real(), TempDir::new().unwrap());
-    let (_frozen, _, client) = with_frozen_coordinator(&world, dir.path()).await;
-    let began = world.clock.now();
-    let view = client.view(0, began + Duration::from_secs(60)).await.unwrap().unwrap();
-    assert_eq!(view.chains.len(), 16);
-    let took = world.clock.now().since(began);
-    assert!(took < Duration::from_secs(20), "a frozen coordinator delayed the view for {took:?}");
+#[test]
+fn view_request_skips_frozen_coordinator() {
+    simulate(|world| async move {
+        let dir = TempDir::new().unwrap();
+        let (_frozen, _, client) = with_frozen_coordinator(&world, dir.path()).await;
+        let began = world.clock.now();
+        let view = client.view(0, began + Duration::from_secs(60)).await.unwrap().unwrap();
+        assert_eq!(view.chains.len(), 16);
+        let took = world.clock.now().since(began);
+        assert!(
+            took < Duration::from_secs(20),
+            "a frozen coordinator delayed the view for {took:?}"
+        );
+    });
 }
 
-#[tokio::test]
-async fn long_poll_leaves_frozen_coordinator() {
-    let (world, dir) = (World::real(), TempDir::new().unwrap());
-    let (_frozen, map, client) = with_frozen_coordinator(&world, dir.path()).await;
-    let began = world.clock.now();
-    let until = began + Duration::from_secs(60);
-    let known = map.chart(0, until).await.unwrap().unwrap().version;
-    let update = client.view(known, until);
-    let change = async {
-        assert!(client.servers(until).await.is_ok());
-        map.change(Change::Replicate(2), until).await.unwrap();
-    };
-    let (update, ()) = tokio::join!(update, change);
-    assert!(update.unwrap().unwrap().version > known);
-    let took = world.clock.now().since(began);
-    assert!(took < Duration::from_secs(40), "the update took {took:?}");
+#[test]
+fn long_poll_leaves_frozen_coordinator() {
+    simulate(|world| async move {
+        let dir = TempDir::new().unwrap();
+        let (_frozen, map, client) = with_frozen_coordinator(&world, dir.path()).await;
+        let began = world.clock.now();
+        let until = began + Duration::from_secs(60);
+        let known = map.chart(0, until).await.unwrap().unwrap().version;
+        let update = client.view(known, until);
+        let change = async {
+            assert!(client.servers(until).await.is_ok());
+            map.change(Change::Replicate(2), until).await.unwrap();
+        };
+        let (update, ()) = tokio::join!(update, change);
+        assert!(update.unwrap().unwrap().version > known);
+        let took = world.clock.now().since(began);
+        assert!(took < Duration::from_secs(40), "the update took {took:?}");
+    });
 }

@@ -4,12 +4,12 @@ use std::{
     fs,
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     process::Command,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::{
     configuration::Server,
-    harness::{Cluster, Frozen, assert_rejected, describe, program},
+    harness::{Cluster, Frozen, assert_rejected, describe, eventually, program},
 };
 
 /// A client's keys. Coordinator N listens on the Unix socket `cN` beside the file.
@@ -77,14 +77,15 @@ fn every_command_obeys_the_timeout() {
         &["worker", "--config", &worker],
     ];
     std::thread::scope(|scope| {
-        for command in commands {
-            scope.spawn(move || {
-                let started = Instant::now();
-                let command = [command, &["--timeout=300ms"]].concat();
-                assert_rejected(&command, 3, "the socket does not exist");
-                // The default timeout is 30 s.
-                assert!(started.elapsed() < Duration::from_secs(28), "{command:?}");
-            });
-        }
+        let runs = commands.map(|command| {
+            let arguments = [command, &["--timeout=300ms"]].concat();
+            let run = move || assert_rejected(&arguments, 3, "the socket does not exist");
+            (command, scope.spawn(run))
+        });
+        // A command that ignored the flag would run for the default of 30 s.
+        eventually(Duration::from_secs(28), || {
+            let running = runs.iter().find(|(_, run)| !run.is_finished());
+            running.map_or(Ok(()), |(command, _)| Err(format!("{command:?} is still running")))
+        });
     });
 }

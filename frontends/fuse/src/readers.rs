@@ -325,9 +325,9 @@ mod tests {
     }
 
     fn wait_until(readers: &Readers, condition: impl Fn(&Threads) -> bool) {
-        let start = readers.world.clock.now();
+        let deadline = readers.world.clock.now() + Duration::from_secs(20);
         while !condition(&readers.threads.lock()) {
-            assert!(readers.world.clock.now().since(start) < Duration::from_secs(20));
+            assert!(readers.world.clock.now() < deadline);
             std::thread::yield_now();
         }
     }

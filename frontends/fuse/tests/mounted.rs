@@ -13,8 +13,8 @@ use std::{
     fs,
     io::{Read, Write},
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    sync::{Arc, atomic::Ordering, mpsc},
+    time::Duration,
 };
 
 use fuse::{Ended, Error, Ino, Invalidation, Options, Session, SizeHint, StaleName, serve};
@@ -317,11 +317,12 @@ fn panic_or_timeout_fails_one_request() {
     for _ in 0..5 {
         assert_eq!(fs::metadata(mount.path("panic")).unwrap_err().raw_os_error(), Some(5));
     }
-    let began = Instant::now();
     let mut file = fs::File::create(mount.path("file")).unwrap();
-    assert_eq!(file.write(b"never answered").unwrap_err().raw_os_error(), Some(5));
-    assert!(began.elapsed() < TIMEOUT);
-    drop(file);
+    let (sender, written) = mpsc::channel();
+    let writer = std::thread::spawn(move || sender.send(file.write(b"never answered")).unwrap());
+    let written = written.recv_timeout(TIMEOUT).expect("the write ends without an answer");
+    assert_eq!(written.unwrap_err().raw_os_error(), Some(5));
+    writer.join().unwrap();
     fs::write(mount.path("still"), b"alive").unwrap();
     assert_eq!(fs::read(mount.path("still")).unwrap(), b"alive");
 }

@@ -112,16 +112,19 @@ async fn close_waits_for_slow_reclaim() {
     for number in (0..20).step_by(2) {
         mount.fs.unlink(ROOT, number.to_string().as_bytes()).await.unwrap();
     }
-    let slow_disk = tokio::spawn(async move {
+    let mut discards = 0;
+    let slow_disk = async {
         loop {
             sleep(TIMEOUT / 5).await;
             disk.discard_permits.add_permits(1);
+            discards += 1;
         }
-    });
-    let started = volume.world.clock.now();
-    mount.fs.close().await.unwrap();
-    assert!(volume.world.clock.now().since(started) > TIMEOUT);
-    slow_disk.abort();
+    };
+    tokio::select! {
+        closed = mount.fs.close() => closed.unwrap(),
+        () = slow_disk => {}
+    }
+    assert!(discards >= 5, "{discards} discards do not outlast the timeout");
     volume.check().await;
 }
 

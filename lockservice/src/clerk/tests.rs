@@ -252,7 +252,6 @@ async fn repeated_lock_transfers_complete() {
     let locals = LocalLocks::new(World::real());
     let (a, _) = join(&locals, "a", 100_000).await;
     let (b, _) = join(&locals, "b", 100_000).await;
-    let began = std::time::Instant::now();
     let turns = |clerk: Arc<Clerk>| async move {
         for _ in 0..500 {
             let pin = get(&clerk, 1, Mode::Exclusive).await;
@@ -262,7 +261,6 @@ async fn repeated_lock_transfers_complete() {
         }
     };
     tokio::join!(turns(Arc::clone(&a)), turns(Arc::clone(&b)));
-    eprintln!("1000 turns in {:?}", began.elapsed());
     locals.check().unwrap();
 }
 

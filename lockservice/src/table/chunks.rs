@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use super::hold::Hold;
+use super::{hold::Hold, visits};
 use crate::protocol::name::Name;
 
 /// A range of names with identical holders.
@@ -44,7 +44,7 @@ impl Chunks {
 
     /// Iterates over all pieces.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Piece> {
-        self.map.values().flat_map(|chunk| chunk.iter())
+        self.map.values().flat_map(|chunk| chunk.iter()).inspect(|_| visits::count())
     }
 
     /// Iterates over the chunks.
@@ -55,7 +55,9 @@ impl Chunks {
     /// Iterates over the pieces that start at or after `start`.
     pub(crate) fn from(&self, start: Name) -> impl Iterator<Item = &Piece> {
         let chunks = self.map.range(self.key(start)..);
-        chunks.flat_map(move |(_, chunk)| &chunk[index_of(chunk, start)..])
+        chunks
+            .flat_map(move |(_, chunk)| &chunk[index_of(chunk, start)..])
+            .inspect(|_| visits::count())
     }
 
     /// The last piece that starts before `end`.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::visits;
 use crate::protocol::{
     message::{Acquire, Ticket},
     name::{Mode, Name, SessionId, Span},
@@ -127,24 +128,28 @@ impl Queue {
     }
 
     pub(crate) fn get(&self, position: u64) -> Option<&Waiter> {
+        visits::count();
         self.waiters.get(&position)
     }
 
     /// Iterates over all waiters in arrival order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Waiter)> {
-        self.waiters.iter().map(|(&position, waiter)| (position, waiter))
+        self.waiters
+            .iter()
+            .inspect(|_| visits::count())
+            .map(|(&position, waiter)| (position, waiter))
     }
 
     /// Iterates over the waiters before `position`, in arrival order.
     pub(crate) fn before(&self, position: u64) -> impl Iterator<Item = &Waiter> {
-        self.waiters.range(..position).map(|(_, waiter)| waiter)
+        self.waiters.range(..position).inspect(|_| visits::count()).map(|(_, waiter)| waiter)
     }
 
     /// Iterates over the waiters of `session`, in arrival order.
     pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = (u64, &Waiter)> {
-        self.sessions.range((session, 0)..=(session, u64::MAX)).filter_map(|&(_, position)| {
-            self.waiters.get(&position).map(|waiter| (position, waiter))
-        })
+        self.sessions
+            .range((session, 0)..=(session, u64::MAX))
+            .filter_map(|&(_, position)| self.get(position).map(|waiter| (position, waiter)))
     }
 
     /// The number of waiters of `session`.
@@ -166,6 +171,7 @@ impl Queue {
             let from = Name(within.start().0.saturating_sub(longest));
             wait_lists.range((from, Name(0))..(within.end(), Name(0))).filter_map(
                 move |(&(start, end), list)| {
+                    visits::count();
                     Span::new(start, end).filter(|need| need.overlaps(within)).map(|n| (n, list))
                 },
             )
@@ -174,6 +180,7 @@ impl Queue {
 
     /// The first waiter for exactly `need` at or after `position`.
     pub(crate) fn next_in_list(&self, need: Span, position: u64) -> Option<(u64, &Waiter)> {
+        visits::count();
         let list = self.wait_lists.get(&class(need))?.get(&(need.start(), need.end()))?;
         let position = list.next(position)?;
         self.waiters.get(&position).map(|waiter| (position, waiter))

@@ -1,13 +1,13 @@
-//! Memory use and running time with many ranges and waiters.
-#![expect(clippy::disallowed_methods, reason = "tests measure real time and memory")]
+//! Memory use and work with many ranges and waiters.
 
-use std::time::{Duration, Instant};
-
-use super::Table;
+use super::{Table, visits};
 use crate::{
     Held, Mode, Name, SessionId, Span,
     protocol::message::{Acquire, Client, Command, Kind, LockOp, Reply, Seq, Ticket},
 };
+
+/// The most visits for one grant. A scan of the waiters takes at least a thousand in these tests.
+const MAX_VISITS_PER_GRANT: u64 = 100;
 
 struct Fixture {
     table: Table,
@@ -76,11 +76,8 @@ fn serving_many_ranges_is_not_quadratic() {
         let one = |n: u64| acquire(n, span(session * 10_000 + n, 1), Mode::Exclusive);
         fixture.ask(session, (0..10_000).map(one).collect());
     }
-    let began = Instant::now();
-    fixture.release(1, span(0, 1_000_000));
-    let took = began.elapsed();
-    eprintln!("100,000 waiters served in {took:?}");
-    assert!(took < Duration::from_secs(20), "{took:?}");
+    let visits = visits::during(|| fixture.release(1, span(0, 1_000_000)));
+    assert!((100_000..100_000 * MAX_VISITS_PER_GRANT).contains(&visits), "{visits} visits");
     let held: usize = (2..=11).map(|s| fixture.table.held_by(SessionId(s)).len()).sum();
     assert_eq!(held, 100_000);
     fixture.table.check().unwrap();
@@ -93,12 +90,11 @@ fn serving_one_hot_name_is_not_quadratic() {
     for session in 1..=MANY {
         fixture.ask(session, vec![acquire(1, span(7, 1), Mode::Exclusive)]);
     }
-    let began = Instant::now();
-    for session in 1..=1000 {
-        fixture.release(session, span(7, 1));
-        assert_eq!(fixture.table.held_by(SessionId(session + 1)).len(), 1, "in order");
-    }
-    let took = began.elapsed();
-    eprintln!("1,000 lock transfers with {MANY} waiters in {took:?}");
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    let visits = visits::during(|| {
+        for session in 1..=1000 {
+            fixture.release(session, span(7, 1));
+            assert_eq!(fixture.table.held_by(SessionId(session + 1)).len(), 1, "in order");
+        }
+    });
+    assert!((1000..1000 * MAX_VISITS_PER_GRANT).contains(&visits), "{visits} visits");
 }

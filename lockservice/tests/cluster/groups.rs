@@ -39,13 +39,13 @@ async fn assignment(cluster: &Cluster, service: &Arc<dyn Service>) -> Assignment
 
 /// Waits until there are `shards` shards and no move is in progress.
 async fn settled(cluster: &Cluster, service: &Arc<dyn Service>, shards: u32) -> Assignment {
-    let began = Instant::now();
+    let deadline = Instant::now() + SOON * 4;
     loop {
         let now = assignment(cluster, service).await;
         if now.shards == shards && now.groups.iter().all(|row| row.moving.is_none()) {
             return now;
         }
-        assert!(began.elapsed() < SOON * 4, "moves did not complete: {now:?}");
+        assert!(Instant::now() < deadline, "moves did not complete: {now:?}");
         sleep(Duration::from_millis(10)).await;
     }
 }

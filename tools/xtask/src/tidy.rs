@@ -5,6 +5,7 @@
 mod bug_tests;
 mod cycles;
 mod dependencies;
+mod elapsed_time;
 mod methods;
 mod tokens;
 
@@ -28,6 +29,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
         match file.extension().and_then(|extension| extension.to_str()) {
             Some("rs") => {
                 check_source(file, &text, &mut findings);
+                elapsed_time::check(file, &text, &mut findings);
                 sources.insert(file.clone(), text);
             }
             Some("md") => check_document(root, file, &text, &mut findings),

@@ -221,8 +221,9 @@ async fn graceful_stop_completes_calls() {
     let stopping = async {
         fixture.echo.begun.notified().await;
         let release = async { fixture.echo.release.notify_waiters() };
-        tokio::join!(fixture.serving.stop(deadline), release);
-        assert!(fixture.world.clock.now() < deadline, "stopped before the deadline");
+        // The stop has no deadline of its own, so only the end of the call can complete it.
+        let stop = fixture.world.until(deadline, fixture.serving.stop(Time::NEVER));
+        tokio::join!(stop, release).0.expect("the server stops when its calls are complete");
     };
     let (reply, ()) = tokio::join!(waiting, stopping);
     assert_eq!(reply, Ok("hello mount 5".to_owned()));
