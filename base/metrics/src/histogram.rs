@@ -160,4 +160,24 @@ mod tests {
         assert_eq!(extreme.count(), u64::MAX);
         assert_eq!(extreme.quantile(1.0), Some(BOUNDS[0]));
     }
+
+    #[test]
+    fn counts_continue_from_their_ten_year_value() {
+        /// Ten years at 100 million a second.
+        const TEN_YEARS: u64 = 32_000_000_000_000_000;
+        let histogram = Histogram::default();
+        record(&histogram, 3, 1);
+        record(&histogram, 1, 700);
+        for start in [u64::from(u32::MAX), TEN_YEARS] {
+            let earlier = Distribution { counts: vec![start], sum: start as f64 * 1e-6 };
+            let mut later = earlier.clone();
+            later.add(&histogram.read());
+            let json = serde_json::to_string(&later).unwrap();
+            let later: Distribution = serde_json::from_str(&json).unwrap();
+            assert_eq!(later.count(), start + 4);
+            let recent = later.since(&earlier);
+            assert_eq!(recent.count(), 4);
+            assert_eq!(recent.quantile(1.0), Some(1e-3));
+        }
+    }
 }

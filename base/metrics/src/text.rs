@@ -84,7 +84,7 @@ fn histogram(distribution: &Distribution) -> proto::Histogram {
 mod tests {
     use std::time::Duration;
 
-    use crate::{Histogram, Snapshot, catalog};
+    use crate::{Counter, Histogram, Snapshot, catalog};
 
     #[test]
     fn snapshot_is_exported_after_a_round_trip() {
@@ -110,5 +110,37 @@ mod tests {
         let json = r#"{"unknown": {"": 1}, "plumeria_ready": {"label": 1},
             "plumeria_operation_duration_seconds": {"read": 1}}"#;
         assert_eq!(serde_json::from_str::<Snapshot>(json).unwrap().to_text(), "");
+    }
+
+    /// The value that Prometheus reads for `counter`, after it has passed between two processes.
+    fn exported(counter: &Counter) -> f64 {
+        let mut snapshot = Snapshot::default();
+        snapshot.set_labeled(&catalog::FILE_BYTES, "read", counter.get());
+        let json = serde_json::to_string(&snapshot).unwrap();
+        let text = serde_json::from_str::<Snapshot>(&json).unwrap().to_text();
+        text.split_whitespace().last().unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn counters_continue_from_their_ten_year_value() {
+        /// Ten years at 100 million a second.
+        const TEN_YEARS: u64 = 32_000_000_000_000_000;
+        for start in [u64::from(u32::MAX), TEN_YEARS] {
+            let counter = Counter::default();
+            counter.add(start);
+            (0..1000).for_each(|_| counter.add(1_000_000));
+            assert_eq!(exported(&counter), (start + 1_000_000_000) as f64);
+            // Above 2^53 the exported value is rounded, but the counter stays exact.
+            counter.add(1);
+            assert_eq!(counter.get(), start + 1_000_000_001);
+        }
+    }
+
+    #[test]
+    fn counter_restarts_from_zero_at_its_limit() {
+        let counter = Counter::default();
+        counter.add(u64::MAX);
+        counter.add(8);
+        assert_eq!(exported(&counter), 7.0);
     }
 }

@@ -300,3 +300,40 @@ impl AsyncWrite for Accepted {
         socket.stream.as_ref().is_some_and(|stream| stream.is_write_vectored())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use world::{Address, testing::FakeClock};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_numbers_continue_from_their_ten_year_value() {
+        /// Ten years at 100 million a second.
+        const TEN_YEARS: u64 = 32_000_000_000_000_000;
+        const STEP: Duration = Duration::from_millis(1);
+        for first in [(1 << 32) - 2, TEN_YEARS] {
+            let clock = FakeClock::manual(Time::ZERO);
+            let world = World { clock: clock.clone(), ..World::real() };
+            let dir = tempfile::tempdir().unwrap();
+            let address = Address::Unix(dir.path().join("socket"));
+            let acceptor = Acceptor::new(&world, crate::listen(&world, &address).await.unwrap());
+            acceptor.table.accepted.store(first, Relaxed);
+            let mut streams = Vec::new();
+            let mut handshakes = Vec::new();
+            for _ in 0..4 {
+                let client = world.net.connect(&address).await.unwrap();
+                let (accepted, handshake) = acceptor.accept().await;
+                streams.extend([client, accepted]);
+                handshakes.push(handshake);
+                clock.advance(STEP);
+            }
+            handshakes[2].complete();
+            // The numbers give the order of age, in which pending connections are closed.
+            acceptor.close_pending(2 * STEP);
+            let closed: Vec<bool> = handshakes.iter().map(Handshake::is_closed).collect();
+            assert_eq!(closed, [true, true, false, false]);
+            assert_eq!(handshakes[3].connection.id, first + 3);
+        }
+    }
+}

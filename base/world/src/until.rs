@@ -57,7 +57,7 @@ impl<F: Future> Future for Until<'_, F> {
 mod tests {
     use std::{pin::pin, time::Duration};
 
-    use crate::{Time, World};
+    use crate::{Elapsed, Time, World, testing::simulate_from};
 
     #[tokio::test]
     async fn ready_future_beats_past_deadline() {
@@ -71,5 +71,34 @@ mod tests {
         let mut wait = pin!(world.until(deadline, receiver));
         assert!(wait.as_mut().await.is_err());
         assert!(sender.is_closed());
+    }
+
+    #[test]
+    fn deadlines_are_exact_after_ten_years_of_uptime() {
+        let ten_years = Time::ZERO + Duration::from_secs(3653 * 24 * 3600);
+        let timeout = Duration::from_secs(30);
+        let nanosecond = Duration::from_nanos(1);
+        for start in [Time(u64::from(u32::MAX)), ten_years, Time(u64::MAX / 2)] {
+            simulate_from(start, |world| async move {
+                let deadline = start + timeout;
+                let early = world.clock.sleep(timeout - nanosecond);
+                assert_eq!(world.until(deadline, early).await, Ok(()));
+                let late = world.clock.sleep(2 * nanosecond);
+                assert_eq!(world.until(deadline, late).await, Err(Elapsed));
+                assert_eq!(world.clock.now().since(start), timeout);
+            });
+        }
+    }
+
+    #[tokio::test]
+    async fn deadline_beyond_the_limit_is_never_reached() {
+        let world = World::real();
+        let centuries = Duration::from_secs(600 * 365 * 24 * 3600);
+        let deadline = world.clock.now() + centuries;
+        assert_eq!(deadline, Time::NEVER);
+        assert_eq!(deadline + Duration::from_nanos(1), Time::NEVER);
+        assert_eq!(deadline - centuries, Time::ZERO);
+        let sleep = world.clock.sleep(Duration::from_millis(5));
+        assert_eq!(world.until(deadline, sleep).await, Ok(()));
     }
 }

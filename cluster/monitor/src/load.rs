@@ -152,4 +152,26 @@ mod tests {
         assert_eq!((load.operations_per_second, load.read_bytes_per_second), (5.0, 5e3));
         assert_eq!(Load::between(Role::Mount, &report(10.0, 1), &report(10.0, 1)), None);
     }
+
+    #[test]
+    fn rates_are_exact_at_ten_year_values() {
+        /// Ten years at 100 million a second.
+        const TEN_YEARS: u64 = 32_000_000_000_000_000;
+        let report = |time: f64, count: u64| {
+            let latencies = serde_json::json!({ "counts": [count], "sum": count as f64 * 1e-6 });
+            let metrics =
+                serde_json::json!({ (catalog::OPERATION_DURATION.name): { "read": latencies } });
+            let metrics = serde_json::from_value(metrics).unwrap();
+            let mut report = Report { time, metrics, ..Report::default() };
+            report.metrics.set_labeled(&catalog::FILE_BYTES, "read", count);
+            report
+        };
+        for start in [u64::from(u32::MAX), TEN_YEARS] {
+            let earlier = report(3.2e8, start);
+            let later = report(3.2e8 + 2.0, start + 1000);
+            let load = Load::between(Role::Mount, &earlier, &later).unwrap();
+            assert_eq!((load.operations_per_second, load.read_bytes_per_second), (500.0, 500.0));
+            assert_eq!(load.p50_seconds, Some(2.5e-6));
+        }
+    }
 }

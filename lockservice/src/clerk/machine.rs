@@ -529,3 +529,35 @@ impl Machine {
         effects
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use world::World;
+
+    use crate::{Locks as _, Mode, Name, Span, clerk::NoopHolder, testing::LocalLocks};
+
+    #[tokio::test]
+    async fn tickets_continue_from_their_ten_year_value() {
+        /// Ten years at 100 million a second.
+        const TEN_YEARS: u64 = 32_000_000_000_000_000;
+        let locks = LocalLocks::new(World::real());
+        let clerks = [locks.open("a").await.unwrap(), locks.open("b").await.unwrap()];
+        clerks.iter().for_each(|clerk| clerk.attach(Arc::new(NoopHolder), None));
+        let names: Vec<Name> = (0..8).map(|index| Name::new(1, 0, 2 * index)).collect();
+        for last in [(1 << 32) - 4, TEN_YEARS] {
+            // Each clerk takes the locks from the other, which numbers its revocations likewise.
+            for (taker, other) in [(&clerks[0], &clerks[1]), (&clerks[1], &clerks[0])] {
+                taker.shared.state.lock().machine.next = last;
+                let spans = names.iter().map(|name| Span::one(*name));
+                let acquires = spans.map(|span| taker.acquire(span, span, Mode::Exclusive));
+                drop(futures_util::future::try_join_all(acquires).await.unwrap());
+                assert!(names.iter().all(|name| taker.held(*name, Mode::Exclusive).is_some()));
+                assert!(names.iter().all(|name| other.held(*name, Mode::Shared).is_none()));
+                assert!(taker.shared.state.lock().machine.next >= last + 8);
+            }
+        }
+        locks.check().unwrap();
+    }
+}

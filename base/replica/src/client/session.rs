@@ -72,3 +72,40 @@ impl Session {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use raft::Index;
+
+    use super::*;
+    use crate::{
+        error::Error,
+        session::{LogTime, Sessions},
+    };
+
+    #[tokio::test]
+    async fn call_numbers_continue_from_their_ten_year_value() {
+        /// Ten years at 100 million a second.
+        const TEN_YEARS: u64 = 32_000_000_000_000_000;
+        let mut table = Sessions::default();
+        let session = Arc::new(Session::new(table.enrol(Index(1), LogTime(0))));
+        let mut index = Index(1);
+        let mut apply = |caller: Caller, reply: &'static str| {
+            index = index.next();
+            table.call(index, LogTime(0), caller, || Bytes::from(reply))
+        };
+        for last in [(1 << 32) - 2, TEN_YEARS] {
+            session.calls.lock().last = last;
+            let first = session.begin().await;
+            let second = session.begin().await;
+            let completed = first.caller();
+            assert_eq!(second.caller().number, CallNumber(last + 2));
+            assert_eq!(apply(second.caller(), "second").unwrap(), "second");
+            assert_eq!(apply(first.caller(), "first").unwrap(), "first");
+            drop(first);
+            assert_eq!(apply(second.caller(), "applied twice").unwrap(), "second");
+            assert_eq!(apply(completed, "applied twice"), Err(Error::Spent));
+        }
+    }
+}

@@ -20,7 +20,7 @@ use crate::{
 /// The Raft node and the callers that wait for it.
 pub(crate) struct Core {
     pub(crate) node: Node,
-    next_ticket: u64,
+    pub(super) next_ticket: u64,
     /// Proposals that the node has not yet accepted or refused.
     pub(super) proposals: BTreeMap<Ticket, Reply<Bytes>>,
     /// Reads in progress, each with its `leader` flag.

@@ -396,3 +396,48 @@ impl Connection {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+
+    use super::*;
+    use crate::{
+        bulk::{Service, serve},
+        identity::{ClusterId, NodeId},
+    };
+
+    struct Echo;
+
+    #[async_trait]
+    impl Service for Echo {
+        async fn call(&self, _: Identity, request: Message) -> Message {
+            request
+        }
+    }
+
+    #[tokio::test]
+    async fn request_numbers_continue_from_their_ten_year_value() {
+        /// Ten years at 100 million a second.
+        const TEN_YEARS: u64 = 32_000_000_000_000_000;
+        let world = World::real();
+        let dir = tempfile::tempdir().unwrap();
+        let address = Address::Unix(dir.path().join("bulk"));
+        let identity = |role| Identity::new(ClusterId(1), NodeId(5), role);
+        let listener = crate::listen(&world, &address).await.unwrap();
+        let _serving = serve(&world, identity(Role::Block), listener, Arc::new(Echo));
+        let client = Client::new(&world, identity(Role::Mount), address);
+        let deadline = world.clock.now() + Duration::from_secs(60);
+        client.call(Message::default(), deadline).await.unwrap();
+        let connection = client.0.connection.lock().clone().unwrap();
+        // The third run uses the last number.
+        for first in [(1 << 32) - 4, TEN_YEARS, u64::MAX - 7] {
+            connection.next_id.store(first, Relaxed);
+            let call = |byte| client.call(Message::new(1, Vec::new(), vec![byte]), deadline);
+            let replies = futures_util::future::try_join_all((0..8_u8).map(call)).await.unwrap();
+            let bytes: Vec<u8> = replies.iter().map(|reply| reply.body[0]).collect();
+            assert_eq!(bytes, [0, 1, 2, 3, 4, 5, 6, 7]);
+            assert_eq!(connection.next_id.load(Relaxed), first.wrapping_add(8));
+        }
+    }
+}

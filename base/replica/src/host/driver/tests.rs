@@ -1,4 +1,4 @@
-//! Tests of requests that are submitted while the node is locked.
+//! Tests of requests that need access to the locked node.
 
 use std::{thread, time::Duration};
 
@@ -47,4 +47,26 @@ async fn request_during_lock_is_processed() {
     let deadline = world.clock.now() + Duration::from_secs(5);
     let result = world.until(deadline, receiver).await;
     assert_eq!(result.expect("the request was never processed").unwrap().unwrap(), "x");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tickets_continue_from_their_ten_year_value() {
+    /// Ten years at 100 million a second.
+    const TEN_YEARS: u64 = 32_000_000_000_000_000;
+    let world = World::real();
+    let dir = tempfile::tempdir().unwrap();
+    let me = NodeId(1);
+    let config = GroupConfig::new(ClusterId(7), GroupId(1), me, vec![me], dir.path().to_owned());
+    let transport = LocalMesh::new(&world).transport(me);
+    let host = Host::open(&world, config, Echo, transport).await.unwrap();
+    host.role().wait_for(|role| role.is_ready_leader()).await.unwrap();
+    let deadline = world.clock.now() + Duration::from_secs(60);
+    for first in [(1 << 32) - 4, TEN_YEARS] {
+        host.shared().lock_core(|core| core.next_ticket = first);
+        let commands: Vec<Bytes> = (0..8_u8).map(|number| vec![number].into()).collect();
+        let proposals = commands.iter().map(|command| host.propose(command.clone(), deadline));
+        assert_eq!(futures_util::future::try_join_all(proposals).await.unwrap(), commands);
+        host.barrier(deadline).await.unwrap();
+        assert!(host.shared().lock_core(|core| core.next_ticket) >= first + 8);
+    }
 }

@@ -284,3 +284,31 @@ fn idle_group_does_not_pin_segments() {
         "each segment's first record repeats them"
     );
 }
+
+#[test]
+fn segment_numbers_continue_from_their_ten_year_value() {
+    /// Ten years at 100 million a second.
+    const TEN_YEARS: u64 = 32_000_000_000_000_000;
+    // Each run fills four segments, so the third one uses the last number.
+    for first in [(1 << 32) - 3, TEN_YEARS, u64::MAX - 3] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, _) = open(dir.path()).unwrap();
+        log.next_record = first.min(TEN_YEARS);
+        log.begin_segment(first).unwrap();
+        let large = Payload::Command(Bytes::from(vec![7; 1 << 20]));
+        for index in 1..=11 {
+            let entry = Entry { index: Index(index), term: Term(8), payload: large.clone() };
+            append(&mut log, &[Persist { entries: vec![entry], ..Persist::default() }]);
+        }
+        trim(&mut log, 6);
+        drop(log);
+
+        let (mut log, _) = open(dir.path()).unwrap();
+        append(&mut log, &[entries(12..=12, 8)]);
+        drop(log);
+        let (_, recovered) = open(dir.path()).unwrap();
+        assert_eq!(indices(&recovered), (7..=12).map(|index| (index, 8)).collect::<Vec<_>>());
+        let expected = [first + 2, first + 3].map(|number| segment_path(dir.path(), number));
+        assert_eq!(disk().list(dir.path()).unwrap(), expected);
+    }
+}
