@@ -89,11 +89,6 @@ world::seeded_bugs! {
         ),
     }
     test_only {
-        StoreSummary(
-            "store-summary",
-            "a head stores its summary of garbage as a block",
-            Test("summary_of_garbage_is_not_stored")
-        ),
         AppendAfterSeal(
             "append-after-seal",
             "a journal replica accepts a batch of a session that is being recovered",
@@ -114,21 +109,6 @@ world::seeded_bugs! {
             "a fence is confirmed while writes of its session are only in memory",
             Test("fence_flushes_the_writes_of_its_session")
         ),
-        RecordSyncs(
-            "record-syncs",
-            "each sync of the catalog leaves a deduplication record in every chain",
-            Test("snapshots_leave_no_record")
-        ),
-        KeepEndedSessions(
-            "keep-ended-sessions",
-            "the fence watermark advances only for fenced sessions, so closed ones keep their state",
-            Test("ended_session_leaves_no_state")
-        ),
-        RemoveUnreplayedJournal(
-            "remove-unreplayed-journal",
-            "a journal replica is removed while a disaster recovery still needs it",
-            Test("journal_outlives_a_watermark_without_a_source")
-        ),
         PurgeBeforeSync(
             "purge-before-sync",
             "a version is purged before all members know that its snapshot was deleted",
@@ -143,21 +123,6 @@ world::seeded_bugs! {
             "found-record-unsynced",
             "a journal record left by a killed block server is assumed to be synced",
             Test("inherited_record_survives_power_loss")
-        ),
-        RemoveJournalReplica(
-            "remove-journal-replica",
-            "a block server is removed while a journal has a replica there",
-            Test("removal_waits_for_journals")
-        ),
-        IgnoreLostCommits(
-            "ignore-lost-commits",
-            "a server with the only copy starts from an older state after its disk lost a commit",
-            Test("damaged_last_commit_of_an_only_copy_is_refused")
-        ),
-        LoseWithoutConsent(
-            "lose-without-consent",
-            "a journal is recovered without a read quorum, and nobody is asked",
-            Test("seal_without_a_quorum_waits_for_consent")
         ),
         JournalUnsynced(
             "journal-unsynced",
@@ -179,11 +144,6 @@ world::seeded_bugs! {
             "the index is synced before the extent files that it refers to",
             Test("power_cut_keeps_committed_pages")
         ),
-        ReplaceWithoutConsent(
-            "replace-without-consent",
-            "a node's block server takes an empty directory for a replaced disk",
-            Test("absent_disk_is_awaited_and_left_empty")
-        ),
         CleanMarkStays(
             "clean-mark-stays",
             "a killed block server is treated as cleanly stopped",
@@ -200,6 +160,48 @@ world::seeded_bugs! {
             "after a restart the index keeps an empty journal generation, so the next restart \
              misses the newest one",
             Test("light_commits_survive_two_crashes")
+        ),
+    }
+    internal {
+        StoreSummary(
+            "store-summary",
+            "a head stores its summary of garbage as a block",
+            Test("summary_of_garbage_is_not_stored")
+        ),
+        RecordSyncs(
+            "record-syncs",
+            "each sync of the catalog leaves a deduplication record in every chain",
+            Test("snapshots_leave_no_record")
+        ),
+        KeepEndedSessions(
+            "keep-ended-sessions",
+            "the fence watermark advances only for fenced sessions, so closed ones keep their state",
+            Test("ended_session_leaves_no_state")
+        ),
+        RemoveUnreplayedJournal(
+            "remove-unreplayed-journal",
+            "a journal replica is removed while a disaster recovery still needs it",
+            Test("journal_outlives_a_watermark_without_a_source")
+        ),
+        RemoveJournalReplica(
+            "remove-journal-replica",
+            "a block server is removed while a journal has a replica there",
+            Test("removal_waits_for_journals")
+        ),
+        IgnoreLostCommits(
+            "ignore-lost-commits",
+            "a server with the only copy starts from an older state after its disk lost a commit",
+            Test("damaged_last_commit_of_an_only_copy_is_refused")
+        ),
+        LoseWithoutConsent(
+            "lose-without-consent",
+            "a journal is recovered without a read quorum, and nobody is asked",
+            Test("seal_without_a_quorum_waits_for_consent")
+        ),
+        ReplaceWithoutConsent(
+            "replace-without-consent",
+            "a node's block server takes an empty directory for a replaced disk",
+            Test("absent_disk_is_awaited_and_left_empty")
         ),
     }
 }

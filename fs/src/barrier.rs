@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     barrier::state::BarrierHold,
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
     error::Error,
@@ -186,7 +186,7 @@ impl Barrier {
         }
         // The disk may have space again.
         let failed = failed_files(&self.ctx.state.lock());
-        if !failed.is_empty() && !bug::is_enabled(Bug::SnapshotSkipsFailedFiles) {
+        if !failed.is_empty() && !InternalBug::SnapshotSkipsFailedFiles.is_enabled() {
             self.writeback.write_back(failed).await?;
         }
         loop {

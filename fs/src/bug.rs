@@ -169,6 +169,48 @@ world::seeded_bugs! {
             "a repeated request for an append is performed again",
             Test("repeated_request_appends_once")
         ),
+        KeepWrittenExtent(
+            "keep-written-extent",
+            "a stream buffer is kept although one of its pages is written",
+            Test("read_ahead_sees_concurrent_changes")
+        ),
+        LogBlankedEarly(
+            "log-blanked-early",
+            "recovery clears the journal before the replayed blocks are flushed",
+            Test("interrupted_recovery_is_idempotent")
+        ),
+        OnlyNewsWritten(
+            "only-news-written",
+            "recovery skips blocks that the dead session wrote but did not flush",
+            Test("replay_flushes_before_clearing_journal")
+        ),
+        KeepCacheToken(
+            "keep-cache-token",
+            "read replicas keep their caches after the recovery of a writer",
+            Test("replica_shows_uncommitted_overwrite_of_dead_writer")
+        ),
+        RetryKeepsVersion(
+            "retry-keeps-version",
+            "a write-back that is retried after a snapshot keeps the inode's version",
+            Test("replica_shows_partial_retry_of_failed_write_back")
+        ),
+        RepairKeepsCacheToken(
+            "repair-keeps-cache-token",
+            "read replicas keep their caches after a repair",
+            Test("replica_shows_interrupted_repair")
+        ),
+        SalvageKeepsCacheToken(
+            "salvage-keeps-cache-token",
+            "read replicas keep their caches after a disaster recovery",
+            Test("replica_shows_overwrite_after_disaster_recovery")
+        ),
+        KeepEarlyLoads(
+            "keep-early-loads",
+            "a load is cached although its lock was acquired during the read",
+            Test("inode_read_before_its_lock_is_reloaded")
+        ),
+    }
+    internal {
         WriteUnannounced(
             "write-unannounced",
             "data is written to a free extent that the write intents do not list",
@@ -199,30 +241,10 @@ world::seeded_bugs! {
             "an idle mount takes the snapshot barrier to check an orphan that is open elsewhere",
             Test("open_orphan_does_not_count_as_a_change")
         ),
-        KeepWrittenExtent(
-            "keep-written-extent",
-            "a stream buffer is kept although one of its pages is written",
-            Test("read_ahead_sees_concurrent_changes")
-        ),
-        LogBlankedEarly(
-            "log-blanked-early",
-            "recovery clears the journal before the replayed blocks are flushed",
-            Test("interrupted_recovery_is_idempotent")
-        ),
         CheckpointGivesUp(
             "checkpoint-gives-up",
             "a checkpoint fails when its flush finds the disk full",
             Test("checkpoint_waits_for_a_flush_without_space")
-        ),
-        OnlyNewsWritten(
-            "only-news-written",
-            "recovery skips blocks that the dead session wrote but did not flush",
-            Test("replay_flushes_before_clearing_journal")
-        ),
-        KeepCacheToken(
-            "keep-cache-token",
-            "read replicas keep their caches after the recovery of a writer",
-            Test("replica_shows_uncommitted_overwrite_of_dead_writer")
         ),
         InternalSessionCounts(
             "internal-session-counts",
@@ -238,26 +260,6 @@ world::seeded_bugs! {
             "snapshot-name-cached",
             "the kernel may cache the name of a snapshot, which a later one can get",
             Test("name_of_a_snapshot_is_never_cached")
-        ),
-        RetryKeepsVersion(
-            "retry-keeps-version",
-            "a write-back that is retried after a snapshot keeps the inode's version",
-            Test("replica_shows_partial_retry_of_failed_write_back")
-        ),
-        RepairKeepsCacheToken(
-            "repair-keeps-cache-token",
-            "read replicas keep their caches after a repair",
-            Test("replica_shows_interrupted_repair")
-        ),
-        SalvageKeepsCacheToken(
-            "salvage-keeps-cache-token",
-            "read replicas keep their caches after a disaster recovery",
-            Test("replica_shows_overwrite_after_disaster_recovery")
-        ),
-        KeepEarlyLoads(
-            "keep-early-loads",
-            "a load is cached although its lock was acquired during the read",
-            Test("inode_read_before_its_lock_is_reloaded")
         ),
     }
 }

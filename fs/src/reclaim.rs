@@ -21,7 +21,7 @@ use lockservice::{Mode, Name};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     cache::state::allocation::map_entries,
     coherence::open_files::OpenLocks,
     context::{Context, owner::WeakOwner},
@@ -188,7 +188,9 @@ impl Reclaim {
             .run(|tx| {
                 // Taking the barrier counts as a change for read replicas.
                 let is_unclaimable = |ino: &InodeNo| tx.is_open_elsewhere(*ino);
-                if !batch.iter().all(is_unclaimable) || bug::is_enabled(Bug::RecheckTakesBarrier) {
+                if !batch.iter().all(is_unclaimable)
+                    || InternalBug::RecheckTakesBarrier.is_enabled()
+                {
                     tx.need_barrier()?;
                 }
                 let mut victims = Vec::new();

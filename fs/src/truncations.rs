@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::{
-    bug::{self, Bug},
+    bug::InternalBug,
     disk::read_unless_damaged,
     error::Error,
     layout::{
@@ -66,7 +66,7 @@ pub(crate) async fn add(
     slot: u32,
     mut files: BTreeSet<InodeNo>,
 ) -> Result<(), Error> {
-    if files.is_empty() || bug::is_enabled(Bug::TruncationUnlisted) {
+    if files.is_empty() || InternalBug::TruncationUnlisted.is_enabled() {
         return Ok(());
     }
     files.extend(unfinished(disk, slot, 1).await?);

@@ -124,15 +124,17 @@ world::seeded_bugs! {
             "a client of another volume recovers a session, and replays no journal",
             Test("only_a_session_of_the_namespace_recovers")
         ),
-        TenDigitSequence(
-            "ten-digit-sequence",
-            "a queue in the registry compares only the last ten digits of its entries",
-            Test("order_holds_beyond_ten_digits")
-        ),
         LeaseFromAnswer(
             "lease-from-answer",
             "the client counts its lease from the renewal's reply",
             Test("lease_counts_from_renewal_send_time")
+        ),
+    }
+    internal {
+        TenDigitSequence(
+            "ten-digit-sequence",
+            "a queue in the registry compares only the last ten digits of its entries",
+            Test("order_holds_beyond_ten_digits")
         ),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     disk::Fence,
     ids::{Order, Sequence},
     protocol::{
@@ -19,7 +19,7 @@ const MAX_WRITERS: usize = 4096;
 /// Whether `mutation` needs a record. A barrier changes nothing, so it may be applied twice, and a
 /// purge or a summary is never retried.
 pub(super) fn needs_record(mutation: &Mutation) -> bool {
-    mutation.data().is_some() || bug::is_enabled(Bug::RecordSyncs)
+    mutation.data().is_some() || InternalBug::RecordSyncs.is_enabled()
 }
 
 #[derive(Clone, Default)]

@@ -12,7 +12,7 @@ use super::{
     quorum_journal::{Replica, Writer},
 };
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     disk::Fence,
     error::Error,
     ids::{ServerId, combine},
@@ -144,7 +144,7 @@ impl ClusterJournals {
             servers,
             recoverer: core.config.session,
         };
-        bug::is_enabled(Bug::LoseWithoutConsent)
+        InternalBug::LoseWithoutConsent.is_enabled()
             || core.map.journal_loss(report, core.deadline()).await == Ok(true)
     }
 }

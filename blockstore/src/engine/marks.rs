@@ -10,7 +10,7 @@ use world::{File, OpenMode, World};
 
 use super::dir::Dir;
 use crate::{
-    bug::{self, Bug},
+    bug::InternalBug,
     ids::ServerId,
     protocol::{map_file, message::checksum},
     store::StoreError,
@@ -83,7 +83,7 @@ impl Marks {
         // A server must start on a full disk, so that data can be deleted.
         let marks = Self(world.disk.open(&path, OpenMode::Create).ok());
         if recovered.iter().any(|(log, reached)| marks.read(*log) > Some(*reached))
-            && !bug::is_enabled(Bug::IgnoreLostCommits)
+            && !InternalBug::IgnoreLostCommits.is_enabled()
         {
             let record = dir.map_stamp(world)?.as_deref().and_then(map_file::decode);
             if record.is_none_or(|(_, chains)| chains.has_only_copy(server)) {

@@ -25,7 +25,7 @@ use super::{
     space::SpaceAdmission, stamps::Stamps, sync_latency::SyncLatency,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     chain::{Admission, Delivery},
     disk::{CHUNK, Fence},
     ids::{ChainVersion, Group, Order, Sequence, Target, chunk_hash},
@@ -168,7 +168,7 @@ impl Replication {
         chain: ChainVersion,
         summary: GarbageSummary,
     ) -> Result<Order, Refusal> {
-        let is_stored = bug::is_enabled(Bug::StoreSummary);
+        let is_stored = InternalBug::StoreSummary.is_enabled();
         let prepared = if is_stored { Prepared::default() } else { Prepared::unchanged() };
         self.order(replica, chain, Mutation::GarbageSummary(summary), prepared)
     }

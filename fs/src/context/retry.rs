@@ -5,7 +5,7 @@ use blockstore::Offset;
 use futures_util::{TryStreamExt, stream};
 
 use crate::{
-    bug::{self, Bug},
+    bug::InternalBug,
     context::Context,
     disk::{MAX_CONCURRENT_WRITES, RETRY_INTERVAL, WhenFull},
     error::Error,
@@ -82,7 +82,7 @@ impl Context {
         work: impl Future<Output = Result<T, Error>> + Send,
     ) -> Result<T, Error> {
         let result = work.await;
-        if result.is_err() && !bug::is_enabled(Bug::AbandonedWritesContinue) {
+        if result.is_err() && !InternalBug::AbandonedWritesContinue.is_enabled() {
             // A flush that fails has waited for them too, unless the mount has stopped.
             let _ = self.retry_io(|| self.disk.flush()).await;
         }

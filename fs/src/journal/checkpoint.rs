@@ -17,7 +17,7 @@ use futures_util::{
 use tokio::sync::oneshot;
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     disk::{
         MAX_CONCURRENT_WRITES, RETRY_INTERVAL, WhenFull,
         coalesce::{DiskWrite, coalesce_blocks, coalesce_pages},
@@ -111,7 +111,7 @@ impl JournalWriter {
         try_join(self.write_blocks(writes, durability), self.write_inline_pages(pages, durability))
             .await?;
         if !is_small && !bug::is_enabled(Bug::TrimEarly) {
-            let gives_up = bug::is_enabled(Bug::CheckpointGivesUp);
+            let gives_up = InternalBug::CheckpointGivesUp.is_enabled();
             let when_full = if gives_up { WhenFull::Fail } else { WhenFull::Wait };
             self.ctx.retry_io_with(when_full, || self.ctx.disk.flush()).await?;
         }

@@ -12,7 +12,7 @@ use lockservice::SessionId;
 use world::World;
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     dirty_segments,
     error::Error,
     layout::{
@@ -64,7 +64,7 @@ async fn read_intents(
 ) -> Result<Option<Vec<Range<u64>>>, Error> {
     let [slot] = slots else { return Ok(None) };
     let bytes = disk.read(write_intents::address(*slot), write_intents::BYTES as u64).await?;
-    Ok(write_intents::decode(&bytes, dead).filter(|_| !bug::is_enabled(Bug::IntentsIgnored)))
+    Ok(write_intents::decode(&bytes, dead).filter(|_| !InternalBug::IntentsIgnored.is_enabled()))
 }
 
 /// Discards the free extents of `segments` within `intents`. Returns `false`, and discards nothing,

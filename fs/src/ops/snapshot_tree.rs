@@ -14,7 +14,7 @@ use futures_util::{
 use world::Wall;
 
 use crate::{
-    bug::{self, Bug},
+    bug::InternalBug,
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
@@ -127,7 +127,7 @@ impl SnapshotTree<'_> {
             let now = self.fs.ctx.world.clock.now();
             let Some(ino) = found else { return Ok(Lookup::Absent { valid_until: now }) };
             let mut entry = self.statx(ino).await?.entry;
-            if parent == InodeNo::SNAPSHOTS && !bug::is_enabled(Bug::SnapshotNameCached) {
+            if parent == InodeNo::SNAPSHOTS && !InternalBug::SnapshotNameCached.is_enabled() {
                 entry.valid_until = now;
             }
             Ok(Lookup::Found(entry))

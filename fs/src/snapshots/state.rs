@@ -15,7 +15,7 @@ use std::{
 use world::Time;
 
 use crate::{
-    bug::{self, Bug},
+    bug::InternalBug,
     coherence::state::open_files::OpenFiles,
     error::Error,
     layout::{
@@ -119,7 +119,7 @@ impl ReplicaFiles {
         open_files: &mut OpenFiles,
         now: Time,
     ) -> u64 {
-        for ino in gone.iter().filter(|_| !bug::is_enabled(Bug::ReplicaIgnoresDeletions)) {
+        for ino in gone.iter().filter(|_| !InternalBug::ReplicaIgnoresDeletions.is_enabled()) {
             let identity = self.known.remove(ino);
             let (lookups, handles) = open_files.take_references(*ino);
             let Some(identity) = identity else { continue };

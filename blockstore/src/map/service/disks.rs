@@ -12,7 +12,7 @@ use world::Time;
 
 use super::MapServer;
 use crate::{
-    bug::{self, Bug},
+    bug::InternalBug,
     ids::ServerId,
     map::api::MapError,
     protocol::{
@@ -77,8 +77,8 @@ impl MapServer {
         if let Err(refusal @ MapError::Refused(_)) = self.check_newcomer(server, process) {
             return Err(refusal);
         }
-        let is_automatic =
-            policy == EmptyDiskPolicy::ReplaceIfSafe || bug::is_enabled(Bug::ReplaceWithoutConsent);
+        let is_automatic = policy == EmptyDiskPolicy::ReplaceIfSafe
+            || InternalBug::ReplaceWithoutConsent.is_enabled();
         if is_automatic {
             self.with_map(|map| map.check_expired(server))?;
         }

@@ -11,7 +11,7 @@ use world::Time;
 
 use super::MapServer;
 use crate::{
-    bug::{self, Bug},
+    bug::InternalBug,
     ids::{Incarnation, ServerId},
     map::api::MapError,
 };
@@ -65,7 +65,7 @@ impl MapServer {
             let journals = self.journals.lock();
             let search = journals.search.clone();
             (
-                search.filter(|_| !bug::is_enabled(Bug::RemoveJournalReplica))?,
+                search.filter(|_| !InternalBug::RemoveJournalReplica.is_enabled())?,
                 Arc::clone(&journals.results),
             )
         };
