@@ -43,7 +43,6 @@ mod worker;
     clippy::wildcard_imports,
     clippy::allow_attributes_without_reason,
     clippy::needless_pass_by_value,
-    clippy::too_many_lines,
     reason = "generated code"
 )]
 mod proto {

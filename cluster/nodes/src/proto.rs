@@ -3,7 +3,6 @@
     unreachable_pub,
     unused_qualifications,
     clippy::allow_attributes_without_reason,
-    clippy::too_many_lines,
     reason = "generated"
 )]
 
