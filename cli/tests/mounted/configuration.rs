@@ -2,46 +2,25 @@
 
 use std::{
     fs,
-    os::unix::net::UnixDatagram,
-    process::{Child, Command, Output},
+    process::{Command, Output},
     time::Duration,
 };
 
+use launcher::{Notifications, Process};
 use serde_json::Value;
 
 use crate::harness::{Cluster, assert_rejected, describe, plumeria, program};
 
-/// A server process, which is killed on drop.
-pub(crate) struct Server(Child);
-
-impl Server {
-    /// Starts a coordinator in `working_dir`, and waits for its readiness notification.
-    pub(crate) fn coordinator(cluster: &Cluster, file: &str, working_dir: &str) -> Self {
-        let socket = cluster.path("notify");
-        let _ = fs::remove_file(&socket);
-        let manager = UnixDatagram::bind(&socket).unwrap();
-        manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        let mut command = Command::new(program());
-        command.args(["coordinator", "--config", &cluster.text(file)]);
-        command.current_dir(cluster.path(working_dir)).env("NOTIFY_SOCKET", &socket);
-        let log = fs::File::create(cluster.path("coordinator.log")).unwrap();
-        let server = Self(command.stderr(log).spawn().unwrap());
-        let mut message = [0; 64];
-        let length = manager.recv(&mut message).expect("the coordinator reports readiness");
-        assert_eq!(&message[..length], b"READY=1\n");
-        server
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.0.id()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a coordinator in `working_dir`, and waits for its readiness notification.
+pub(crate) fn start_coordinator(cluster: &Cluster, file: &str, working_dir: &str) -> Process {
+    let mut command = Command::new(program());
+    command.args(["coordinator", "--config", &cluster.text(file)]);
+    command.current_dir(cluster.path(working_dir));
+    let timeout = Duration::from_secs(60);
+    let manager = Notifications::listen(&mut command, &cluster.path("notify"), timeout).unwrap();
+    let server = Process::start(&mut command, &cluster.path("coordinator.log")).unwrap();
+    assert_eq!(manager.receive().expect("the coordinator reports readiness"), "READY=1\n");
+    server
 }
 
 fn with_default(cluster: &str, line: &str) -> Output {
@@ -95,7 +74,7 @@ fn relative_paths_count_from_the_file() {
     let role = "node = 1\ndir = \"state\"\nreplicas = 3\nservers = [11]\n[client]\n";
     fs::write(cluster.path("client.conf"), client).unwrap();
     fs::write(cluster.path("coordinator"), [role, client].concat()).unwrap();
-    let server = Server::coordinator(&cluster, "coordinator", "mnt");
+    let server = start_coordinator(&cluster, "coordinator", "mnt");
     cluster.run(&["registry", "create", &cluster.text("client.conf"), "/kept"]);
     drop(server);
     assert_eq!(fs::read_dir(cluster.path("mnt")).unwrap().count(), 0);
@@ -103,7 +82,7 @@ fn relative_paths_count_from_the_file() {
 
     // Release 0.1.0 would have created the directory here.
     fs::rename(cluster.path("state"), cluster.path("mnt/state")).unwrap();
-    let _server = Server::coordinator(&cluster, "coordinator", "mnt");
+    let _server = start_coordinator(&cluster, "coordinator", "mnt");
     cluster.run(&["registry", "get", &cluster.text("client.conf"), "/kept"]);
     assert!(fs::read_to_string(cluster.path("coordinator.log")).unwrap().contains("working dir"));
 }

@@ -9,12 +9,10 @@ use std::{
     time::Duration,
 };
 
+use launcher::Process;
 use serde_json::{Value, json};
 
-use crate::{
-    harness::{Cluster, Frozen, assert_rejected, describe, program},
-    process::Process,
-};
+use crate::harness::{Cluster, Frozen, assert_rejected, describe, program};
 
 const MIB: usize = 1 << 20;
 
@@ -28,21 +26,22 @@ impl Export {
     fn start(cluster: &Cluster, flags: &[&str]) -> Self {
         let mut command = Command::new(program());
         command.args(["volume", "export", &cluster.text("data"), "disk", "--json"]).args(flags);
-        let child = command.current_dir(cluster.path("")).stdout(Stdio::piped()).spawn().unwrap();
-        let mut export = Self { process: Process(child), uri: String::new() };
+        command.current_dir(cluster.path("")).stdout(Stdio::piped());
+        let mut export =
+            Self { process: Process::spawn(&mut command).unwrap(), uri: String::new() };
         let mut line = String::new();
-        BufReader::new(export.process.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        BufReader::new(export.process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         let ready: Value = serde_json::from_str(&line).unwrap();
         export.uri = ready["uri"].as_str().unwrap_or_else(|| panic!("{line}")).to_owned();
         export
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        self.process.wait_for_exit(Duration::from_secs(120))
+        self.process.wait_for_exit(Duration::from_secs(120)).unwrap().code()
     }
 
     fn stop(mut self) {
-        client("kill", &["-TERM", &self.process.0.id().to_string()]);
+        client("kill", &["-TERM", &self.process.id().to_string()]);
         assert_eq!(self.exit_code(), Some(0));
     }
 
@@ -173,17 +172,17 @@ fn one_writer_at_a_time() {
     cluster.stop();
     let _servers = ["coordinator-1", "block-11", "block-12", "block-13"].map(|name| {
         let role = name.split('-').next().unwrap();
-        let config = cluster.text(&format!("data/run/{name}.toml"));
-        Process(Command::new(program()).args([role, "--config", &config]).spawn().unwrap())
+        let mut command = cluster.launcher.role_command(role, &format!("data/run/{name}"));
+        Process::spawn(&mut command).unwrap()
     });
     let mut first = Export::start(&cluster, &[]);
     assert!(first.io(&["write -P 1 0 4k"]).status.success());
     let (data, socket) = (cluster.text("data"), format!("unix:{}", cluster.text("second.sock")));
-    let name = format!("writer, process {}", first.process.0.id());
+    let name = format!("writer, process {}", first.process.id());
     assert_rejected(&["volume", "export", &data, "disk", "--listen", &socket], 1, &name);
 
     let mut connection = connect(&cluster.path("disk.sock"));
-    let frozen = Frozen::new(first.process.0.id());
+    let frozen = Frozen::new(first.process.id());
     // The first export finds this write of 8 KiB at offset 0 when it continues.
     let header = [&b"\x25\x60\x95\x13\0\0\0\x01"[..], &[0; 16], &8192_u32.to_be_bytes()].concat();
     connection.write_all(&[header, vec![3; 8192]].concat()).unwrap();

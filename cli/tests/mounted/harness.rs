@@ -6,8 +6,10 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Output},
-    time::{Duration, Instant},
+    time::Duration,
 };
+
+use launcher::{Launcher, Scratch};
 
 /// The program under test: the one built with the tests, or the one that `PLUMERIA_TEST_PROGRAM`
 /// names.
@@ -47,22 +49,23 @@ pub(crate) fn describe(output: &Output) -> String {
 
 /// A scratch directory with a cluster that may be running on it.
 pub(crate) struct Cluster {
-    pub(crate) scratch: tempfile::TempDir,
+    pub(crate) launcher: Launcher,
 }
 
 impl Cluster {
     pub(crate) fn new() -> Self {
         // Not /tmp: a tmpfs has no disk to sync.
-        let scratch =
-            tempfile::Builder::new().prefix("plumeria-test.").tempdir_in("/var/tmp").unwrap();
+        let scratch = Scratch::new(Path::new("/var/tmp"), "plumeria-test.").unwrap();
+        let mut launcher = Launcher::new(program(), scratch);
+        launcher.stop_dev_on_drop("data");
         for name in ["mnt", "mnt2"] {
-            fs::create_dir(scratch.path().join(name)).unwrap();
+            fs::create_dir(launcher.path(name)).unwrap();
         }
-        Self { scratch }
+        Self { launcher }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.scratch.path().join(name)
+        self.launcher.path(name)
     }
 
     pub(crate) fn text(&self, name: &str) -> String {
@@ -85,12 +88,7 @@ impl Cluster {
     }
 
     pub(crate) fn pid(&self, name: &str) -> u32 {
-        let file = self.path("data/run").join(name).with_extension("pid");
-        fs::read_to_string(&file)
-            .unwrap_or_else(|_| panic!("{}", file.display()))
-            .trim()
-            .parse()
-            .unwrap()
+        self.launcher.detached_process_id("data", name).unwrap()
     }
 
     /// Runs a command that must succeed.
@@ -116,40 +114,9 @@ impl Cluster {
     }
 }
 
-impl Cluster {
-    /// The mount points below the scratch directory, newest first.
-    fn mounted(&self) -> Vec<String> {
-        let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let mountpoints = table.lines().filter_map(|line| line.split(' ').nth(1));
-        let own = mountpoints.filter(|path| Path::new(path).starts_with(self.scratch.path()));
-        own.rev().map(str::to_owned).collect()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for mounted in self.mounted() {
-            let _ = plumeria(&["umount", "--force", &mounted]);
-        }
-        let _ = plumeria(&["stop", "--force", "--timeout", "10s", &self.text("data")]);
-        for mounted in self.mounted() {
-            let _ = Command::new("umount").args(["-l", &mounted]).status();
-        }
-        if std::thread::panicking() {
-            for entry in fs::read_dir(self.path("data/run")).into_iter().flatten().flatten() {
-                if entry.path().extension().is_some_and(|extension| extension == "log") {
-                    let text = fs::read_to_string(entry.path()).unwrap_or_default();
-                    eprintln!("--- {}\n{text}", entry.path().display());
-                }
-            }
-        }
-    }
-}
-
 /// Whether `path` is a mount point.
 pub(crate) fn is_mounted(path: &Path) -> bool {
-    let table = fs::read_to_string("/proc/self/mounts").unwrap();
-    table.lines().any(|line| line.split(' ').nth(1) == path.to_str())
+    launcher::is_mounted(path).unwrap()
 }
 
 /// Whether a process is running. A zombie is not.
@@ -196,18 +163,8 @@ impl Drop for Frozen {
 }
 
 /// Retries `attempt` until it succeeds. Panics with its last error after `timeout`.
-pub(crate) fn eventually<T>(
-    timeout: Duration,
-    mut attempt: impl FnMut() -> Result<T, String>,
-) -> T {
-    let deadline = Instant::now() + timeout;
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "after {timeout:?}: {error}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub(crate) fn eventually<T>(timeout: Duration, attempt: impl FnMut() -> Result<T, String>) -> T {
+    launcher::retry(timeout, attempt).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Closes a directory to other users. A worker refuses to start if its tasks could read its key.

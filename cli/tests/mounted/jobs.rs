@@ -2,10 +2,9 @@
 
 use std::{ffi::OsStr, fs, os::unix::ffi::OsStrExt as _, process::Command, time::Duration};
 
-use crate::{
-    harness::{Cluster, eventually, program},
-    process::Process,
-};
+use launcher::Process;
+
+use crate::harness::{Cluster, eventually, program};
 
 /// The example `endless`, which cargo builds next to the tests.
 fn endless() -> Command {
@@ -38,7 +37,7 @@ fn job_survives_restart_of_hung_worker() {
     // Each `endless` line takes two attempts, and each attempt leaks a thread.
     fs::write(cluster.path("mnt/in"), "a\nendless 1\nb\nendless 2\nc\nendless 3\nd\n").unwrap();
     let log = cluster.path("worker.log");
-    let start = || Process::start(endless().args(["worker", "--config", &worker]), &log);
+    let start = || Process::start(endless().args(["worker", "--config", &worker]), &log).unwrap();
     let mut first = start();
     eventually(Duration::from_secs(30), || {
         if cluster.path("w31").exists() {
@@ -51,12 +50,12 @@ fn job_survives_restart_of_hung_worker() {
     run.args(["run", "--remote", "--json", "--cluster", &client, "--task-timeout", "1s"]);
     run.args(["--skip", "3", "--reduces", "0", &cluster.text("mnt/in"), &cluster.text("mnt/out")]);
     let job_log = cluster.path("job.log");
-    let mut job = Process::start(&mut run, &job_log);
-    let code = first.wait_for_exit(Duration::from_secs(60));
+    let mut job = Process::start(&mut run, &job_log).unwrap();
+    let code = first.wait_for_exit(Duration::from_secs(60)).unwrap().code();
     let worker_log = fs::read_to_string(&log).unwrap();
     assert!(code == Some(1) && worker_log.contains("never return"), "{code:?}: {worker_log}");
     let _second = start();
-    let code = job.wait_for_exit(Duration::from_secs(60));
+    let code = job.wait_for_exit(Duration::from_secs(60)).unwrap().code();
     assert_eq!(code, Some(0), "{}", fs::read_to_string(&job_log).unwrap());
     assert_eq!(fs::read_to_string(cluster.path("mnt/out/part-00000")).unwrap(), "a\nb\nc\nd\n");
 }

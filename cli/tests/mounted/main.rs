@@ -40,7 +40,6 @@ mod package;
 mod page_cache;
 mod permissions;
 mod posix;
-mod process;
 mod quota;
 mod raft;
 mod recover;

@@ -3,25 +3,16 @@
 
 use std::{
     fs,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     time::Duration,
 };
 
+use launcher::Process;
 use serde_json::Value;
 
 use crate::harness::{Cluster, describe, eventually, plumeria, program};
 
 const TIMEOUT: &str = "20s";
-
-/// A coordinator that a test started; killed when it is dropped.
-struct Started(Child);
-
-impl Drop for Started {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn groups(cluster: &Cluster) -> Value {
     let data = cluster.text("data");
@@ -102,7 +93,7 @@ fn add_and_remove_a_coordinator() {
     let start = || {
         let mut command = Command::new(program());
         command.args(["coordinator", "--config"]).arg(&file).stdout(Stdio::null());
-        Started(command.spawn().unwrap())
+        Process::spawn(&mut command).unwrap()
     };
     let started = start();
     cluster.run(&["raft", "add", &data, "4", "--address", &address, "--timeout", TIMEOUT]);
@@ -142,10 +133,10 @@ fn change_waits_for_a_busy_leader() {
     let follower = (wait_for_leaders(&cluster)[0]["leader"].as_u64().unwrap() % 3 + 1).to_string();
     // The leader waits for seconds until it gives up on a coordinator that does not run.
     let add = ["raft", "add", &data, "4", "--address", &nobody, "--group", "locks"];
-    let mut add = Started(Command::new(program()).args(add).stderr(Stdio::null()).spawn().unwrap());
+    let mut add = Process::spawn(Command::new(program()).args(add).stderr(Stdio::null())).unwrap();
     eventually(Duration::from_secs(60), || {
         let locks = groups(&cluster)[0].clone();
-        let has_begun = locks["learners"][0] == 4 || add.0.try_wait().unwrap().is_some();
+        let has_begun = locks["learners"][0] == 4 || add.try_wait().unwrap().is_some();
         if has_begun { Ok(()) } else { Err(locks.to_string()) }
     });
     cluster.run(&["raft", "remove", &data, &follower, "--group", "locks", "--timeout", "60s"]);

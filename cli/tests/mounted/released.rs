@@ -64,7 +64,7 @@ fn version_4_data_opens_and_is_writable() {
     let manifest = fs::read_to_string(project_file("cli/tests/released/version-4.jsonl")).unwrap();
     let archive = project_file("cli/tests/released/version-4.tar.xz");
     let mut unpack = Command::new("tar");
-    stdout_of(unpack.arg("-xf").arg(archive).arg("-C").arg(cluster.scratch.path()));
+    stdout_of(unpack.arg("-xf").arg(archive).arg("-C").arg(cluster.launcher.root()));
 
     // The directory `journaled` appears only if the journal of the killed mount is replayed.
     cluster.start(&[]);

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn shell(cluster: &Cluster, script: &str) -> Output {
     let mut command = Command::new("bash");
     command.args(["-ec", script]).env("P", program()).env("LC_ALL", "C");
-    command.current_dir(cluster.scratch.path()).output().unwrap()
+    command.current_dir(cluster.launcher.root()).output().unwrap()
 }
 
 /// As [`shell`], for a script that must succeed. Returns its standard output.
@@ -47,7 +47,7 @@ impl Background {
     /// Runs `script`, which must `exec` its last command.
     pub(crate) fn start(cluster: &Cluster, script: &str) -> Self {
         let mut command = Command::new("bash");
-        command.args(["-ec", script]).env("P", program()).current_dir(cluster.scratch.path());
+        command.args(["-ec", script]).env("P", program()).current_dir(cluster.launcher.root());
         Self(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
     }
 

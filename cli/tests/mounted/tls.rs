@@ -3,8 +3,8 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::{TcpListener, TcpStream},
-    process::{Child, Command, Stdio},
+    net::{Ipv4Addr, TcpStream},
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -25,7 +25,6 @@ struct SecureCluster {
     ca: TestCa,
     /// The addresses of the coordinator, the block server and the worker.
     addresses: [String; 3],
-    processes: Vec<Child>,
 }
 
 impl SecureCluster {
@@ -33,9 +32,9 @@ impl SecureCluster {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let ca = TestCa::new(&runtime.block_on(async { World::real() }), CLUSTER);
         // No other test uses this loopback address, so the ports stay free.
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.71.5:0").unwrap());
-        let addresses = listeners.map(|listener| listener.local_addr().unwrap().to_string());
-        Self { cluster: Cluster::new(), ca, addresses, processes: Vec::new() }
+        let host = Ipv4Addr::new(127, 0, 71, 5);
+        let addresses = launcher::free_ports(host).unwrap().map(|port| format!("{host}:{port}"));
+        Self { cluster: Cluster::new(), ca, addresses }
     }
 
     /// The client table for the credentials in directory `node`, or for plain TCP.
@@ -57,9 +56,7 @@ impl SecureCluster {
     }
 
     fn write(&self, name: &str, text: &str) -> String {
-        let path = self.cluster.text(&format!("{name}.toml"));
-        fs::write(&path, text).unwrap();
-        path
+        self.cluster.launcher.configure(name, text).unwrap().display().to_string()
     }
 
     fn role_file(&self, name: &str, dir_key: &str, settings: &str) -> String {
@@ -76,18 +73,9 @@ impl SecureCluster {
             ("block", "dir", listen.as_str()),
             ("worker", "scratch", "node = 21"),
         ] {
-            let config = self.role_file(role, dir_key, settings);
-            let arguments = [role, "--config", &config, "--timeout", "60s"];
-            self.processes.push(Command::new(program()).args(arguments).spawn().unwrap());
-        }
-    }
-}
-
-impl Drop for SecureCluster {
-    fn drop(&mut self) {
-        for child in &mut self.processes {
-            let _ = child.kill();
-            let _ = child.wait();
+            self.role_file(role, dir_key, settings);
+            let mut command = self.cluster.launcher.role_command(role, role);
+            self.cluster.launcher.start(role, command.args(["--timeout", "60s"])).unwrap();
         }
     }
 }
@@ -121,7 +109,7 @@ fn mounts_commands_and_jobs_use_tls() {
     });
 
     // The job waits for a file, so that its status page can be fetched over plain HTTP meanwhile.
-    let gate = std::env::temp_dir().join(cluster.scratch.path().file_name().unwrap());
+    let gate = std::env::temp_dir().join(cluster.launcher.root().file_name().unwrap());
     let mapper = format!("sh -c 'until [ -e {} ]; do sleep 0.1; done; wc -w'", gate.display());
     let mut job = Command::new(program());
     job.args(["mr", "streaming", "--page", "0", "-mapper", &mapper]);

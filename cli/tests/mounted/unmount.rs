@@ -227,7 +227,7 @@ fn namespace_last_daemon_exits_on_kill() {
 #[test]
 fn data_directory_is_private() {
     let cluster = Cluster::new();
-    fs::set_permissions(cluster.scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(cluster.launcher.root(), fs::Permissions::from_mode(0o755)).unwrap();
     let other = "setpriv --reuid=65534 --regid=65534 --clear-groups";
     // The second start finds the directory as an earlier release left it.
     for prepare in ["true", "$P stop data; chmod 755 data"] {

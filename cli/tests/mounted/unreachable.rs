@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    configuration::Server,
+    configuration::start_coordinator,
     harness::{Cluster, Frozen, assert_rejected, describe, eventually, program},
 };
 
@@ -30,12 +30,12 @@ fn error_names_the_cause() {
     let ours = client("1", &[1, 2, 3]);
     let role = "node = 1\ndir = \"state\"\nreplicas = 1\nservers = [11]\n[client]\n";
     fs::write(cluster.path("coordinator"), [role, &ours].concat()).unwrap();
-    let server = Server::coordinator(&cluster, "coordinator", ".");
+    let server = start_coordinator(&cluster, "coordinator", ".");
     assert_cause(&cluster, &ours, "no majority");
     assert_cause(&cluster, &ours, "c3: the socket does not exist");
     assert_cause(&cluster, &client("2", &[1]), "belongs to cluster");
 
-    let frozen = Frozen::new(server.pid());
+    let frozen = Frozen::new(server.id());
     assert_cause(&cluster, &client("1", &[1]), "timed out");
     drop(frozen);
 

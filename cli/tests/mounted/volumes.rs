@@ -2,11 +2,11 @@
 
 use std::{fs, process::Command, time::Duration};
 
+use launcher::Process;
 use serde_json::json;
 
 use crate::{
     harness::{Cluster, assert_rejected, describe, eventually, kill, program},
-    process::Process,
     shell::{sh, shell},
 };
 
@@ -105,7 +105,8 @@ fn jobs_run_on_the_volume_of_their_paths() {
     );
     let (config, log) = (cluster.text("worker.toml"), cluster.path("worker.log"));
     let mut worker =
-        Process::start(Command::new(program()).args(["worker", "--config", &config]), &log);
+        Process::start(Command::new(program()).args(["worker", "--config", &config]), &log)
+            .unwrap();
     eventually(TIMEOUT, || {
         let registered = cluster.status()["registered"].to_string();
         registered.contains("/workers/31").then_some(()).ok_or(fs::read_to_string(&log).unwrap())
@@ -119,5 +120,5 @@ fn jobs_run_on_the_volume_of_their_paths() {
     assert_rejected(&mixed, 2, "different clusters or volumes");
 
     sh(&cluster, "$P umount mnt2; $P volume delete data copy");
-    assert_ne!(worker.wait_for_exit(TIMEOUT), Some(0));
+    assert_ne!(worker.wait_for_exit(TIMEOUT).unwrap().code(), Some(0));
 }

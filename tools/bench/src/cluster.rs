@@ -3,7 +3,7 @@
 //! Each lives in its own directory, and is unmounted, stopped and removed on drop.
 
 pub(crate) mod moosefs;
-pub(crate) mod tcp;
+mod tcp;
 
 use std::{
     fs,
@@ -13,11 +13,12 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
+use launcher::{Launcher, Process, detach, is_mounted};
 
 use self::tcp::Layout;
 use crate::{
-    network::{Host, Network, Process, wait_for},
-    remove::remove_tree,
+    measure::scratch_in,
+    network::{Host, Network, wait_for},
 };
 
 /// The number of lines of each server's log that a failed start shows.
@@ -36,11 +37,11 @@ pub(crate) enum Backend {
 
 /// A mounted file system with its servers.
 pub(crate) struct Cluster {
-    root: PathBuf,
     backend: Backend,
-    network: Arc<Network>,
+    // Fields are dropped in this order: the mount needs its servers, and both need the network.
     first_mount: Option<Mount>,
-    servers: Vec<Process>,
+    launcher: Launcher,
+    network: Arc<Network>,
 }
 
 /// The counters of `plumeria status --json`, summed over mounts.
@@ -78,42 +79,51 @@ pub(crate) struct ColdDir {
 }
 
 impl Cluster {
-    /// Starts and mounts a file system under the new directory `root`.
-    pub(crate) fn start(root: PathBuf, backend: Backend, network: Arc<Network>) -> Result<Self> {
-        Self::start_with(root, backend, network, Layout::ThreeCoordinators)
+    /// Starts and mounts a file system, in a new directory in `parent`.
+    pub(crate) fn start(parent: &Path, backend: Backend, network: Arc<Network>) -> Result<Self> {
+        Self::start_with(parent, backend, network, Layout::ThreeCoordinators)
     }
 
-    /// Starts and mounts Plumeria with one coordinator on loopback, under the new directory `root`.
-    pub(crate) fn start_tcp(root: PathBuf, program: PathBuf, tls: bool) -> Result<Self> {
+    /// Starts and mounts Plumeria with one coordinator on loopback, in a new directory in `parent`.
+    pub(crate) fn start_tcp(parent: &Path, program: PathBuf, tls: bool) -> Result<Self> {
         let network = Arc::new(Network::loopback());
-        Self::start_with(root, Backend::Plumeria(program), network, Layout::OneCoordinator { tls })
+        Self::start_with(
+            parent,
+            Backend::Plumeria(program),
+            network,
+            Layout::OneCoordinator { tls },
+        )
     }
 
     fn start_with(
-        root: PathBuf,
+        parent: &Path,
         backend: Backend,
         network: Arc<Network>,
         layout: Layout,
     ) -> Result<Self> {
+        let program = match &backend {
+            Backend::Plumeria(program) => program.clone(),
+            _ => find_program()?,
+        };
+        let launcher = Launcher::new(program, scratch_in(parent)?);
         for dir in ["data", "mnt"] {
-            fs::create_dir_all(root.join(dir))
-                .with_context(|| format!("create {}", root.display()))?;
+            fs::create_dir(launcher.path(dir))?;
         }
-        let mut cluster = Self { root, backend, network, first_mount: None, servers: Vec::new() };
+        let mut cluster = Self { backend, first_mount: None, launcher, network };
         cluster.launch(layout).inspect_err(|_| cluster.print_logs())?;
         Ok(cluster)
     }
 
     fn launch(&mut self, layout: Layout) -> Result<()> {
-        let (data, [client, _]) = (self.root.join("data"), self.network.clients());
-        self.servers = match &self.backend {
-            Backend::Plumeria(program) => {
-                tcp::start(program, &data, &self.network.servers(), layout)?
+        let [client, _] = self.network.clients();
+        match self.backend {
+            Backend::Plumeria(_) => {
+                tcp::start(&mut self.launcher, &self.network.servers(), layout)?
             }
-            Backend::MooseFs => moosefs::start(&data, &self.network)?,
-            Backend::Bindfs => Vec::new(),
+            Backend::MooseFs => moosefs::start(&mut self.launcher, &self.network)?,
+            Backend::Bindfs => {}
             Backend::Local => return Ok(()),
-        };
+        }
         self.first_mount = Some(self.mount_on(&client, "mnt")?);
         if let Backend::MooseFs = self.backend {
             moosefs::require_three_copies(&client, &self.mounted())?;
@@ -123,14 +133,7 @@ impl Cluster {
 
     /// Prints the end of each log, because the logs are removed with the cluster.
     pub(crate) fn print_logs(&self) {
-        let dirs = [self.root.clone(), self.root.join("data"), self.root.join("data/run")];
-        let entries = dirs.iter().flat_map(fs::read_dir).flatten().flatten();
-        for entry in entries.filter(|entry| entry.path().extension() == Some("log".as_ref())) {
-            let text = fs::read_to_string(entry.path()).unwrap_or_default();
-            for line in text.lines().skip(text.lines().count().saturating_sub(LOG_LINES)) {
-                eprintln!("{}: {line}", entry.file_name().display());
-            }
-        }
+        self.launcher.print_logs(LOG_LINES);
     }
 
     /// Writes everything that the first mount and the servers have cached to the disk.
@@ -141,17 +144,17 @@ impl Cluster {
                 // Release 0.1.0 has no `sync` command, and writes everything back only at unmount.
                 let mut umount = Command::new(program);
                 run_checked(umount.arg("umount").arg(self.mounted()).stdout(Stdio::null()))?;
-                self.start_daemon(program, &self.network.clients()[0], &self.mounted())?;
+                self.start_daemon(&self.network.clients()[0], "mnt")?;
             } else if !output.status.success() {
                 bail!("plumeria sync: {}", String::from_utf8_lossy(&output.stderr));
             }
         }
-        Ok(rustix::fs::syncfs(fs::File::open(&self.root)?)?)
+        Ok(rustix::fs::syncfs(fs::File::open(self.launcher.root())?)?)
     }
 
     /// Where the file system is mounted.
     pub(crate) fn mounted(&self) -> PathBuf {
-        self.root.join("mnt")
+        self.launcher.path("mnt")
     }
 
     /// Creates an additional mount, on the second client host.
@@ -160,36 +163,31 @@ impl Cluster {
     }
 
     fn mount_on(&self, host: &Host, name: &str) -> Result<Mount> {
-        let (path, data) = (self.root.join(name), self.root.join("data"));
+        let path = self.launcher.path(name);
         fs::create_dir_all(&path).with_context(|| format!("create {}", path.display()))?;
         let log = path.with_extension("log");
         let process = match &self.backend {
             Backend::Plumeria(program) => {
-                self.start_daemon(program, host, &path)?;
+                self.start_daemon(host, name)?;
                 let mut mount = Mount { path, pid: 0, daemon: Daemon::Plumeria(program.clone()) };
-                let pid_file = data.join("run").join(format!("mount-{name}.pid"));
-                let pid = fs::read_to_string(&pid_file)
-                    .with_context(|| format!("read {}", pid_file.display()))?;
-                mount.pid = pid.trim().parse().context("parse the PID file")?;
+                mount.pid = self.launcher.detached_process_id("data", &format!("mount-{name}"))?;
                 return Ok(mount);
             }
             Backend::MooseFs => moosefs::mount(host, &self.network, &path, &log)?,
-            Backend::Bindfs => {
-                Process::start(Command::new("bindfs").arg("-f").arg(&data).arg(&path), &log)?
-            }
+            Backend::Bindfs => Process::start(
+                Command::new("bindfs").arg("-f").arg(self.launcher.path("data")).arg(&path),
+                &log,
+            )?,
             Backend::Local => bail!("a local directory has no second mount"),
         };
-        wait_for(&format!("a mount on {}", path.display()), || {
-            Ok(!mount_points(&path)?.is_empty())
-        })?;
+        wait_for(&format!("a mount on {}", path.display()), || Ok(is_mounted(&path)?))?;
         Ok(Mount { path, pid: process.id(), daemon: Daemon::Child { _process: process } })
     }
 
     /// Mounts Plumeria with a detached daemon.
-    fn start_daemon(&self, program: &Path, host: &Host, path: &Path) -> Result<()> {
-        let mut mount = host.command(program);
-        mount.arg("mount").arg(self.root.join("data")).arg(path);
-        run_checked(mount.args(["--detach", "--timeout", "60s"]).stdout(Stdio::null()))
+    fn start_daemon(&self, host: &Host, name: &str) -> Result<()> {
+        let mount = self.launcher.mount_command(self.launcher.path("data"), name);
+        run_checked(host.wrap(&mount).stdout(Stdio::null()))
     }
 
     fn program(&self) -> Result<&Path> {
@@ -204,7 +202,7 @@ impl Cluster {
         let output = self.network.clients()[0]
             .command(self.program()?)
             .args(["status", "--json"])
-            .arg(self.root.join("data"))
+            .arg(self.launcher.path("data"))
             .output()
             .context("start plumeria status")?;
         if !output.status.success() {
@@ -235,7 +233,7 @@ impl Drop for Mount {
                 };
                 umount(&[]).or_else(|_| umount(&["--force"]))
             }
-            Daemon::Child { .. } => unmount(&self.path),
+            Daemon::Child { .. } => detach(&self.path).map_err(Into::into),
         };
         if let Err(error) = result {
             eprintln!("warning: {error:#}");
@@ -270,16 +268,6 @@ impl<'a> TestDir<'a> {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.first_mount = None;
-        self.servers.clear();
-        if mount_points(&self.root).is_ok_and(|mounted| mounted.is_empty()) {
-            let _ = remove_tree(&self.root);
-        }
-    }
-}
-
 /// Returns the `plumeria` binary beside this program.
 pub(crate) fn find_program() -> Result<PathBuf> {
     let this_program = std::env::current_exe().context("find this program")?;
@@ -288,21 +276,6 @@ pub(crate) fn find_program() -> Result<PathBuf> {
         bail!("{} is not built: run `make build`", program.display());
     }
     Ok(program)
-}
-
-/// The mount points at or below `root`.
-pub(crate) fn mount_points(root: &Path) -> Result<Vec<PathBuf>> {
-    let table = fs::read("/proc/self/mounts").context("read the mount table")?;
-    let table = String::from_utf8_lossy(&table);
-    let fields = table.lines().filter_map(|line| line.split(' ').nth(1));
-    let paths = fields.map(|field| PathBuf::from(field.replace("\\040", " ")));
-    Ok(paths.filter(|path| path.starts_with(root)).collect())
-}
-
-/// Detaches a FUSE mount, even if its daemon is dead.
-pub(crate) fn unmount(path: &Path) -> Result<()> {
-    rustix::mount::unmount(path, rustix::mount::UnmountFlags::DETACH)
-        .or_else(|_| run_checked(Command::new("fusermount3").arg("-uz").arg(path)))
 }
 
 /// Runs a command and fails if it does.

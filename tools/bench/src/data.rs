@@ -227,13 +227,7 @@ mod tests {
     use std::{fs, path::PathBuf};
 
     use super::{Text, make_records, make_text, sample_table, validate_sorted};
-    use crate::measure::Scratch;
-
-    fn scratch(name: &str) -> Scratch {
-        let dir = std::env::temp_dir().join(format!("{name}-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
-        Scratch(dir)
-    }
+    use crate::measure::scratch_in;
 
     #[test]
     fn text_is_reproducible_and_zipfian() {
@@ -241,11 +235,11 @@ mod tests {
         let times = |rank: u32| table.iter().filter(|drawn| **drawn == rank).count() as f64;
         assert!((times(1) / times(10) - 10.0).abs() < 0.1);
         assert!(times(199_999) > 0.0);
-        let dir = scratch("bench-text");
+        let dir = scratch_in(&std::env::temp_dir()).unwrap();
         let make = |name: &str| {
-            let text = Text { out: dir.0.join(name), bytes: 30_000, files: 3, seed: 7 };
+            let text = Text { out: dir.path().join(name), bytes: 30_000, files: 3, seed: 7 };
             make_text(&text).unwrap();
-            let read = |number| fs::read(dir.0.join(name).join(format!("text-{number:05}")));
+            let read = |number| fs::read(dir.path().join(name).join(format!("text-{number:05}")));
             [0, 1, 2].map(|number| read(number).unwrap())
         };
         let (one, again) = (make("one"), make("again"));
@@ -257,8 +251,8 @@ mod tests {
 
     #[test]
     fn only_a_sorted_permutation_validates() {
-        let dir = scratch("bench-records");
-        let (input, output) = (dir.0.join("in"), dir.0.join("out"));
+        let dir = scratch_in(&std::env::temp_dir()).unwrap();
+        let (input, output) = (dir.path().join("in"), dir.path().join("out"));
         make_records(&input, (1000, 3), 1).unwrap();
         fs::create_dir(&output).unwrap();
         let mut all: Vec<u8> = Vec::new();

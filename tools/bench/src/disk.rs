@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 use tokio::runtime::Builder;
 use world::World;
 
-use crate::measure::{Scratch, median, peak_memory_of, sequential_write_rate, synced_writes};
+use crate::measure::{median, peak_memory_of, scratch_in, sequential_write_rate, synced_writes};
 use cluster::{InProcess, Processes};
 use load::{mb_per_second, run_for};
 
@@ -73,17 +73,17 @@ fn round2(value: f64) -> f64 {
 
 /// Runs the benchmark and prints one JSON object.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let scratch = Scratch::new(&options.dir)?;
+    let scratch = scratch_in(&options.dir)?;
     let runtime =
         |workers| Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let processors = std::thread::available_parallelism()?.get();
     let mut results = Results::new();
     if options.wants("inside") {
-        let shared = runtime(processors)?.block_on(inside(&scratch.0, options))?;
+        let shared = runtime(processors)?.block_on(inside(scratch.path(), options))?;
         results.extend(shared.into_iter().map(|(name, value)| (format!("inside_{name}"), value)));
     }
     // The clients leave half of the processors to the three servers that are measured.
-    results.extend(runtime(processors.div_ceil(2))?.block_on(over_tcp(&scratch.0, options))?);
+    results.extend(runtime(processors.div_ceil(2))?.block_on(over_tcp(scratch.path(), options))?);
     println!("{:#}", Value::Object(results));
     Ok(())
 }

@@ -25,7 +25,7 @@ use serde_json::json;
 use wire::{ClusterId, NodeId};
 use world::World;
 
-use crate::measure::{Scratch, append_stream, cpu_time, median, percentile};
+use crate::measure::{append_stream, cpu_time, median, percentile, scratch_in};
 
 /// Options of the lock service benchmark.
 #[derive(Args)]
@@ -53,9 +53,10 @@ struct Cluster {
 
 /// Runs the benchmark and prints one line of JSON.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let scratch = Scratch::new(&options.dir)?;
+    let scratch = scratch_in(&options.dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let measured = runtime.block_on(measure(&scratch.0, Duration::from_secs(options.seconds)))?;
+    let measured =
+        runtime.block_on(measure(scratch.path(), Duration::from_secs(options.seconds)))?;
     println!("{measured}");
     Ok(())
 }

@@ -15,7 +15,6 @@ mod locks;
 mod measure;
 mod network;
 mod raft_core;
-mod remove;
 mod replication;
 mod scale;
 mod supervisor;

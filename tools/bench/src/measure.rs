@@ -8,24 +8,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use launcher::Scratch;
 
-/// A scratch directory that is removed on drop.
-pub(crate) struct Scratch(pub(crate) PathBuf);
-
-impl Scratch {
-    pub(crate) fn new(parent: &Path) -> Result<Self> {
-        let dir = parent.join(format!("plumeria-bench.{}", std::process::id()));
-        // The directory is removed afterwards, so it must be new.
-        let created = fs::create_dir_all(parent).and_then(|()| fs::create_dir(&dir));
-        created.with_context(|| format!("create {}", dir.display()))?;
-        Ok(Self(dir))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+/// Creates the scratch directory of a benchmark in `parent`.
+pub(crate) fn scratch_in(parent: &Path) -> Result<Scratch> {
+    Ok(Scratch::new(parent, "plumeria-bench.")?)
 }
 
 /// Synced appends per second from one thread, written like a Raft log: 64 bytes at a time into

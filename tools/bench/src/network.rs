@@ -10,13 +10,13 @@ use std::{
     io::{Read as _, Write as _},
     net::{Ipv4Addr, TcpListener, TcpStream},
     os::fd::AsFd as _,
-    path::Path,
-    process::{Child, Command},
+    process::Command,
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use launcher::{Process, retry};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use self::delay::Router;
@@ -25,44 +25,19 @@ use crate::measure::median;
 /// Three server hosts and two client hosts.
 const HOSTS: u8 = 5;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of exchanges in one measurement of the round trip.
 const PINGS: usize = 200;
 /// The largest relative error of the measured round trip.
 const MAX_ROUND_TRIP_ERROR: f64 = 0.1;
 const MAX_CALIBRATIONS: usize = 8;
 
-/// A child process that is killed on drop.
-pub(crate) struct Process(Child);
-
-impl Process {
-    /// Starts `command` with its output in the file `log`.
-    pub(crate) fn start(command: &mut Command, log: &Path) -> Result<Self> {
-        let log = fs::File::create(log).with_context(|| format!("create {}", log.display()))?;
-        let child = command.stdout(log.try_clone()?).stderr(log).spawn();
-        Ok(Self(child.with_context(|| format!("start {command:?}"))?))
-    }
-
-    pub(crate) fn id(&self) -> u32 {
-        self.0.id()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Polls until `is_ready` returns true.
 pub(crate) fn wait_for(what: &str, mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {
-    let started = Instant::now();
-    while !is_ready()? {
-        ensure!(started.elapsed() < START_TIMEOUT, "timed out waiting for {what}");
-        thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
+    let attempt = || match is_ready() {
+        Ok(false) => Err(format!("still waiting for {what}")),
+        result => Ok(result.map(drop)),
+    };
+    retry(START_TIMEOUT, attempt)?
 }
 
 /// An address, and the network namespace that has it.
@@ -80,6 +55,13 @@ impl Host {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/proc/{member}/ns/net")).arg(program);
         command
+    }
+
+    /// The program and the arguments of `command`, on this host.
+    pub(crate) fn wrap(&self, command: &Command) -> Command {
+        let mut wrapped = self.command(command.get_program());
+        wrapped.args(command.get_args());
+        wrapped
     }
 
     /// Runs `work` on this host. The sockets and devices that it opens stay in the namespace.
@@ -160,10 +142,10 @@ impl Network {
     fn add_namespace(&mut self) -> Result<u32> {
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "sleep", "infinity"]);
-        let mut member = Process(unshare.spawn().context("start unshare")?);
+        let mut member = Process::spawn(&mut unshare)?;
         let (pid, own) = (member.id(), fs::read_link("/proc/self/ns/net")?);
         wait_for("a network namespace", || {
-            ensure!(member.0.try_wait()?.is_none(), "cannot create a namespace: run as root");
+            ensure!(member.try_wait()?.is_none(), "cannot create a namespace: run as root");
             Ok(fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|other| other != own))
         })?;
         self.members.push(member);

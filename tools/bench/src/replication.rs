@@ -26,7 +26,7 @@ use serde::Serialize;
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, Time, World};
 
-use crate::measure::{Scratch, append_stream, cpu_time, resident_memory};
+use crate::measure::{append_stream, cpu_time, resident_memory, scratch_in};
 
 const CLUSTER: ClusterId = ClusterId(1);
 const NODES: u64 = 3;
@@ -127,19 +127,19 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .enable_all()
         .build()
         .context("start the runtime")?;
-    let scratch = Scratch::new(&options.dir)?;
+    let scratch = scratch_in(&options.dir)?;
     let mut results = Results::default();
     let wanted = |name: &str| options.only.as_deref().is_none_or(|only| only == name);
     runtime.block_on(async {
         let world = World::real();
         if wanted("rates") {
-            rates(&world, &scratch.0, options, &mut results).await?;
+            rates(&world, scratch.path(), options, &mut results).await?;
         }
         if wanted("idle") {
-            idle(&world, &scratch.0.join("idle"), options.groups, &mut results).await?;
+            idle(&world, &scratch.path().join("idle"), options.groups, &mut results).await?;
         }
         if wanted("behind") {
-            behind(&world, &scratch.0.join("behind"), options.behind, &mut results).await?;
+            behind(&world, &scratch.path().join("behind"), options.behind, &mut results).await?;
         }
         anyhow::Ok(())
     })?;

@@ -5,26 +5,28 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
-    process::Command,
+    net::Ipv4Addr,
+    path::PathBuf,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use launcher::{Launcher, free_ports};
 use tokio::task::JoinSet;
 use world::{Address, World};
 
 use self::callers::{CLUSTER, Callers, SESSION_LEASE};
 use crate::{
-    cluster::{find_program, tcp::free_ports},
-    measure::{Scratch, cpu_time_of, resident_memory_of},
-    network::Process,
+    cluster::find_program,
+    measure::{cpu_time_of, resident_memory_of, scratch_in},
 };
 
 mod callers;
 
+/// The name of the only process.
+const COORDINATOR: &str = "coordinator";
 /// The duration of each measured phase.
 const PHASE: Duration = Duration::from_secs(20);
 /// The callers of one kind start evenly within this time, which is that of their longest interval.
@@ -47,26 +49,27 @@ pub(crate) struct Options {
 /// A coordinator under load.
 struct Run {
     servers: u64,
-    coordinator: Process,
+    coordinator_pid: u32,
     callers: Arc<Callers>,
     tasks: JoinSet<Result<()>>,
 }
 
+/// Starts the coordinator, and returns its process ID.
 fn start_coordinator(
-    dir: &Path,
+    launcher: &mut Launcher,
     address: &Address,
     servers: u64,
     lease: Duration,
-) -> Result<Process> {
-    let (config, all) = (dir.join("coordinator.toml"), Vec::from_iter(1..=servers));
+) -> Result<u32> {
+    let all = Vec::from_iter(1..=servers);
     let text = format!(
         "node = 1\ndir = \"data\"\nreplicas = 3\nservers = {all:?}\n[client]\ncluster = \"{CLUSTER}\"\n\
          lease = \"{lease:?}\"\ncoordinators = [{{ node = 1, address = \"{address}\" }}]\n"
     );
-    fs::write(&config, text)?;
-    let mut command = Command::new(find_program()?);
-    command.args(["coordinator", "--config"]).arg(config).env("PLUMERIA_LOG", "warn");
-    Process::start(&mut command, &dir.join("coordinator.log"))
+    launcher.configure(COORDINATOR, &text)?;
+    let mut command = launcher.role_command("coordinator", COORDINATOR);
+    launcher.start(COORDINATOR, command.env("PLUMERIA_LOG", "warn"))?;
+    Ok(launcher.process_id(COORDINATOR)?)
 }
 
 /// The bytes that have crossed the loopback interface, with the headers of TCP and IP.
@@ -92,7 +95,7 @@ impl Run {
         phase: &str,
         event: impl Future<Output = Result<()>>,
     ) -> Result<()> {
-        let (pid, clock) = (self.coordinator.id(), Arc::clone(&self.callers.world.clock));
+        let (pid, clock) = (self.coordinator_pid, Arc::clone(&self.callers.world.clock));
         let (cpu, bytes, started) = (cpu_time_of(pid)?, loopback_bytes()?, clock.now());
         self.callers.requests.store(0, Relaxed);
         event.await?;
@@ -112,19 +115,21 @@ impl Run {
 }
 
 async fn run_size(options: &Options, servers: u64) -> Result<()> {
-    let (world, dir) = (World::real(), Scratch::new(&options.dir)?);
-    let address: Address = format!("127.0.0.1:{}", free_ports(1)?[0]).parse()?;
+    let world = World::real();
+    let mut launcher = Launcher::new(find_program()?, scratch_in(&options.dir)?);
+    let [port] = free_ports(Ipv4Addr::LOCALHOST)?;
+    let address: Address = format!("127.0.0.1:{port}").parse()?;
     // No server may expire while the others register.
-    let coordinator = start_coordinator(&dir.0, &address, servers, SESSION_LEASE * 100)?;
+    let coordinator_pid = start_coordinator(&mut launcher, &address, servers, SESSION_LEASE * 100)?;
     let callers = Callers::new(&world, &address);
     callers.register(servers).await?;
-    println!("{servers} servers: {:.1?} CPU to create the cluster", cpu_time_of(coordinator.id())?);
-    drop(coordinator);
+    println!("{servers} servers: {:.1?} CPU to create the cluster", cpu_time_of(coordinator_pid)?);
+    launcher.kill(COORDINATOR)?;
 
-    let coordinator = start_coordinator(&dir.0, &address, servers, SESSION_LEASE)?;
+    let coordinator_pid = start_coordinator(&mut launcher, &address, servers, SESSION_LEASE)?;
     let version = callers.map_version().await?;
     let mut run =
-        Run { servers, coordinator, callers: Arc::clone(&callers), tasks: JoinSet::new() };
+        Run { servers, coordinator_pid, callers: Arc::clone(&callers), tasks: JoinSet::new() };
     for number in 1..=servers {
         let delay = (RAMP / 3).mul_f64(number as f64 / servers as f64);
         run.tasks.spawn(Arc::clone(&callers).run_server(number, delay));

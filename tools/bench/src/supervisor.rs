@@ -12,13 +12,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use launcher::{detach, mount_points};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{
-    cluster::{mount_points, unmount},
-    remove::remove_tree,
-};
+use crate::measure::scratch_in;
 
 /// The environment variable that passes the scratch directory to the worker.
 const SCRATCH_VARIABLE: &str = "PLUMERIA_BENCH_SCRATCH";
@@ -46,13 +44,9 @@ pub(crate) fn supervise(parent: &Path) -> Result<ExitCode> {
     // Detached mount daemons must remain descendants of this process.
     process::set_child_subreaper(Some(process::getpid()))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let scratch = parent.join(format!("plumeria-bench-{}", std::process::id()));
-    // The directory is removed afterwards, so it must be new.
-    let created = fs::create_dir_all(parent).and_then(|()| fs::create_dir(&scratch));
-    created.with_context(|| format!("create {}", scratch.display()))?;
-    let scratch = scratch.canonicalize()?;
-    let result = runtime.block_on(run_worker(&scratch));
-    clean_up(&scratch).with_context(|| format!("clean up {}", scratch.display()))?;
+    let scratch = scratch_in(parent)?;
+    let result = runtime.block_on(run_worker(scratch.path()));
+    clean_up(scratch.path()).with_context(|| format!("clean up {}", scratch.path().display()))?;
     result
 }
 
@@ -89,6 +83,7 @@ async fn run_worker(scratch: &Path) -> Result<ExitCode> {
     Ok(ExitCode::from(INTERRUPTED))
 }
 
+/// Kills every descendant, and detaches the mounts in `scratch`.
 fn clean_up(scratch: &Path) -> Result<()> {
     let started = Instant::now();
     loop {
@@ -104,8 +99,7 @@ fn clean_up(scratch: &Path) -> Result<()> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    mount_points(scratch)?.iter().try_for_each(|path| unmount(path))?;
-    Ok(remove_tree(scratch)?)
+    Ok(mount_points(scratch)?.iter().try_for_each(|path| detach(path))?)
 }
 
 /// The id and the parent's id of every process.

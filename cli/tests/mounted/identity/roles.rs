@@ -1,13 +1,8 @@
 //! A cluster with explicit configuration files, whose processes a test starts one by one.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    process::{Child, Command, Output},
-    time::Duration,
-};
+use std::{fs, process::Output, time::Duration};
 
-use crate::harness::{Cluster, describe, eventually, plumeria, program};
+use crate::harness::{Cluster, describe, eventually};
 
 pub(super) const CLUSTER_ID: u128 = 0x1d;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,12 +13,11 @@ pub(super) struct Roles {
     pub(super) cluster: Cluster,
     /// The lease of sessions in the configuration of processes that start from now on.
     pub(super) lease: &'static str,
-    processes: BTreeMap<String, Child>,
 }
 
 impl Roles {
     pub(super) fn new() -> Self {
-        let roles = Self { cluster: Cluster::new(), lease: "3s", processes: BTreeMap::new() };
+        let roles = Self { cluster: Cluster::new(), lease: "3s" };
         fs::write(roles.client(), roles.client_table("")).unwrap();
         roles
     }
@@ -43,11 +37,8 @@ impl Roles {
     /// Starts a process whose directory, configuration and log are named `name`.
     pub(super) fn spawn(&mut self, role: &str, name: &str, settings: &str) {
         let (dir, client) = (self.cluster.text(name), self.client_table("client."));
-        let config = format!("{dir}.toml");
-        fs::write(&config, format!("dir = \"{dir}\"\n{settings}\n[client]\n{client}")).unwrap();
-        let log = fs::File::create(format!("{dir}.log")).unwrap();
-        let child = Command::new(program()).args([role, "--config", &config]).stderr(log).spawn();
-        assert!(self.processes.insert(name.to_owned(), child.unwrap()).is_none());
+        let config = format!("dir = \"{dir}\"\n{settings}\n[client]\n{client}");
+        self.cluster.launcher.start_role(role, name, &config).unwrap();
     }
 
     pub(super) fn coordinator(&mut self, servers: &[u64]) {
@@ -67,21 +58,19 @@ impl Roles {
     }
 
     pub(super) fn stop(&mut self, name: &str) {
-        let mut child = self.processes.remove(name).unwrap();
-        Command::new("kill").arg(child.id().to_string()).status().unwrap();
-        child.wait().unwrap();
+        self.cluster.launcher.terminate(name, TIMEOUT).unwrap();
     }
 
     /// Stops the block servers, then the coordinator.
     pub(super) fn stop_all(&mut self) {
-        for name in self.processes.keys().cloned().collect::<Vec<_>>() {
+        for name in self.cluster.launcher.names() {
             self.stop(&name);
         }
     }
 
     pub(super) fn await_log(&self, name: &str, words: &str) {
         eventually(TIMEOUT, || {
-            let log = fs::read_to_string(self.cluster.path(&format!("{name}.log"))).unwrap();
+            let log = self.cluster.launcher.log(name);
             if log.contains(words) { Ok(()) } else { Err(format!("{name} has logged: {log}")) }
         });
     }
@@ -100,8 +89,7 @@ impl Roles {
     }
 
     pub(super) fn try_mount(&self) -> Output {
-        let mountpoint = self.cluster.text("mnt");
-        plumeria(&["mount", &self.client(), &mountpoint, "--detach", "--timeout", "60s"])
+        self.cluster.launcher.mount_command(self.client(), "mnt").output().unwrap()
     }
 
     /// Runs `work` while the volume is mounted on `mnt`.
@@ -114,18 +102,5 @@ impl Roles {
 
     pub(super) fn rename(&self, from: &str, to: &str) {
         fs::rename(self.cluster.path(from), self.cluster.path(to)).unwrap();
-    }
-}
-
-impl Drop for Roles {
-    fn drop(&mut self) {
-        for (name, child) in &mut self.processes {
-            let _ = child.kill();
-            let _ = child.wait();
-            if std::thread::panicking() {
-                let log = fs::read_to_string(self.cluster.path(&format!("{name}.log")));
-                eprintln!("--- {name}\n{}", log.unwrap_or_default());
-            }
-        }
     }
 }

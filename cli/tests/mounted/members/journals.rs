@@ -2,13 +2,11 @@
 
 use std::{fs, io::Write as _, process::Command};
 
+use launcher::Process;
 use serde_json::{Value, json};
 
 use super::processes::{Processes, TIMEOUT, is_healthy};
-use crate::{
-    harness::{assert_rejected, describe, eventually, is_mounted, plumeria, program},
-    process::Process,
-};
+use crate::harness::{assert_rejected, describe, eventually, is_mounted, plumeria, program};
 
 const LINES: usize = 20;
 
@@ -34,7 +32,7 @@ fn mount(processes: &Processes, client: &str, volume: &str) -> Process {
     let mut command = Command::new(program());
     command.args(["mount", client, &processes.cluster.text("mnt"), "--volume", volume]);
     command.env("PLUMERIA_LOG", "info,fs::journal=debug");
-    let mount = Process::start(&mut command, &processes.cluster.path("mount.log"));
+    let mount = Process::start(&mut command, &processes.cluster.path("mount.log")).unwrap();
     eventually(TIMEOUT, || {
         let log = processes.log("mount");
         let is_ready = log.contains("servers: [") && is_mounted(&processes.cluster.path("mnt"));

@@ -1,15 +1,10 @@
 //! Starts and stops the processes of a cluster whose configuration files list only seeds.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    process::{Child, Command},
-    time::Duration,
-};
+use std::{fs, time::Duration};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, eventually, program};
+use crate::harness::{Cluster, describe, eventually};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -22,12 +17,11 @@ pub(super) struct Processes {
     pub(super) cluster: Cluster,
     /// The seeds in the files that are written from now on.
     pub(super) seeds: Vec<(u64, String)>,
-    running: BTreeMap<String, Child>,
 }
 
 impl Processes {
     pub(super) fn new() -> Self {
-        Self { cluster: Cluster::new(), seeds: Vec::new(), running: BTreeMap::new() }
+        Self { cluster: Cluster::new(), seeds: Vec::new() }
     }
 
     pub(super) fn socket(&self, name: &str) -> String {
@@ -54,7 +48,7 @@ impl Processes {
         let lease = format!("lease = \"{}s\"", lease_seconds());
         let lease = if name.starts_with('c') { &lease } else { "" };
         let text = format!("{dir_key} = {dir:?}\n{keys}\n[client]\n{client}{lease}\n{client_keys}");
-        fs::write(format!("{dir}.toml"), text).unwrap();
+        self.cluster.launcher.configure(name, &text).unwrap();
     }
 
     pub(super) fn start(&mut self, name: &str, keys: &str) {
@@ -66,29 +60,21 @@ impl Processes {
     pub(super) fn run(&mut self, name: &str) {
         let roles = ["coordinator", "block", "worker"];
         let role = roles.into_iter().find(|role| role[..1] == name[..1]).unwrap();
-        let path = self.cluster.text(name);
-        let log = fs::File::create(format!("{path}.log")).unwrap();
-        let arguments = [role, "--config", &format!("{path}.toml"), "--exposure", "insecure"];
-        let child = Command::new(program()).args(arguments).stderr(log).spawn().unwrap();
-        assert!(self.running.insert(name.to_owned(), child).is_none());
+        let mut command = self.cluster.launcher.role_command(role, name);
+        self.cluster.launcher.start(name, command.args(["--exposure", "insecure"])).unwrap();
     }
 
     pub(super) fn kill(&mut self, name: &str) {
-        let mut child = self.running.remove(name).unwrap();
-        assert_eq!(child.try_wait().unwrap(), None, "{name} has exited: {}", self.log(name));
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.cluster.launcher.kill(name).unwrap();
     }
 
     pub(super) fn log(&self, name: &str) -> String {
-        fs::read_to_string(self.cluster.path(&format!("{name}.log"))).unwrap_or_default()
+        self.cluster.launcher.log(name)
     }
 
     /// Waits until a process has exited with an error that contains `message`.
     pub(super) fn assert_refused(&mut self, name: &str, message: &str) {
-        let child = self.running.get_mut(name).unwrap();
-        let exit = eventually(TIMEOUT, || child.try_wait().unwrap().ok_or(format!("{name} runs")));
-        self.running.remove(name);
+        let exit = self.cluster.launcher.wait_for_exit(name, TIMEOUT).unwrap();
         assert!(!exit.success() && self.log(name).contains(message), "{exit}: {}", self.log(name));
     }
 
@@ -101,24 +87,12 @@ impl Processes {
     }
 
     pub(super) fn mount(&self, client: &str) {
-        let mountpoint = self.cluster.text("mnt");
-        self.cluster.run(&["mount", client, &mountpoint, "--detach", "--timeout", "60s"]);
+        let output = self.cluster.launcher.mount_command(client, "mnt").output().unwrap();
+        assert!(output.status.success(), "{}", describe(&output));
     }
 
     pub(super) fn unmount(&self) {
         self.cluster.run(&["umount", &self.cluster.text("mnt")]);
-    }
-}
-
-impl Drop for Processes {
-    fn drop(&mut self) {
-        for (name, mut child) in std::mem::take(&mut self.running) {
-            let _ = child.kill();
-            let _ = child.wait();
-            if std::thread::panicking() {
-                eprintln!("--- {name}\n{}", self.log(&name));
-            }
-        }
     }
 }
 

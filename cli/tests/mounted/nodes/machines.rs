@@ -1,20 +1,18 @@
 //! Runs the machines of one cluster on loopback addresses that no other test uses.
 
 use std::{
-    collections::BTreeMap,
     fs,
     hash::{BuildHasher as _, RandomState},
     io::{self, Write as _},
     ops::Deref,
-    os::unix::net::UnixDatagram,
     path::Path,
-    process::{Child, Command, Stdio},
     time::Duration,
 };
 
+use launcher::Notifications;
 use serde_json::Value;
 
-use crate::harness::{Cluster, eventually, plumeria, program};
+use crate::harness::{Cluster, eventually, plumeria};
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -23,7 +21,6 @@ pub(super) struct Machines {
     scratch: Cluster,
     /// The first three numbers of every address.
     network: String,
-    processes: BTreeMap<String, Child>,
 }
 
 impl Deref for Machines {
@@ -38,7 +35,7 @@ impl Machines {
     pub(super) fn new() -> Self {
         let [a, b, ..] = RandomState::new().hash_one(0).to_le_bytes();
         let network = format!("127.{}.{b}", a.max(1));
-        Self { scratch: Cluster::new(), network, processes: BTreeMap::new() }
+        Self { scratch: Cluster::new(), network }
     }
 
     pub(super) fn host(&self, machine: u8) -> String {
@@ -73,50 +70,34 @@ impl Machines {
         self.one(&[&["join", &dir, token], &flags[..]].concat())
     }
 
-    /// Starts a process under `name`. Returns the socket of its systemd notifications.
-    pub(super) fn spawn_command(&mut self, name: &str, arguments: &[&str]) -> UnixDatagram {
-        let path = self.path(&format!("{name}.socket"));
-        let _ = fs::remove_file(&path);
-        let socket = UnixDatagram::bind(&path).unwrap();
-        socket.set_read_timeout(Some(DEADLINE)).unwrap();
-        let log = self.path(&format!("{name}.log"));
-        let log = fs::File::options().create(true).append(true).open(log).unwrap();
-        let mut command = Command::new(program());
-        command.args(arguments).env("NOTIFY_SOCKET", path).stdout(Stdio::null()).stderr(log);
-        self.processes.insert(name.to_owned(), command.spawn().unwrap());
-        socket
+    /// Starts a process under `name`, and returns its notifications to systemd.
+    pub(super) fn spawn_command(&mut self, name: &str, arguments: &[&str]) -> Notifications {
+        let mut command = self.launcher.command();
+        let socket = self.path(&format!("{name}.socket"));
+        let notifications = Notifications::listen(&mut command, &socket, DEADLINE).unwrap();
+        self.scratch.launcher.start(name, command.args(arguments)).unwrap();
+        notifications
     }
 
     /// Starts `plumeria run`.
-    pub(super) fn spawn(&mut self, name: &str) -> UnixDatagram {
+    pub(super) fn spawn(&mut self, name: &str) -> Notifications {
         self.spawn_command(name, &["run", &self.text(name), "--timeout", "2m"])
     }
 
     /// Starts `plumeria run`, and waits until it reports that it is ready.
     pub(super) fn start(&mut self, name: &str) {
-        let (socket, mut buffer) = (self.spawn(name), [0; 4096]);
-        loop {
-            let length = socket.recv(&mut buffer).expect("a notification arrives");
-            if String::from_utf8_lossy(&buffer[..length]).contains("READY=1") {
-                return;
-            }
-        }
+        let notifications = self.spawn(name);
+        while !notifications.receive().expect("a notification arrives").contains("READY=1") {}
     }
 
     /// Sends SIGTERM, and asserts a clean exit.
     pub(super) fn stop(&mut self, name: &str) {
-        let pid = self.processes[name].id().to_string();
-        assert!(Command::new("kill").arg(pid).status().unwrap().success());
-        assert_eq!(self.wait_for_exit(name), Some(0), "{name}");
+        let status = self.scratch.launcher.terminate(name, DEADLINE).unwrap();
+        assert_eq!(status.code(), Some(0), "{name}");
     }
 
     pub(super) fn wait_for_exit(&mut self, name: &str) -> Option<i32> {
-        let process = self.processes.get_mut(name).unwrap();
-        let status = eventually(DEADLINE, || {
-            process.try_wait().unwrap().ok_or_else(|| format!("{name} is still running"))
-        });
-        self.processes.remove(name);
-        status.code()
+        self.scratch.launcher.wait_for_exit(name, DEADLINE).unwrap().code()
     }
 
     /// The ID of the process that the supervisor of `name` runs for `role`.
@@ -142,23 +123,9 @@ impl Machines {
 
 impl Drop for Machines {
     fn drop(&mut self) {
+        // The launcher kills the servers first, after which an unmount takes longer.
         for mountpoint in ["mnt", "mnt2"] {
             let _ = plumeria(&["umount", "--force", "--timeout", "2s", &self.text(mountpoint)]);
-        }
-        // The servers of `plumeria run` exit with it.
-        for process in self.processes.values_mut() {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-        let entries = fs::read_dir(self.path("")).into_iter().flatten().flatten();
-        for path in entries.map(|entry| entry.path()).filter(|_| std::thread::panicking()) {
-            if path.extension().is_some_and(|extension| extension == "log") {
-                eprintln!(
-                    "--- {}\n{}",
-                    path.display(),
-                    fs::read_to_string(&path).unwrap_or_default()
-                );
-            }
         }
     }
 }

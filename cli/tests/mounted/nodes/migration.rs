@@ -32,7 +32,7 @@ fn restart(cluster: &mut Machines, role: &str, mode: Option<&str>) {
         cluster.stop(role);
     }
     let notifications = cluster.spawn_command(role, &[role, "--config", &file]);
-    notifications.recv(&mut [0; 64]).expect("the server reports that it is ready");
+    notifications.receive().expect("the server reports that it is ready");
 }
 
 fn issue_certificates(cluster: &Machines) {

@@ -1,16 +1,11 @@
 //! A cluster on loopback that requires TLS: one coordinator, two block servers and a worker.
 
-use std::{
-    fs,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
-    process::{Child, Command},
-    time::Duration,
-};
+use std::{fs, net::Ipv4Addr, time::Duration};
 
 use wire::{ClusterId, NodeId, auth::Grant, tls::testing::TestCa};
 use world::{Address, World};
 
-use crate::harness::{Cluster, describe, eventually, make_private, plumeria, program};
+use crate::harness::{Cluster, describe, eventually, make_private, plumeria};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0x5ec);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,14 +20,14 @@ pub(super) struct SecuredCluster {
     pub(super) coordinator: Address,
     pub(super) worker: Address,
     lease: &'static str,
-    processes: Vec<(String, Child)>,
 }
 
 /// A free port on a random loopback address, where no other test takes it before it is used.
 fn free_address(world: &World) -> Address {
     let [a, b, ..] = world.rng().next_u64().to_le_bytes();
-    let listener = TcpListener::bind(SocketAddr::from((Ipv4Addr::new(127, a, b, 9), 0))).unwrap();
-    listener.local_addr().unwrap().to_string().parse().unwrap()
+    let host = Ipv4Addr::new(127, a, b, 9);
+    let [port] = launcher::free_ports(host).unwrap();
+    format!("{host}:{port}").parse().unwrap()
 }
 
 impl SecuredCluster {
@@ -45,7 +40,6 @@ impl SecuredCluster {
             coordinator: free_address(&world),
             worker: free_address(&world),
             lease,
-            processes: Vec::new(),
         };
         let dir = cluster.files.text("coordinator");
         let keys = format!("node = 1\ndir = {dir:?}\nreplicas = 2\nservers = {BLOCK_SERVERS:?}");
@@ -95,26 +89,7 @@ impl SecuredCluster {
     }
 
     fn spawn(&mut self, role: &str, node: u64, grant: Grant, keys: &str) {
-        let name = self.files.text(&format!("{role}-{node}"));
-        let (config, log) = (format!("{name}.toml"), format!("{name}.log"));
-        let client = self.client_table("client.", node, grant);
-        fs::write(&config, format!("{keys}\n[client]\n{client}")).unwrap();
-        let mut command = Command::new(program());
-        command.args([role, "--config", &config]).stderr(fs::File::create(&log).unwrap());
-        self.processes.push((log, command.spawn().unwrap()));
-    }
-}
-
-impl Drop for SecuredCluster {
-    fn drop(&mut self) {
-        for (log, child) in &mut self.processes {
-            let _ = child.kill();
-            let _ = child.wait();
-            if std::thread::panicking() {
-                let text = fs::read_to_string(&*log).unwrap_or_default();
-                let lines: Vec<&str> = text.lines().collect();
-                eprintln!("--- {log}\n{}", lines[lines.len().saturating_sub(10)..].join("\n"));
-            }
-        }
+        let config = format!("{keys}\n[client]\n{}", self.client_table("client.", node, grant));
+        self.files.launcher.start_role(role, &format!("{role}-{node}"), &config).unwrap();
     }
 }

@@ -11,8 +11,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use launcher::{Launcher, Process};
 
-use crate::network::{Host, Network, Process, wait_for};
+use crate::network::{Host, Network, wait_for};
 
 const PROGRAMS: [&str; 3] = ["mfsmaster", "mfschunkserver", "mfsmount"];
 /// The port on which the master serves mounts.
@@ -39,7 +40,8 @@ pub(crate) fn version() -> Option<String> {
 }
 
 /// Starts the master on the first server host, and a chunk server on each.
-pub(super) fn start(data: &Path, network: &Network) -> Result<Vec<Process>> {
+pub(super) fn start(launcher: &mut Launcher, network: &Network) -> Result<()> {
+    let data = launcher.path("data");
     let [master, ..] = network.servers();
     let dir = data.join("master");
     fs::create_dir_all(&dir)?;
@@ -48,13 +50,14 @@ pub(super) fn start(data: &Path, network: &Network) -> Result<Vec<Process>> {
     let exports = dir.join("exports.cfg");
     fs::write(&exports, "* / rw,maproot=0\n")?;
     let settings = format!("EXPORTS_FILENAME = {}\n", exports.display());
-    let mut servers = vec![start_server(&master, "mfsmaster", &dir, &settings)?];
+    launcher.start("master", &mut server_command(&master, "mfsmaster", &dir, &settings)?)?;
     wait_for("the MooseFS master", || {
         let address = (master.address, CLIENT_PORT).into();
         master.enter(|| Ok(TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()))
     })?;
     for (number, host) in network.servers().iter().enumerate() {
-        let dir = data.join(format!("chunkserver-{number}"));
+        let name = format!("chunkserver-{number}");
+        let dir = data.join(&name);
         let (chunks, disks) = (dir.join("chunks"), dir.join("disks.cfg"));
         fs::create_dir_all(&chunks)?;
         fs::write(&disks, format!("{}\n", chunks.display()))?;
@@ -64,19 +67,19 @@ pub(super) fn start(data: &Path, network: &Network) -> Result<Vec<Process>> {
             master.address,
             own = host.address,
         );
-        servers.push(start_server(host, "mfschunkserver", &dir, &settings)?);
+        launcher.start(&name, &mut server_command(host, "mfschunkserver", &dir, &settings)?)?;
     }
-    Ok(servers)
+    Ok(())
 }
 
-fn start_server(host: &Host, program: &str, dir: &Path, settings: &str) -> Result<Process> {
+/// Writes the configuration of a server, and returns the command that runs it.
+fn server_command(host: &Host, program: &str, dir: &Path, settings: &str) -> Result<Command> {
     let config = dir.join("server.cfg");
     let shared = "WORKING_USER = root\nWORKING_GROUP = root\nNICE_LEVEL = 0";
     fs::write(&config, format!("{shared}\nDATA_PATH = {}\n{settings}", dir.display()))?;
-    Process::start(
-        host.command(program).arg("-f").arg("-c").arg(config),
-        &dir.with_extension("log"),
-    )
+    let mut command = host.command(program);
+    command.arg("-f").arg("-c").arg(config);
+    Ok(command)
 }
 
 /// Starts a mount's daemon on `host`. The mount appears shortly afterwards.
@@ -84,7 +87,7 @@ pub(super) fn mount(host: &Host, network: &Network, path: &Path, log: &Path) -> 
     let master = network.servers()[0].address;
     let mut command = host.command("mfsmount");
     command.arg(path).args(["-f", "-o", &format!("mfsmaster={master},mfsnice=0")]);
-    Process::start(&mut command, log)
+    Ok(Process::start(&mut command, log)?)
 }
 
 /// Sets three copies for new files, and waits until a new file really gets them.

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, TestDir, find_program},
-    measure::Scratch,
+    measure::scratch_in,
     tree,
 };
 
@@ -94,7 +94,7 @@ pub(crate) fn overhead(OverheadOptions { baseline, options }: &OverheadOptions) 
 impl Comparison<'_> {
     fn run(&self) -> Result<()> {
         let options = self.options;
-        let scratch = Scratch::new(&options.dir)?;
+        let scratch = scratch_in(&options.dir)?;
         if !options.json {
             let [first, second] = self.sides.each_ref().map(|side| side.name);
             println!("{:48} {first:>10} {second:>10} {:>20}  goal", "medians", "speed (95 %)");
@@ -104,7 +104,7 @@ impl Comparison<'_> {
             only => only.iter().any(|name| name == workload.name),
         };
         for workload in WORKLOADS.iter().chain([&UNPACK]).filter(wanted) {
-            self.measure(&scratch.0, workload)
+            self.measure(scratch.path(), workload)
                 .with_context(|| format!("the workload `{}`", workload.name))?;
         }
         Ok(())
@@ -113,8 +113,7 @@ impl Comparison<'_> {
     /// Starts both clusters. The parity of `number` decides which one starts first.
     fn start(&self, number: usize) -> Result<[Cluster; 2]> {
         let start = |side: &Side<'_>| {
-            let name = format!("plumeria-bench-{}-{}", std::process::id(), side.name);
-            Cluster::start_tcp(self.options.dir.join(name), side.program.to_owned(), side.tls)
+            Cluster::start_tcp(&self.options.dir, side.program.to_owned(), side.tls)
         };
         let first = number % 2;
         let mut clusters = [start(&self.sides[first])?, start(&self.sides[1 - first])?];

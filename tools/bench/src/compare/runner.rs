@@ -218,7 +218,7 @@ impl<'a> Runner<'a> {
         let is_large = LARGE_FILES.contains(&workload.name);
         let cluster = match self.clusters.entry(system) {
             Entry::Occupied(entry) if !is_large => entry.remove(),
-            _ => self.start(system, if is_large { "large" } else { "small" })?,
+            _ => self.start(system)?,
         };
         let name = format!("{}-{round}", workload.name);
         let results = match workload.run {
@@ -237,7 +237,7 @@ impl<'a> Runner<'a> {
         Ok(results)
     }
 
-    fn start(&self, system: System, purpose: &str) -> Result<Cluster> {
+    fn start(&self, system: System) -> Result<Cluster> {
         let backend = match system {
             System::Plumeria => Backend::Plumeria(find_program()?),
             System::Baseline => Backend::Plumeria(
@@ -253,8 +253,7 @@ impl<'a> Runner<'a> {
             None if system == System::MooseFs => Arc::new(Network::private_loopback()?),
             None => Arc::new(Network::loopback()),
         };
-        let root = self.scratch.join(format!("{}-{purpose}", system.name().to_lowercase()));
-        let cluster = Cluster::start(root, backend, network)
+        let cluster = Cluster::start(self.scratch, backend, network)
             .with_context(|| format!("start {}", system.name()))?;
         // The first write allocates space and opens connections, which is not measured.
         let mut file = std::fs::File::create_new(cluster.mounted().join("warm-up"))?;

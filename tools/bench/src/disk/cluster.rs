@@ -4,14 +4,13 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::TcpListener,
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use blockstore::{
     Fence,
     client::{Client, ClientConfig},
@@ -22,8 +21,11 @@ use blockstore::{
     protocol::message::Dial,
     server::{Server, ServerConfig},
 };
+use launcher::{Launcher, free_ports};
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, World};
+
+use crate::{cluster::find_program, measure::scratch_in};
 
 pub(super) const SERVERS: [u64; 3] = [11, 12, 13];
 const CLUSTER: u128 = 5;
@@ -72,33 +74,29 @@ fn identity() -> Identity {
 
 /// A coordinator and three block servers, each a process.
 pub(super) struct Processes {
-    dir: PathBuf,
-    program: PathBuf,
+    launcher: Launcher,
+    /// The `[client]` table of every configuration file.
     client: String,
-    coordinator: Child,
-    servers: BTreeMap<u64, Child>,
     pub(super) connector: Connector,
 }
 
 impl Processes {
     pub(super) async fn start(world: &World, dir: &Path) -> Result<Self> {
-        let program = std::env::current_exe()?.with_file_name("plumeria");
-        if !program.is_file() {
-            bail!("{} is not built", program.display());
-        }
-        fs::create_dir_all(dir)?;
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let mut launcher = Launcher::new(find_program()?, scratch_in(dir)?);
+        let [port] = free_ports(Ipv4Addr::LOCALHOST)?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let client = format!(
             "[client]\ncluster = \"{CLUSTER:032x}\"\nlease = \"3s\"\ncoordinators = [{{ node = 1, address = \"{address}\" }}]\n"
         );
-        let role = format!("node = 1\nreplicas = 3\nservers = {SERVERS:?}\n");
-        let coordinator = spawn(&program, dir, "coordinator", &role, &client)?;
+        let data = launcher.path("coordinator");
+        let config =
+            format!("dir = {data:?}\nnode = 1\nreplicas = 3\nservers = {SERVERS:?}\n{client}");
+        launcher.start_role("coordinator", "coordinator", &config)?;
         let map = RemoteMap::new(world, identity(), &Address::Tcp(address));
         let map = MapClient::new(world, vec![(1, Arc::new(map) as Arc<dyn MapService>)]);
         let dialer: Arc<dyn Dial> = Arc::new(ConnectionPool::new(world, identity()));
         let connector = Connector { world: world.clone(), map, dialer };
-        let (dir, servers) = (dir.to_owned(), BTreeMap::new());
-        let mut cluster = Self { dir, program, client, coordinator, servers, connector };
+        let mut cluster = Self { launcher, client, connector };
         for server in SERVERS {
             cluster.run(server)?;
         }
@@ -108,46 +106,24 @@ impl Processes {
 
     /// Starts a block server, reusing its data directory if there is one.
     pub(super) fn run(&mut self, server: u64) -> Result<()> {
-        let role = format!("node = {server}\nlisten = \"127.0.0.1:0\"\n");
-        let dir = self.dir.join(server.to_string());
-        fs::create_dir_all(&dir)?;
-        let child = spawn(&self.program, &dir, "block", &role, &self.client)?;
-        self.servers.insert(server, child);
-        Ok(())
+        let name = server.to_string();
+        let data = self.launcher.path(&name);
+        let config =
+            format!("dir = {data:?}\nnode = {server}\nlisten = \"127.0.0.1:0\"\n{}", self.client);
+        Ok(self.launcher.start_role("block", &name, &config)?)
     }
 
     /// Kills a server and deletes its data.
     pub(super) fn destroy_server(&mut self, server: u64) -> Result<()> {
-        let mut child = self.servers.remove(&server).context("the server is not running")?;
-        child.kill()?;
-        child.wait()?;
-        fs::remove_dir_all(self.dir.join(server.to_string()))?;
-        Ok(())
+        let name = server.to_string();
+        self.launcher.kill(&name)?;
+        Ok(fs::remove_dir_all(self.launcher.path(&name))?)
     }
 
+    /// The process IDs of the running servers.
     pub(super) fn pids(&self) -> BTreeMap<u64, u32> {
-        self.servers.iter().map(|(server, child)| (*server, child.id())).collect()
-    }
-}
-
-/// Starts a role with its configuration, data and log in `dir`.
-fn spawn(program: &Path, dir: &Path, role: &str, config: &str, client: &str) -> Result<Child> {
-    let file = dir.join(format!("{role}.toml"));
-    let data = dir.join("data");
-    fs::write(&file, format!("dir = \"{}\"\n{config}{client}", data.display()))?;
-    let log = fs::File::create(dir.join(format!("{role}.log")))?;
-    let mut command = Command::new(program);
-    command.arg(role).arg("--config").arg(&file).stdin(Stdio::null()).stdout(Stdio::null());
-    command.stderr(log).spawn().with_context(|| format!("start {}", program.display()))
-}
-
-impl Drop for Processes {
-    fn drop(&mut self) {
-        for child in self.servers.values_mut().chain([&mut self.coordinator]) {
-            // The process may already have exited.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        let pid = |server: u64| Some((server, self.launcher.process_id(&server.to_string()).ok()?));
+        SERVERS.into_iter().filter_map(pid).collect()
     }
 }
 

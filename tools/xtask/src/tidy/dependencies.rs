@@ -41,10 +41,11 @@ const ALLOWED: &[(&str, Allowed)] = &[
             "world",
         ]),
     ),
-    ("server", Allowed::AllExcept(&["cli", "sim", "bench", "fuzz", "xtask"])),
-    ("cli", Allowed::AllExcept(&["sim", "bench", "fuzz", "xtask"])),
+    ("server", Allowed::AllExcept(&["cli", "sim", "launcher", "bench", "fuzz", "xtask"])),
+    ("cli", Allowed::AllExcept(&["sim", "launcher", "bench", "fuzz", "xtask"])),
     ("sim", Allowed::AllExcept(&["cli", "bench", "fuzz", "xtask"])),
     ("fuzz", Allowed::AllExcept(&["cli", "sim", "bench", "xtask"])),
+    ("launcher", Allowed::Only(&[])),
     ("bench", Allowed::AllExcept(&[])),
     // `xtask` must build even when the product does not.
     ("xtask", Allowed::Only(&[])),
