@@ -1,12 +1,11 @@
-//! Compares Plumeria with MooseFS, bindfs and the local disk, and reports the results with their
-//! goals.
+//! Compares Plumeria with MooseFS, bindfs and the local disk.
 
 mod chart;
-mod goal;
 mod large_file;
 mod multi_mount;
 mod page;
 pub(crate) mod paired;
+mod results;
 mod runner;
 mod shared_files;
 mod single_mount;
@@ -23,7 +22,7 @@ use anyhow::{Result, bail, ensure};
 use clap::{Args, Parser};
 
 use self::{
-    goal::{Kind, System},
+    results::{Kind, System},
     runner::Runner,
     table::{Report, format_value},
     workloads::Workload,
@@ -64,8 +63,7 @@ pub(crate) struct CompareOptions {
     /// Leave out these file systems, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "SYSTEMS")]
     without: Vec<System>,
-    /// Start no further round of a workload that has run for this many seconds, or for a third
-    /// of that if the workload has no required speed.
+    /// Start no further round of a workload that has run for this many seconds.
     #[arg(long, value_name = "SECONDS")]
     time_limit: Option<u64>,
     /// Also run the metadata workloads, at a tenth of their size, between hosts with this round trip

@@ -39,7 +39,7 @@ enum Command {
     ///
     /// Plumeria runs as three coordinators and three block servers on TCP. MooseFS, `--round-trip`
     /// and the workloads with cold caches need root. The exit code is 1 if Plumeria returns stale
-    /// or damaged data; a missed speed goal is only reported.
+    /// or damaged data.
     #[command(args_override_self = true)]
     Compare(compare::CompareOptions),
     /// Compare TLS with plain TCP, on two clusters of separate processes on loopback.

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::{
-    goal::{Kind, Measurement, System},
+    results::{Kind, Measurement, System},
     table::{Report, Section, format_value},
 };
 
@@ -111,7 +111,7 @@ fn without_unit(name: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::{FASTER, Kind, Report, SLOWER, bar_length, render};
-    use crate::compare::goal::{
+    use crate::compare::results::{
         System::{MooseFs, Plumeria},
         testing::measurement,
     };

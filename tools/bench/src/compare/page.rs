@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 use super::{
     CompareOptions, chart,
-    goal::System,
+    results::System,
     table::{Format, Report},
 };
 use crate::cluster::moosefs;
@@ -53,6 +53,8 @@ pub(super) fn describe_run(options: &CompareOptions, took: Duration) -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     let cpu = model.map_or(std::env::consts::ARCH, |(_, model)| model);
+    let is_virtual = cpuinfo.split_whitespace().any(|flag| flag == "hypervisor");
+    let machine = if is_virtual { "a virtual machine" } else { "a machine" };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let uname = rustix::system::uname();
     let release = uname.release().to_string_lossy();
@@ -60,7 +62,7 @@ pub(super) fn describe_run(options: &CompareOptions, took: Duration) -> String {
     let mut findmnt = Command::new("findmnt");
     let disk = output_of(findmnt.args(["-nfo", "FSTYPE", "-T"]).arg(&options.shared.dir));
     let mut text = format!(
-        "Measured in {:.0} min on {cores} cores of {cpu}, Linux {kernel} and {disk}.\n\
+        "Measured in {:.0} min on {machine} with {cores} cores of {cpu}, Linux {kernel} and {disk}.\n\
          The large file has {} MiB.",
         (took.as_secs_f64() / 60.0).ceil(),
         options.shared.mib,
@@ -72,7 +74,7 @@ pub(super) fn describe_run(options: &CompareOptions, took: Duration) -> String {
     }
     if let Some(program) = &options.baseline {
         let version = output_of(Command::new(program).arg("--version"));
-        text += &format!(" The baseline is an earlier build, `{version}`.");
+        text += &format!(" The baseline is `{version}`.");
     }
     text
 }

@@ -5,7 +5,6 @@
 //! more than the two clusters differ.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -19,7 +18,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, TestDir, find_program},
-    measure::scratch_in,
+    measure::{cpu_time_of, scratch_in},
     tree,
 };
 
@@ -35,11 +34,6 @@ const SLICES: usize = 5;
 const TREE_FILES: usize = 3_300;
 /// The time over which the processor use of an idle mount is measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
-/// The most that an idle mount may use, in percent of a core.
-const IDLE_GOAL: f64 = 0.5;
-/// The unit of the times in `/proc/PID/stat`.
-const TICKS_PER_SECOND: f64 = 100.0;
-
 /// Options of the comparison with another build.
 #[derive(Args)]
 pub(crate) struct OverheadOptions {
@@ -63,8 +57,6 @@ struct Comparison<'a> {
     sides: [Side<'a>; 2],
     /// The workloads that run unless `--only` names others.
     workloads: &'a [&'a str],
-    /// The least speed of a workload, relative to the baseline.
-    goal: fn(&Workload) -> f64,
 }
 
 pub(crate) fn tls(options: &Options) -> Result<()> {
@@ -73,7 +65,6 @@ pub(crate) fn tls(options: &Options) -> Result<()> {
         options,
         sides: [("plain", false), ("tls", true)].map(|(name, tls)| Side { name, program, tls }),
         workloads: &["create", "synced", "tree", "names", "append", "stream"],
-        goal: |workload| if workload.name == "stream" { 0.75 } else { 0.9 },
     };
     comparison.run()
 }
@@ -85,7 +76,6 @@ pub(crate) fn overhead(OverheadOptions { baseline, options }: &OverheadOptions) 
         options,
         sides: sides.map(|(name, program)| Side { name, program, tls: false }),
         workloads: &["create", "unpack"],
-        goal: |_| 0.97,
     };
     comparison.run()?;
     comparison.idle()
@@ -97,7 +87,7 @@ impl Comparison<'_> {
         let scratch = scratch_in(&options.dir)?;
         if !options.json {
             let [first, second] = self.sides.each_ref().map(|side| side.name);
-            println!("{:48} {first:>10} {second:>10} {:>20}  goal", "medians", "speed (95 %)");
+            println!("{:48} {first:>10} {second:>10} {:>20}", "medians", "speed (95 %)");
         }
         let wanted = |workload: &&Workload| match &options.only[..] {
             [] => self.workloads.contains(&workload.name),
@@ -147,8 +137,7 @@ impl Comparison<'_> {
             let [first, second] = series.each_ref().map(|results| median(results, number));
             let medians = first.zip(second).context("no runs: `--rounds` is zero")?;
             let speed = Speed::of(speeds(row, &series, number));
-            let goal = (self.goal)(workload);
-            self.print(row.name, medians, Some(speed), (goal, speed.median >= goal));
+            self.print(row.name, medians, Some(speed));
         }
         Ok(())
     }
@@ -163,41 +152,31 @@ impl Comparison<'_> {
         // Until the files are written back and checkpointed.
         std::thread::sleep(IDLE_TIME + IDLE_TIME / 4);
         let read =
-            || Ok::<_, anyhow::Error>([cpu_seconds(mounts[0].pid)?, cpu_seconds(mounts[1].pid)?]);
+            || Ok::<_, anyhow::Error>([cpu_time_of(mounts[0].pid)?, cpu_time_of(mounts[1].pid)?]);
         let (before, started) = (read()?, Instant::now());
         std::thread::sleep(IDLE_TIME);
         let (after, seconds) = (read()?, started.elapsed().as_secs_f64());
-        let [first, second] = [0, 1].map(|index| (after[index] - before[index]) / seconds * 100.0);
-        self.print(
-            "idle mount, % of a core",
-            (first, second),
-            None,
-            (IDLE_GOAL, second < IDLE_GOAL),
-        );
+        let [first, second] =
+            [0, 1].map(|index| (after[index] - before[index]).as_secs_f64() / seconds * 100.0);
+        self.print("idle mount, % of a core", (first, second), None);
         Ok(())
     }
 
-    fn print(
-        &self,
-        what: &str,
-        values: (f64, f64),
-        speed: Option<Speed>,
-        (goal, reached): (f64, bool),
-    ) {
+    fn print(&self, what: &str, values: (f64, f64), speed: Option<Speed>) {
         if self.options.json {
+            // Releases printed `goal` and `reached`, so the keys remain.
             let line = serde_json::json!({
                 "what": what, self.sides[0].name: values.0, self.sides[1].name: values.1,
                 "speed": speed.map(|speed| speed.median),
-                "speed_interval": speed.map(|speed| speed.interval), "goal": goal, "reached": reached,
+                "speed_interval": speed.map(|speed| speed.interval), "goal": null, "reached": null,
             });
             return println!("{line}");
         }
-        let verdict = if reached { "reached" } else { "missed" };
         let (first, second) = (format_value(values.0), format_value(values.1));
         let speed = speed.map_or("-".to_owned(), |Speed { median, interval: [low, high] }| {
             format!("{median:.3} ({low:.2} to {high:.2})")
         });
-        println!("{what:48} {first:>10} {second:>10} {speed:>20}  {goal}: {verdict}");
+        println!("{what:48} {first:>10} {second:>10} {speed:>20}");
     }
 }
 
@@ -228,14 +207,6 @@ fn speeds(row: &Row, [baseline, tested]: &[Series; 2], number: usize) -> Vec<f64
         if baseline == tested { 1.0 } else { row.speed(tested, baseline) }
     };
     baseline.iter().zip(tested).map(speed).collect()
-}
-
-/// The user and system time of a process.
-fn cpu_seconds(pid: u32) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-    let ticks = fields.skip(11).take(2).map(str::parse::<f64>).sum::<Result<f64, _>>()?;
-    Ok(ticks / TICKS_PER_SECOND)
 }
 
 #[cfg(test)]

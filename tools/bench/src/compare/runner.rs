@@ -13,10 +13,10 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use super::{
     CompareOptions, Input, Series, add,
-    goal::{Kind, Measurement, Row, System},
     large_file::MAX_RANDOM_FILE_MIB,
+    results::{Measurement, Row, System},
     table::{self, Section},
-    workloads::{self, AS_MOOSEFS, LARGE_FILES, METADATA, Run, Workload},
+    workloads::{self, LARGE_FILES, METADATA, Run, Workload},
 };
 use crate::{
     cluster::{Backend, Cluster, TestDir, find_program, moosefs},
@@ -148,7 +148,7 @@ impl<'a> Runner<'a> {
         let mut order = self.systems.clone();
         order.retain(|system| workload.runs_on(*system));
         let (mut series, mut failed) = (BTreeMap::<System, Series>::new(), Vec::new());
-        let limit = self.time_limit(workload);
+        let limit = self.options.time_limit.map_or(Duration::MAX, Duration::from_secs);
         let (started, mut rounds) = (Instant::now(), 0);
         while rounds == 0 || (rounds < self.options.shared.rounds && started.elapsed() < limit) {
             for &system in &order {
@@ -175,31 +175,13 @@ impl<'a> Runner<'a> {
             let values = series.get(&system)?.iter().map(|results| results[number]).collect();
             Some((system, workload.rows[number].combine(values)?))
         };
-        let first_row = value(0, System::Plumeria).context("Plumeria was not measured")?.1;
         let measurement = |(number, row): (usize, &Row)| Measurement {
-            row: self.with_applicable_goals(*row),
+            row: *row,
             values: System::ALL.iter().filter_map(|system| value(number, *system)).collect(),
             failed: failed.clone(),
-            first_row,
             rounds,
         };
         Ok(workload.rows.iter().enumerate().map(measurement).collect())
-    }
-
-    /// The time after which no further round starts. Required figures get more rounds.
-    fn time_limit(&self, workload: &Workload) -> Duration {
-        let limit = self.options.time_limit.map_or(Duration::MAX, Duration::from_secs);
-        let mut speeds = workload.rows.iter().filter(|row| row.kind != Kind::Errors);
-        let is_required = speeds.any(|row| !self.with_applicable_goals(*row).required.is_empty());
-        if is_required { limit } else { limit / 3 }
-    }
-
-    /// The speed goals are set for loopback. With a delay, the target is the speed of MooseFS.
-    fn with_applicable_goals(&self, row: Row) -> Row {
-        if self.delayed.is_none() || row.kind == Kind::Errors {
-            return row;
-        }
-        Row { required: &[], target: AS_MOOSEFS, ..row }
     }
 
     fn run_once(

@@ -5,8 +5,11 @@ use std::time::Duration;
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
-use super::goal::{Goal, Kind, Measurement, System, Verdict};
+use super::results::{Kind, Measurement, System};
 use crate::tree::Tree;
+
+/// The systems whose figure is bold in Markdown if it is better than Plumeria's.
+const PEERS: [System; 2] = [System::MooseFs, System::Bindfs];
 
 /// The results on one network.
 #[derive(Default)]
@@ -40,18 +43,17 @@ impl Report {
 }
 
 impl Section {
-    /// A summary, the table of speeds, and the table of wrong results.
+    /// The size of the run, the table of speeds, and the wrong results.
     pub(super) fn render(&self, format: Format) -> String {
         if self.measurements.is_empty() {
             return "This run did not include these workloads.\n".to_owned();
         }
         let (errors, speeds): (Vec<_>, Vec<_>) =
             self.measurements.iter().partition(|one| one.row.kind == Kind::Errors);
-        let mut text = self.summary();
-        for (heading, rows) in [("workload", speeds), ("wrong results in all rounds", errors)] {
-            if !rows.is_empty() {
-                text += &format!("\n{}\n", layout(&cells(heading, &rows, format), format));
-            }
+        let mut text =
+            format!("{}\n\n{}\n", self.summary(), layout(&cells(&speeds, format), format));
+        if !errors.is_empty() {
+            text += &format!("\n{}\n", describe_errors(&errors));
         }
         text
     }
@@ -60,101 +62,74 @@ impl Section {
         let network = self.round_trip.map_or("On loopback".to_owned(), |(_, measured)| {
             format!("With a measured round trip of {:.2} ms", measured.as_secs_f64() * 1e3)
         });
-        let (files, Tree { files: tree_files, bytes }) = (self.files, self.tree);
-        let mut text = format!(
-            "{network}, with {files} small files and a source tree of {tree_files} files and {} MB.\n",
-            bytes.div_ceil(1_000_000)
-        );
-        let required = self.count_reached(|one| one.row.required);
-        let targets = self.count_reached(|one| one.row.target);
-        for (what, (reached, total)) in [("Required figures", required), ("Targets", targets)] {
-            if total > 0 {
-                text += &format!("{what}: {reached} of {total} reached.\n");
-            }
-        }
-        text
-    }
-
-    /// The numbers of speed rows that reach their goals, and that could be checked.
-    fn count_reached(&self, goals: fn(&Measurement) -> &[Goal]) -> (usize, usize) {
-        let speeds = self.measurements.iter().filter(|one| one.row.kind != Kind::Errors);
-        let outcomes: Vec<_> =
-            speeds.filter_map(|one| one.check_all(goals(one))?.outcome).collect();
-        (outcomes.iter().filter(|(_, reached)| *reached).count(), outcomes.len())
+        format!(
+            "{network}, with {} small files and a source tree of {} files and {} MB.",
+            group_digits(&self.files.to_string()),
+            group_digits(&self.tree.files.to_string()),
+            self.tree.bytes.div_ceil(1_000_000)
+        )
     }
 }
 
-/// The heading and the rows of a table, without the columns that are empty.
-fn cells(heading: &str, rows: &[&Measurement], format: Format) -> Vec<Vec<String>> {
-    let names = System::ALL.map(System::name);
-    let headings = [&[heading], &names[..], &["rounds", "required", "target"]].concat();
-    let line = |one: &&Measurement| {
-        let mut line = vec![one.row.name.to_owned()];
-        line.extend(System::ALL.map(|system| match one.value(system) {
-            Some(count) if one.row.kind == Kind::Errors => format!("{count:.0}"),
-            Some(value) => format_value(value),
-            None if one.failed.contains(&system) => "failed".to_owned(),
-            None => String::new(),
-        }));
-        line.push(one.rounds.to_string());
-        line.extend([one.row.required, one.row.target].map(|goals| {
-            let verdicts = goals.iter().map(|goal| describe(&one.check(*goal), *goal, format));
-            verdicts.collect::<Vec<_>>().join(if format == Format::Text { "\n" } else { "; " })
-        }));
-        line
+/// A sentence for each system, with its wrong results in all rounds.
+fn describe_errors(rows: &[&Measurement]) -> String {
+    let describe = |system: System| {
+        let counts: Vec<_> =
+            rows.iter().filter_map(|one| Some((one.value(system)?, one.row.name))).collect();
+        let wrong = counts.iter().filter(|(count, _)| *count > 0.0);
+        let wrong: Vec<_> = wrong.map(|(count, name)| format!("{count:.0} {name}")).collect();
+        let wrong = if wrong.is_empty() { "none".to_owned() } else { wrong.join("; ") };
+        (!counts.is_empty()).then(|| format!("Wrong results on {}: {wrong}.", system.name()))
     };
-    let mut lines = vec![headings.into_iter().map(str::to_owned).collect::<Vec<_>>()];
-    lines.extend(rows.iter().map(line));
-    for column in (0..lines[0].len()).rev() {
-        if lines[1..].iter().all(|line| line[column].is_empty()) {
-            lines.iter_mut().for_each(|line| drop(line.remove(column)));
-        }
+    System::ALL.into_iter().filter_map(describe).collect::<Vec<_>>().join(" ")
+}
+
+/// The heading and the rows of a table. Only the terminal shows the number of rounds.
+fn cells(rows: &[&Measurement], format: Format) -> Vec<Vec<String>> {
+    let mut systems = System::ALL.to_vec();
+    systems.retain(|system| rows.iter().any(|one| !cell(one, *system, format).is_empty()));
+    let mut heading = vec!["workload".to_owned()];
+    heading.extend(systems.iter().map(|system| system.name().to_owned()));
+    heading.extend((format == Format::Text).then(|| "rounds".to_owned()));
+    let mut lines = vec![heading];
+    for one in rows {
+        let mut line = vec![one.row.name.to_owned()];
+        line.extend(systems.iter().map(|system| cell(one, *system, format)));
+        line.extend((format == Format::Text).then(|| one.rounds.to_string()));
+        lines.push(line);
     }
     lines
 }
 
-fn describe(Verdict { goal, outcome }: &Verdict, kind: Goal, format: Format) -> String {
-    let Some((value, reached)) = *outcome else { return format!("{goal}: not measured") };
-    let word = match (reached, format) {
-        (true, _) => "reached",
-        (false, Format::Text) => "MISSED",
-        (false, Format::Markdown) => "**missed**",
+fn cell(one: &Measurement, system: System, format: Format) -> String {
+    let Some(value) = one.value(system) else {
+        return if one.failed.contains(&system) { "failed" } else { "" }.to_owned();
     };
-    match kind {
-        Goal::Value(_) => format!("{goal}: {word}"),
-        _ => format!("{goal}: {word} ({})", format_value(value)),
-    }
+    let text = group_digits(&format_value(value));
+    let is_loss = PEERS.contains(&system) && one.speed(system).is_some_and(|speed| speed < 1.0);
+    if is_loss && format == Format::Markdown { format!("**{text}**") } else { text }
 }
 
 fn layout(lines: &[Vec<String>], format: Format) -> String {
-    let is_number =
-        |column: usize| column > 0 && !["required", "target"].contains(&&*lines[0][column]);
-    let columns = 0..lines[0].len();
     if format == Format::Markdown {
-        let rule: String = columns.map(|at| if is_number(at) { "--:|" } else { "---|" }).collect();
         let mut text: Vec<_> =
             lines.iter().map(|line| format!("| {} |", line.join(" | "))).collect();
-        text.insert(1, format!("|{rule}"));
+        text.insert(1, format!("|---|{}", "--:|".repeat(lines[0].len() - 1)));
         return text.join("\n");
     }
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(&lines[0]).add_rows(&lines[1..]);
-    for (_, column) in table.column_iter_mut().enumerate().filter(|(at, _)| is_number(*at)) {
+    for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     table.trim_fmt()
 }
 
-/// One JSON line. `goal`, `value` and `reached` repeat `required`, or else `target`.
+/// One JSON line.
 pub(super) fn to_json(one: &Measurement, round_trip: Option<(Duration, Duration)>) -> Value {
-    let verdict = |verdict: Verdict| {
-        let (value, reached) = verdict.outcome.unzip();
-        json!({ "goal": verdict.goal, "value": value, "reached": reached })
-    };
-    let [required, target] =
-        [one.row.required, one.row.target].map(|goals| one.check_all(goals).map(verdict));
-    let none = || verdict(Verdict { goal: "none".to_owned(), outcome: None });
-    let mut line = required.clone().or_else(|| target.clone()).unwrap_or_else(none);
+    // Releases printed these keys. They remain, with the values of a row that had no goal.
+    let mut line =
+        json!({ "goal": "none", "value": null, "reached": null, "required": null, "target": null });
     line["what"] = match round_trip {
         Some((wanted, _)) => {
             json!(format!("{} ({} ms round trip)", one.row.name, wanted.as_millis()))
@@ -164,11 +139,18 @@ pub(super) fn to_json(one: &Measurement, round_trip: Option<(Duration, Duration)
     for system in System::ALL {
         line[system.name().to_lowercase()] = json!(one.value(system));
     }
-    line["required"] = json!(required);
-    line["target"] = json!(target);
     line["rounds"] = json!(one.rounds);
     line["round_trip_ms"] = json!(round_trip.map(|(_, measured)| measured.as_secs_f64() * 1e3));
     line
+}
+
+/// Separates the thousands of a whole number with commas. Other text is unchanged.
+fn group_digits(number: &str) -> String {
+    if number.len() <= 3 || !number.bytes().all(|byte| byte.is_ascii_digit()) {
+        return number.to_owned();
+    }
+    let (thousands, rest) = number.split_at(number.len() - 3);
+    format!("{},{rest}", group_digits(thousands))
 }
 
 /// Formats a value with about three significant digits.
@@ -185,50 +167,40 @@ pub(super) fn format_value(value: f64) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::{Format, Goal::Times, Kind, Measurement, Section, to_json};
-    use crate::compare::goal::{
-        System::{Baseline, Bindfs, MooseFs, Plumeria},
+    use super::{Format, Kind, Measurement, Section, to_json};
+    use crate::compare::results::{
+        System::{Bindfs, Local, MooseFs, Plumeria},
         testing::measurement,
     };
 
     fn appends() -> Measurement {
-        let mut one = measurement("appends", Kind::Rate, &[(Plumeria, 800.0), (MooseFs, 400.0)]);
-        one.row.required = &[Times(1.5, MooseFs)];
-        one.row.target = &[Times(5.0, MooseFs)];
-        one
+        measurement("appends", Kind::Rate, &[(Plumeria, 8000.0), (MooseFs, 400.0)])
     }
 
     #[test]
-    fn markdown_shows_misses_failures_and_only_the_measured_columns() {
-        let mut read = measurement("read", Kind::Cost, &[(Plumeria, 0.5)]);
-        read.row.required = &[Times(3.0, Baseline)];
+    fn markdown_shows_losses_failures_and_only_the_measured_columns() {
+        let values = [(Plumeria, 0.5), (MooseFs, 0.25), (Local, 0.1)];
+        let mut read = measurement("read", Kind::Cost, &values);
         read.failed = vec![Bindfs];
-        let stale = measurement("stale", Kind::Errors, &[(Plumeria, 0.0), (MooseFs, 7.0)]);
+        let stale = measurement("stale reads", Kind::Errors, &[(Plumeria, 0.0), (MooseFs, 7.0)]);
         let section = Section { measurements: vec![appends(), stale, read], ..Section::default() };
-        let expected = "\
-Required figures: 1 of 1 reached.
-Targets: 0 of 1 reached.
+        let expected = "
+| workload | Plumeria | MooseFS | bindfs | local |
+|---|--:|--:|--:|--:|
+| appends | 8,000 | 400 |  |  |
+| read | 0.50 | **0.25** | failed | 0.10 |
 
-| workload | Plumeria | MooseFS | bindfs | rounds | required | target |
-|---|--:|--:|--:|--:|---|---|
-| appends | 800 | 400 |  | 3 | 1.5 x MooseFS: reached (2.00) | 5 x MooseFS: **missed** (2.00) |
-| read | 0.50 |  | failed | 3 | 3 x baseline: not measured |  |
-
-| wrong results in all rounds | Plumeria | MooseFS | rounds |
-|---|--:|--:|--:|
-| stale | 0 | 7 | 3 |
+Wrong results on Plumeria: none. Wrong results on MooseFS: 7 stale reads.
 ";
         assert_eq!(section.render(Format::Markdown).split_once('\n').unwrap().1, expected);
     }
 
     #[test]
-    fn json_keeps_the_released_keys_and_adds_both_goals() {
+    fn json_keeps_the_released_keys() {
         let expected = json!({
-            "what": "appends", "plumeria": 800.0, "bindfs": null, "local": null,
-            "goal": "1.5 x MooseFS", "value": 2.0, "reached": true,
+            "what": "appends", "plumeria": 8000.0, "bindfs": null, "local": null,
             "moosefs": 400.0, "baseline": null, "rounds": 3, "round_trip_ms": null,
-            "required": { "goal": "1.5 x MooseFS", "value": 2.0, "reached": true },
-            "target": { "goal": "5 x MooseFS", "value": 2.0, "reached": false },
+            "goal": "none", "value": null, "reached": null, "required": null, "target": null,
         });
         assert_eq!(to_json(&appends(), None), expected);
     }
