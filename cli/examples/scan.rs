@@ -1,4 +1,4 @@
-//! A job binary for benchmarks (`scripts/job-numbers grep`). `read` reads its input as fast as the
+//! A job binary for benchmarks (`cargo xtask bench jobs grep`). `read` reads its input as fast as the
 //! file system library delivers it, and `grep` is the built-in job. Both run on workers in this
 //! process, so the difference is the cost of the search.
 //!
