@@ -13,13 +13,13 @@ fn slots_grow_and_a_late_mount_starts_with_few_requests() {
     simulate(|world| write_from(world, JOURNAL_SLOTS as usize + 44));
 }
 
+/// Run it with `cargo test --release --workspace --test integration -- --ignored ten_thousand`.
 #[test]
 #[ignore = "takes minutes"]
 fn ten_thousand_mounts_write_at_once() {
     simulate(|world| write_from(world, 10_000));
 }
 
-#[expect(clippy::print_stdout, reason = "the capacity guide quotes these counts")]
 async fn write_from(world: World, count: usize) {
     // Each mount gets a space grant of 256 MiB, and no time passes in which to return it.
     let volume = Volume::in_world(world, MemoryDisk::with_capacity(4 << 40)).await;
@@ -32,9 +32,6 @@ async fn write_from(world: World, count: usize) {
         // Every slot of a new volume is tried before more are added, which locks out version 4.
         let search = if number <= JOURNAL_SLOTS as usize { u64::from(JOURNAL_SLOTS) } else { 0 };
         assert!(messages < 200 + search, "mount {number} sent {messages} lock requests");
-        if (number + 1).is_multiple_of(1000) {
-            println!("mount {number}: {messages} lock requests");
-        }
         mounts.push(mount);
     }
     let disk: Arc<dyn VirtualDisk> = volume.disk.open(Fence(0));

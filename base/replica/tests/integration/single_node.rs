@@ -1,6 +1,6 @@
-//! A single-member group: latency, restart, corruption and shutdown.
+//! A single-member group: restart, corruption and shutdown.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use crate::testing::cluster::{Cluster, number};
 use replica::{Error, Role};
@@ -152,38 +152,4 @@ async fn state_machine_panic_stops_node() {
     role.wait_for(|role| *role == Role::Stopped).await.unwrap();
     assert!(cluster.host(ME).status().stopped.unwrap().contains("panicked"));
     cluster.host(ME).stop().await;
-}
-
-/// Prints latency and throughput. Run with `--run-ignored only --no-capture`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "benchmark"]
-async fn latency_and_rate() {
-    for size in [1, 3] {
-        let cluster = Cluster::local(size).await;
-        let leader = cluster.leader().await;
-        let host = cluster.host(leader).clone();
-        let deadline = cluster.world.clock.now() + Duration::from_secs(60);
-        let start = cluster.world.clock.now();
-        for _ in 0..1000 {
-            host.propose(number(1), deadline).await.unwrap();
-        }
-        let each = cluster.world.clock.now().since(start) / 1000;
-        let start = cluster.world.clock.now();
-        let clients = (0..256).map(|_| {
-            let host = host.clone();
-            tokio::spawn(async move {
-                for _ in 0..100 {
-                    host.propose(number(1), deadline).await.unwrap();
-                }
-            })
-        });
-        for client in clients.collect::<Vec<_>>() {
-            client.await.unwrap();
-        }
-        let all = cluster.world.clock.now().since(start);
-        println!(
-            "{size} nodes: {each:?} a command; 256 clients: {:.0}/s",
-            25600.0 / all.as_secs_f64()
-        );
-    }
 }

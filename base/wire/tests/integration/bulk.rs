@@ -284,24 +284,3 @@ async fn garbage_closes_only_its_connection() {
         fixture.client().call(Message::new(ECHO, vec![1], Bytes::new()), fixture.deadline()).await;
     assert_eq!(reply.unwrap().head, vec![1]);
 }
-
-/// Prints round-trip latencies. Run with `--run-ignored only --no-capture`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "benchmark"]
-async fn round_trips() {
-    let fixture = Fixture::new().await;
-    let client = fixture.client();
-    for size in [0usize, 4096, 65_536, 1 << 20] {
-        let body = body(size, 1);
-        let rounds = if size > 100_000 { 500 } else { 5000 };
-        let start = fixture.world.clock.now();
-        for _ in 0..rounds {
-            client
-                .call(Message::new(SIZE, vec![1], body.clone()), fixture.deadline())
-                .await
-                .unwrap();
-        }
-        let each = fixture.world.clock.now().since(start) / rounds;
-        println!("{size} bytes: {each:?} a call");
-    }
-}

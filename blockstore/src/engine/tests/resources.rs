@@ -82,19 +82,6 @@ fn failed_sync_on_eviction_fails_commit() {
 }
 
 #[test]
-#[ignore = "prints measurements"]
-fn start_with_32_tib() {
-    on_runtime(|world, dir| {
-        let host = Arc::new(Host::default());
-        drop(nearly_full(&host, world, dir, 32 << 10));
-        let started = std::time::Instant::now();
-        let engine = host.open(world, settings(dir)).unwrap();
-        println!("{:?} to open {} slots", started.elapsed(), engine.usage().slots);
-        println!("{} extent files open", host.extents.open.load(SeqCst));
-    });
-}
-
-#[test]
 fn freed_space_returns_to_the_host() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
