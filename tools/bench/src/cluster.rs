@@ -118,7 +118,7 @@ impl Cluster {
         let [client, _] = self.network.clients();
         match self.backend {
             Backend::Plumeria(_) => {
-                tcp::start(&mut self.launcher, &self.network.servers(), layout)?
+                tcp::start(&mut self.launcher, &self.network.servers(), layout)?;
             }
             Backend::MooseFs => moosefs::start(&mut self.launcher, &self.network)?,
             Backend::Bindfs => {}

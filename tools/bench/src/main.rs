@@ -1,5 +1,5 @@
-//! Benchmarks of the mounted file system, the virtual disk, the lock service, replication and the
-//! Raft core, each next to a baseline from the same run. Also generates input for MapReduce jobs.
+//! All benchmarks: the mounted file system beside its peers, single components, features of a
+//! cluster, and MapReduce jobs. Also generates input for the jobs.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -17,6 +17,7 @@ mod network;
 mod raft_core;
 mod replication;
 mod scale;
+mod script;
 mod supervisor;
 mod tree;
 
@@ -56,6 +57,16 @@ enum Command {
     Disk(disk::Options),
     /// Measure a coordinator with many simulated block servers and mounts.
     Scale(scale::Options),
+    /// Measure a coordinator with many real block servers and mounts.
+    Capacity(script::Options),
+    /// Measure the longest fsync while block servers stop, die or freeze.
+    Failover(script::Options),
+    /// Measure the time of snapshots and clones, and what they cost writers and readers.
+    Snapshots(script::Options),
+    /// Measure what a read replica costs a writer, and how far it lags.
+    Follow(script::Options),
+    /// Compare MapReduce jobs with PySpark, Hadoop's local runner, mrjob and GNU tools.
+    Jobs(script::Options),
     /// Pack a reproducible source tree from the Cargo cache into a tar file.
     Tree {
         /// The tar file to write.
@@ -98,6 +109,11 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Command::Locks(options) => locks::run(&options),
         Command::Disk(options) => disk::run(&options),
         Command::Scale(options) => scale::run(&options),
+        Command::Capacity(options) => script::run("capacity-numbers", &options),
+        Command::Failover(options) => script::run("failover-numbers", &options),
+        Command::Snapshots(options) => script::run_with_program("snapshot-numbers", &options),
+        Command::Follow(options) => script::run("follow-numbers", &options),
+        Command::Jobs(options) => script::run("job-numbers", &options),
         Command::Data(kind) => data::make(&kind),
         Command::Sorted { input, output } => {
             println!("{}", data::validate_sorted(&input, &output)?);

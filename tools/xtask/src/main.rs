@@ -50,7 +50,8 @@ enum Task {
     Bugs(bugs::Options),
     /// Run the long simulations, seeded-bug checks and stress tests.
     Soak,
-    /// Compare the mounted file system with MooseFS, bindfs and the local disk.
+    /// Run a benchmark; by default, compare with MooseFS, bindfs and the local disk.
+    #[command(disable_help_flag = true)]
     Bench {
         /// Arguments for the benchmark; `--help` lists them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
