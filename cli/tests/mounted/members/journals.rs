@@ -127,7 +127,7 @@ fn disaster_recovery_reports_only_real_losses() {
     cluster.run(&["snapshot", "create", &client, "before", "--volume", "reverted"]);
     cluster.run(&["volume", "clone", &client, "reverted", "idle"]);
     processes.unmount();
-    first.wait_for_exit(TIMEOUT);
+    first.wait_for_exit(TIMEOUT).unwrap();
     cluster.run(&["snapshot", "revert", &client, "before", "--volume", "reverted"]);
     sync_lines_and_kill(&processes, mount(&processes, &client, "main"));
     ["c1", "b12", "b13"].into_iter().for_each(|name| processes.kill(name));
