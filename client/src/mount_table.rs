@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use world::mount_table::{MOUNTINFO, Mounted, rows};
+
 use crate::failure::{Kind, OrFail as _, Outcome};
 
 /// A Plumeria mount on this machine.
@@ -20,8 +22,8 @@ pub struct MountEntry {
 
 /// All Plumeria mounts, in the order of the mount table.
 pub fn all() -> Outcome<Vec<MountEntry>> {
-    let all = fuse::mounts().or_fail(Kind::Failed, || "cannot list the mounts".into())?;
-    let mounts = all.into_iter().filter(fuse::Mounted::is_plumeria);
+    let rows = rows().or_fail(Kind::Failed, || format!("cannot list the mounts in {MOUNTINFO}"))?;
+    let mounts = rows.into_iter().map(|row| row.mounted).filter(Mounted::is_plumeria);
     Ok(mounts
         .map(|entry| MountEntry { mountpoint: entry.path, source: decode_source(&entry.source) })
         .collect())

@@ -11,6 +11,7 @@ pub mod clock;
 pub mod disk;
 #[doc(hidden)]
 pub mod fuzz;
+pub mod mount_table;
 pub mod net;
 pub mod process;
 pub mod rng;

@@ -48,7 +48,7 @@ pub use filesystem::FileSystem;
 pub use interrupt::Interrupted;
 pub use kernel_version::KernelVersion;
 pub use mount_point::{abort, check, unmount};
-pub use mount_table::{MountFlags, Mounted, mounted, mounts};
+pub use mount_table::{mounted, mounts};
 pub use notify::{Invalidation, InvalidationTimeout, Notifier, SizeHint, StaleName};
 pub use operation::{Completed, Operation};
 pub use options::{ExtraOptions, Options, Restriction};
@@ -60,6 +60,7 @@ pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, Found, Ino, Kind, LockKind, NewNode,
     OpenFlags, Opened, RenameFlags, SetAttributes, SetTime, Space, Whence, WriteOptions, XattrMode,
 };
+pub use world::mount_table::{MountFlags, Mounted};
 
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, Errno>;

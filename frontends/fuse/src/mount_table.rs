@@ -1,75 +1,14 @@
-//! The kernel's mount table. Reading the table sends no request to any file system, so it cannot
-//! block on an unresponsive daemon.
+//! Finds mounts in the kernel's mount table, without a request to any file system.
 
-use std::{
-    ffi::OsString,
-    io::Read as _,
-    os::unix::ffi::OsStringExt,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
+
+use world::mount_table::Mounted;
+pub(crate) use world::mount_table::{MINOR_BITS, MOUNTINFO, Row};
 
 use crate::Error;
 
-pub(crate) const MOUNTINFO: &str = "/proc/self/mountinfo";
-/// Bits of the minor number in the kernel's internal `dev_t`, which names a FUSE connection.
-pub(crate) const MINOR_BITS: u32 = 20;
 /// The kernel's limit on symbolic links in one path.
 const MAX_SYMLINKS: usize = 40;
-
-/// A line of the mount table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mounted {
-    /// The mount point.
-    pub path: PathBuf,
-    /// The source string, for instance `plumeria`.
-    pub source: String,
-    /// The type, for instance `fuse.plumeria`.
-    pub kind: String,
-    /// For FUSE the number of the connection; otherwise the minor number of the device.
-    pub connection: u32,
-}
-
-impl Mounted {
-    /// Whether this is a Plumeria mount, of either FUSE type.
-    #[must_use]
-    pub fn is_plumeria(&self) -> bool {
-        self.kind.strip_prefix("fuseblk.").unwrap_or(&self.kind) == "fuse.plumeria"
-    }
-
-    /// Whether the type is `fuseblk`, for which unmounting waits for the daemon.
-    #[must_use]
-    pub fn is_fuseblk(&self) -> bool {
-        self.kind.starts_with("fuseblk")
-    }
-
-    /// The sysfs directory of this FUSE mount's backing device info. The directory exists for as
-    /// long as the file system is mounted or in use anywhere on the machine.
-    #[must_use]
-    pub fn bdi_directory(&self) -> PathBuf {
-        let (major, minor) = (self.connection >> MINOR_BITS, self.connection % (1 << MINOR_BITS));
-        let suffix = if self.is_fuseblk() { "-fuseblk" } else { "" };
-        format!("/sys/class/bdi/{major}:{minor}{suffix}").into()
-    }
-}
-
-/// The flags of a mount that a remount can change and that concern the daemon.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MountFlags {
-    /// `ro`.
-    pub read_only: bool,
-    /// `noatime`.
-    pub no_atime: bool,
-}
-
-/// A line of the mount table with the fields that [`Mounted`] omits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Row {
-    /// The mount id. Bind mounts share a connection but not an id.
-    pub(crate) id: u64,
-    pub(crate) flags: MountFlags,
-    pub(crate) mounted: Mounted,
-}
 
 /// Everything that is mounted in this mount namespace, in the order of mounting.
 ///
@@ -92,14 +31,7 @@ pub(crate) fn topmost<'a>(rows: &'a [Row], path: &Path) -> Option<&'a Row> {
 }
 
 pub(crate) fn rows() -> Result<Vec<Row>, Error> {
-    let mut table = Vec::new();
-    // The table is read as bytes: any mount point on the machine may have a non-UTF-8 name.
-    std::fs::OpenOptions::new()
-        .read(true)
-        .open(MOUNTINFO)
-        .and_then(|mut file| file.read_to_end(&mut table))
-        .map_err(|error| Error::io(format!("reading {MOUNTINFO}"), error))?;
-    Ok(table.split(|byte| *byte == b'\n').filter_map(parse_row).collect())
+    world::mount_table::rows().map_err(|error| Error::io(format!("reading {MOUNTINFO}"), error))
 }
 
 /// The absolute path without symbolic links. Sends no request to a file system mounted on `path`.
@@ -117,83 +49,4 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
         }
     }
     path
-}
-
-/// Parses `36 35 0:42 / /mnt rw,relatime shared:1 - fuse.plumeria plumeria rw,...`.
-fn parse_row(line: &[u8]) -> Option<Row> {
-    let text = |field| std::str::from_utf8(field).ok();
-    let mut fields = line.split(|byte| *byte == b' ');
-    let id = text(fields.next()?)?.parse().ok()?;
-    let (major, minor) = text(fields.nth(1)?)?.split_once(':')?;
-    let (major, minor): (u32, u32) = (major.parse().ok()?, minor.parse().ok()?);
-    let path = OsString::from_vec(unescape(fields.nth(1)?)).into();
-    let options = text(fields.next()?)?;
-    let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
-    let kind = String::from_utf8_lossy(fields.next()?).into_owned();
-    let source = String::from_utf8_lossy(&unescape(fields.next()?)).into_owned();
-    let connection = if kind.starts_with("fuseblk") { major << MINOR_BITS | minor } else { minor };
-    let has = |option| options.split(',').any(|found| found == option);
-    let flags = MountFlags { read_only: has("ro"), no_atime: has("noatime") };
-    Some(Row { id, flags, mounted: Mounted { path, source, kind, connection } })
-}
-
-/// Decodes the three-digit octal escapes of spaces, tabs, newlines and backslashes.
-fn unescape(bytes: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let octal = bytes
-            .get(at + 1..at + 4)
-            .filter(|_| bytes[at] == b'\\')
-            .and_then(|digits| std::str::from_utf8(digits).ok())
-            .and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match octal {
-            Some(byte) => {
-                plain.push(byte);
-                at += 4;
-            }
-            None => {
-                plain.push(bytes[at]);
-                at += 1;
-            }
-        }
-    }
-    plain
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{os::unix::ffi::OsStrExt as _, path::Path};
-
-    use super::{MountFlags, parse_row};
-
-    #[test]
-    fn parses_escapes_and_optional_fields() {
-        let line = b"412 29 0:57 / /mnt/a\\040b rw,nosuid,relatime shared:7 master:1 - fuse.plumeria plumeria rw,user_id=0";
-        let found = parse_row(line).unwrap().mounted;
-        assert_eq!(found.path, Path::new("/mnt/a b"));
-        assert_eq!(
-            (found.connection, found.kind.as_str(), found.source.as_str()),
-            (57, "fuse.plumeria", "plumeria")
-        );
-        assert_eq!(found.bdi_directory(), Path::new("/sys/class/bdi/0:57"));
-    }
-
-    #[test]
-    fn parses_non_utf8_fuseblk_line() {
-        let line = b"9 2 7:3 / /m\xff ro,noatime - fuseblk.fuse.plumeria /my\\040data/c.toml ro";
-        let row = parse_row(line).unwrap();
-        assert_eq!((row.id, row.flags), (9, MountFlags { read_only: true, no_atime: true }));
-        let found = row.mounted;
-        assert_eq!(found.path.as_os_str().as_bytes(), b"/m\xff");
-        assert_eq!((found.connection, found.source.as_str()), (7_340_035, "/my data/c.toml"));
-        assert!(found.is_plumeria());
-        assert_eq!(found.bdi_directory(), Path::new("/sys/class/bdi/7:3-fuseblk"));
-    }
-
-    #[test]
-    fn skips_truncated_lines() {
-        assert_eq!(parse_row(b"412 29 0:57 / /mnt"), None);
-        assert_eq!(parse_row(b""), None);
-    }
 }

@@ -31,7 +31,6 @@ const ALLOWED: &[(&str, Allowed)] = &[
         "client",
         Allowed::Only(&[
             "fs",
-            "fuse",
             "lockservice",
             "blockstore",
             "mapreduce",
