@@ -53,6 +53,7 @@
 //! | [`dirty_segments`] | Space segments whose free extents may hold data |
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`clients`] | Who uses the volume, apart from the cluster's own sessions |
+//! | [`control`] | The names and values of the requests that tools send to a mount |
 //! | `cache_token` | The page that makes read replicas drop their caches |
 //!
 //! # Lock order
@@ -96,6 +97,7 @@ mod coherence;
 mod compat;
 mod config;
 mod context;
+pub mod control;
 mod dir;
 pub mod dirty_segments;
 mod disk;

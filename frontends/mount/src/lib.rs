@@ -6,7 +6,6 @@
 
 mod cached_file;
 mod compat;
-pub mod control;
 mod convert;
 mod error;
 mod filesystem;
@@ -23,9 +22,10 @@ mod size_hints;
 mod subdir;
 mod teardown;
 
-#[doc(hidden)]
 pub use compat::*;
 pub use error::Error;
+#[doc(hidden)]
+pub use fs::control;
 pub use fuse::{Ended, ExtraOptions, Ino, Options, Restriction, abort, mounted, mounts, unmount};
 pub use lifecycle::{Mount, Stats, serve, serve_with};
 pub use monitoring::Monitor;

@@ -89,7 +89,7 @@ fn pid_namespace() -> Option<PathBuf> {
 
 /// Asks the daemon of `mountpoint` to describe itself. Does not involve the cluster.
 pub fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Error> {
-    let value = read_attribute(mountpoint, mount::control::DAEMON, timeout).map_err(|error| {
+    let value = read_attribute(mountpoint, fs::control::DAEMON, timeout).map_err(|error| {
         // An earlier release looks the name up as a stored attribute, which can fail with EIO.
         if matches!(error, Error::WriteBack(_)) { Error::Unsupported } else { error }
     })?;
@@ -98,12 +98,12 @@ pub fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Error> {
 
 /// Makes the daemon of `mountpoint` write back its whole cache.
 pub fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
-    read_attribute(mountpoint, mount::control::SYNC, timeout).map(drop)
+    read_attribute(mountpoint, fs::control::SYNC, timeout).map(drop)
 }
 
 /// The directory of the volume that `mountpoint` shows, or `None` if it shows the whole volume.
 pub fn subdir(mountpoint: &Path, timeout: Duration) -> Result<Option<String>, Error> {
-    match read_attribute(mountpoint, mount::control::SUBDIR, timeout) {
+    match read_attribute(mountpoint, fs::control::SUBDIR, timeout) {
         Ok(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
         Err(Error::WriteBack(Errno::STALE)) => Err(Error::SubdirGone),
         Err(Error::WriteBack(Errno::ROFS)) => Err(Error::Snapshot),
@@ -118,8 +118,8 @@ pub fn layout(path: &Path, timeout: Duration) -> Result<fs::FileLayout, Error> {
     let path = path.to_owned();
     let value = with_timeout(timeout, move || {
         let mut value = vec![0; MAX_VALUE_BYTES];
-        let length = rustix::fs::lgetxattr(&path, mount::control::LAYOUT, &mut value[..])?;
-        Ok::<_, Errno>(mount::control::decode_layout(&value[..length]))
+        let length = rustix::fs::lgetxattr(&path, fs::control::LAYOUT, &mut value[..])?;
+        Ok::<_, Errno>(fs::control::decode_layout(&value[..length]))
     });
     value??.ok_or(Error::Unsupported)
 }

@@ -4,17 +4,17 @@
 //! the mount point needs no cluster lock and works across network and PID namespaces. The
 //! attributes exist on every file and are never listed.
 
-use fs::{ExtentInfo, FileLayout};
+use crate::{ExtentInfo, FileLayout};
 
 /// The common prefix of the names below.
-pub(crate) const PREFIX: &[u8] = b"system.plumeria.";
+pub const PREFIX: &[u8] = b"system.plumeria.";
 
 /// Reading this attribute writes back everything the mount has changed. The value is empty.
 /// `ESHUTDOWN` means that the mount has failed and its unwritten changes are lost; after any other
 /// error the changes are still in the daemon's cache.
 pub const SYNC: &str = "system.plumeria.sync";
 
-/// The value is the description that was given to [`serve_with`](crate::serve_with).
+/// The value is the daemon's description of itself.
 pub const DAEMON: &str = "system.plumeria.daemon";
 
 /// The value is the current path, within the volume, of the directory that is mounted. A mount of
@@ -31,7 +31,8 @@ pub const LAYOUT: &str = "system.plumeria.layout";
 
 /// Decimal numbers between spaces: the dirty bytes, then the offset, length and address of each
 /// extent.
-pub(crate) fn encode_layout(layout: &FileLayout) -> String {
+#[must_use]
+pub fn encode_layout(layout: &FileLayout) -> String {
     let extents = layout.extents.iter().flat_map(|it| [it.offset, it.length, it.address]);
     let numbers = std::iter::once(layout.dirty_bytes).chain(extents);
     numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
