@@ -37,6 +37,7 @@
 //! | `fs` | | Creates and connects the owners |
 //! | `background` | | The periodic tasks |
 //! | `ops`, `admin`, `monitoring` | | The methods of [`Fs`] |
+//! | [`permissions`] | | The access check for a program that uses [`Fs`] without the kernel |
 //! | [`follow`] | | A read replica, which steps from snapshot to snapshot |
 //!
 //! An owner reaches a later one through a signal (`context::signals`), or through one of four
@@ -119,6 +120,7 @@ mod needs;
 mod ops;
 pub mod orphans;
 pub mod path;
+pub mod permissions;
 mod prefetch;
 pub mod quota;
 mod reclaim;

@@ -8,12 +8,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::{Kind, Node, RenameMode};
+use fs::{
+    Kind, Node, RenameMode,
+    permissions::{READ, SEARCH, WRITE},
+};
 use rustix::io::Errno;
 
 use super::{
     metadata::DirEntry,
-    resolve::{Handle, LastLink, OrIo as _, Place, READ, SEARCH, WRITE, has_trailing_slash},
+    resolve::{Handle, LastLink, OrIo as _, Place, has_trailing_slash},
     session::Client,
 };
 

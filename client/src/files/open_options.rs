@@ -2,14 +2,15 @@
 
 use std::{io, path::Path};
 
-use fs::Kind;
+use fs::{
+    Kind,
+    permissions::{READ, SEARCH, WRITE},
+};
 use rustix::io::Errno;
 
 use super::{
     file::{File, OpenMode},
-    resolve::{
-        Handle, LastLink, OrIo as _, Place, READ, SEARCH, Target, WRITE, has_trailing_slash,
-    },
+    resolve::{Handle, LastLink, OrIo as _, Place, Target, has_trailing_slash},
     session::Client,
 };
 

@@ -6,15 +6,10 @@
 use std::{io, os::unix::ffi::OsStrExt as _, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use fs::{Attributes, Caller, InodeNo, Kind, Lookup};
+use fs::{Attributes, Caller, InodeNo, Kind, Lookup, permissions::SEARCH};
 use rustix::io::Errno;
 
 use super::session::{Client, Session};
-
-/// Permission bits, as in a file mode.
-pub(super) const READ: u32 = 4;
-pub(super) const WRITE: u32 = 2;
-pub(super) const SEARCH: u32 = 1;
 
 /// The most symbolic links in one path, as in Linux.
 const MAX_LINKS: u32 = 40;
@@ -87,7 +82,7 @@ pub(super) fn has_trailing_slash(path: &Path) -> bool {
 impl Client {
     /// The identity with which this client creates inodes.
     pub(super) const fn caller(&self) -> Caller {
-        Caller { uid: self.user.uid, gid: self.user.gid, umask: self.user.umask }
+        self.user.caller()
     }
 
     pub(super) const fn is_root(&self) -> bool {
@@ -96,7 +91,7 @@ impl Client {
 
     /// Fails unless the user has all permission bits in `wanted`.
     pub(super) async fn check(&self, inode: &Handle, wanted: u32) -> io::Result<()> {
-        let may = mapreduce::Files::may(self.fs(), inode.ino, &self.user, wanted);
+        let may = self.user.may_access(self.fs(), inode.ino, wanted);
         if self.is_root() || may.await.or_io()? { Ok(()) } else { Err(Errno::ACCESS.into()) }
     }
 

@@ -2,9 +2,8 @@
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use fs::Fs;
+use fs::{Fs, permissions::User};
 use lockservice::{clerk, message::Kind};
-use mapreduce::User;
 use parking_lot::Mutex;
 use rustix::process;
 use wire::Role;

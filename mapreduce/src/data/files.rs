@@ -2,7 +2,6 @@
 //! so that tests can implement it.
 
 pub(crate) mod local;
-pub(crate) mod permissions;
 pub(crate) mod user;
 mod volume;
 
@@ -12,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use fs::{Fs, InodeNo, Kind, path};
 
-pub use permissions::User;
+pub use fs::permissions::User;
 
 /// The file attributes that a job needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,9 +94,6 @@ pub trait Files: Send + Sync {
     }
 }
 
-/// The extended attribute that holds the POSIX access ACL.
-const ACL_XATTR: &[u8] = b"system.posix_acl_access";
-
 #[async_trait]
 impl Files for Fs {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
@@ -150,12 +146,7 @@ impl Files for Fs {
     }
 
     async fn may(&self, ino: InodeNo, user: &User, wants: u32) -> Result<bool, fs::Error> {
-        let found = self.getattr(ino).await?.attributes;
-        let acl = match self.getxattr(ino, ACL_XATTR).await {
-            Err(fs::Error::NoAttribute) => Bytes::new(),
-            acl => acl?,
-        };
-        Ok(user.may((found.uid, found.gid), found.mode, &acl, wants))
+        user.may_access(self, ino, wants).await
     }
 
     async fn make_directories_for(&self, path: &str, user: &User) -> Result<(), fs::Error> {

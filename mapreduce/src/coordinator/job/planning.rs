@@ -7,6 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use fs::permissions::READ;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::FuturesUnordered};
 use world::World;
 
@@ -15,7 +16,7 @@ use crate::{
     coordinator::{locality::HostList, sample},
     data::{
         codec::Codec,
-        files::{Files, permissions::READ},
+        files::Files,
         input::{
             find::{self, InputFile, InputOptions},
             nline,

@@ -8,13 +8,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::InodeNo;
-
-use super::{
-    DirEntry, Files, Stat,
+use fs::{
+    InodeNo,
     permissions::{READ, SEARCH, User, WRITE},
-    volume::VolumeFiles,
 };
+
+use super::{DirEntry, Files, Stat, volume::VolumeFiles};
 
 /// Wraps `files` to enforce the permissions of `user` and make `user` the owner of new files.
 pub(crate) fn for_user(files: &Arc<dyn Files>, user: &User) -> Arc<dyn Files> {

@@ -8,13 +8,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{Attributes, Caller, Fs, InodeNo, Kind, Lookup, Node, RenameMode, path::unescape};
-use parking_lot::Mutex;
-
-use super::{
-    DirEntry, Files, Stat,
+use fs::{
+    Attributes, Caller, Fs, InodeNo, Kind, Lookup, Node, RenameMode,
+    path::unescape,
     permissions::{READ, SEARCH, User, WRITE},
 };
+use parking_lot::Mutex;
+
+use super::{DirEntry, Files, Stat};
 
 const STICKY: u32 = 0o1000;
 /// Entries per directory read.

@@ -1,19 +1,24 @@
-//! The user who submitted a job, and the POSIX access check of a mode and an ACL.
+//! The POSIX access check of a mode and an ACL, for programs that use [`Fs`] as a library. For a
+//! mount, the kernel makes this check.
 
-use fs::Caller;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Permission bits, as in a file mode.
-pub(crate) const READ: u32 = 4;
-pub(super) const WRITE: u32 = 2;
-pub(super) const SEARCH: u32 = 1;
+use crate::{Caller, Error, Fs, InodeNo, ops::acl};
+
+/// The permission to read, as in a file mode.
+pub const READ: u32 = 4;
+/// The permission to write.
+pub const WRITE: u32 = 2;
+/// The permission to search a directory.
+pub const SEARCH: u32 = 1;
 
 /// Entry tags in the Linux POSIX ACL encoding.
 const USER: u16 = 0x02;
 const GROUP_OBJ: u16 = 0x04;
 const GROUP: u16 = 0x08;
 
-/// The user who submitted a job.
+/// The user on whose behalf a program accesses files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct User {
@@ -29,18 +34,26 @@ pub struct User {
 
 impl User {
     /// The identity with which this user creates inodes.
-    pub(super) fn caller(&self) -> Caller {
+    #[must_use]
+    pub const fn caller(&self) -> Caller {
         Caller { uid: self.uid, gid: self.gid, umask: self.umask }
     }
 
+    /// Whether this user has all permission bits in `wants` on the inode `ino`.
+    ///
+    /// # Errors
+    /// If the inode or its ACL cannot be read.
+    pub async fn may_access(&self, fs: &Fs, ino: InodeNo, wants: u32) -> Result<bool, Error> {
+        let found = fs.getattr(ino).await?.attributes;
+        let acl = match fs.getxattr(ino, acl::ACCESS).await {
+            Err(Error::NoAttribute) => Bytes::new(),
+            acl => acl?,
+        };
+        Ok(self.may(found.uid, found.gid, found.mode, &acl, wants))
+    }
+
     /// Whether `mode` and `acl` (empty if absent) grant this user all permission bits in `wants`.
-    pub(super) fn may(
-        &self,
-        (owner, group): (u32, u32),
-        mode: u32,
-        acl: &[u8],
-        wants: u32,
-    ) -> bool {
+    fn may(&self, owner: u32, group: u32, mode: u32, acl: &[u8], wants: u32) -> bool {
         let allows = |bits: u32| bits & wants == wants;
         if self.uid == 0 {
             return true;
@@ -75,7 +88,8 @@ impl User {
 mod tests {
     use super::{READ, User, WRITE};
 
-    const OWNED: (u32, u32) = (7, 70);
+    const OWNER: u32 = 7;
+    const GROUP: u32 = 70;
 
     fn user(uid: u32, gid: u32, groups: &[u32]) -> User {
         User { uid, gid, groups: groups.to_vec(), umask: 0 }
@@ -83,13 +97,13 @@ mod tests {
 
     #[test]
     fn first_matching_class_decides() {
-        let reads = |user: User, mode| user.may(OWNED, mode, &[], READ);
+        let reads = |user: User, mode| user.may(OWNER, GROUP, mode, &[], READ);
         assert!(reads(user(0, 0, &[]), 0));
         assert!(reads(user(7, 1, &[]), 0o400) && !reads(user(7, 70, &[]), 0o044));
         assert!(reads(user(8, 70, &[]), 0o040) && reads(user(8, 1, &[2, 70]), 0o040));
         assert!(!reads(user(8, 70, &[]), 0o404));
         assert!(reads(user(8, 1, &[2]), 0o004) && !reads(user(8, 1, &[2]), 0o440));
-        assert!(!user(8, 1, &[]).may(OWNED, 0o004, &[], READ | WRITE));
+        assert!(!user(8, 1, &[]).may(OWNER, GROUP, 0o004, &[], READ | WRITE));
     }
 
     #[test]
@@ -102,13 +116,13 @@ mod tests {
         let more = [(0x10, 4, nobody), (0x20, 4, nobody)];
         let acl: Vec<u8> = entries.into_iter().chain(more).flat_map(entry).collect();
         let acl = [&2_u32.to_le_bytes()[..], &acl].concat();
-        let may = |user: User, wants| user.may(OWNED, 0o644, &acl, wants);
+        let may = |user: User, wants| user.may(OWNER, GROUP, 0o644, &acl, wants);
         assert!(may(user(8, 1, &[]), READ) && !may(user(9, 1, &[]), READ));
         // The owning group's ACL entry grants nothing, regardless of the mode.
         assert!(!may(user(10, 70, &[]), READ));
         assert!(may(user(10, 70, &[100_000]), READ) && !may(user(10, 1, &[100_000]), WRITE));
         assert!(may(user(10, 1, &[]), READ));
         // A malformed ACL is ignored.
-        assert!(user(10, 1, &[]).may(OWNED, 0o644, &[2, 0, 0, 0, 1], READ));
+        assert!(user(10, 1, &[]).may(OWNER, GROUP, 0o644, &[2, 0, 0, 0, 1], READ));
     }
 }
