@@ -4,6 +4,7 @@ mod directories;
 mod file;
 mod metadata;
 mod open_options;
+mod options;
 mod resolve;
 mod session;
 
@@ -13,7 +14,8 @@ pub use self::{
     file::File,
     metadata::{DirEntry, Metadata},
     open_options::OpenOptions,
-    session::{Client, ClientOptions},
+    options::ClientOptions,
+    session::Client,
 };
 
 impl Client {

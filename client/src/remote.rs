@@ -1,20 +1,18 @@
 //! Builds the handles through which a client reaches the services of a cluster.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use blockstore::{
     map::{MapClient, MapService, RemoteMap},
     protocol::{bulk::ConnectionPool, link::MapLink},
 };
-use fs::{Fs, mkfs::Root};
-use lockservice::{Registry, Service, clerk};
+use lockservice::Service;
 use wire::{Identity, NodeId, Role};
 use world::{Time, World};
 
 use crate::{
     cluster::{Cluster, LockServiceFactory},
     config::{Cache, Client, Peer},
-    connect::{Config, Connector},
     coordinators::{follower::Follower, survey::Survey},
     failure::Outcome,
 };
@@ -28,8 +26,8 @@ pub struct Access {
     /// Connections to block servers. Servers in this process attach here and are called directly;
     /// others are reached at the addresses in the volume map.
     pub block_pool: ConnectionPool,
-    /// Connections to MapReduce workers, local or remote.
-    pub peers: mapreduce::Peers,
+    /// The identity with which this process calls the cluster.
+    pub me: Identity,
     /// The cache configuration of this client's file systems.
     pub(crate) cache: Cache,
     /// The name of the volume that this client uses.
@@ -49,42 +47,10 @@ impl Access {
         Self {
             services: Cluster::new(locks, map, Arc::new(block_pool.clone())),
             block_pool,
-            peers: mapreduce::Peers::new(world, Some(me)),
+            me,
             cache: Cache::default(),
             volume: client.volume().to_owned(),
         }
-    }
-
-    /// A connector for the main volume, with this client's cache. If it formats the volume, the user
-    /// of this process owns the root directory.
-    pub fn main_connector(
-        &self,
-        world: &World,
-        session: clerk::Config,
-        local_host: Option<String>,
-        read_only: bool,
-        timeout: Duration,
-    ) -> Connector {
-        let uid = rustix::process::getuid().as_raw();
-        let gid = rustix::process::getgid().as_raw();
-        let config = Config {
-            session,
-            local_host,
-            fs: fs::Config { read_only, ..self.cache.settings() },
-            format_owner: crate::identity::tool_owner("format"),
-            root: Root { uid, gid, mode: 0o755 },
-            timeout,
-        };
-        Connector::new(world.clone(), self.services.clone(), config)
-            .with_loans(self.cache.loans)
-            .with_journal_quorum(self.cache.journal.quorum())
-    }
-
-    /// The cluster as jobs and workers see it, on a started file system.
-    pub fn cluster(&self, fs: Arc<Fs>, registry: Registry) -> mapreduce::Cluster {
-        let peers = self.peers.clone();
-        let election = mapreduce::VolumeElection::new(registry, &self.volume);
-        mapreduce::Cluster { files: fs, peers, ballots: Some(Arc::new(election)) }
     }
 }
 
@@ -152,7 +118,7 @@ impl Remote {
         Access {
             services: Cluster { locks, renewal_locks, map: self.map(world), block_servers },
             block_pool,
-            peers: mapreduce::Peers::new(world, Some(self.me)),
+            me,
             cache: self.cache.clone(),
             volume: self.volume.clone(),
         }

@@ -1,25 +1,18 @@
-//! Opens and closes the session of a [`Client`].
+//! A [`Client`] and the life cycle of its session.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use fs::{Fs, permissions::User};
-use lockservice::{clerk, message::Kind};
+use lockservice::{Clerk, Registry};
 use parking_lot::Mutex;
 use rustix::process;
-use wire::Role;
-use world::World;
 
 use crate::{
-    config,
-    connect::Connection,
-    diagnose,
+    connect::{Connection, Connector},
     failure::Outcome,
-    identity,
-    remote::{Access, Remote},
-    tls,
+    remote::Access,
 };
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_UMASK: u32 = 0o022;
 
 /// A connection to one volume of a cluster, on behalf of one user.
@@ -48,86 +41,12 @@ pub struct Client {
 /// The connection that clients and their open files share.
 pub(super) struct Session {
     pub(super) fs: Arc<Fs>,
-    world: World,
-    timeout: Duration,
+    clerk: Arc<Clerk>,
+    access: Access,
+    connector: Connector,
+    closes_on_drop: bool,
     /// `None` once closed.
     connection: Mutex<Option<Connection>>,
-}
-
-/// The settings with which a [`Client`] is opened.
-///
-/// ```no_run
-/// # async fn example() -> std::io::Result<()> {
-/// let client = client::ClientOptions::new().read_only(true).open("client.toml#archive").await?;
-/// assert!(client.write("/new", "").await.is_err());
-/// client.close().await
-/// # }
-/// ```
-#[derive(Clone, Debug)]
-pub struct ClientOptions {
-    read_only: bool,
-    timeout: Duration,
-}
-
-impl Default for ClientOptions {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl ClientOptions {
-    /// The settings of [`Client::open`].
-    pub const fn new() -> Self {
-        Self { read_only: false, timeout: DEFAULT_TIMEOUT }
-    }
-
-    /// Refuses all changes. A node whose certificate allows only reading needs this.
-    pub const fn read_only(&mut self, read_only: bool) -> &mut Self {
-        self.read_only = read_only;
-        self
-    }
-
-    /// Limits each step of opening, and closing. Default: one minute.
-    pub const fn timeout(&mut self, timeout: Duration) -> &mut Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// As [`Client::open`], with these settings.
-    pub async fn open(&self, cluster: impl AsRef<Path>) -> Outcome<Client> {
-        let world = wire::tls::deferred(&World::real());
-        let prepare = {
-            let world = world.clone();
-            let name = cluster.as_ref().to_owned();
-            move || {
-                let config = config::Client::find(name)?;
-                tls::enable_as(&world, &config, Role::Tool, 0).map(|()| config)
-            }
-        };
-        let config = world.blocking(prepare).await?;
-        let access = Remote::with_tls_enabled(&world, &config, Role::Tool, 0).access(&world);
-        let connect = self.connect(&world, &access);
-        let connection = diagnose::explain_failure(&world, &config, connect).await?;
-        let session = Session {
-            fs: Arc::clone(connection.fs()),
-            world,
-            timeout: self.timeout,
-            connection: Mutex::new(Some(connection)),
-        };
-        Ok(Client { session: Arc::new(session), user: process_user() })
-    }
-
-    async fn connect(&self, world: &World, access: &Access) -> Outcome<Connection> {
-        let session = clerk::Config {
-            owner: identity::tool_owner("client"),
-            host: identity::host_name(),
-            kind: Kind::Tool,
-            replace: false,
-            patience: None,
-        };
-        let connector = access.main_connector(world, session, None, self.read_only, self.timeout);
-        Ok(connector.on_volume(&access.volume).await?.connect().await?)
-    }
 }
 
 fn process_user() -> User {
@@ -140,20 +59,21 @@ fn process_user() -> User {
 }
 
 impl Client {
-    /// Connects to a cluster as the user of this process, with the umask 022.
-    ///
-    /// `cluster` is a node directory, a data directory of `plumeria dev`, a client configuration
-    /// file, or a path inside a mount. `PATH#NAME` selects the volume `NAME`. If the configuration
-    /// has TLS, the certificate is renewed in the background until the runtime ends.
-    ///
-    /// # Errors
-    /// The [kind](crate::failure::Kind) is `Usage` for an unusable configuration or certificate, and
-    /// `Unreachable` if the cluster does not answer. The error converts to an [`io::Error`].
-    ///
-    /// # Panics
-    /// Outside a tokio runtime.
-    pub async fn open(cluster: impl AsRef<Path>) -> Outcome<Self> {
-        ClientOptions::new().open(cluster).await
+    pub(super) fn new(
+        access: Access,
+        connector: Connector,
+        connection: Connection,
+        closes_on_drop: bool,
+    ) -> Self {
+        let session = Session {
+            fs: Arc::clone(connection.fs()),
+            clerk: Arc::clone(connection.clerk()),
+            access,
+            connector,
+            closes_on_drop,
+            connection: Mutex::new(Some(connection)),
+        };
+        Self { session: Arc::new(session), user: process_user() }
     }
 
     /// A client for `user` that shares this connection. User 0 passes all checks.
@@ -179,22 +99,52 @@ impl Client {
     /// cluster sees a crash: changes that were not synced may be lost, and other clients wait for the
     /// lease to end.
     pub async fn close(self) -> io::Result<()> {
-        let Some(connection) = self.session.connection.lock().take() else { return Ok(()) };
-        let closed = connection.close(&self.session.world, self.session.timeout).await;
-        closed.map_err(|error| crate::failure::Failure::from(error).into())
+        Ok(self.disconnect().await?)
     }
 
-    pub(super) fn fs(&self) -> &Fs {
+    /// As [`Client::close`], with the error type of [`Client::open`].
+    pub async fn disconnect(self) -> Outcome {
+        let Some(connection) = self.session.connection.lock().take() else { return Ok(()) };
+        let connector = self.connector();
+        Ok(connection.close(&connector.world, connector.config.timeout).await?)
+    }
+
+    /// Waits until the lease is lost, or the volume is reverted or deleted. In the last two cases,
+    /// the session gets up to `close_timeout` to close.
+    pub async fn wait_until_failed(&self, close_timeout: Duration) {
+        let Session { fs, clerk, connector, .. } = &*self.session;
+        let connection = Connection::without_hook(Arc::clone(fs), Arc::clone(clerk));
+        connection.wait_until_failed(&connector.world, close_timeout).await;
+    }
+
+    /// The file system below this client. It checks no permissions.
+    pub fn fs(&self) -> &Arc<Fs> {
         &self.session.fs
+    }
+
+    /// The cluster's registry, under this client's session.
+    pub fn registry(&self) -> Registry {
+        self.session.clerk.registry()
+    }
+
+    /// The handles to the cluster's services.
+    pub fn access(&self) -> &Access {
+        &self.session.access
+    }
+
+    /// Opens further sessions on this volume, with the settings of this client.
+    pub fn connector(&self) -> &Connector {
+        &self.session.connector
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.get_mut().take() else { return };
-        let world = self.world.clone();
-        let timeout = self.timeout;
-        self.world.spawn("close client", async move {
+        let connection = self.connection.get_mut().take();
+        let Some(connection) = connection.filter(|_| self.closes_on_drop) else { return };
+        let world = self.connector.world.clone();
+        let timeout = self.connector.config.timeout;
+        self.connector.world.spawn("close client", async move {
             if let Err(error) = connection.close(&world, timeout).await {
                 tracing::warn!(
                     ?error,

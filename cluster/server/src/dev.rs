@@ -64,7 +64,7 @@ pub async fn run_embedded(
     // A worker that fails to stop must not prevent the mount's write-back.
     let mut stopped = Ok(());
     for worker in workers {
-        stopped = stopped.and(worker.stop(timeout).await);
+        stopped = stopped.and(worker.stop().await);
     }
     let unmounted = mounted.stop(timeout).await;
     embedded.stop().await?;

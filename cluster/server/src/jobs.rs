@@ -6,13 +6,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use client::{
     config::Client,
-    diagnose,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    remote::Remote,
 };
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
-    JobRegistry, Program, Submission, Summary, Watch, Worker, WorkerAddress, WorkerOptions,
+    JobRegistry, Peers, Program, Submission, Summary, Watch, Worker, WorkerAddress, WorkerOptions,
 };
 use wire::rights::MAIN_VOLUME;
 use world::World;
@@ -150,17 +148,17 @@ async fn kill_on_interrupt(
 
 async fn on_cluster(
     world: &World,
-    client: &Client,
+    config: &Client,
     local_workers: Option<u32>,
     mut submission: Submission,
     timeout: Duration,
     watch: &Watch,
 ) -> Outcome<Summary> {
-    let volume = client.volume();
+    let volume = config.volume();
     if volume != MAIN_VOLUME {
         submission.spec = submission.spec.with_volume(volume);
     }
-    let mut addresses: Vec<WorkerAddress> = client
+    let mut addresses: Vec<WorkerAddress> = config
         .workers
         .iter()
         .filter(|_| volume == MAIN_VOLUME)
@@ -171,14 +169,13 @@ async fn on_cluster(
         if JobRegistry::builtin().build(name, arguments).is_err());
     let discovers = local_workers.is_none() && (!is_custom || addresses.is_empty());
     if discovers {
-        addresses = workers::worker_addresses(world, client, timeout).await?;
+        addresses = workers::worker_addresses(world, config, timeout).await?;
     }
-    let access = Remote::new(world, client, wire::Role::Tool, 0)?.access(world);
+    let options = ClientIdentity::tool("mr").options(world, timeout);
+    let client = options.open_config(world, config).await?;
     submission.spec.user = user::submitter(world);
-    let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
-    let connect = async { Ok(connector.await?.connect().await?) };
-    let connection = diagnose::explain_failure(world, client, connect).await?;
-    let job_cluster = access.cluster(connection.fs().clone(), connection.clerk().registry());
+    let peers = Peers::new(world, Some(client.access().me));
+    let job_cluster = workers::job_cluster(client.fs().clone(), client.registry(), peers, volume);
     let scratch = Scratch::new(world);
     let mut workers = Vec::new();
     if let Some(count) = local_workers {
@@ -201,7 +198,7 @@ async fn on_cluster(
         result = &mut job => mapreduce::check_local_workers(result, &workers, watch),
     };
     drop(workers);
-    connection.close(world, timeout).await?;
+    client.disconnect().await?;
     job_outcome(result)
 }
 

@@ -15,7 +15,7 @@ use std::{
 use async_trait::async_trait;
 use blockstore::VirtualDisk;
 use client::{
-    Connector, Hooks,
+    ClientOptions, Connector, Hooks,
     config::Client,
     failure::Outcome,
     identity,
@@ -124,14 +124,20 @@ impl ClientIdentity {
         read_only: bool,
         timeout: Duration,
     ) -> Connector {
-        let connector = access.main_connector(
-            world,
-            self.session(),
-            self.local_host.clone(),
-            read_only,
-            timeout,
-        );
-        connector.with_hooks(Arc::new(StatusPublisher { world: world.clone(), identity: self }))
+        self.options(world, timeout).read_only(read_only).main_connector(world, access)
+    }
+
+    /// The settings of a [`client::Client`] with this identity. Only an explicit close writes its
+    /// cache back, because a job's code may have crashed and corrupted it.
+    pub fn options(self, world: &World, timeout: Duration) -> ClientOptions {
+        let mut options = ClientOptions::new();
+        options
+            .timeout(timeout)
+            .session(self.session())
+            .local_host(self.local_host.clone())
+            .close_on_drop(false)
+            .hooks(Arc::new(StatusPublisher { world: world.clone(), identity: self }));
+        options
     }
 }
 

@@ -44,7 +44,7 @@ impl Workers {
             }
             found => found?,
         };
-        let peers = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).peers;
+        let peers = Peers::new(world, Some(Remote::new(world, &client, wire::Role::Tool, 0)?.me));
         Ok(Self { peers, addresses })
     }
 

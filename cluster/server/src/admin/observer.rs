@@ -23,6 +23,7 @@ use client::{
     tls,
 };
 use futures_util::future::join_all;
+use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Source, rpc};
 use nodes::{Catalog, NodeRecord};
@@ -97,7 +98,7 @@ pub struct Observer {
     world: World,
     client: Client,
     /// Created at the first use, so that an unused dashboard has no connections.
-    handles: OnceLock<(Remote, Access)>,
+    handles: OnceLock<(Remote, Access, Peers)>,
     connections: Mutex<BTreeMap<(Role, String), rpc::Client>>,
 }
 
@@ -114,11 +115,12 @@ impl Observer {
         &self.client
     }
 
-    fn handles(&self) -> &(Remote, Access) {
+    fn handles(&self) -> &(Remote, Access, Peers) {
         self.handles.get_or_init(|| {
             let remote = Remote::with_tls_enabled(&self.world, &self.client, wire::Role::Tool, 0);
             let access = remote.access(&self.world);
-            (remote, access)
+            let peers = Peers::new(&self.world, Some(remote.me));
+            (remote, access, peers)
         })
     }
 
@@ -255,7 +257,7 @@ impl Source for Observer {
     }
 
     async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job> {
-        let listed = jobs::list(&self.handles().1.peers, cluster, finished);
+        let listed = jobs::list(&self.handles().2, cluster, finished);
         self.world.until(self.world.clock.now() + SERVER_TIMEOUT, listed).await.unwrap_or_default()
     }
 
@@ -266,7 +268,7 @@ impl Source for Observer {
         base: &str,
         page: &str,
     ) -> Option<(&'static str, String)> {
-        let rendered = jobs::page(&self.handles().1.peers, cluster, job, base, page);
+        let rendered = jobs::page(&self.handles().2, cluster, job, base, page);
         self.world.until(self.world.clock.now() + 2 * LEADER_TIMEOUT, rendered).await.ok()?
     }
 }

@@ -1,13 +1,15 @@
 //! Finds the workers of a cluster: those in the registry, and those that a client's file lists.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
     remote::Access,
 };
-use mapreduce::WorkerAddress;
+use fs::Fs;
+use lockservice::Registry;
+use mapreduce::{Peers, VolumeElection, WorkerAddress};
 use wire::rights::MAIN_VOLUME;
 use world::{Address, World};
 
@@ -78,10 +80,22 @@ pub async fn worker_addresses(
     Ok(workers.iter().map(|worker| WorkerAddress::from(&worker.address)).collect())
 }
 
+/// The cluster as the jobs and workers of `volume` see it, on a started file system.
+pub(crate) fn job_cluster(
+    fs: Arc<Fs>,
+    registry: Registry,
+    peers: Peers,
+    volume: &str,
+) -> mapreduce::Cluster {
+    let election = VolumeElection::new(registry, volume);
+    mapreduce::Cluster { files: fs, peers, ballots: Some(Arc::new(election)) }
+}
+
 /// Refuses the number of a worker that is running. Opening a session would end that worker's.
 pub(crate) async fn check_not_running(
     world: &World,
     access: &Access,
+    peers: &Peers,
     node: u64,
     timeout: Duration,
 ) -> Outcome {
@@ -92,7 +106,7 @@ pub(crate) async fn check_not_running(
     };
     // The registration of a process that has died stays until its lease ends.
     let worker = [WorkerAddress::from(&address)];
-    let probe = mapreduce::jobs(&access.peers, &worker);
+    let probe = mapreduce::jobs(peers, &worker);
     match world.until(world.clock.now() + PROBE_TIMEOUT, probe).await {
         Ok(Ok(_)) => Err(Failure::new(
             Kind::Failed,

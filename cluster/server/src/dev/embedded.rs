@@ -99,11 +99,19 @@ impl Embedded {
         dir: &DataDir,
         mounted: &Mounted,
     ) -> Outcome<Vec<Worker>> {
+        let peers = mapreduce::Peers::new(world, Some(self.access.me));
+        let volume = &self.access.volume;
         let mut workers = Vec::new();
         for config in dir.workers() {
-            let config: config::Worker = config;
-            let client = (mounted.fs(), mounted.registry());
-            workers.push(Worker::start_on(world, &config, &self.access, client, false).await?);
+            let start = Worker::start_on(
+                world,
+                &config,
+                volume,
+                mounted.fs(),
+                mounted.registry(),
+                peers.clone(),
+            );
+            workers.push(start.await?);
         }
         Ok(workers)
     }

@@ -86,9 +86,9 @@ pub async fn worker(
         () = shutdown.requested() => {}
         failure = worker.failed() => return Err(failure),
         failure = worker.too_many_hung_tasks() => {
-            worker.stop(timeout).await?;
+            worker.stop().await?;
             return Err(failure);
         }
     }
-    worker.stop(timeout).await
+    worker.stop().await
 }

@@ -4,14 +4,14 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{
-    Connection, config,
+    Client, config,
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
     remote::Access,
 };
 use fs::Fs;
 use lockservice::Registry;
-use mapreduce::{JobRegistry, WorkerOptions};
+use mapreduce::{JobRegistry, Peers, WorkerOptions};
 use monitor::Reporter;
 use serde_json::json;
 use wire::{NodeId, Role, ServerHandle};
@@ -38,8 +38,8 @@ pub(crate) struct Worker {
     serving: ServerHandle,
     worker: Arc<mapreduce::Worker>,
     /// `None` if the worker shares the file system of this process's mount.
-    connection: Option<Connection>,
-    /// Takes scheduled snapshots, if the worker has its own connection.
+    client: Option<Client>,
+    /// Takes scheduled snapshots, if the worker has its own client.
     schedule_task: Option<world::Task>,
     pub(crate) reporter: Arc<dyn Reporter>,
     _lock: Arc<dyn File>,
@@ -57,41 +57,46 @@ impl Worker {
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
         let host = Endpoint::of_worker(config).await?.advertise.host();
-        workers::check_not_running(world, access, config.node, timeout).await?;
-        let identity = ClientIdentity::worker(config.node, Some(host));
-        let connector = identity.connector(world, access, false, timeout).await?;
-        let connection = connector.connect().await?;
-        let registry = connection.clerk().registry();
-        let client = (connection.fs().clone(), &registry);
+        let peers = Peers::new(world, Some(access.me));
+        workers::check_not_running(world, access, &peers, config.node, timeout).await?;
+        let options = ClientIdentity::worker(config.node, Some(host)).options(world, timeout);
+        let client = options.open_access(world, access).await?;
         let settings = Settings { programs, exposed, has_own_fs: true };
-        let (worker, serving, reporter) = serve(world, config, access, client, settings).await?;
+        let fs = client.fs().clone();
+        let (worker, serving, reporter) =
+            serve(world, config, &access.volume, fs, &client.registry(), peers, settings).await?;
+        let schedule = client::run_schedule(client.connector().clone());
         Ok(Self {
             world: world.clone(),
             serving,
             worker,
-            connection: Some(connection),
-            schedule_task: Some(world.spawn("snapshot schedule", client::run_schedule(connector))),
+            client: Some(client),
+            schedule_task: Some(world.spawn("snapshot schedule", schedule)),
             reporter,
             _lock: lock,
         })
     }
 
     /// Starts a worker on the file system of this process's mount, so that both share one cache.
+    /// Workers with the same `peers` call each other directly.
     pub(crate) async fn start_on(
         world: &World,
         config: &config::Worker,
-        access: &Access,
-        client: (Arc<Fs>, &Registry),
-        exposed: bool,
+        volume: &str,
+        fs: Arc<Fs>,
+        registry: &Registry,
+        peers: Peers,
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
-        let settings = Settings { programs: JobRegistry::builtin(), exposed, has_own_fs: false };
-        let (worker, serving, reporter) = serve(world, config, access, client, settings).await?;
+        let settings =
+            Settings { programs: JobRegistry::builtin(), exposed: false, has_own_fs: false };
+        let (worker, serving, reporter) =
+            serve(world, config, volume, fs, registry, peers, settings).await?;
         Ok(Self {
             world: world.clone(),
             serving,
             worker,
-            connection: None,
+            client: None,
             schedule_task: None,
             reporter,
             _lock: lock,
@@ -101,8 +106,8 @@ impl Worker {
     /// Waits until the worker has lost its lease. It does not reconnect, because a restart loses
     /// only its running tasks.
     pub(crate) async fn failed(&self) -> Failure {
-        match &self.connection {
-            Some(connection) => connection.wait_until_failed(&self.world, CLOSE_TIMEOUT).await,
+        match &self.client {
+            Some(client) => client.wait_until_failed(CLOSE_TIMEOUT).await,
             None => std::future::pending().await,
         }
         Failure::new(
@@ -122,12 +127,12 @@ impl Worker {
     }
 
     /// Stops the worker. Its running tasks are abandoned and run again elsewhere.
-    pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
+    pub(crate) async fn stop(self) -> Outcome {
         self.worker.leave();
         self.schedule_task.iter().for_each(world::Task::abort);
         self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
-        match self.connection {
-            Some(connection) => Ok(connection.close(&self.world, timeout).await?),
+        match self.client {
+            Some(client) => client.disconnect().await,
             None => Ok(()),
         }
     }
@@ -143,8 +148,10 @@ struct Settings {
 async fn serve(
     world: &World,
     config: &config::Worker,
-    access: &Access,
-    (fs, registry): (Arc<Fs>, &Registry),
+    volume: &str,
+    fs: Arc<Fs>,
+    registry: &Registry,
+    peers: Peers,
     Settings { programs, exposed, has_own_fs }: Settings,
 ) -> Outcome<(Arc<mapreduce::Worker>, ServerHandle, Arc<dyn Reporter>)> {
     let endpoint = Endpoint::of_worker(config).await?;
@@ -163,8 +170,8 @@ async fn serve(
         memory: config.task_mib << 20,
         programs,
     };
-    let (cluster, options) =
-        (access.cluster(fs.clone(), registry.clone()), options(world, config).await?);
+    let cluster = workers::job_cluster(fs.clone(), registry.clone(), peers, volume);
+    let options = options(world, config).await?;
     let worker = mapreduce::Worker::open_with(world, &cluster, settings, options)
         .await
         .or_fail(Kind::Failed, cannot)?;
@@ -173,7 +180,7 @@ async fn serve(
         wire::Server::new(world, me).service(mapreduce::server(&worker)).rules(mapreduce::rules());
     let reporter = reporter(world.clone(), worker.clone(), fs, has_own_fs);
     let serving = monitor::rpc::add_to(server, reporter.clone()).serve_on(listener);
-    let info = json!({ "what": address.to_string(), "volume": access.volume });
+    let info = json!({ "what": address.to_string(), "volume": volume });
     let node = config.node.to_string();
     // Jobs find the worker only through its registration.
     let registered = membership::try_register(world, registry, membership::WORKERS, &node, info);
@@ -199,7 +206,8 @@ fn reporter(
 }
 
 async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOptions> {
-    let (cluster, volume) = (config.client.cluster, config.client.volume().to_owned());
+    let cluster = config.client.cluster;
+    let volume = config.client.volume().to_owned();
     let mut options = WorkerOptions::default().with_volume(&volume).with_mounts(move || {
         let mounts = mount_table::all().unwrap_or_default().into_iter();
         let own = mounts.filter(|mount| {

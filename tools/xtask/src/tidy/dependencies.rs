@@ -29,16 +29,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
     ("monitor", Allowed::Only(&["metrics", "wire", "world"])),
     (
         "client",
-        Allowed::Only(&[
-            "fs",
-            "lockservice",
-            "blockstore",
-            "mapreduce",
-            "nodes",
-            "replica",
-            "wire",
-            "world",
-        ]),
+        Allowed::Only(&["fs", "lockservice", "blockstore", "nodes", "replica", "wire", "world"]),
     ),
     ("server", Allowed::AllExcept(&["cli", "sim", "launcher", "bench", "fuzz", "xtask"])),
     ("cli", Allowed::AllExcept(&["sim", "launcher", "bench", "fuzz", "xtask"])),
