@@ -75,33 +75,8 @@ impl VirtualDisk for CurrentDisk {
         None
     }
 
-    fn hosts(&self, _: Offset) -> BTreeSet<String> {
-        BTreeSet::new()
-    }
-
     fn traffic(&self) -> Traffic {
         self.current().traffic()
-    }
-
-    async fn version(&self, at: Offset) -> Result<BlockVersion, Error> {
-        self.current().version(at).await
-    }
-
-    async fn write_if(
-        &self,
-        at: Offset,
-        data: Vec<Bytes>,
-        seen: BlockVersion,
-    ) -> Result<(), Error> {
-        self.current().write_if(at, data, seen).await
-    }
-
-    async fn has_snapshots(&self) -> Result<bool, Error> {
-        self.current().has_snapshots().await
-    }
-
-    fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
-        self.current().journal_store()
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {

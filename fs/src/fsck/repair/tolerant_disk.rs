@@ -98,33 +98,8 @@ impl VirtualDisk for TolerantDisk {
         None
     }
 
-    fn hosts(&self, at: Offset) -> BTreeSet<String> {
-        self.disk.hosts(at)
-    }
-
     fn traffic(&self) -> Traffic {
         self.disk.traffic()
-    }
-
-    async fn version(&self, at: Offset) -> Result<BlockVersion, Error> {
-        self.disk.version(at).await
-    }
-
-    async fn write_if(
-        &self,
-        at: Offset,
-        data: Vec<Bytes>,
-        seen: BlockVersion,
-    ) -> Result<(), Error> {
-        self.disk.write_if(at, data, seen).await
-    }
-
-    async fn has_snapshots(&self) -> Result<bool, Error> {
-        self.disk.has_snapshots().await
-    }
-
-    fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
-        self.disk.journal_store()
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
