@@ -20,12 +20,13 @@ pub(crate) mod volume;
 use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Parser, Subcommand};
+use console::args::{GlobalFlags, Role};
 
 pub(crate) use self::manual::{Completions, Manpages};
 use self::mount::MOUNT_OPTIONS;
 pub(crate) use self::mount::{Mount, SyncMounts, Umount, UmountCall};
-pub(crate) use self::mr::{Job, JobName, JobOptions, Mr};
-pub(crate) use self::parse::{Invocation, command, has_flag, parse};
+pub(crate) use self::mr::{Job, JobName, Mr};
+pub(crate) use self::parse::{Invocation, command, parse};
 pub(crate) use self::recover::{LossTarget, Recover};
 
 /// A distributed file system for Linux with coherent client-side caching.
@@ -45,21 +46,6 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
     #[command(flatten)]
     pub(crate) global: GlobalFlags,
-}
-
-/// Flags that every command accepts.
-#[derive(Args, Debug, Clone)]
-pub(crate) struct GlobalFlags {
-    /// Print JSON instead of tables and text.
-    #[arg(long, global = true)]
-    pub(crate) json: bool,
-    /// Time limit for waiting on the cluster, for example 500ms, 10s or 2m.
-    #[arg(long, global = true, value_name = "D", value_parser = humantime::parse_duration, default_value = "30s")]
-    pub(crate) timeout: Duration,
-    /// Allow listening on addresses that other machines can reach. Traffic is neither encrypted nor
-    /// authenticated.
-    #[arg(long, global = true, value_name = "WORD", value_parser = ["insecure"])]
-    pub(crate) exposure: Option<String>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -267,13 +253,6 @@ pub(crate) struct Stop {
     /// Stop even if the cluster has other mounts. Their unwritten changes are lost.
     #[arg(long)]
     pub(crate) force: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Role {
-    /// Configuration file. `plumeria dev --processes` writes examples to DIR/run.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
 }
 
 #[derive(Args, Debug)]

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use runtime::membership::Registration;
 use serde_json::Value;
-use server::admin::{
-    membership::Registration,
-    rows::{CoordinatorRow, ServerRow, SessionRow},
-};
+use server::admin::rows::{CoordinatorRow, ServerRow, SessionRow};
 
 use crate::output;
 

@@ -1,8 +1,6 @@
-//! The `plumeria` binary: argument parsing, configuration, output, process management, and the
-//! wiring of the other crates.
+//! The `plumeria` binary: arguments and output.
 //!
-//! It is also a library, so that a binary with its own MapReduce jobs ([`main!`]) can be a client
-//! and a worker of a cluster in the same way.
+//! It is also a library, which offers [`main!`] to job binaries.
 #![expect(
     clippy::disallowed_methods,
     reason = "the binary manages its configuration files and processes directly, outside any simulated \
@@ -13,33 +11,30 @@ mod args;
 mod cells;
 mod command;
 mod compat;
-mod exit;
 mod fail_stop;
-mod job;
-mod logging;
+mod job_main;
 mod mount_helper;
-mod output;
 mod unreachable;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::process::ExitCode;
 
-use client::failure::{Kind, OrFail as _, Outcome};
-use server::{
-    process::launch,
-    role::{self, daemon},
+use client::failure::Outcome;
+use console::{
+    args::GlobalFlags,
+    exit, finish, finish_parsing,
+    output::{self, Output},
+    start,
 };
+use server::role::{self, daemon};
 use tokio::runtime::Builder;
 use world::World;
 
-use crate::{
-    args::{Arguments, Command, GlobalFlags, Invocation, Mr},
-    output::Output,
-};
+use crate::args::{Arguments, Command, Invocation, Mr};
 
 #[doc(hidden)]
 pub use compat::*;
-pub use job::{JobRegistry, main};
-pub use mapreduce;
+pub use job_main::main;
+pub use mapreduce::{self, JobRegistry};
 
 /// The protocol and format versions that this build supports. The feature `next-version` adds one,
 /// so that upgrades can be tested before the next release exists.
@@ -67,62 +62,8 @@ pub fn plumeria() -> ExitCode {
         let _fail_stop = is_daemon.then(fail_stop::FailStop::install);
         run(arguments, cluster, output).await
     };
-    finish(start(runtime, is_daemon, command), output)
-}
-
-/// Prints help, the version or a usage error, and returns the exit code.
-fn finish_parsing(error: &clap::Error, words: &[OsString]) -> ExitCode {
-    if error.use_stderr() && args::has_flag(words, "--json") {
-        return finish(Err(exit::usage_error(error)), Output::new(true));
-    }
-    // The parser quotes arguments and variables as they are, among its own color codes.
-    let variables =
-        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PLUMERIA_"));
-    let mut quoted = words.iter().cloned().chain(variables.map(|(_, value)| value));
-    if !quoted.any(|word| word.to_string_lossy().contains(char::is_control)) {
-        error.exit();
-    }
-    if error.use_stderr() {
-        output::notice(error.to_string().trim_end());
-        return exit::code(&exit::reported(Kind::Usage));
-    }
-    Output::new(false).line(error.to_string().trim_end());
-    ExitCode::SUCCESS
-}
-
-/// Reports the result of a command and returns its exit code.
-fn finish(result: Outcome, output: Output) -> ExitCode {
-    let Err(failure) = result else { return ExitCode::SUCCESS };
-    launch::report_failure(&failure);
-    if exit::is_reported(&failure) {
-        return exit::code(&failure);
-    }
-    if output.json && !launch::is_background() {
-        output.json(&exit::json(&failure));
-    } else if logging::is_json() && tracing::enabled!(tracing::Level::ERROR) {
-        tracing::error!("{failure:#}");
-    } else {
-        output::notice(&format!("error: {failure:#}"));
-    }
-    exit::code(&failure)
-}
-
-/// Sets up logging and runs a command on a new runtime.
-fn start<F: Future<Output = Outcome>>(
-    mut runtime: Builder,
-    is_daemon: bool,
-    command: impl FnOnce() -> F,
-) -> Outcome {
     client::identity::set_versions(VERSIONS);
-    output::escape_panics();
-    launch::exit_with_parent();
-    logging::init(is_daemon, launch::is_background())?;
-    let runtime =
-        runtime.enable_all().build().or_fail(Kind::Failed, || "cannot start the runtime".into())?;
-    let result = runtime.block_on(async { command().await });
-    // A blocking read of a dead disk must not keep the process alive.
-    runtime.shutdown_timeout(std::time::Duration::from_secs(1));
-    result
+    finish(start(runtime, is_daemon, command), output)
 }
 
 /// Runs a command, and explains its failure if it cannot reach `cluster`.
@@ -164,7 +105,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Block(role) => daemon::block(&world, &role.config, exposed).await,
         Command::Worker(role) => {
             let programs = JobRegistry::builtin();
-            daemon::worker(&world, &role.config, programs, exposed, timeout).await
+            job::worker::run(&world, &role.config, programs, exposed, timeout).await
         }
         Command::Mount(mount) => {
             command::mount::run(&world, &mount, exposed, timeout, output).await

@@ -36,7 +36,7 @@ pub(crate) struct Mount {
     #[arg(long)]
     pub(crate) detach: bool,
     /// Mount this volume instead of main. Same as `-o volume=NAME`.
-    #[arg(long, value_name = "NAME", value_parser = super::volume::parse_name)]
+    #[arg(long, value_name = "NAME", value_parser = console::args::parse_volume_name)]
     pub(crate) volume: Option<String>,
     /// Mount this snapshot, read-only and without locks. Same as `-o snapshot=NAME`.
     #[arg(long, value_name = "NAME", value_parser = super::volume::parse_snapshot_name)]

@@ -10,6 +10,7 @@ use std::{
 };
 
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _, error::ErrorKind};
+use console::args::{has_flag, is_flag};
 
 use super::Arguments;
 
@@ -62,16 +63,6 @@ fn parse_with_default(
     };
     let cluster = raw_value(leaf(&matches), "cluster").map(PathBuf::from);
     Ok(Invocation { arguments: Arguments::from_arg_matches(&matches)?, cluster })
-}
-
-/// Whether `flag` occurs before any `--`, alone or with an attached value.
-pub(crate) fn has_flag(words: &[OsString], flag: &str) -> bool {
-    words.iter().take_while(|word| *word != "--").any(|word| is_flag(word, flag))
-}
-
-fn is_flag(word: &OsStr, flag: &str) -> bool {
-    let rest = word.as_encoded_bytes().strip_prefix(flag.as_bytes());
-    matches!(rest, Some([] | [b'=', ..]))
 }
 
 /// Applies `change` to the CLUSTER argument of `command` and of all its subcommands.

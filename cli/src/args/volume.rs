@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use blockstore::SECTOR;
 use clap::Args;
 use client::units::parse_bytes;
+use console::args::parse_volume_name;
 use world::Address;
 
 /// A cluster and one of its volumes.
@@ -15,7 +16,7 @@ pub(crate) struct ClusterVolume {
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
     /// The volume [default: that of the mount or the configuration, or else main].
-    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_volume_name)]
     pub(crate) volume: Option<String>,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct Create {
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
     /// The name of the volume: letters, digits, `-`, `_` and `.`.
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_volume_name)]
     pub(crate) name: String,
     /// Create a raw disk of this size instead of a file system, such as 10GiB: a multiple of 512
     /// bytes. Only written pages take space.
@@ -39,10 +40,10 @@ pub(crate) struct CloneVolume {
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
     /// The volume to clone, such as main.
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_volume_name)]
     pub(crate) source: String,
     /// The name of the clone: letters, digits, `-`, `_` and `.`.
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_volume_name)]
     pub(crate) name: String,
     /// Start from this snapshot of the source [default: from its current content].
     #[arg(long, value_name = "NAME", value_parser = parse_snapshot_name)]
@@ -55,7 +56,7 @@ pub(crate) struct Delete {
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
     /// The volume to delete.
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_volume_name)]
     pub(crate) name: String,
     /// Delete its snapshots too. Without this, a volume that has snapshots is kept.
     #[arg(long)]
@@ -68,7 +69,7 @@ pub(crate) struct Export {
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
     /// The name of a raw volume.
-    #[arg(value_parser = parse_name)]
+    #[arg(value_parser = parse_volume_name)]
     pub(crate) name: String,
     /// Where to listen: unix:PATH, or a loopback address such as 127.0.0.1:10809, which every user
     /// of this machine can reach [default: unix:NAME.sock].
@@ -80,10 +81,6 @@ pub(crate) struct Export {
     /// Serve this snapshot of the volume, read-only.
     #[arg(long, value_name = "NAME", value_parser = parse_snapshot_name)]
     pub(crate) snapshot: Option<String>,
-}
-
-pub(crate) fn parse_name(text: &str) -> Result<String, String> {
-    wire::auth::check_volume_name(text).map(|()| text.to_owned())
 }
 
 pub(super) fn parse_snapshot_name(text: &str) -> Result<String, String> {

@@ -11,8 +11,8 @@ use std::{
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use indicatif::ProgressBar;
 use monitor::format;
+use runtime::signals;
 use serde_json::{Value, json};
-use server::process::signals;
 use world::World;
 
 use self::workloads::{Bench, Measurement, WORKLOADS};

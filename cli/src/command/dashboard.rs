@@ -12,10 +12,8 @@ use client::{
     identity,
 };
 use monitor::{Access, Dashboard, HttpServer, Identity};
-use server::{
-    admin::observer::Observer,
-    process::{launch, signals::Shutdown},
-};
+use runtime::{parent, signals::Shutdown};
+use server::admin::observer::Observer;
 use world::{Address, Listener, World};
 
 use super::default_cluster;
@@ -33,7 +31,7 @@ pub(crate) async fn run(world: &World, args: &args::Dashboard, output: Output) -
     let access = access(args, &address)?;
     let server = serve(world, &client, listen(world, &address, &access).await?, access)?;
     let mut shutdown = Shutdown::listen()?;
-    launch::report_ready();
+    parent::report_ready();
     let url = server.url();
     output.line(&format!("dashboard: {url}\nPrometheus finds its targets at {url}targets"));
     output.json(&serde_json::json!({ "url": url, "targets": format!("{url}targets") }));

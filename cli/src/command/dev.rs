@@ -9,13 +9,14 @@ use std::{
 
 use client::failure::{Kind, OrFail as _, Outcome};
 use monitor::HttpServer;
+use runtime::parent;
 use server::{
     dev::{
         datadir::{DataDir, Options},
         run_embedded, run_processes,
     },
     mounts::mountpoint,
-    process::{child, launch},
+    process::child,
 };
 use world::World;
 
@@ -59,7 +60,7 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
     let dir = open(world, dev)?;
     let _dashboard = start_dashboard(world, dev, &dir).await?;
     let on_ready = || {
-        if !launch::is_background() {
+        if !parent::is_background() {
             print_summary(
                 output,
                 &dir.root,

@@ -16,8 +16,9 @@ use client::{
 };
 use fs::{ExtentInfo, FileLayout, InodeNo};
 use lockservice::message::LockRows;
+use runtime::{control, session};
 use serde_json::{Value, json};
-use server::{admin, mounts::control, session};
+use server::admin;
 use world::World;
 
 use super::locks::{self, Names};

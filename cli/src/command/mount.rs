@@ -7,10 +7,11 @@ use client::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
+use runtime::{control, parent};
 use rustix::io::Errno;
 use server::{
-    mounts::{self, Plan, control, mountpoint, options::MountOptions},
-    process::{child, launch, logs},
+    mounts::{self, Plan, mountpoint, options::MountOptions},
+    process::{child, logs},
 };
 use world::World;
 
@@ -57,7 +58,7 @@ pub(crate) async fn run(
         detach(mount, &plan, timeout, output)
     } else {
         let on_ready = || {
-            if !launch::is_background() {
+            if !parent::is_background() {
                 output.line(&format!("mounted on {}; Ctrl-C unmounts", plan.mountpoint.display()));
             }
         };

@@ -1,10 +1,8 @@
 //! `plumeria mr`: runs MapReduce jobs on a cluster or on local files, and shows their progress.
 
+mod builtin;
 mod hdfs;
 mod jobs;
-mod paths;
-mod report;
-mod run;
 mod streaming;
 
 use std::time::Duration;
@@ -14,11 +12,9 @@ use world::World;
 
 use crate::{args::Mr, output::Output};
 
-pub(crate) use run::{NativeJob, run_custom};
-
 pub(crate) async fn run(world: &World, command: &Mr, timeout: Duration, output: Output) -> Outcome {
     match command {
-        Mr::Run(job) => run::run(world, job, timeout, output).await,
+        Mr::Run(job) => builtin::run(world, job, timeout, output).await,
         Mr::Streaming(arguments) => {
             streaming::run(world, &arguments.arguments, timeout, output).await
         }

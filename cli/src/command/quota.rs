@@ -16,8 +16,8 @@ use fs::{
     quota::{Limits, Quota},
 };
 use indicatif::ProgressBar;
+use runtime::{control, session::ClientIdentity, signals};
 use serde_json::{Value, json};
-use server::{mounts::control, process::signals, session::ClientIdentity};
 use world::World;
 
 use crate::{

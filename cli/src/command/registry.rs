@@ -11,8 +11,8 @@ use lockservice::{
     Error, Locks as _, Registry, clerk,
     registry::{ChangeKind, CreateOptions, Node, NodePath, Scope, Stat},
 };
+use runtime::session::ClientIdentity;
 use serde_json::{Value, json};
-use server::session::ClientIdentity;
 use world::World;
 
 use crate::{args, output::Output};

@@ -15,10 +15,8 @@ use client::{
     remote::Remote,
 };
 use futures_util::future::join_all;
-use server::{
-    admin::{self, rows::ServerRow},
-    process::signals,
-};
+use runtime::signals;
+use server::admin::{self, rows::ServerRow};
 use wire::bulk;
 use world::World;
 

@@ -11,9 +11,9 @@ use client::{
 };
 use lockservice::message::Kind as SessionKind;
 use monitor::{ClusterState, Health, Role, Server, Verdict};
+use runtime::membership::Registration;
 use serde_json::{Value, json};
 use server::admin::{
-    membership::Registration,
     observer::{Contents, LEADER_TIMEOUT, Observation, Observer},
     rows::{CoordinatorRow, ServerRow, SessionRow},
 };

@@ -9,11 +9,11 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
+use runtime::control;
 use rustix::{
     fs::{Mode, OFlags, open, syncfs},
     io::Errno,
 };
-use server::mounts::control;
 
 use crate::{args::SyncMounts, output::Output};
 

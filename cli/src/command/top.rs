@@ -4,7 +4,8 @@ use std::{io::IsTerminal as _, sync::Arc};
 
 use client::{config::Client, failure::Outcome};
 use monitor::{Load, Overview, Process, Sampler, format};
-use server::{admin::observer::Observer, process::signals};
+use runtime::signals;
+use server::admin::observer::Observer;
 use world::World;
 
 use crate::{

@@ -11,10 +11,8 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::Mounted;
-use server::{
-    mounts::{control, mountpoint},
-    process::launch,
-};
+use runtime::control;
+use server::{mounts::mountpoint, process::launch};
 
 use crate::{
     args::{Umount, UmountCall},

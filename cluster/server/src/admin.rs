@@ -2,13 +2,11 @@
 //! volume map.
 
 pub mod cluster_state;
-pub mod membership;
 pub mod observer;
 pub mod raft_admin;
 pub mod raft_groups;
 pub mod redundancy;
 pub mod rows;
-pub mod workers;
 
 use std::time::Duration;
 

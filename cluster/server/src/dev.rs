@@ -13,14 +13,11 @@ use client::{
     config,
     failure::{Kind, OrFail as _, Outcome},
 };
+use runtime::{parent, session::ClientIdentity, signals::Shutdown};
 use world::World;
 
 use self::{datadir::DataDir, embedded::Embedded, processes::Processes};
-use crate::{
-    mounts::{mounted::Mounted, options::MountOptions},
-    process::{launch, signals::Shutdown},
-    session::ClientIdentity,
-};
+use crate::mounts::{mounted::Mounted, options::MountOptions};
 
 /// How often the child processes are checked.
 const TICK: Duration = Duration::from_millis(200);
@@ -54,7 +51,7 @@ pub async fn run_embedded(
         }
     };
     let workers = embedded.workers(world, dir, &mounted).await?;
-    launch::report_ready();
+    parent::report_ready();
     on_ready();
     tokio::select! {
         biased;
@@ -83,7 +80,7 @@ pub async fn run_processes(
     let pid_file = write_run_files(dir)?;
     let mut processes = Processes::start(world, dir, mountpoint, timeout).await?;
     let mut shutdown = Shutdown::listen()?;
-    launch::report_ready();
+    parent::report_ready();
     on_ready();
     while !processes.has_mount_ended() {
         tokio::select! {

@@ -10,13 +10,11 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
+use runtime::session;
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
-use crate::{
-    admin::{self, is_up},
-    session,
-};
+use crate::admin::{self, is_up};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

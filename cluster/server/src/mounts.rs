@@ -1,6 +1,6 @@
 //! The mount role, and requests to the mounts on this machine.
 
-pub mod control;
+mod kernel_monitor;
 pub mod mounted;
 pub mod mountpoint;
 pub mod options;
@@ -10,10 +10,10 @@ pub mod watchdog;
 use std::{path::PathBuf, time::Duration};
 
 use client::{config::Client, failure::Outcome, remote::Remote};
+use runtime::{parent, reporting::Endpoints, session::ClientIdentity};
 use world::World;
 
 use self::{mounted::Mounted, options::MountOptions};
-use crate::{process::launch, reporting::Endpoints, session::ClientIdentity};
 
 /// A validated request for a new mount.
 #[non_exhaustive]
@@ -58,7 +58,7 @@ pub async fn serve(
     let access = remote.access(world);
     let identity = ClientIdentity::mount(mountpoint, *of_dev);
     let report_ready = || {
-        launch::report_ready();
+        parent::report_ready();
         on_ready();
     };
     if options.snapshot.is_some() || options.follow.is_some() {

@@ -2,7 +2,5 @@
 
 pub mod child;
 pub mod launch;
-pub mod log_file;
 pub mod logs;
-pub mod signals;
 pub mod supervisor;

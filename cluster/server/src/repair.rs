@@ -16,10 +16,9 @@ use fs::{
     repair::{Action, Exclusion, Plan, TolerantRecovery},
 };
 use lockservice::{Clerk, Locks as _, clerk::NoopHolder};
+use runtime::session::ClientIdentity;
 use serde_json::{Value, json};
 use world::World;
-
-use crate::session::ClientIdentity;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

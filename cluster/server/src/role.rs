@@ -1,5 +1,5 @@
-//! Assembles the coordinator, the block server and the worker from the library crates. A client uses
-//! the same interface for a service in its own process (function calls) and a remote one (RPC).
+//! Assembles the coordinator and the block server from the library crates. A client uses the same
+//! interface for a service in its own process (function calls) and a remote one (RPC).
 
 pub mod block;
 pub(crate) mod coordinator;
@@ -7,10 +7,9 @@ mod coordinator_peers;
 mod coordinator_report;
 pub mod daemon;
 pub(crate) mod disk;
-pub(crate) mod endpoint;
 mod enrollment;
 pub mod exit_watcher;
 pub(crate) mod generation;
 mod publisher;
-mod task_user;
-pub(crate) mod worker;
+
+pub(crate) use runtime::endpoint;

@@ -22,9 +22,9 @@ mod size_hints;
 mod subdir;
 mod teardown;
 
+#[doc(hidden)]
 pub use compat::*;
 pub use error::Error;
-#[doc(hidden)]
 pub use fs::control;
 pub use fuse::{Ended, ExtraOptions, Ino, Options, Restriction, abort, mounted, mounts, unmount};
 pub use lifecycle::{Mount, Stats, serve, serve_with};

@@ -6,10 +6,10 @@ use client::{config::Client, failure::Failure};
 use futures_util::future::join_all;
 use metrics::catalog;
 use monitor::{Health, Process, Report, Server, Verdict, format};
+use runtime::reporting::{self, VERSION};
 use server::{
     admin::observer::{LEADER_TIMEOUT, Observer},
     doctor::check::Check,
-    reporting::{self, VERSION},
 };
 use world::World;
 

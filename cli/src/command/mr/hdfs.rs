@@ -9,8 +9,7 @@ use client::{
     failure::{Failure, Outcome},
     mount_table::{self, MountEntry},
 };
-
-use super::paths::to_path;
+use job::paths::to_path;
 
 /// What identifies the volume that `hdfs:` URIs refer to.
 pub(super) struct Volume<'a> {

@@ -7,9 +7,9 @@ use client::{
     failure::{Failure, Outcome},
     remote::Remote,
 };
+use job::{submit::error_kind, workers};
 use mapreduce::{JobInfo, Peers, WorkerAddress};
 use serde_json::json;
-use server::{admin::workers, jobs::error_kind};
 use world::World;
 
 use crate::{

@@ -3,19 +3,18 @@
 use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
+use job::{
+    paths::{self, JobPaths},
+    report, run,
+    submit::{Target, error_kind},
+};
 use mapreduce::{
     FileToShip, JobRegistry, STREAMING_USAGE, ShippedFile, Submission, Upload, pack_directory,
     streaming_options, upload_path,
 };
-use server::jobs::{Target, error_kind};
 use world::World;
 
-use super::{
-    hdfs::Volume,
-    paths::{self, JobPaths, Place},
-    report,
-    run::{self, Monitoring},
-};
+use super::hdfs::Volume;
 use crate::{exit, output::Output};
 
 pub(super) async fn run(
@@ -71,8 +70,9 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
     let inputs = options.spec.inputs.iter().map(|input| volume.to_path(input));
     let output_dir = volume.to_path(&options.spec.output)?;
     let cluster = volume.cluster.map(paths::to_path);
-    let place = Place { cluster: cluster.as_deref(), volume: volume.name, is_local: options.local };
-    let paths = JobPaths::resolve(&inputs.collect::<Outcome<Vec<_>>>()?, &output_dir, place)?;
+    let inputs = inputs.collect::<Outcome<Vec<_>>>()?;
+    let paths =
+        JobPaths::resolve(&inputs, &output_dir, cluster.as_deref(), volume.name, options.local)?;
     let (mut shipped, mut uploads) = (Vec::new(), Vec::new());
     for file in &options.give {
         let source = paths::from_uri(&volume.to_path(&file.path)?)?;
@@ -86,8 +86,7 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
     spec.mountpoint = paths.mountpoint;
     let name = spec.name.clone();
     let submission = Submission { spec, uploads, programs: JobRegistry::builtin() };
-    let monitoring = Monitoring { page, timeout, output };
-    let summary = run::submit(world, target, submission, monitoring).await?;
+    let summary = run::run_with_progress(world, target, submission, page, timeout, output).await?;
     report::counters(&summary, output);
     report::print_summary(&summary, &name, &output_dir, output);
     if verbose {

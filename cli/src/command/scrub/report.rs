@@ -13,11 +13,9 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use monitor::format;
+use runtime::{reporting, session};
 use serde_json::{Value, json};
-use server::{
-    reporting,
-    session::{self, reader},
-};
+use server::session::reader;
 use world::World;
 
 use crate::output::{self, Output};

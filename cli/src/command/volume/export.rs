@@ -12,11 +12,9 @@ use client::{
 use lockservice::Locks as _;
 use nbd::{Access, Device};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use runtime::{session, signals::Shutdown};
 use rustix::{fs::Mode, process::umask};
-use server::{
-    process::signals::Shutdown,
-    session::{self, writer_lock::WriterLock},
-};
+use server::session::writer_lock::WriterLock;
 use world::{Address, Listener, World};
 
 use crate::{

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use client::{Connector, VolumeRef, config::Client, failure::Outcome};
+use runtime::session;
 use serde_json::json;
-use server::session::{self, snapshots::Target};
+use server::session::snapshots::Target;
 use wire::rights::MAIN_VOLUME;
 use world::World;
 

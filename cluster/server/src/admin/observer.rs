@@ -23,18 +23,16 @@ use client::{
     tls,
 };
 use futures_util::future::join_all;
+use job::workers::{self, KnownWorker};
 use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Source, rpc};
 use nodes::{Catalog, NodeRecord};
 use parking_lot::Mutex;
+use runtime::membership::{self, Registration};
 use world::{Time, World};
 
-use super::{
-    membership::{self, Registration},
-    rows::{CoordinatorRow, ServerRow, SessionRow},
-    workers::{self, KnownWorker},
-};
+use super::rows::{CoordinatorRow, ServerRow, SessionRow};
 use crate::admin;
 
 pub use self::model::session;

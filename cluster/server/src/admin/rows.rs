@@ -6,10 +6,8 @@ use std::time::Duration;
 use blockstore::map::{ServerInfo, ServerState};
 use lockservice::{Name, SessionVolume, message::Kind};
 use monitor::{ClientReport, SessionState};
+use runtime::session::client_report::MONITOR_KEY;
 use serde_json::{Value, json};
-
-/// The key of the [`ClientReport`] in the stats of a lease renewal.
-pub(crate) const MONITOR_KEY: &str = "monitor";
 
 /// A coordinator's replica of one group.
 #[non_exhaustive]

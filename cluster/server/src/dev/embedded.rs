@@ -12,15 +12,16 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Access,
 };
+use job::worker::Worker;
 use lockservice::{Router, Service};
+use runtime::parent;
 use wire::{Identity, NodeId, Role};
 use world::World;
 
 use super::datadir::DataDir;
 use crate::{
     mounts::mounted::Mounted,
-    process::launch,
-    role::{block::BlockServer, coordinator::Coordinator, disk, worker::Worker},
+    role::{block::BlockServer, coordinator::Coordinator, disk},
 };
 
 /// How long a command waits for the servers of a stopped cluster, in addition to one lease.
@@ -50,7 +51,7 @@ impl Embedded {
         let starts = configs.iter().map(async |config| {
             let endpoint = BlockServer::endpoint(world, config, false).await?;
             let check = disk::block_check(config, None);
-            let checked = check.wait(world, &*link, launch::report_waiting).await;
+            let checked = check.wait(world, &*link, parent::report_waiting).await;
             checked
                 .or_fail(Kind::Failed, || format!("block server {} cannot start", config.node))?;
             BlockServer::start(world, config, link.clone(), &access.block_pool, endpoint).await

@@ -16,10 +16,11 @@ use client::{
     config::{self, Client},
     failure::{Kind, OrFail as _, Outcome},
 };
+use runtime::reporting::VERSION;
 use serde::{Serialize, de::DeserializeOwned};
 use zip::{ZipWriter, write::SimpleFileOptions};
 
-use crate::{process::logs, reporting::VERSION};
+use crate::process::logs;
 
 /// How much of the end of each log is included.
 const LOG_TAIL_BYTES: u64 = 1 << 20;

@@ -4,10 +4,10 @@ use std::{fs::File, time::Duration};
 
 use client::mount_table::{self, MountEntry};
 use fuse::KernelVersion;
+use runtime::control;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::check::Check;
-use crate::mounts::control;
 
 /// The oldest kernel on which the tests run.
 const OLDEST_KERNEL: KernelVersion = KernelVersion(6, 1);

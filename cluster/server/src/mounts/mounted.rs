@@ -14,13 +14,16 @@ use lockservice::{Locks as _, Registry};
 use monitor::Reporter;
 use mount::Mount;
 use parking_lot::Mutex;
-use world::{Task, World};
-
-use super::{control::Daemon, mountpoint::remove_dead_mounts, options::MountOptions, watchdog};
-use crate::{
-    process::signals::Shutdown,
+use runtime::{
+    control::Daemon,
     reporting,
     session::{ClientIdentity, client_report},
+    signals::Shutdown,
+};
+use world::{Task, World};
+
+use super::{
+    kernel_monitor::FuseMonitor, mountpoint::remove_dead_mounts, options::MountOptions, watchdog,
 };
 
 /// A mounted file system.
@@ -111,7 +114,7 @@ impl Mounted {
                 return Err(failure);
             }
         };
-        kernel_monitor.get_or_init(|| mount.monitor());
+        kernel_monitor.get_or_init(|| Box::new(FuseMonitor(mount.monitor())));
         let (registry, session) = (connection.clerk().registry(), connection.clerk().session().0);
         tracing::info!(?mountpoint, session, version = reporting::VERSION, "mount started");
         let frontend =
@@ -135,7 +138,8 @@ impl Mounted {
     pub(crate) fn reporter(&self) -> Arc<dyn Reporter> {
         let frontend = Arc::clone(&self.frontend);
         reporting::reporter(move || {
-            client_report::of_mount(&frontend.world, &frontend.fs(), &frontend.mount.monitor())
+            let monitor = FuseMonitor(frontend.mount.monitor());
+            client_report::of_mount(&frontend.world, &frontend.fs(), &monitor)
         })
     }
 

@@ -7,8 +7,7 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::Mounted;
-
-use super::control;
+use runtime::control;
 
 /// A dead connection fails at once. The timeout covers a killed daemon that is still exiting.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

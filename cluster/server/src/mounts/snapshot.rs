@@ -7,10 +7,12 @@ use client::{
     failure::{Kind, OrFail as _, Outcome},
 };
 use monitor::Reporter;
+use runtime::{control::Daemon, reporting, session::client_report, signals::Shutdown};
 use world::World;
 
-use super::{control::Daemon, mountpoint::remove_dead_mounts, options::MountOptions, watchdog};
-use crate::{process::signals::Shutdown, reporting, session::client_report};
+use super::{
+    kernel_monitor::FuseMonitor, mountpoint::remove_dead_mounts, options::MountOptions, watchdog,
+};
 
 /// Mounts the snapshot or the read replica that the options name, calls `ready`, and returns once it is unmounted.
 pub(crate) async fn serve_snapshot(
@@ -54,6 +56,8 @@ pub(crate) async fn serve_snapshot(
 
 /// Reports on the mount of a snapshot or a read replica.
 pub(crate) fn snapshot_reporter(world: &World, mount: &mount::Mount) -> Arc<dyn Reporter> {
-    let (world, fs, monitor) = (world.clone(), mount.fs(), mount.monitor());
+    let world = world.clone();
+    let fs = mount.fs();
+    let monitor = FuseMonitor(mount.monitor());
     reporting::reporter(move || client_report::of_mount(&world, &fs, &monitor))
 }

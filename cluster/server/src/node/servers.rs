@@ -14,6 +14,7 @@ use client::{
     tls::{self, renewal},
 };
 use nodes::{Agent, EnrollmentClient, Machine, NodeDir, NodeSettings};
+use runtime::signals::Shutdown;
 use sd_notify::NotifyState;
 use tokio::sync::oneshot;
 use wire::{
@@ -22,10 +23,7 @@ use wire::{
 };
 use world::World;
 
-use crate::process::{
-    signals::Shutdown,
-    supervisor::{self, Restart, Service, Spec, Tier},
-};
+use crate::process::supervisor::{self, Restart, Service, Spec, Tier};
 
 /// How often the children are checked.
 const TICK: Duration = Duration::from_millis(100);

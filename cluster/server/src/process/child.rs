@@ -13,13 +13,14 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use parking_lot::Mutex;
+use runtime::{
+    log_file,
+    parent::{self, REPORT_ENV, TIED_ENV, WAITING},
+};
 use rustix::process::Signal;
 use world::{Time, World};
 
-use super::{
-    launch::{self, REPORT_ENV, TIED_ENV, WAITING},
-    log_file,
-};
+use super::launch;
 
 /// How often a starting or stopping process is checked.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -58,7 +59,7 @@ impl Progress {
             return Self::Failed(Kind::Failed, "the process exited before it was ready".to_owned());
         };
         let mut kinds = [Kind::Usage, Kind::Unreachable, Kind::Damage].into_iter();
-        let kind = kinds.find(|kind| code.parse() == Ok(launch::exit_code(*kind)));
+        let kind = kinds.find(|kind| code.parse() == Ok(parent::exit_code(*kind)));
         Self::Failed(kind.unwrap_or(Kind::Failed), message.to_owned())
     }
 }

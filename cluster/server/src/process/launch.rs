@@ -1,33 +1,20 @@
-//! What a process needs to run in the background: its program, its reports to the parent, pid files
-//! and signals.
-//!
-//! A child writes one line to its standard output: `ready`, or an exit code and an error message.
-//! Before that, it may write lines with `waiting` and a reason. Its log goes to a file.
+//! Starts this program again, and finds, signals and waits for its processes.
 
 use std::{
     ffi::OsStr,
     fs,
-    io::Write as _,
     os::unix::{ffi::OsStrExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::Duration,
 };
 
-use client::failure::{Failure, Kind};
 use fuse::watchdog::HeartbeatSender;
+use runtime::{
+    log_file,
+    parent::{REPORT_ENV, TIED_ENV},
+};
 use rustix::process::{Pid, Signal, kill_process};
-
-use super::log_file;
-
-/// Environment variable, set in a child that must report its readiness on standard output.
-pub(crate) const REPORT_ENV: &str = "PLUMERIA_REPORT";
-/// Environment variable, set in a child that must exit with its parent. The parent holds the other
-/// end of the child's standard input.
-pub(crate) const TIED_ENV: &str = "PLUMERIA_TIED";
-
-/// The start of a line with which a child says why it is not ready yet.
-pub(crate) const WAITING: &str = "waiting ";
 
 /// A log file in `dir` that no running process uses: `NAME.log`, or else `NAME-2.log` and so on.
 /// Names under which a user's file would be overwritten are skipped.
@@ -123,60 +110,6 @@ impl Drop for WatchdogProcess {
     }
 }
 
-/// Whether this process was started by another `plumeria` process.
-pub fn is_background() -> bool {
-    std::env::var_os(REPORT_ENV).is_some()
-}
-
-/// If this process is tied to its parent, exits as soon as the parent does. The rest of the cluster
-/// sees a crash of this role, which loses no flushed data.
-pub fn exit_with_parent() {
-    if std::env::var_os(TIED_ENV).is_none() {
-        return;
-    }
-    std::thread::spawn(|| {
-        let mut byte = [0; 1];
-        let _ = std::io::Read::read(&mut std::io::stdin(), &mut byte);
-        std::process::exit(1);
-    });
-}
-
-/// Reports readiness to systemd, or to the parent if this process was started by another `plumeria` process.
-pub fn report_ready() {
-    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "cannot report readiness to the service manager");
-    }
-    if is_background() {
-        // Leaves the caller's terminal. Fails, harmlessly, in a child that leads a process group.
-        let _ = rustix::process::setsid();
-    }
-    report("ready");
-}
-
-/// Tells the parent why this process is not ready yet, if it was started by another `plumeria` process.
-pub(crate) fn report_waiting(reason: &str) {
-    report(&format!("{WAITING}{reason}").replace('\n', " "));
-}
-
-/// Like [`report_waiting`], for a server. The wait may last long, so the start ends for systemd.
-pub(crate) fn report_started_but_waiting(reason: &str) {
-    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-    report_waiting(reason);
-}
-
-/// Reports a startup failure to the parent, if this process was started by another `plumeria` process.
-pub fn report_failure(failure: &Failure) {
-    report(&format!("{} {failure:#}", exit_code(failure.kind)).replace('\n', " "));
-}
-
-fn report(line: &str) {
-    if is_background() {
-        let mut out = std::io::stdout().lock();
-        let _ = writeln!(out, "{line}");
-        let _ = out.flush();
-    }
-}
-
 /// Sends a signal, and ignores a process that no longer exists.
 pub fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
@@ -210,18 +143,6 @@ pub fn wait(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
         let Some(rest) = left.checked_sub(step) else { return false };
         std::thread::sleep(step);
         left = rest;
-    }
-}
-
-/// The exit code of a process that ends with a failure of `kind`.
-pub const fn exit_code(kind: Kind) -> u8 {
-    match kind {
-        Kind::Usage => 2,
-        Kind::Unreachable => 3,
-        Kind::Damage => 4,
-        // Shells report the same code for SIGINT.
-        Kind::Interrupted => 130,
-        _ => 1,
     }
 }
 

@@ -3,12 +3,10 @@
 use std::{ffi::OsString, path::PathBuf, process::ExitStatus, time::Duration};
 
 use client::failure::{Failure, Kind, Outcome};
+use runtime::parent;
 use world::{Time, World};
 
-use super::{
-    child::{self, Lifetime, Process, Progress},
-    launch,
-};
+use super::child::{self, Lifetime, Process, Progress};
 
 /// The limits on the pause before a restart. The pause doubles with each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
@@ -144,7 +142,7 @@ impl<Id> Service<Id> {
 
     fn state_after(&mut self, end: &End, now: Time) -> State {
         let name = &self.spec.name;
-        let usage_code = i32::from(launch::exit_code(Kind::Usage));
+        let usage_code = i32::from(parent::exit_code(Kind::Usage));
         match (&self.spec.restart, end) {
             (Restart::Never, _) => State::Ended,
             (Restart::Immediately, _) => {

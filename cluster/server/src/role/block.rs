@@ -20,10 +20,9 @@ use client::{
     identity,
 };
 use monitor::{Reporter, rpc::ReportService};
+use runtime::{endpoint::Endpoint, reporting};
 use wire::{NodeId, Role, bulk::Extended};
 use world::{Task, World};
-
-use crate::{reporting, role::endpoint::Endpoint};
 
 /// How long a shutdown waits for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! The coordinator role: one replica of each lock shard and of the volume map, served on one
 //! listener.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use blockstore::{
     ids::{GroupBits, ServerId},
@@ -9,7 +9,7 @@ use blockstore::{
 };
 use client::{
     config,
-    coordinators::{follower::Follower, members_file},
+    coordinators::follower::Follower,
     failure::{Failure, Kind, OrFail as _, Outcome},
     tls,
 };
@@ -19,16 +19,14 @@ use futures_util::{
 };
 use lockservice::{Server, Service, Shard, Table, engine::Replicated};
 use replica::{GroupConfig, Host, Mesh, Runtime, Transport};
+pub(crate) use runtime::directory::lock_dir;
+use runtime::{endpoint::Endpoint, reporting::VERSION};
 use wire::{Identity, NodeId, Role, ServerHandle};
-use world::{File, OpenMode, World};
+use world::{File, World};
 
 use crate::{
     admin::raft_groups::{MAP, group_of},
-    reporting::VERSION,
-    role::{
-        coordinator_peers, coordinator_report::CoordinatorReporter, endpoint::Endpoint,
-        publisher::Publisher,
-    },
+    role::{coordinator_peers, coordinator_report::CoordinatorReporter, publisher::Publisher},
 };
 
 /// How long a shutdown waits for leadership transfers.
@@ -284,21 +282,4 @@ pub(crate) fn map_config(config: &config::Coordinator) -> MapConfig {
         replace: MapConfig::REPLACE,
         rate: config.repair_rate,
     }
-}
-
-/// Locks a role's directory. Holding the lock proves that the previous process is dead.
-pub(crate) fn lock_dir(world: &World, dir: &Path) -> Outcome<Arc<dyn File>> {
-    let shown = dir.display();
-    // Coordinators use `raft`, and workers use `maps`.
-    let created = world.disk.create_private_dir(dir, &["lock", "maps", "raft", members_file::NAME]);
-    created.or_fail(Kind::Failed, || format!("cannot create {shown}"))?;
-    let file = world
-        .with_private_files()
-        .disk
-        .open(&dir.join("lock"), OpenMode::Create)
-        .or_fail(Kind::Failed, || format!("cannot open {shown}/lock"))?;
-    file.lock().or_fail(Kind::Failed, || {
-        format!("{shown} is in use by another process: stop that one first")
-    })?;
-    Ok(file)
 }

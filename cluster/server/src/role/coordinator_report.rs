@@ -6,13 +6,11 @@ use blockstore::map::Map;
 use lockservice::{Server, Table};
 use monitor::{Peer, Report, Reporter};
 use replica::{Host, Role, Runtime, Status};
+use runtime::{membership, reporting};
 use tokio::sync::watch;
 use world::World;
 
-use crate::{
-    admin::{membership, raft_groups},
-    reporting,
-};
+use crate::admin::raft_groups;
 
 /// The parts of a coordinator. `lock_hosts` and `locks` are indexed by shard.
 pub(crate) struct CoordinatorReporter {

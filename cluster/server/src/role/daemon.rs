@@ -1,20 +1,15 @@
 //! Runs one role from a configuration file in this process, until a shutdown signal arrives.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
-use client::{
-    config, coordinators::members_file::stored_in, diagnose, failure::Outcome, remote::Remote, tls,
-};
+use client::{coordinators::members_file::stored_in, failure::Outcome, remote::Remote, tls};
+use runtime::{parent, reporting::Endpoints, signals::Shutdown};
 use world::World;
 
-use super::{block::BlockServer, coordinator::Coordinator, worker::Worker};
-use crate::{
-    process::{launch, signals::Shutdown},
-    reporting::Endpoints,
-    role::{
-        disk::{self, NodeServer},
-        exit_watcher::ExitWatcher,
-    },
+use super::{block::BlockServer, coordinator::Coordinator};
+use crate::role::{
+    disk::{self, NodeServer},
+    exit_watcher::ExitWatcher,
 };
 
 /// Runs a coordinator. With `exposed`, it may listen on any address without TLS.
@@ -25,7 +20,7 @@ pub async fn coordinator(world: &World, file: &Path, exposed: bool) -> Outcome {
     node.iter().for_each(NodeServer::record_formatted);
     endpoints.attach(&coordinator.reporter);
     let mut shutdown = Shutdown::listen()?;
-    launch::report_ready();
+    parent::report_ready();
     tokio::select! {
         biased;
         () = shutdown.requested() => {}
@@ -51,7 +46,7 @@ pub async fn block(world: &World, file: &Path, exposed: bool) -> Outcome {
     endpoints.attach(&server.reporter);
     let mut shutdown = Shutdown::listen()?;
     let mut watcher = ExitWatcher::start(file);
-    launch::report_ready();
+    parent::report_ready();
     tokio::select! {
         biased;
         () = shutdown.requested() => {}
@@ -61,34 +56,4 @@ pub async fn block(world: &World, file: &Path, exposed: bool) -> Outcome {
     watcher.dismiss();
     server.hand_over().await;
     server.stop().await
-}
-
-/// Runs a worker. With `exposed`, it may listen on any address without TLS.
-pub async fn worker(
-    world: &World,
-    file: &Path,
-    programs: mapreduce::JobRegistry,
-    exposed: bool,
-    timeout: Duration,
-) -> Outcome {
-    let config: config::Worker = config::load(file)?;
-    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
-    let client = stored_in(&config.client, &config.scratch);
-    let remote = Remote::new(world, &client, wire::Role::Worker, config.node)?;
-    let access = remote.access(world);
-    let start = Worker::start(world, &config, &access, programs, exposed, timeout);
-    let worker = diagnose::explain_failure(world, &config.client, start).await?;
-    endpoints.attach(&worker.reporter);
-    let mut shutdown = Shutdown::listen()?;
-    launch::report_ready();
-    tokio::select! {
-        biased;
-        () = shutdown.requested() => {}
-        failure = worker.failed() => return Err(failure),
-        failure = worker.too_many_hung_tasks() => {
-            worker.stop().await?;
-            return Err(failure);
-        }
-    }
-    worker.stop().await
 }

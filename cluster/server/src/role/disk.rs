@@ -15,11 +15,12 @@ use client::{
 };
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use nodes::NodeDir;
+use runtime::{endpoint::Endpoint, parent, reporting};
 use wire::{NodeId, Role, auth::Grant};
 use world::World;
 
-use super::{endpoint::Endpoint, generation::UNFINISHED_RECOVERY};
-use crate::{process::launch, reporting, shell::quoted};
+use super::generation::UNFINISHED_RECOVERY;
+use crate::shell::quoted;
 
 /// The subdirectory with a coordinator's log and checkpoints.
 pub(crate) const COORDINATOR_STATE: &str = "raft";
@@ -119,7 +120,7 @@ pub(crate) async fn wait_for_block_disk(
     let client = config.client.without_members_file();
     let link = Remote::new(world, &client, Role::Block, config.node)?.link(world);
     check
-        .wait(world, &*link, launch::report_started_but_waiting)
+        .wait(world, &*link, parent::report_started_but_waiting)
         .await
         .or_fail(Kind::Failed, cannot)
 }
@@ -158,7 +159,7 @@ pub(crate) async fn load_coordinator(
     let reporting = reporting.inspect_err(|failure| {
         tracing::warn!(error = %failure, "`health` cannot learn why the coordinator waits");
     });
-    launch::report_started_but_waiting(&message);
+    parent::report_started_but_waiting(&message);
     while !is_coordinator_formatted(&config.dir) {
         world.clock.sleep(POLL_INTERVAL).await;
     }

@@ -13,12 +13,10 @@ use std::{
 
 use blockstore::ids::{Incarnation, ServerId};
 use client::{coordinators::members_file::stored_in, failure::Outcome, remote::Remote};
+use runtime::signals::Shutdown;
 use world::World;
 
-use crate::{
-    process::{launch, signals::Shutdown},
-    role::disk,
-};
+use crate::{process::launch, role::disk};
 
 /// How often the server checks whether it has a new incarnation.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);

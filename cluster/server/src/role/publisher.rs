@@ -9,10 +9,9 @@ use std::{
 use blockstore::map::{MapServer, MapService as _};
 use client::{config::Client, coordinators::follower::Follower, remote::Remote};
 use futures_util::FutureExt as _;
+use runtime::session::ClientIdentity;
 use tokio::sync::oneshot;
 use world::World;
-
-use crate::session::ClientIdentity;
 
 /// The timeout of each step of a snapshot.
 const TIMEOUT: Duration = Duration::from_secs(40);

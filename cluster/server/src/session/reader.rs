@@ -11,9 +11,8 @@ use client::{
     remote::Remote,
 };
 use lockservice::{Holder, Locks, Mode, SessionId, Span};
+use runtime::session::ClientIdentity;
 use world::World;
-
-use super::ClientIdentity;
 
 /// The command caches nothing under its locks, so a revocation needs no work. After one, a check may
 /// have read an inconsistent state, and it reports that.

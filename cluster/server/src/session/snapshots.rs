@@ -8,10 +8,10 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
+use runtime::{session, signals};
 use world::World;
 
 use super::writer_lock::WriterLock;
-use crate::{process::signals, session};
 
 /// A volume that a command works on.
 #[non_exhaustive]

@@ -17,10 +17,9 @@ use client::{
 use lockservice::{
     Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, message::SessionRow,
 };
+use runtime::session::ClientIdentity;
 use tokio::sync::Notify;
 use world::{Time, World};
-
-use super::ClientIdentity;
 
 /// The lock that the writer of a raw volume holds exclusively.
 pub const LOCK_RAW_WRITER: Name = Name::new(7, 0, 0);

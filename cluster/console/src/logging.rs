@@ -13,7 +13,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     units,
 };
-use server::process::log_file::{FILE_ENV, RotatingFile, endangered_by_rotation};
+use runtime::log_file::{FILE_ENV, RotatingFile, endangered_by_rotation};
 use tracing_subscriber::{
     EnvFilter,
     fmt::{format, writer::BoxMakeWriter},

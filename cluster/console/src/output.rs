@@ -12,47 +12,50 @@ use std::{
 
 use comfy_table::{Cell, Color, Table, presets};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-pub(crate) use monitor::format::bytes;
+pub use monitor::format::bytes;
 
-pub(crate) use self::escape::printable;
+pub use self::escape::printable;
 
 /// Set once a write to standard output has failed.
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Where and how to print.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Output {
-    pub(crate) json: bool,
+#[non_exhaustive]
+pub struct Output {
+    /// `--json` is set.
+    pub json: bool,
     /// Standard output is a terminal and `NO_COLOR` is not set.
     terminal: bool,
     quiet: bool,
 }
 
 impl Output {
-    pub(crate) fn new(json: bool) -> Self {
+    /// Prints to standard output, as JSON if `json` is set.
+    pub fn new(json: bool) -> Self {
         let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { json, terminal: std::io::stdout().is_terminal() && !plain, quiet: false }
     }
 
     /// Suppresses text lines.
-    pub(crate) fn quiet(self) -> Self {
+    pub fn quiet(self) -> Self {
         Self { quiet: true, ..self }
     }
 
     /// Switches to JSON if `json` is set.
-    pub(crate) fn or_json(self, json: bool) -> Self {
+    pub fn or_json(self, json: bool) -> Self {
         Self { json: self.json || json, ..self }
     }
 
     /// Prints a line of text, unless `--json` is set.
-    pub(crate) fn line(self, text: &str) {
+    pub fn line(self, text: &str) {
         if !self.json && !self.quiet {
             print(&escape::text(text));
         }
     }
 
     /// Prints a user's data as a line, unless `--json` is set. Only a terminal gets escapes.
-    pub(crate) fn data(self, data: &str) {
+    pub fn data(self, data: &str) {
         if std::io::stdout().is_terminal() {
             self.line(data);
         } else if !self.json && !self.quiet {
@@ -61,14 +64,14 @@ impl Output {
     }
 
     /// Clears the screen and moves the cursor to the top left corner, unless `--json` is set.
-    pub(crate) fn clear_screen(self) {
+    pub fn clear_screen(self) {
         if !self.json {
             print("\x1b[H\x1b[2J");
         }
     }
 
     /// Prints a heading, unless `--json` is set.
-    pub(crate) fn heading(self, text: &str) {
+    pub fn heading(self, text: &str) {
         let text = printable(text);
         if self.terminal && !self.json && !self.quiet {
             print(&format!("\x1b[1m{text}\x1b[0m"));
@@ -78,14 +81,14 @@ impl Output {
     }
 
     /// Prints a JSON value if `--json` is set.
-    pub(crate) fn json(self, value: &serde_json::Value) {
+    pub fn json(self, value: &serde_json::Value) {
         if self.json {
             print(&escape::json(&value.to_string()));
         }
     }
 
     /// Prints a table, unless `--json` is set.
-    pub(crate) fn table(self, header: &[&str], rows: Vec<Vec<String>>) {
+    pub fn table(self, header: &[&str], rows: Vec<Vec<String>>) {
         if self.json {
             return;
         }
@@ -120,7 +123,7 @@ impl Output {
 }
 
 /// Prints a line on standard error.
-pub(crate) fn notice(text: &str) {
+pub fn notice(text: &str) {
     let _ = writeln!(std::io::stderr(), "{}", escape::text(text));
 }
 
@@ -142,26 +145,26 @@ fn print(text: &str) {
 }
 
 /// A progress bar on standard error, which disappears when it is dropped.
-pub(crate) fn progress_bar(length: u64, template: &str) -> ProgressBar {
+pub fn progress_bar(length: u64, template: &str) -> ProgressBar {
     let style =
         ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(length).with_style(style).with_finish(ProgressFinish::AndClear)
 }
 
 /// A progress bar for `length` bytes, with the rate and the time left.
-pub(crate) fn bytes_bar(length: u64, is_shown: bool) -> ProgressBar {
+pub fn bytes_bar(length: u64, is_shown: bool) -> ProgressBar {
     let template =
         "{wide_bar} {binary_bytes}/{binary_total_bytes}, {binary_bytes_per_sec}, {eta} left";
     if is_shown { progress_bar(length, template) } else { ProgressBar::hidden() }
 }
 
 /// Whether nobody reads standard output any more, so that an endless command should end.
-pub(crate) fn is_closed() -> bool {
+pub fn is_closed() -> bool {
     IS_CLOSED.load(Ordering::Relaxed)
 }
 
 /// Formats a number and a noun, for example `1 file` or `2 directories`.
-pub(crate) fn count(number: impl Into<u64>, noun: &str) -> String {
+pub fn count(number: impl Into<u64>, noun: &str) -> String {
     let number = number.into();
     let stem = noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o']));
     match (number, stem) {
@@ -172,7 +175,7 @@ pub(crate) fn count(number: impl Into<u64>, noun: &str) -> String {
 }
 
 /// Formats a duration, for example `3.2 s`.
-pub(crate) fn seconds(duration: std::time::Duration) -> String {
+pub fn seconds(duration: std::time::Duration) -> String {
     let seconds = duration.as_secs_f64();
     if seconds < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }
 }

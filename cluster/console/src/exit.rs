@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 
 use client::failure::{Failure, Kind};
-use server::process::launch::exit_code;
+use runtime::parent::exit_code;
 
 #[derive(Debug, thiserror::Error)]
 #[error("see the command's output")]
 struct Reported;
 
 /// A failure that the command has described in its output, and that only sets the exit code.
-pub(crate) fn reported(kind: Kind) -> Failure {
+pub fn reported(kind: Kind) -> Failure {
     Failure::from_error(kind, Reported)
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn code(failure: &Failure) -> ExitCode {
 }
 
 /// The failure in the format of `--json`.
-pub(crate) fn json(failure: &Failure) -> serde_json::Value {
+pub fn json(failure: &Failure) -> serde_json::Value {
     serde_json::json!({ "error": format!("{failure:#}"), "exit_code": exit_code(failure.kind) })
 }
 

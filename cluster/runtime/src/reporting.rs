@@ -12,7 +12,7 @@ use world::{Address, World};
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Builds a report from the metrics of the process, and from those that `collect` adds.
-pub(crate) fn report(
+pub fn report(
     world: &World,
     not_ready: Option<String>,
     collect: impl FnOnce(&mut Snapshot),
@@ -42,11 +42,11 @@ pub fn wall_seconds(world: &World) -> f64 {
 
 fn resident_bytes() -> Option<u64> {
     let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
-    Some(pages.split(' ').nth(1)?.parse::<u64>().ok()? * fuse::page_size())
+    Some(pages.split(' ').nth(1)?.parse::<u64>().ok()? * rustix::param::page_size() as u64)
 }
 
 /// Makes a reporter of a function.
-pub(crate) fn reporter(report: impl Fn() -> Report + Send + Sync + 'static) -> Arc<dyn Reporter> {
+pub fn reporter(report: impl Fn() -> Report + Send + Sync + 'static) -> Arc<dyn Reporter> {
     struct Function<F>(F);
     impl<F: Fn() -> Report + Send + Sync> Reporter for Function<F> {
         fn report(&self) -> Report {
@@ -57,15 +57,12 @@ pub(crate) fn reporter(report: impl Fn() -> Report + Send + Sync + 'static) -> A
 }
 
 /// The process's `/metrics`, `/livez` and `/readyz`, if it has an address for them.
-pub(crate) struct Endpoints(Option<Probes>);
+#[non_exhaustive]
+pub struct Endpoints(Option<Probes>);
 
 impl Endpoints {
     /// Starts serving. Call this before the role starts, which may wait for other machines.
-    pub(crate) async fn start(
-        world: &World,
-        address: Option<&Address>,
-        exposed: bool,
-    ) -> Outcome<Self> {
+    pub async fn start(world: &World, address: Option<&Address>, exposed: bool) -> Outcome<Self> {
         let Some(address) = address else { return Ok(Self(None)) };
         let listener = wire::listen(world, address).await;
         let listener =
@@ -76,7 +73,7 @@ impl Endpoints {
     }
 
     /// Connects the endpoints to the role, which has started.
-    pub(crate) fn attach(&self, reporter: &Arc<dyn Reporter>) {
+    pub fn attach(&self, reporter: &Arc<dyn Reporter>) {
         if let Some(probes) = &self.0 {
             probes.attach(Arc::clone(reporter));
         }

@@ -25,7 +25,7 @@ const PROBE: &str =
     r#"cd "$1" || exit 3; shift; for key; do test -r "$key" && exit 4; done; exit 0"#;
 
 /// The task user and the directory for tasks, or `None` if tasks run as the worker's own user.
-pub(crate) async fn prepare(
+pub(super) async fn prepare(
     world: &World,
     config: &config::Worker,
 ) -> Outcome<Option<(UserIds, PathBuf)>> {

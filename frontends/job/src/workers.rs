@@ -10,28 +10,28 @@ use client::{
 use fs::Fs;
 use lockservice::Registry;
 use mapreduce::{Peers, VolumeElection, WorkerAddress};
+use runtime::membership::{self, Registration};
 use wire::rights::MAIN_VOLUME;
 use world::{Address, World};
-
-use super::membership::{self, Registration};
 
 /// How long a worker that is running has to prove it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A worker, as far as the registry and the client's file know it.
-pub(crate) struct KnownWorker {
+#[non_exhaustive]
+pub struct KnownWorker {
     /// The node ID.
-    pub(crate) node: u64,
+    pub node: u64,
     /// Where jobs reach the worker.
-    pub(crate) address: Address,
+    pub address: Address,
     /// Whether the worker has a live session.
-    pub(crate) is_registered: bool,
+    pub is_registered: bool,
     /// The volume whose jobs the worker runs.
     volume: String,
 }
 
 /// The registered workers and the other listed ones, sorted by node.
-pub(crate) fn known_workers(client: &Client, registered: &[Registration]) -> Vec<KnownWorker> {
+pub fn known_workers(client: &Client, registered: &[Registration]) -> Vec<KnownWorker> {
     let listed = client.workers.iter().map(|peer| {
         let (node, address) = (peer.node, peer.address.clone());
         (node, KnownWorker { node, address, is_registered: false, volume: MAIN_VOLUME.to_owned() })

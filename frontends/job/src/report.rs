@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
+use console::output::{self, Output};
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use mapreduce::{Phase, Progress, Summary};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
-
-use crate::output::{self, Output};
 
 /// The group and name of each counter of skipped input, and what the counter counts.
 const SKIP_COUNTERS: [(&str, &str, &str); 5] = [
@@ -62,7 +61,7 @@ fn progress_text(now: &Progress) -> String {
 }
 
 /// Prints the result of a job as one line or as JSON.
-pub(super) fn print_summary(summary: &Summary, name: &str, path: &Path, output: Output) {
+pub fn print_summary(summary: &Summary, name: &str, path: &Path, output: Output) {
     let counters = &summary.counters;
     let read = counters.input_bytes();
     let rate = read as f64 / summary.elapsed.as_secs_f64().max(0.001);
@@ -127,7 +126,7 @@ fn warn_of_skipped_records(summary: &Summary) {
 }
 
 /// Prints all counters in Hadoop's format.
-pub(super) fn counters(summary: &Summary, output: Output) {
+pub fn counters(summary: &Summary, output: Output) {
     let mut previous_group = "";
     for (group, name, value) in summary.counters.iter() {
         if group != previous_group {

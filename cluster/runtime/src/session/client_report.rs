@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use fs::Fs;
+use metrics::Snapshot;
 use monitor::{ClientReport, Report};
 use serde_json::{Value, json};
 use world::World;
 
-use crate::{admin::rows::MONITOR_KEY, reporting};
+use crate::reporting;
 
+/// The key of the [`ClientReport`] in the stats of a lease renewal.
+pub const MONITOR_KEY: &str = "monitor";
 /// The most contended, awaited and advisory-locked files that are named, of each kind.
 const MAX_FILES: usize = 16;
 /// A longer path loses its beginning.
@@ -16,8 +19,18 @@ const MAX_PATH_BYTES: usize = 300;
 /// The lock service refuses a renewal with more than 64 KiB of stats, which would end the session.
 const MAX_STATS_BYTES: usize = 48 << 10;
 
+/// What a mount knows about the kernel's requests.
+pub trait KernelMonitor: Send + Sync {
+    /// Adds the metrics of the requests.
+    fn collect_metrics(&self, into: &mut Snapshot);
+    /// The path under which the kernel last used `inode`, if it is known.
+    fn path(&self, inode: u64) -> Option<String>;
+    /// The inodes that the kernel has used lately.
+    fn recent_inodes(&self) -> Vec<u64>;
+}
+
 /// The report of a mount.
-pub(crate) fn of_mount(world: &World, fs: &Fs, kernel: &mount::Monitor) -> Report {
+pub fn of_mount(world: &World, fs: &Fs, kernel: &dyn KernelMonitor) -> Report {
     reporting::report(world, fs.failure().map(|error| error.to_string()), |into| {
         fs.collect_metrics(into);
         kernel.collect_metrics(into);
@@ -25,7 +38,7 @@ pub(crate) fn of_mount(world: &World, fs: &Fs, kernel: &mount::Monitor) -> Repor
 }
 
 /// `kernel` is `None` unless the client is a mount.
-pub(crate) fn collect(world: &World, fs: &Fs, kernel: Option<&mount::Monitor>) -> ClientReport {
+pub(crate) fn collect(world: &World, fs: &Fs, kernel: Option<&dyn KernelMonitor>) -> ClientReport {
     let activity = fs.lock_activity(MAX_FILES);
     let revocations: Vec<_> =
         activity.most_revoked.iter().map(|(ino, count)| (ino.0, *count)).collect();

@@ -10,14 +10,17 @@ use client::{
 use world::{Address, World};
 
 /// The addresses of one server.
-pub(crate) struct Endpoint {
-    pub(crate) listen: Address,
+#[non_exhaustive]
+pub struct Endpoint {
+    /// The address to bind.
+    pub listen: Address,
     /// Never a wildcard. Port 0 stands for the port that the listener gets.
-    pub(crate) advertise: Address,
+    pub advertise: Address,
 }
 
 impl Endpoint {
-    pub(crate) async fn of_coordinator(config: &config::Coordinator) -> Outcome<Self> {
+    /// The addresses of a coordinator.
+    pub async fn of_coordinator(config: &config::Coordinator) -> Outcome<Self> {
         let (node, peers) = (config.node, &config.client.coordinators);
         let keys = (config.listen.as_ref(), config.advertise.as_ref());
         let missing = || {
@@ -34,13 +37,15 @@ impl Endpoint {
         Self::new(listen, advertise, keys.1.is_some(), others).await
     }
 
-    pub(crate) async fn of_block_server(config: &config::Block) -> Outcome<Self> {
+    /// The addresses of a block server.
+    pub async fn of_block_server(config: &config::Block) -> Outcome<Self> {
         let advertise = config.advertise.as_ref().unwrap_or(&config.listen);
         let coordinators = config.client.coordinators.iter();
         Self::new(&config.listen, advertise, config.advertise.is_some(), coordinators).await
     }
 
-    pub(crate) async fn of_worker(config: &config::Worker) -> Outcome<Self> {
+    /// The addresses of a worker.
+    pub async fn of_worker(config: &config::Worker) -> Outcome<Self> {
         let keys = (config.listen.as_ref(), config.advertise.as_ref());
         let missing = || {
             Failure::usage(format!(
@@ -77,13 +82,13 @@ impl Endpoint {
     }
 
     /// Refuses a listener that other machines can reach, unless it requires TLS or is `exposed`.
-    pub(crate) fn check_exposure(&self, world: &World, role: &str, exposed: bool) -> Outcome {
+    pub fn check_exposure(&self, world: &World, role: &str, exposed: bool) -> Outcome {
         wire::check_exposure(&self.listen, exposed || wire::tls::is_required(world))
             .or_fail(Kind::Usage, || format!("invalid {role} address"))
     }
 
     /// The address to advertise for a listener that was bound to `bound`.
-    pub(crate) fn advertised(&self, bound: &Address) -> Address {
+    pub fn advertised(&self, bound: &Address) -> Address {
         match (self.advertise.port(), bound.port()) {
             (Some(0), Some(port)) => self.advertise.with_port(port),
             _ => self.advertise.clone(),

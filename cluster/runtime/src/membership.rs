@@ -20,7 +20,7 @@ use world::{Address, Time, World};
 /// The parent node of mounts, which register under their session ID.
 pub(crate) const MOUNTS: &str = "/mounts";
 /// The parent node of workers, which register under their node ID.
-pub(crate) const WORKERS: &str = "/workers";
+pub const WORKERS: &str = "/workers";
 
 /// The maximum number of nodes to read in one request.
 const MAX_READ_BATCH: usize = 64;
@@ -40,7 +40,7 @@ pub(crate) async fn register(
 }
 
 /// Registers a client below `group` until the session of `registry` ends.
-pub(crate) async fn try_register(
+pub async fn try_register(
     world: &World,
     registry: &Registry,
     group: &str,
@@ -64,7 +64,7 @@ pub struct Registration {
 
 impl Registration {
     /// The node ID and address, if this is a worker.
-    pub(crate) fn worker(&self) -> Option<(u64, Address)> {
+    pub fn worker(&self) -> Option<(u64, Address)> {
         let node = self.node.strip_prefix(WORKERS)?.strip_prefix('/')?.parse().ok()?;
         Some((node, self.info["what"].as_str()?.parse().ok()?))
     }
@@ -81,7 +81,7 @@ impl Registration {
 }
 
 /// Lists all registered clients.
-pub(crate) async fn registered(
+pub async fn registered(
     world: &World,
     client: &Client,
     timeout: Duration,
@@ -93,7 +93,7 @@ pub(crate) async fn registered(
 }
 
 /// The workers in one coordinator's copy of the registry, which may be out of date.
-pub(crate) fn workers_in(tree: &Tree) -> Vec<(u64, Address)> {
+pub fn workers_in(tree: &Tree) -> Vec<(u64, Address)> {
     let read = |node: &str, what| {
         tree.read(&Query { path: NodePath::new(node).ok()?, what, version: None }).ok()
     };
@@ -107,7 +107,7 @@ pub(crate) fn workers_in(tree: &Tree) -> Vec<(u64, Address)> {
 }
 
 /// The address under which worker `node` is registered, if it is.
-pub(crate) async fn worker_address(
+pub async fn worker_address(
     store: &dyn lockservice::Service,
     node: u64,
     deadline: Time,
@@ -126,7 +126,7 @@ pub(crate) async fn worker_address(
 }
 
 /// Lists all registered clients in `store`.
-pub(crate) async fn read(
+pub async fn read(
     store: &dyn lockservice::Service,
     deadline: Time,
 ) -> Result<Vec<Registration>, lockservice::Error> {

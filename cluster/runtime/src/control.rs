@@ -72,7 +72,7 @@ pub struct Daemon {
 
 impl Daemon {
     /// The description of this process, as JSON.
-    pub(crate) fn describe_self(synchronous: bool) -> String {
+    pub fn describe_self(synchronous: bool) -> String {
         let daemon = Self { pid: std::process::id(), pid_namespace: pid_namespace(), synchronous };
         serde_json::to_string(&daemon).unwrap_or_default()
     }

@@ -1,29 +1,36 @@
 //! The MapReduce worker role. It reads and writes through the file system library, without the
 //! kernel.
 
-use std::{sync::Arc, time::Duration};
+mod task_user;
+
+use std::{path::Path, sync::Arc, time::Duration};
 
 use client::{
     Client, config,
+    coordinators::members_file::stored_in,
+    diagnose,
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
-    remote::Access,
+    remote::{Access, Remote},
 };
 use fs::Fs;
 use lockservice::Registry;
 use mapreduce::{JobRegistry, Peers, WorkerOptions};
 use monitor::Reporter;
+use runtime::{
+    control,
+    directory::lock_dir,
+    endpoint::Endpoint,
+    membership, parent,
+    reporting::{self, Endpoints},
+    session::ClientIdentity,
+    signals::Shutdown,
+};
 use serde_json::json;
 use wire::{NodeId, Role, ServerHandle};
 use world::{File, World};
 
-use crate::{
-    admin::{membership, workers},
-    mounts::control,
-    reporting,
-    role::{coordinator::lock_dir, endpoint::Endpoint, task_user},
-    session::ClientIdentity,
-};
+use crate::workers;
 
 /// After user code has crashed with a signal, how long the process stays up to report the record
 /// that caused it, and its own departure, to the job coordinators.
@@ -32,8 +39,40 @@ const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
 /// How long a worker that a revert has stopped tries to close its session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Runs a worker from a configuration file until a shutdown signal arrives. With `exposed`, it may
+/// listen on any address without TLS.
+pub async fn run(
+    world: &World,
+    file: &Path,
+    programs: JobRegistry,
+    exposed: bool,
+    timeout: Duration,
+) -> Outcome {
+    let config: config::Worker = config::load(file)?;
+    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
+    let client = stored_in(&config.client, &config.scratch);
+    let remote = Remote::new(world, &client, Role::Worker, config.node)?;
+    let access = remote.access(world);
+    let start = Worker::start(world, &config, &access, programs, exposed, timeout);
+    let worker = diagnose::explain_failure(world, &config.client, start).await?;
+    endpoints.attach(&worker.reporter);
+    let mut shutdown = Shutdown::listen()?;
+    parent::report_ready();
+    tokio::select! {
+        biased;
+        () = shutdown.requested() => {}
+        failure = worker.failed() => return Err(failure),
+        failure = worker.too_many_hung_tasks() => {
+            worker.stop().await?;
+            return Err(failure);
+        }
+    }
+    worker.stop().await
+}
+
 /// A running worker.
-pub(crate) struct Worker {
+#[non_exhaustive]
+pub struct Worker {
     world: World,
     serving: ServerHandle,
     worker: Arc<mapreduce::Worker>,
@@ -41,13 +80,13 @@ pub(crate) struct Worker {
     client: Option<Client>,
     /// Takes scheduled snapshots, if the worker has its own client.
     schedule_task: Option<world::Task>,
-    pub(crate) reporter: Arc<dyn Reporter>,
+    reporter: Arc<dyn Reporter>,
     _lock: Arc<dyn File>,
 }
 
 impl Worker {
     /// Starts a worker with its own session.
-    pub(crate) async fn start(
+    async fn start(
         world: &World,
         config: &config::Worker,
         access: &Access,
@@ -79,7 +118,7 @@ impl Worker {
 
     /// Starts a worker on the file system of this process's mount, so that both share one cache.
     /// Workers with the same `peers` call each other directly.
-    pub(crate) async fn start_on(
+    pub async fn start_on(
         world: &World,
         config: &config::Worker,
         volume: &str,
@@ -105,7 +144,7 @@ impl Worker {
 
     /// Waits until the worker has lost its lease. It does not reconnect, because a restart loses
     /// only its running tasks.
-    pub(crate) async fn failed(&self) -> Failure {
+    async fn failed(&self) -> Failure {
         match &self.client {
             Some(client) => client.wait_until_failed(CLOSE_TIMEOUT).await,
             None => std::future::pending().await,
@@ -117,7 +156,7 @@ impl Worker {
     }
 
     /// Waits until hung user code holds so many threads that the process should be restarted.
-    pub(crate) async fn too_many_hung_tasks(&self) -> Failure {
+    async fn too_many_hung_tasks(&self) -> Failure {
         self.worker.wait_for_hung_threads().await;
         Failure::new(
             Kind::Failed,
@@ -127,7 +166,7 @@ impl Worker {
     }
 
     /// Stops the worker. Its running tasks are abandoned and run again elsewhere.
-    pub(crate) async fn stop(self) -> Outcome {
+    pub async fn stop(self) -> Outcome {
         self.worker.leave();
         self.schedule_task.iter().for_each(world::Task::abort);
         self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
@@ -227,7 +266,7 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
 }
 
 /// Whether a mount answers in time and was made without the option `subdir`.
-fn shows_whole_volume(mountpoint: &std::path::Path) -> bool {
+fn shows_whole_volume(mountpoint: &Path) -> bool {
     let subdir = control::subdir(mountpoint, Duration::from_secs(2));
     // The task's user may be able to use a mount that the worker cannot ask.
     matches!(subdir, Ok(None) | Err(control::Error::Denied))

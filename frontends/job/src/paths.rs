@@ -14,27 +14,29 @@ use client::{
     mount_table,
 };
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
-use server::mounts::control;
+use runtime::control;
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The paths of a job. Bytes that are not UTF-8 are escaped with [`fs::path::escape`].
-pub(super) struct JobPaths {
+#[non_exhaustive]
+pub struct JobPaths {
     /// The job's cluster and volume; `None` for a local job.
-    pub(super) client: Option<Client>,
+    pub client: Option<Client>,
     /// Where the volume is mounted; empty if the paths are not inside a mount.
-    pub(super) mountpoint: String,
-    pub(super) inputs: Vec<String>,
-    pub(super) output: String,
+    pub mountpoint: String,
+    /// The input files, directories and patterns.
+    pub inputs: Vec<String>,
+    /// The output directory.
+    pub output: String,
 }
 
 /// The flags that say where a job runs.
 #[derive(Clone, Copy)]
-pub(super) struct Place<'a> {
-    pub(super) cluster: Option<&'a Path>,
-    pub(super) volume: Option<&'a str>,
-    pub(super) is_local: bool,
+struct Place<'a> {
+    cluster: Option<&'a Path>,
+    volume: Option<&'a str>,
 }
 
 impl JobPaths {
@@ -88,10 +90,18 @@ impl JobPaths {
         Ok(Self { client: None, mountpoint: String::new(), inputs, output })
     }
 
-    pub(super) fn resolve(inputs: &[PathBuf], output: &Path, place: Place<'_>) -> Outcome<Self> {
+    /// Resolves the paths of a job with the flags `--cluster`, `--volume` and `--local`.
+    pub fn resolve(
+        inputs: &[PathBuf],
+        output: &Path,
+        cluster: Option<&Path>,
+        volume: Option<&str>,
+        is_local: bool,
+    ) -> Outcome<Self> {
+        let place = Place { cluster, volume };
         let is_mounted =
             || resolved(output).is_ok_and(|it| matches!(mount_table::containing(&it), Ok(Some(_))));
-        match (place.is_local, place.volume) {
+        match (is_local, volume) {
             (true, None) => Self::local(inputs, output),
             (true, Some(_)) => Err(Failure::usage("a job with --local has no --volume")),
             (false, Some(_)) if !is_mounted() => Self::in_volume(inputs, output, place),
@@ -158,7 +168,7 @@ fn resolved(path: &Path) -> Outcome<PathBuf> {
 }
 
 /// Converts a `file:` URI to a path. Returns other paths unchanged, and refuses other URIs.
-pub(super) fn from_uri(path: &Path) -> Outcome<PathBuf> {
+pub fn from_uri(path: &Path) -> Outcome<PathBuf> {
     let (text, shown) = (escape(path), path.display());
     let is_scheme = |scheme: &str| !scheme.is_empty() && scheme.chars().all(char::is_alphanumeric);
     let Some((scheme, rest)) = text.split_once(':') else { return Ok(path.to_owned()) };
@@ -185,7 +195,7 @@ pub(super) fn from_uri(path: &Path) -> Outcome<PathBuf> {
 }
 
 /// Keeps a value of `-input` from being split at commas if it is the name of an existing file.
-pub(super) fn protect_commas(word: &str) -> String {
+pub fn protect_commas(word: &str) -> String {
     let path = from_uri(&to_path(word)).ok().filter(|path| word.contains(',') && exists(path));
     match path.and_then(|path| std::path::absolute(path).ok()) {
         Some(path) => {
@@ -199,11 +209,12 @@ pub(super) fn protect_commas(word: &str) -> String {
 }
 
 /// Converts a path from the escaped form of job specs.
-pub(super) fn to_path(escaped: &str) -> PathBuf {
+pub fn to_path(escaped: &str) -> PathBuf {
     OsStr::from_bytes(&fs::path::unescape(escaped)).into()
 }
 
-pub(super) fn escape(path: &Path) -> String {
+/// Converts a path to the escaped form of job specs.
+pub fn escape(path: &Path) -> String {
     fs::path::escape(path.as_os_str().as_bytes()).into_owned()
 }
 

@@ -4,55 +4,35 @@
 use std::{path::Path, time::Duration};
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
+use console::output::Output;
 use mapreduce::{
     JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Watch,
 };
-use server::jobs::{self, Target, error_kind};
 use world::World;
 
-use super::{
-    paths::{JobPaths, Place},
-    report,
-};
 use crate::{
-    args::{Job, JobOptions},
-    output::Output,
+    options::JobOptions,
+    paths::JobPaths,
+    report,
+    submit::{self, Target, error_kind},
 };
-
-pub(super) async fn run(world: &World, job: &Job, timeout: Duration, output: Output) -> Outcome {
-    let (native, name, arguments) = match job {
-        Job::Wordcount(native) => (native, "wordcount", vec![]),
-        Job::Grep { pattern, native } => (native, "grep", vec![pattern.clone()]),
-        Job::Index(native) => (native, "index", vec![]),
-        Job::Sort { record_bytes, key_bytes, native } => {
-            let key = match (key_bytes, record_bytes) {
-                (Some(key), _) => key.to_string(),
-                (None, Some(record)) => record.to_string(),
-                (None, None) => usize::MAX.to_string(),
-            };
-            let kind = if record_bytes.is_some() { "fixed" } else { "lines" };
-            (native, "sort", vec![key, kind.to_owned()])
-        }
-        Job::Urls(native) => (native, "urls", vec![]),
-        Job::Links(native) => (native, "links", vec![]),
-        Job::Vectors { terms, native } => (native, "vectors", vec![terms.to_string()]),
-    };
-    let records = match job {
-        Job::Sort { record_bytes: Some(bytes), .. } => RecordFormat::Fixed(*bytes),
-        _ => RecordFormat::Lines,
-    };
-    let programs = JobRegistry::builtin();
-    let native_job = NativeJob { name: name.to_owned(), arguments, programs, local_workers: None };
-    run_native(world, native_job, native, records, timeout, output).await
-}
 
 /// A native job that is compiled into this binary.
-pub(crate) struct NativeJob {
+#[non_exhaustive]
+pub struct NativeJob {
     pub(crate) name: String,
     pub(crate) arguments: Vec<String>,
     pub(crate) programs: JobRegistry,
     /// The number of workers to start in this process; `None` uses the cluster's workers.
     pub(crate) local_workers: Option<u32>,
+}
+
+impl NativeJob {
+    /// A built-in job on the cluster's workers.
+    pub fn builtin(name: &str, arguments: Vec<String>) -> Self {
+        let programs = JobRegistry::builtin();
+        Self { name: name.to_owned(), arguments, programs, local_workers: None }
+    }
 }
 
 /// Runs a job of a user's job binary.
@@ -69,7 +49,8 @@ pub(crate) async fn run_custom(
     run_native(world, native_job, native, records, timeout, output).await
 }
 
-async fn run_native(
+/// Runs a native job, and prints its result.
+pub async fn run_native(
     world: &World,
     NativeJob { name, arguments, programs, local_workers }: NativeJob,
     native: &JobOptions,
@@ -90,8 +71,8 @@ async fn run_native(
         skip_groups,
         ..
     } = native;
-    let (cluster, volume) = (cluster.as_deref().map(Path::new), native.volume.as_deref());
-    let paths = JobPaths::resolve(inputs, output_dir, Place { cluster, volume, is_local: *local })?;
+    let cluster = cluster.as_deref().map(Path::new);
+    let paths = JobPaths::resolve(inputs, output_dir, cluster, native.volume.as_deref(), *local)?;
     let mut spec = JobSpec {
         name: name.clone(),
         program: Program::Native { name: name.clone(), arguments },
@@ -119,26 +100,20 @@ async fn run_native(
     }
     let submission = Submission { spec, uploads: Vec::new(), programs };
     let target = Target::new(paths.client, local_workers);
-    let options = Monitoring { page: native.page, timeout, output };
-    let summary = submit(world, target, submission, options).await?;
+    let summary =
+        run_with_progress(world, target, submission, native.page, timeout, output).await?;
     report::print_summary(&summary, &name, output_dir, output);
     Ok(())
 }
 
-/// How a job is monitored.
-pub(super) struct Monitoring {
-    /// The port of the status page, if one is served.
-    pub(super) page: Option<u16>,
-    pub(super) timeout: Duration,
-    pub(super) output: Output,
-}
-
-/// Runs a job and shows its progress.
-pub(super) async fn submit(
+/// Runs a job and shows its progress, also on a status page at the port `page`.
+pub async fn run_with_progress(
     world: &World,
     target: Target,
     submission: Submission,
-    Monitoring { page, timeout, output }: Monitoring,
+    page: Option<u16>,
+    timeout: Duration,
+    output: Output,
 ) -> Outcome<Summary> {
     let watch = Watch::default();
     let page = match page {
@@ -154,7 +129,7 @@ pub(super) async fn submit(
     let bar = world.spawn("progress", report::show_progress(watch.progress.subscribe(), output));
     let result = tokio::select! {
         biased;
-        result = jobs::run(world, target, submission, timeout, &watch) => result,
+        result = submit::run(world, target, submission, timeout, &watch) => result,
         error = world.tasks.wait_for_thread_shortage() => Err(Failure::new(
             Kind::Failed,
             format!(

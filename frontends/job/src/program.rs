@@ -5,16 +5,18 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use client::failure::{Failure, Outcome};
-use server::role::daemon;
+use console::{
+    args::{GlobalFlags, Role},
+    output::Output,
+};
+use mapreduce::JobRegistry;
 use world::World;
 
 use crate::{
-    args::{GlobalFlags, JobOptions, Role},
-    command::{self, mr::NativeJob},
-    output::Output,
+    options::JobOptions,
+    run::{NativeJob, run_custom},
+    worker,
 };
-
-pub use mapreduce::JobRegistry;
 
 /// Runs the MapReduce jobs that are compiled into this program.
 #[derive(Parser, Debug)]
@@ -56,7 +58,7 @@ struct Run {
 /// from its arguments.
 ///
 /// ```no_run
-/// use plumeria_cli::mapreduce::{
+/// use plumeria_job::mapreduce::{
 ///     Emitter, Error, IdentityReducer, Job, Mapper, Record, Text, TextLines,
 /// };
 ///
@@ -82,7 +84,7 @@ struct Run {
 ///     Ok(Job::builder(Begins(arguments.concat()), IdentityReducer::default()).into())
 /// }
 ///
-/// plumeria_cli::main! { "begins" => begins }
+/// plumeria_job::main! { "begins" => begins }
 /// ```
 #[macro_export]
 macro_rules! main {
@@ -95,19 +97,19 @@ macro_rules! main {
     };
 }
 
-/// Parses the command line and runs one of `programs`. Called by [`main!`].
+/// Parses the command line and runs one of `programs`. Called by [`main!`](crate::main!).
 #[must_use]
 pub fn main(programs: JobRegistry) -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     let arguments = match Arguments::try_parse_from(&words) {
         Ok(arguments) => arguments,
-        Err(error) => return crate::finish_parsing(&error, &words),
+        Err(error) => return console::finish_parsing(&error, &words),
     };
     let output = Output::new(arguments.global.json);
     let runtime = tokio::runtime::Builder::new_multi_thread();
     let is_daemon = matches!(arguments.command, Command::Worker(_));
-    crate::finish(
-        crate::start(runtime, is_daemon, || dispatch(arguments, programs, output)),
+    console::finish(
+        console::start(runtime, is_daemon, || dispatch(arguments, programs, output)),
         output,
     )
 }
@@ -117,7 +119,7 @@ async fn dispatch(arguments: Arguments, programs: JobRegistry, output: Output) -
     let world = wire::tls::deferred(&World::real());
     match arguments.command {
         Command::Worker(role) => {
-            daemon::worker(&world, &role.config, programs, exposure.is_some(), timeout).await
+            worker::run(&world, &role.config, programs, exposure.is_some(), timeout).await
         }
         Command::Run(run) => {
             let Run { job, arguments, workers, remote, native } = *run;
@@ -134,7 +136,7 @@ async fn dispatch(arguments: Arguments, programs: JobRegistry, output: Output) -
             };
             let local_workers = (!remote).then_some(workers);
             let native_job = NativeJob { name, arguments, programs, local_workers };
-            command::mr::run_custom(&world, native_job, &native, timeout, output).await
+            run_custom(&world, native_job, &native, timeout, output).await
         }
     }
 }

@@ -12,10 +12,11 @@ use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
     JobRegistry, Peers, Program, Submission, Summary, Watch, Worker, WorkerAddress, WorkerOptions,
 };
+use runtime::{session::ClientIdentity, signals};
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
-use crate::{admin::workers, process::signals, session::ClientIdentity};
+use crate::workers;
 
 /// The default number of workers of a local job.
 const DEFAULT_LOCAL_WORKERS: u32 = 2;
@@ -56,7 +57,7 @@ impl Target {
 }
 
 /// Runs a job to its end. Its progress appears in `watch`.
-pub async fn run(
+pub(crate) async fn run(
     world: &World,
     target: Target,
     submission: Submission,

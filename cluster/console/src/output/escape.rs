@@ -8,7 +8,7 @@ pub(crate) fn text(text: &str) -> String {
 }
 
 /// Escapes all control characters, so that a name cannot break the line or the table that it is in.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     escape(text, |_| false)
 }
 

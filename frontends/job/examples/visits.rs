@@ -7,7 +7,7 @@
 //! visits run MOUNT/logs MOUNT/visits     on a cluster's files, with workers of its own
 //! ```
 
-use plumeria_cli::mapreduce::{
+use plumeria_job::mapreduce::{
     Emitter, Error, Job, Mapper, Partitioner, Record, SumReducer, Text, TextLines,
 };
 
@@ -58,4 +58,4 @@ fn visits(_: &[String]) -> Result<Job, Error> {
     Ok(Job::builder(Visits, SumReducer::default()).sum().partition(BySite).into())
 }
 
-plumeria_cli::main! { "visits" => visits }
+plumeria_job::main! { "visits" => visits }

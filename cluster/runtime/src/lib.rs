@@ -1,0 +1,25 @@
+//! What a process needs to take part in a cluster, whatever its role.
+//!
+//! | module | subject |
+//! |---|---|
+//! | [`parent`], [`signals`], [`log_file`] | starting, stopping and logging |
+//! | [`directory`], [`endpoint`] | a server's directory and addresses |
+//! | [`session`], [`membership`] | a client's session and its entry in the registry |
+//! | [`reporting`] | metrics and probes |
+//! | [`control`] | requests to a mount on this machine |
+//!
+//! Job binaries link this crate, so it uses neither RocksDB nor FUSE.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "this crate uses the files and threads of the real process"
+)]
+
+pub mod control;
+pub mod directory;
+pub mod endpoint;
+pub mod log_file;
+pub mod membership;
+pub mod parent;
+pub mod reporting;
+pub mod session;
+pub mod signals;
