@@ -19,7 +19,9 @@ use client::{
     remote::{Access, Remote},
 };
 use fs::{Fs, Recovery};
-use lockservice::{Clerk, Holder, Locks as _, Recoverer, SessionId, clerk, message::Kind as SessionKind};
+use lockservice::{
+    Clerk, Holder, Locks as _, Recoverer, SessionId, clerk, message::Kind as SessionKind,
+};
 use serde_json::json;
 use world::{Task, World};
 

@@ -6,6 +6,7 @@ mod bug_tests;
 mod cycles;
 mod dependencies;
 mod elapsed_time;
+mod job_dependencies;
 mod methods;
 mod tokens;
 
@@ -21,6 +22,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     let files = list_files(root)?;
     let members = dependencies::members(root)?;
     let mut findings = dependencies::check(root, &members)?;
+    findings.extend(job_dependencies::check()?);
     let mut sources = tokens::Sources::new();
     for file in &files {
         let bytes =

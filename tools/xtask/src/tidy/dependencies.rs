@@ -59,7 +59,10 @@ const ALLOWED: &[(&str, Allowed)] = &[
             "world",
         ]),
     ),
-    ("server", Allowed::AllExcept(&["console", "cli", "sim", "launcher", "bench", "fuzz", "xtask"])),
+    (
+        "server",
+        Allowed::AllExcept(&["console", "cli", "sim", "launcher", "bench", "fuzz", "xtask"]),
+    ),
     ("cli", Allowed::AllExcept(&["sim", "launcher", "bench", "fuzz", "xtask"])),
     ("sim", Allowed::AllExcept(&["cli", "bench", "fuzz", "xtask"])),
     ("fuzz", Allowed::AllExcept(&["cli", "sim", "bench", "xtask"])),
