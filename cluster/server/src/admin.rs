@@ -2,6 +2,7 @@
 //! volume map.
 
 pub mod cluster_state;
+mod connect;
 pub mod observer;
 pub mod raft_admin;
 pub mod raft_groups;
@@ -24,6 +25,7 @@ use nodes::Catalog;
 use wire::{NodeId, Role};
 use world::World;
 
+pub use self::connect::Connect;
 use self::rows::{CoordinatorRow, ServerRow, SessionRow};
 
 const UNREACHABLE: &str = "the cluster is unreachable";
@@ -47,8 +49,12 @@ pub async fn sessions(
 }
 
 /// Lists the block servers.
-pub async fn servers(world: &World, client: &Client, timeout: Duration) -> Outcome<Vec<ServerRow>> {
-    let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
+pub async fn servers(
+    world: &World,
+    cluster: &dyn Connect,
+    timeout: Duration,
+) -> Outcome<Vec<ServerRow>> {
+    let map = cluster.map(world)?;
     let rows = map
         .servers(world.clock.now() + timeout)
         .await
@@ -67,8 +73,13 @@ pub async fn map_view(world: &World, client: &Client, timeout: Duration) -> Outc
 }
 
 /// Changes the set of block servers or the number of replicas.
-pub async fn change(world: &World, client: &Client, change: Change, timeout: Duration) -> Outcome {
-    let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
+pub async fn change(
+    world: &World,
+    cluster: &dyn Connect,
+    change: Change,
+    timeout: Duration,
+) -> Outcome {
+    let map = cluster.map(world)?;
     map.change(change, world.clock.now() + timeout).await.map_err(|error| match error {
         MapError::Refused(reason) => Failure::new(Kind::Failed, reason),
         _ => Failure::new(Kind::Unreachable, UNREACHABLE),
@@ -79,12 +90,12 @@ pub async fn change(world: &World, client: &Client, change: Change, timeout: Dur
 /// `on_wait` with the reason.
 pub async fn remove_block_server(
     world: &World,
-    client: &Client,
+    cluster: &dyn Connect,
     server: ServerId,
     timeout: Duration,
     on_wait: impl FnOnce(&str),
 ) -> Outcome {
-    let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
+    let map = cluster.map(world)?;
     let remove = |deadline| map.change(Change::Remove(server), deadline);
     let (started, mut waits_for) = (world.clock.now(), None);
     let mut result = remove(started + SILENT_WAIT.min(timeout)).await;
@@ -107,22 +118,20 @@ pub async fn remove_block_server(
 /// coordinator's number, and that of a removed server.
 pub async fn add_block_server(
     world: &World,
-    client: &Client,
+    cluster: &dyn Connect,
     node: u64,
     weight: u32,
     domain: &str,
     timeout: Duration,
 ) -> Outcome {
     let server = ServerId(node);
-    if !servers(world, client, timeout).await?.iter().any(|row| row.0.server == server) {
-        let remote = Remote::new(world, client, Role::Tool, 0)?;
-        if remote.survey(world.clock.now() + timeout).await.members().contains(&NodeId(node)) {
-            let message =
-                format!("{node} is the number of a coordinator; give the block server another");
-            return Err(Failure::new(Kind::Failed, message));
-        }
+    let is_known = servers(world, cluster, timeout).await?.iter().any(|row| row.0.server == server);
+    if !is_known && cluster.coordinator_ids(world, timeout).await?.contains(&NodeId(node)) {
+        let message =
+            format!("{node} is the number of a coordinator; give the block server another");
+        return Err(Failure::new(Kind::Failed, message));
     }
-    change(world, client, Change::Add { server, weight, domain: domain.to_owned() }, timeout).await
+    change(world, cluster, Change::Add { server, weight, domain: domain.to_owned() }, timeout).await
 }
 
 /// A copy of `client` with the cluster's current coordinators, lease and number of lock shards.

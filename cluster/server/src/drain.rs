@@ -6,15 +6,10 @@ use blockstore::{
     ids::ServerId,
     map::{Change, ServerInfo, ServerState},
 };
-use client::{
-    config::Client,
-    failure::{Failure, Kind, Outcome},
-};
-use runtime::session;
-use wire::rights::MAIN_VOLUME;
+use client::failure::{Failure, Kind, Outcome};
 use world::World;
 
-use crate::admin::{self, is_up};
+use crate::admin::{self, Connect, is_up};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,9 +39,9 @@ pub enum Step<'a> {
 
 /// Drains and removes the servers `ids`. One that is down needs no drain, unless it has the only
 /// copy of a group. Fails if nothing moves for `timeout`.
-pub(crate) async fn remove_block_servers(
+pub async fn remove_block_servers(
     world: &World,
-    client: &Client,
+    cluster: &dyn Connect,
     ids: &[u64],
     timeout: Duration,
     on_step: &impl Fn(Step<'_>),
@@ -55,11 +50,11 @@ pub(crate) async fn remove_block_servers(
     let mut changed_at = world.clock.now();
     let on_wait = |reason: &str| on_step(Step::Waiting(reason));
     loop {
-        let rows = admin::servers(world, client, timeout).await?;
+        let rows = admin::servers(world, cluster, timeout).await?;
         let all: Vec<ServerInfo> = rows.into_iter().map(|row| row.0).collect();
         let mut groups = None;
         for server in all.iter().filter(|server| ids.contains(&server.server.0)) {
-            if step(world, client, server, timeout, on_wait).await? {
+            if step(world, cluster, server, timeout, on_wait).await? {
                 on_step(Step::RemovedBlockServer(server.server));
             } else {
                 *groups.get_or_insert(0) += server.groups;
@@ -92,7 +87,7 @@ pub(crate) async fn remove_block_servers(
 /// Takes the next step for one server. Returns whether it is now removed.
 async fn step(
     world: &World,
-    client: &Client,
+    cluster: &dyn Connect,
     server: &ServerInfo,
     timeout: Duration,
     on_wait: impl FnOnce(&str),
@@ -100,11 +95,11 @@ async fn step(
     let id: ServerId = server.server;
     let is_drained = server.state == ServerState::Draining && server.groups == 0;
     if is_drained || matches!(server.state, ServerState::Down | ServerState::Expected) {
-        admin::remove_block_server(world, client, id, timeout, on_wait).await?;
+        admin::remove_block_server(world, cluster, id, timeout, on_wait).await?;
         return Ok(true);
     }
     if is_up(server) && server.state != ServerState::Draining {
-        admin::change(world, client, Change::Drain(id), timeout).await?;
+        admin::change(world, cluster, Change::Drain(id), timeout).await?;
     }
     Ok(false)
 }
@@ -113,7 +108,7 @@ async fn step(
 /// has yet to register, and passes that server to `on_wait`.
 pub async fn start(
     world: &World,
-    client: &Client,
+    cluster: &dyn Connect,
     server: u64,
     timeout: Duration,
     on_wait: impl Fn(ServerId),
@@ -121,8 +116,8 @@ pub async fn start(
     let (deadline, mut announced) = (world.clock.now() + timeout, false);
     loop {
         // Listed first, because the new server may register just after the refusal.
-        let servers = admin::servers(world, client, timeout).await?;
-        let result = admin::change(world, client, Change::Drain(ServerId(server)), timeout).await;
+        let servers = admin::servers(world, cluster, timeout).await?;
+        let result = admin::change(world, cluster, Change::Drain(ServerId(server)), timeout).await;
         let Err(refusal) = result else { return Ok(()) };
         if refusal.kind != Kind::Failed || world.clock.now() >= deadline {
             return Err(refusal);
@@ -141,14 +136,13 @@ pub async fn start(
 /// those that remain, which is zero unless `no_wait` is set.
 pub async fn wait_for_journals(
     world: &World,
-    client: &Client,
+    cluster: &dyn Connect,
     server: u64,
     no_wait: bool,
     timeout: Duration,
     on_wait: impl Fn(&client::ActiveJournal),
 ) -> Outcome<u64> {
-    let on_main = client.clone().on_volume(Some(MAIN_VOLUME));
-    let connector = session::tool_connector(world, &on_main, "drain", timeout).await?;
+    let connector = cluster.main_volume(world, "drain", timeout).await?;
     let (deadline, mut shown) = (world.clock.now() + timeout, None);
     loop {
         let journals = match connector.journals_on(ServerId(server)).await {

@@ -6,6 +6,7 @@
 
 pub mod directory;
 pub mod loss;
+mod network;
 mod numbers;
 pub mod plan;
 pub mod progress;
@@ -18,12 +19,20 @@ mod volume;
 use std::{path::Path, time::Duration};
 
 use async_trait::async_trait;
-use blockstore::rebuild::{Settings, Survey};
-use client::failure::{Failure, Kind, Outcome};
+use blockstore::{
+    map::MapConfig,
+    rebuild::{Settings, Survey},
+};
+use client::{
+    config,
+    failure::{Failure, Kind, Outcome},
+};
 use world::World;
 
+pub use self::network::Network;
 use self::{
     directory::Survivor,
+    network::Sockets,
     numbers::Numbers,
     plan::Proposal,
     progress::{Progress, Step},
@@ -68,7 +77,9 @@ pub trait Operator: Progress {
 struct Recovery<'a> {
     world: &'a World,
     options: &'a Options,
-    target: Target,
+    target: &'a Target,
+    network: &'a dyn Network,
+    map_config: MapConfig,
     survivor: Option<Survivor>,
     timeout: Duration,
     operator: &'a dyn Operator,
@@ -84,23 +95,50 @@ pub async fn run(
     operator: &dyn Operator,
 ) -> Outcome {
     let world = &world.with_private_files();
-    let target = Target::open(world, target, options.exposed).await?;
-
-    let survivor = options.has_survivor.then(|| Survivor::read(world, &target)).transpose()?;
+    let target = &Target::open(world, target, options.exposed).await?;
+    let survivor = options.has_survivor.then(|| Survivor::read(world, target)).transpose()?;
     target.check_no_leader(world, survivor.iter().flat_map(Survivor::addresses)).await?;
-    let mut block_servers = Vec::new();
-    let recovery = Recovery { world, options, target, survivor, timeout, operator };
-    let mut outcome = recovery.run(&mut block_servers).await;
-    for server in block_servers {
-        outcome = outcome.and(server.stop().await);
-    }
-    outcome
+    let network = &Sockets { world, target };
+    let map_config = coordinator::map_config(target.coordinator());
+    Recovery { world, options, target, network, map_config, survivor, timeout, operator }
+        .run()
+        .await
+}
+
+/// As [`run`], in place of the coordinator `config` and on another `network`. The caller must have
+/// stopped all coordinators.
+pub async fn run_on(
+    world: &World,
+    config: config::Coordinator,
+    map_config: MapConfig,
+    network: &dyn Network,
+    options: &Options,
+    timeout: Duration,
+    operator: &dyn Operator,
+) -> Outcome {
+    let world = &world.with_private_files();
+    let dir = config.dir.clone();
+    let target = &Target::new(world, &dir, vec![config], Vec::new(), None, options.exposed).await?;
+    let survivor = options.has_survivor.then(|| Survivor::read(world, target)).transpose()?;
+    Recovery { world, options, target, network, map_config, survivor, timeout, operator }
+        .run()
+        .await
 }
 
 impl Recovery<'_> {
+    async fn run(&self) -> Outcome {
+        let mut block_servers = Vec::new();
+        let mut outcome = self.run_steps(&mut block_servers).await;
+        for server in block_servers {
+            outcome = outcome.and(server.stop().await);
+        }
+        outcome
+    }
+
     /// Adds the block servers that it starts to `block_servers`.
-    async fn run(&self, block_servers: &mut Vec<BlockServer>) -> Outcome {
-        let (world, config) = (self.world, self.target.coordinator());
+    async fn run_steps(&self, block_servers: &mut Vec<BlockServer>) -> Outcome {
+        let world = self.world;
+        let config = self.target.coordinator();
         // No coordinator has a quorum, so no session lasts beyond this time.
         let leases_end = world.clock.now() + config.client.lease;
         let mut record = Record::load(world, &config.dir)?;
@@ -112,11 +150,13 @@ impl Recovery<'_> {
         let old_locks = self.survivor.as_ref().map(|survivor| &survivor.locks);
         let numbers = Numbers::after(&proposal.plan, old_locks, record.generation)?;
         record.begin(numbers.generation, &proposal.plan);
-        directory::begin(world, &self.target)?;
+        directory::begin(world, self.target)?;
         record.store(world, &config.dir)?;
         let restore = volume::Restore {
             world,
-            target: &self.target,
+            target: self.target,
+            network: self.network,
+            map_config: &self.map_config,
             accept_data_loss: self.options.accept_data_loss,
             timeout: self.timeout,
             progress: self.operator,
@@ -135,18 +175,11 @@ impl Recovery<'_> {
         world.clock.sleep_until(leases_end).await;
         let empty = lockservice::Table::new();
         let registry = old_locks.unwrap_or(&empty);
-        directory::install(
-            world,
-            &self.target,
-            numbers,
-            &restored.map,
-            registry,
-            restored.session,
-        )?;
+        directory::install(world, self.target, numbers, &restored.map, registry, restored.session)?;
         self.target.forget_block_servers(&record.without)?;
-        let report = Report::new(&proposal, &record, restored.findings, &self.target, numbers);
-        directory::finish(world, &self.target, numbers, &report.json())?;
-        self.operator.show_report(&report, &self.target);
+        let report = Report::new(&proposal, &record, restored.findings, self.target, numbers);
+        directory::finish(world, self.target, numbers, &report.json())?;
+        self.operator.show_report(&report, self.target);
         report.check()
     }
 
@@ -159,23 +192,23 @@ impl Recovery<'_> {
     ) -> Outcome<Option<Proposal>> {
         let Self { world, options, operator, .. } = *self;
         let service = Survey::new(world);
-        let listener = self.target.serve(world, service.clone()).await?;
+        let close_listener = self.network.serve(service.clone()).await?;
         let agree = async {
             self.target.start_block_servers(world, &record.without, block_servers).await?;
             operator.begin(Step::Surveying(&self.target.address));
-            let config = coordinator::map_config(self.target.coordinator());
+            let config = &self.map_config;
             let survivor = self.survivor.as_ref();
             let survey = survey::Collector {
                 world,
                 service: &service,
-                settings: Settings { config: &config, survivor: survivor.map(|state| &state.map) },
+                settings: Settings { config, survivor: survivor.map(|state| &state.map) },
                 without: &record.without,
                 accept_data_loss: options.accept_data_loss,
                 timeout: self.timeout,
                 observer: operator,
             };
             let proposal = survey.collect().await?;
-            operator.show_plan(&proposal, &self.target, survivor.map(|state| state.node));
+            operator.show_plan(&proposal, self.target, survivor.map(|state| state.node));
             proposal.check()?;
             if options.dry_run {
                 operator.begin(Step::EndingDryRun);
@@ -192,7 +225,7 @@ impl Recovery<'_> {
             Ok(Some(proposal))
         };
         let agreed = agree.await;
-        target::stop_serving(world, listener).await;
+        close_listener.await;
         agreed
     }
 }

@@ -6,12 +6,14 @@ use blockstore::{ids::ServerId, map::MapError};
 use client::{
     config::{self, Client},
     failure::{Failure, Kind, OrFail as _, Outcome},
-    remote::Remote,
 };
 use nodes::NodeDir;
 use world::World;
 
-use crate::{admin, role::disk};
+use crate::{
+    admin::{self, Connect},
+    role::disk,
+};
 
 /// How long one request for the replacement is retried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,12 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Repeats the consent until the block server has registered.
 pub async fn block(
     world: &World,
-    client: &Client,
+    cluster: &dyn Connect,
     server: ServerId,
     timeout: Duration,
     on_wait: impl Fn(&str),
 ) -> Outcome {
-    let map = Remote::new(world, client, wire::Role::Tool, 0)?.map(world);
+    let map = cluster.map(world)?;
     let incarnation = async || {
         let servers = map.servers(world.clock.now() + timeout).await;
         let servers = servers.or_fail(Kind::Unreachable, || "the cluster is unreachable".into())?;

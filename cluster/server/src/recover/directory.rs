@@ -64,10 +64,10 @@ impl Survivor {
 
     fn read_one(world: &World, config: &config::Coordinator) -> Outcome<Self> {
         let backup = config.dir.join(UNFINISHED_RECOVERY).join(STATE);
-        let dir = if backup.exists() { backup } else { config.dir.join(STATE) };
+        let dir = if world.disk.exists(&backup) { backup } else { config.dir.join(STATE) };
         let empty =
             || Failure::new(Kind::Failed, format!("{} holds no state", config.dir.display()));
-        if !dir.exists() {
+        if !world.disk.exists(&dir) {
             return Err(empty());
         }
         let cannot = || format!("cannot read the state of coordinator {}", config.node);
@@ -122,7 +122,7 @@ pub(super) fn install(
 ) -> Outcome {
     for config in &target.coordinators {
         let new = config.dir.join(UNFINISHED_RECOVERY).join("new-raft");
-        if new.exists() {
+        if world.disk.exists(&new) {
             written(world.disk.remove_all(&new), &new)?;
         }
         let create = || {
@@ -147,7 +147,7 @@ fn swap(world: &World, dir: &Path, new: &Path) -> io::Result<()> {
     let (current, work) = (dir.join(STATE), dir.join(UNFINISHED_RECOVERY));
     let backup = work.join(STATE);
     let sync = || world.disk.sync_dir(&work).and_then(|()| world.disk.sync_dir(dir));
-    match (current.exists(), backup.exists()) {
+    match (world.disk.exists(&current), world.disk.exists(&backup)) {
         (true, false) => world.disk.rename(&current, &backup)?,
         // An interrupted attempt wrote this state, and no coordinator has run on it.
         (true, true) => world.disk.remove_all(&current)?,

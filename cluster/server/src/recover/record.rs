@@ -151,7 +151,7 @@ impl Record {
     /// The record of the unfinished recovery in the coordinator's directory `dir`, or an empty one.
     pub(super) fn load(world: &World, dir: &Path) -> Outcome<Self> {
         let file = file(dir);
-        if !file.exists() {
+        if !world.disk.exists(&file) {
             return Ok(Self::default());
         }
         let cannot =

@@ -7,10 +7,7 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{
-    map::{MapRpc, MapService},
-    protocol::bulk::ConnectionPool,
-};
+use blockstore::protocol::bulk::ConnectionPool;
 use client::{
     config,
     coordinators::members_file,
@@ -18,7 +15,7 @@ use client::{
     remote::Remote,
     tls,
 };
-use wire::{Identity, NodeId, Role, ServerHandle};
+use wire::{Identity, NodeId, Role};
 use world::{Address, File, World};
 
 use crate::{
@@ -28,8 +25,6 @@ use crate::{
 
 /// How long another coordinator has to say whether it leads.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long calls in flight may take when the listener closes.
-const STOP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The coordinators that a recovery writes, locked against other processes.
 #[non_exhaustive]
@@ -51,7 +46,7 @@ pub struct Target {
 
 impl Target {
     /// Opens a coordinator's configuration file, a node directory or a data directory of `dev`.
-    pub async fn open(world: &World, path: &Path, exposed: bool) -> Outcome<Self> {
+    pub(super) async fn open(world: &World, path: &Path, exposed: bool) -> Outcome<Self> {
         let dev =
             path.join("plumeria.toml").is_file().then(|| open_dev(world, path)).transpose()?;
         let (coordinators, blocks) = match &dev {
@@ -61,6 +56,18 @@ impl Target {
             }
             None => (vec![config::load(path)?], Vec::new()),
         };
+        Self::new(world, path, coordinators, blocks, dev, exposed).await
+    }
+
+    /// Locks the directories of `coordinators`, whose configurations come from `path`.
+    pub(super) async fn new(
+        world: &World,
+        path: &Path,
+        coordinators: Vec<config::Coordinator>,
+        blocks: Vec<config::Block>,
+        dev: Option<DataDir>,
+        exposed: bool,
+    ) -> Outcome<Self> {
         let Some(first) = coordinators.first().filter(|_| dev.is_some() || coordinators.len() == 1)
         else {
             return Err(Failure::usage(format!(
@@ -130,14 +137,6 @@ impl Target {
         }
     }
 
-    /// Serves `map` at the coordinator's address.
-    pub async fn serve(&self, world: &World, map: Arc<dyn MapService>) -> Outcome<ServerHandle> {
-        let server = wire::Server::new(world, identity(self.coordinator()));
-        let server = server.service(MapRpc::serve(world, map)).rules(blockstore::map::rules());
-        let serving = server.serve(&self.address).await;
-        serving.or_fail(Kind::Failed, || "cannot listen in place of the coordinator".into())
-    }
-
     /// Starts the directory's stopped block servers in this process, and adds them to `running`.
     pub(super) async fn start_block_servers(
         &self,
@@ -199,11 +198,6 @@ impl Target {
             ]
         }
     }
-}
-
-/// Closes a listener of [`Target::serve`].
-pub(super) async fn stop_serving(world: &World, listener: ServerHandle) {
-    listener.stop(world.clock.now() + STOP_TIMEOUT).await;
 }
 
 /// The identity of a coordinator in its files and on the network.

@@ -6,8 +6,7 @@ use blockstore::{
     Fence, VirtualDisk,
     client::ClientConfig,
     ids::Volume,
-    map::{JournalLoss, LossRequest, Map, MapClient},
-    protocol::{bulk::ConnectionPool, message::Dial},
+    map::{JournalLoss, LossRequest, Map, MapClient, MapConfig},
     rebuild::{Plan, TemporaryMap},
 };
 use client::{
@@ -15,18 +14,17 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
 use fs::{InodeNo, salvage};
-use wire::Role;
 use world::World;
 
 use super::{
     loss,
+    network::Network,
     numbers::Numbers,
     plan::list,
     progress::{Progress, Step, Unit},
     record::{Label, LossRow, Record},
-    target::{self, Target},
+    target::Target,
 };
-use crate::role::coordinator;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -64,6 +62,8 @@ pub(super) struct Restored {
 pub(super) struct Restore<'a> {
     pub(super) world: &'a World,
     pub(super) target: &'a Target,
+    pub(super) network: &'a dyn Network,
+    pub(super) map_config: &'a MapConfig,
     /// Whether a journal may be replayed without a read quorum of its replicas.
     pub(super) accept_data_loss: bool,
     /// How long to wait without progress.
@@ -78,7 +78,7 @@ impl Restore<'_> {
         numbers: Numbers,
         record: &mut Record,
     ) -> Outcome<Restored> {
-        let (world, config) = (self.world, self.target.coordinator());
+        let world = self.world;
         let mut random = [0; 16];
         world.rng().fill(&mut random);
         let map = plan.to_map(
@@ -86,11 +86,11 @@ impl Restore<'_> {
             numbers.first_session(),
             u128::from_le_bytes(random),
         );
-        let mut map = TemporaryMap::new(world, map, coordinator::map_config(config));
+        let mut map = TemporaryMap::new(world, map, self.map_config.clone());
         let session = own_session(world, numbers);
         let empty = plan.servers.iter().filter(|server| server.blocks == 0).map(|it| it.server.0);
         let lost_servers: Vec<u64> = empty.chain(record.without.iter().copied()).collect();
-        let listener = self.target.serve(world, map.service()).await?;
+        let close_listener = self.network.serve(map.service()).await?;
         let restore = async {
             self.wait_for_chains(&mut map).await?;
             for row in &record.journal_losses {
@@ -118,7 +118,7 @@ impl Restore<'_> {
             Outcome::Ok(findings)
         };
         let findings = restore.await;
-        target::stop_serving(world, listener).await;
+        close_listener.await;
         Ok(Restored { map: map.snapshot(), session, findings: findings? })
     }
 
@@ -157,12 +157,10 @@ impl Restore<'_> {
         volume: Volume,
         session: u64,
     ) -> Outcome<Arc<dyn VirtualDisk>> {
-        let (world, config) = (self.world, self.target.coordinator());
-        let map = MapClient::new(world, vec![(config.node, map.service())]);
-        let me = config.client.identity(wire::NodeId(config.node), Role::Tool);
-        let servers: Arc<dyn Dial> = Arc::new(ConnectionPool::new(world, me));
+        let node = self.target.coordinator().node;
+        let map = MapClient::new(self.world, vec![(node, map.service())]);
         let config = ClientConfig { volume, ..ClientConfig::new(Fence(session)) };
-        Ok(client::open_volume(world, &map, &servers, config).await?)
+        self.network.open_disk(&map, config).await
     }
 
     async fn replay_journals(
