@@ -121,6 +121,19 @@ impl State {
             && self.trigger(DiskFault::Misdirected)
     }
 
+    /// Renames the directory `from`, or deletes it if `to` is `None`. Like the creation of a
+    /// directory, this is durable at once.
+    fn move_tree(&mut self, from: &Path, to: Option<&Path>) {
+        let moved = |path: &PathBuf| match path.strip_prefix(from) {
+            Ok(rest) => to.map(|to| to.iter().chain(rest).collect::<PathBuf>()),
+            Err(_) => Some(path.clone()),
+        };
+        self.dirs = self.dirs.iter().filter_map(moved).collect();
+        for names in [&mut self.names, &mut self.durable_names] {
+            *names = names.iter().filter_map(|(name, file)| Some((moved(name)?, *file))).collect();
+        }
+    }
+
     fn used(&self) -> u64 {
         self.files.iter().map(Content::allocated).sum()
     }
@@ -306,8 +319,17 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.0.lock();
+        if state.dirs.contains(from) {
+            state.move_tree(from, Some(to));
+            return Ok(());
+        }
         let file = state.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         state.names.insert(to.to_owned(), file);
+        Ok(())
+    }
+
+    fn remove_all(&self, path: &Path) -> io::Result<()> {
+        self.0.lock().move_tree(path, None);
         Ok(())
     }
 

@@ -87,6 +87,11 @@ impl<R: Replica> Consensus<R> {
         &self.replicas[0]
     }
 
+    /// Changes the state of every replica without a command.
+    pub(crate) fn overwrite(&self, change: impl Fn(&mut R)) {
+        self.replicas.iter().for_each(|replica| change(&mut replica.lock()));
+    }
+
     /// Returns the index of the actual leader, which may not know its role yet.
     pub(crate) fn leader(&self) -> usize {
         self.leader

@@ -5,7 +5,8 @@
 //! Mounts work on a few files while faults are injected. Clients, servers and coordinators are
 //! killed, frozen and partitioned; messages are lost, delayed and duplicated; clocks drift; and
 //! everything can lose power at once. After healing, every operation must complete and a new mount
-//! must find every file. Meanwhile an operator replaces servers and disks, and reverts the volume.
+//! must find every file. Meanwhile an operator replaces servers and disks, reverts the volume, and
+//! recovers from the loss of the coordinators.
 //!
 //! Mounts connect through the `client` crate. One that loses its lease with nothing unsaved
 //! reconnects and continues; one that loses more is killed and replaced.

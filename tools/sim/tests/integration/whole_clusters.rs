@@ -44,6 +44,9 @@ fn cluster_schedules_pass_with_full_coverage() {
 
 #[test]
 fn cluster_schedules_are_deterministic() {
-    let run = || format!("{:?}", Cluster::run(1, &Options::default()));
-    assert_eq!(run(), run());
+    // Seed 14 has a disaster.
+    for seed in [1, 14] {
+        let run = || format!("{:?}", Cluster::run(seed, &Options::default()));
+        assert_eq!(run(), run(), "seed {seed}");
+    }
 }

@@ -53,8 +53,13 @@ pub(crate) fn check(
     cluster: &Cluster,
 ) -> Result<[Option<&'static str>; 2], (&'static str, String)> {
     let (incarnations, claims) = claims(cluster);
-    let violation =
-        lease::violation(&incarnations, &cluster.map_group.inspect(Map::active_servers), &claims);
+    let acting = if cluster.map_group.is_lost() {
+        // The temporary map of a disaster recovery expels no server.
+        incarnations.iter().map(|(_, incarnation)| *incarnation).collect()
+    } else {
+        cluster.map_group.inspect(Map::active_servers)
+    };
+    let violation = lease::violation(&incarnations, &acting, &claims);
     violation.map_or(Ok(()), |what| Err((lease::NAME, what)))?;
     heads::violation(&claims).map_or(Ok(()), |what| Err((heads::NAME, what)))?;
     let heads = claims.iter().any(|claim| claim.head);

@@ -229,9 +229,10 @@ impl Cluster {
         self.map_group.client(&self.net, local, world)
     }
 
-    /// Returns the committed view of the map, or `None` before the first one exists.
+    /// Returns the committed view of the map, or `None` while none exists.
     pub(crate) fn map_view(&self) -> Option<MapView> {
-        Some(self.map_group.inspect(Map::view)).filter(|map_view| map_view.version > 0)
+        Some(self.map_group.inspect(Map::view))
+            .filter(|map_view| map_view.version > 0 && !self.map_group.is_lost())
     }
 
     /// Returns whether every chain has its full number of in-sync replicas.
@@ -374,7 +375,7 @@ impl Cluster {
     }
 }
 
-fn no_drift() -> ClockSkew {
+pub(crate) fn no_drift() -> ClockSkew {
     ClockSkew { offset: Duration::from_secs(1), fast: 0 }
 }
 

@@ -96,12 +96,17 @@ pub(crate) struct MapGroup {
     config: MapConfig,
     group: Arc<Mutex<Consensus<MapReplica>>>,
     service_slots: [ServiceSlot<MapServer>; COORDINATORS.len()],
+    /// What answers at each coordinator's address: its map server, or a disaster recovery.
+    listeners: [ServiceSlot<dyn MapService>; COORDINATORS.len()],
+    /// Whether a disaster has destroyed the map. The replicas then have its last state.
+    is_lost: bool,
 }
 
 impl Drop for MapGroup {
     fn drop(&mut self) {
         // A map server that searches journals has a client of all map servers.
         self.service_slots.iter().for_each(|slot| drop(slot.lock().take()));
+        self.listeners.iter().for_each(|slot| drop(slot.lock().take()));
     }
 }
 
@@ -113,17 +118,51 @@ impl MapGroup {
             config,
             group: Consensus::new(replicas.into(), rng),
             service_slots: Default::default(),
+            listeners: Default::default(),
+            is_lost: false,
         }
+    }
+
+    pub(crate) const fn config(&self) -> &MapConfig {
+        &self.config
+    }
+
+    /// Serves `service` at a coordinator's address, or closes that address.
+    pub(crate) fn listen(
+        &self,
+        member_index: usize,
+        service: Option<(World, Arc<dyn MapService>)>,
+    ) {
+        let before = std::mem::replace(&mut *self.listeners[member_index].lock(), service);
+        drop(before);
+    }
+
+    /// Stops all map servers for good.
+    pub(crate) fn lose(&mut self) {
+        (0..COORDINATORS.len()).for_each(|member_index| self.restart(member_index, None));
+        self.is_lost = true;
+    }
+
+    pub(crate) const fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// Replaces the lost map.
+    pub(crate) fn restore(&mut self, map: &Map) {
+        self.group.lock().overwrite(|replica| replica.map.clone_from(map));
+        self.is_lost = false;
     }
 
     /// Stops a coordinator's map server, and starts a new one if `world` is given.
     pub(crate) fn restart(&self, member_index: usize, world: Option<&World>) {
         let before = self.service_slots[member_index].lock().take();
         drop(before);
+        self.listen(member_index, None);
         self.group.lock().restart(member_index, world.is_some());
         let Some(world) = world else { return };
         let log = MapLog(Consensus::member(&self.group, world, member_index));
         let server = MapServer::with_log(world, Arc::new(log), self.config.clone());
+        self.listen(member_index, Some((world.clone(), server.clone())));
         *self.service_slots[member_index].lock() = Some((world.clone(), server));
     }
 
@@ -187,7 +226,7 @@ impl MapGroup {
     /// Returns a map client for the machine at `local`.
     pub(crate) fn client(&self, net: &Net, local: NodeAddr, world: &World) -> MapClient {
         let connect = |(number, addr): (usize, NodeAddr)| {
-            let service_slot = Arc::clone(&self.service_slots[number]);
+            let service_slot = Arc::clone(&self.listeners[number]);
             let connect = MapConnection {
                 net: net.clone(),
                 local,

@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use blockstore::{
     Fence, SpaceRequest,
     ids::{Incarnation, ServerId, Volume},
-    map::{Change, MapError, MapServer, MapService, MapView, Publication, ServerInfo, ViewUpdate},
+    map::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
         empty_disk::{DiskReport, DiskVerdict},
@@ -57,6 +57,8 @@ pub(crate) struct Net {
     rng: Arc<Mutex<Rng>>,
     faults: Arc<Mutex<NetFaults>>,
     servers: Arc<Mutex<BTreeMap<NodeAddr, (World, Arc<dyn Service>)>>>,
+    /// The coordinators that will not return.
+    lost_coordinators: Arc<Mutex<Vec<NodeAddr>>>,
     fault_counts: FaultCounts,
     /// The maximum latency without faults, in milliseconds.
     max_latency_millis: u64,
@@ -69,6 +71,7 @@ impl Net {
             rng: Arc::new(Mutex::new(rng)),
             faults: Arc::default(),
             servers: Arc::default(),
+            lost_coordinators: Arc::default(),
             fault_counts,
             max_latency_millis,
         }
@@ -81,6 +84,10 @@ impl Net {
     pub(crate) fn detach(&self, addr: NodeAddr) {
         let gone = self.servers.lock().remove(&addr);
         drop(gone);
+    }
+
+    pub(crate) fn set_lost_coordinators(&self, addrs: &[NodeAddr]) {
+        *self.lost_coordinators.lock() = addrs.to_vec();
     }
 
     pub(crate) fn set_loss(&self, percent: u64) {
@@ -332,19 +339,24 @@ impl<S: ?Sized + Send + Sync> ServiceConnection<S> {
     }
 }
 
-/// One machine's connection to one coordinator's map server.
-pub(crate) type MapConnection = ServiceConnection<MapServer>;
+/// One machine's connection to the volume map at one coordinator's address.
+pub(crate) type MapConnection = ServiceConnection<dyn MapService>;
 
 impl MapConnection {
     async fn relay<R: Send + 'static, F>(
         &self,
         deadline: Time,
-        call: impl FnOnce(Arc<MapServer>, Time) -> F + Send,
+        call: impl FnOnce(Arc<dyn MapService>, Time) -> F + Send,
     ) -> Result<R, MapError>
     where
         F: Future<Output = Result<R, MapError>> + Send + 'static,
     {
-        self.ask(deadline, call).await.unwrap_or(Err(MapError::Deadline))
+        self.ask(deadline, call).await.unwrap_or_else(|| {
+            // After `Deadline` a client calls the same coordinator again, which only helps if that
+            // one returns. `RemoteMap` reports `Stopped` for every failed connection.
+            let is_lost = self.net.lost_coordinators.lock().contains(&self.remote);
+            Err(if is_lost { MapError::Stopped("no reply".to_owned()) } else { MapError::Deadline })
+        })
     }
 }
 
@@ -370,7 +382,7 @@ impl MapService for MapConnection {
         known: KnownVersions,
         deadline: Time,
     ) -> Result<Option<MapUpdate>, MapError> {
-        let ask = move |map: Arc<MapServer>, until| async move {
+        let ask = move |map: Arc<dyn MapService>, until| async move {
             map.news(server, start, known, until).await
         };
         self.relay(deadline, ask).await
@@ -383,7 +395,7 @@ impl MapService for MapConnection {
         fences: u64,
         deadline: Time,
     ) -> Result<(), MapError> {
-        let ask = move |map: Arc<MapServer>, until| async move {
+        let ask = move |map: Arc<dyn MapService>, until| async move {
             map.confirm(server, start, fences, until).await
         };
         self.relay(deadline, ask).await
@@ -438,8 +450,9 @@ impl MapService for MapConnection {
         ask: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        let ask =
-            move |map: Arc<MapServer>, until| async move { map.reserve(session, ask, until).await };
+        let ask = move |map: Arc<dyn MapService>, until| async move {
+            map.reserve(session, ask, until).await
+        };
         self.relay(deadline, ask).await
     }
 
@@ -473,7 +486,7 @@ impl MapService for MapConnection {
         command: Command,
         deadline: Time,
     ) -> Result<Arc<Catalog>, MapError> {
-        let ask = move |map: Arc<MapServer>, until| async move {
+        let ask = move |map: Arc<dyn MapService>, until| async move {
             map.snapshot(volume, command, until).await
         };
         self.relay(deadline, ask).await
@@ -485,7 +498,7 @@ impl MapService for MapConnection {
         report: Option<blockstore::map::ReplicaReport>,
         deadline: Time,
     ) -> Result<blockstore::map::ReplicaActivity, MapError> {
-        let ask = move |map: Arc<MapServer>, until| async move {
+        let ask = move |map: Arc<dyn MapService>, until| async move {
             map.replicas(volume, report, until).await
         };
         self.relay(deadline, ask).await
@@ -497,8 +510,8 @@ impl MapService for MapConnection {
         interval: Duration,
         deadline: Time,
     ) -> Result<Publication, MapError> {
-        let ask = move |map: Arc<MapServer>, until| async move {
-            MapService::follow(&*map, volume, interval, until).await
+        let ask = move |map: Arc<dyn MapService>, until| async move {
+            map.follow(volume, interval, until).await
         };
         self.relay(deadline, ask).await
     }
@@ -508,7 +521,7 @@ impl MapService for MapConnection {
         request: blockstore::map::LossRequest,
         deadline: Time,
     ) -> Result<bool, MapError> {
-        let ask = move |map: Arc<MapServer>, until| {
+        let ask = move |map: Arc<dyn MapService>, until| {
             let request = request.clone();
             async move { map.journal_loss(request, until).await }
         };
@@ -516,8 +529,9 @@ impl MapService for MapConnection {
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
-        let ask =
-            move |map: Arc<MapServer>, until| async move { map.checked(claim, call, until).await };
+        let ask = move |map: Arc<dyn MapService>, until| async move {
+            map.checked(claim, call, until).await
+        };
         self.relay(deadline, ask).await
     }
 }

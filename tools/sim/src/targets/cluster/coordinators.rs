@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use blockstore::map::MapServer;
-use lockservice::{Namespace, Server, Service, SessionId, server};
+use blockstore::map::{Map, MapServer};
+use lockservice::{Namespace, Server, Service, SessionId, Table, server};
 use parking_lot::Mutex;
 use world::{Time, World};
 
@@ -28,7 +28,9 @@ use crate::{
 };
 
 /// The session lease.
-const LEASE: Duration = Duration::from_secs(2);
+pub(super) const LEASE: Duration = Duration::from_secs(2);
+/// The executor's machines already have drifting clocks.
+const UNUSED_FAULTS: [raft::Fault; 1] = [raft::Fault::Drift];
 
 /// A coordinator as seen by clients: its member id, address and lock service.
 pub(super) type Member = (u64, NodeAddr, ServiceSlot<dyn Service>);
@@ -41,11 +43,21 @@ pub(super) struct Process {
     pub(super) map: Arc<MapServer>,
 }
 
+/// What a coordinator stores.
+pub(super) struct State {
+    pub(super) map: Map,
+    pub(super) locks: Table,
+}
+
 pub(super) struct Coordinators {
     /// See [`Self::take_started`].
     started: Vec<Process>,
     quorum: Quorum<()>,
     members: Vec<Member>,
+    /// Whether a disaster has stopped all coordinators for good.
+    is_lost: bool,
+    /// The counters of the Raft groups that disasters have ended.
+    lost_groups: Report,
     /// Checks the lock table and the recovery of dead sessions.
     pub(super) checker: Arc<Mutex<LockChecker>>,
 }
@@ -57,14 +69,19 @@ impl Coordinators {
         skew: impl FnMut() -> ClockSkew,
     ) -> Self {
         let checker = Arc::default();
-        // The executor's machines already have drifting clocks.
-        let without = [raft::Fault::Drift];
         let mut quorum =
-            Quorum::new(rng, (COORDINATORS.len() as u64, 1), &checker, (&without, None));
+            Quorum::new(rng, (COORDINATORS.len() as u64, 1), &checker, (&UNUSED_FAULTS, None));
         quorum.add_machines(executor, skew);
         let members =
             (1..).zip(COORDINATORS).map(|(number, addr)| (number, addr, ServiceSlot::default()));
-        Self { started: Vec::new(), quorum, members: members.collect(), checker }
+        Self {
+            started: Vec::new(),
+            quorum,
+            members: members.collect(),
+            is_lost: false,
+            lost_groups: Report::default(),
+            checker,
+        }
     }
 
     pub(super) fn members(&self) -> &[Member] {
@@ -73,11 +90,14 @@ impl Coordinators {
 
     /// Returns the time of the next Raft event.
     pub(super) fn due(&self) -> Option<Duration> {
-        self.quorum.group.due()
+        self.quorum.group.due().filter(|_| !self.is_lost)
     }
 
     /// Processes the due Raft events and updates the servers. Returns whether anything happened.
     pub(super) fn advance(&mut self, servers: &Servers) -> bool {
+        if self.is_lost {
+            return false;
+        }
         let now = servers.executor.now();
         let mut progressed = false;
         while self.due().is_some_and(|due| due <= now) {
@@ -113,11 +133,44 @@ impl Coordinators {
         progressed | self.quorum.serve()
     }
 
-    /// Injects a Raft fault that lasts for `duration`, preferably at the leader.
-    pub(super) fn inject(&mut self, rng: &mut Rng, fault: raft::Fault, duration: Duration) {
+    /// Injects a Raft fault that lasts for `duration`, preferably at the leader. Returns false if
+    /// the coordinators are lost.
+    pub(super) fn inject(&mut self, rng: &mut Rng, fault: raft::Fault, duration: Duration) -> bool {
         let victim = self.quorum.group.victim(rng);
         let until = self.quorum.group.now + duration;
         self.quorum.group.inject(rng, fault, victim, until);
+        !self.is_lost
+    }
+
+    /// Returns a copy of one coordinator's state.
+    pub(super) fn state(&self, servers: &Servers, member_index: usize) -> State {
+        let saved = self.quorum.replicas[member_index].lock().table.save();
+        let locks = Table::load(&saved).expect("a saved table loads");
+        State { map: servers.map_group.inspect(Map::clone), locks }
+    }
+
+    /// Stops all coordinators for good.
+    pub(super) fn lose_all(&mut self, servers: &mut Servers) {
+        self.is_lost = true;
+        self.started.clear();
+        self.quorum.kill_machines(&servers.executor);
+        servers.map_group.lose();
+        servers.net.set_lost_coordinators(&COORDINATORS);
+        self.close_lock_services();
+    }
+
+    /// Starts new coordinators, which all have `state`, at the addresses of the lost ones.
+    pub(super) fn restore(&mut self, rng: &mut Rng, servers: &mut Servers, state: &State) {
+        let now = servers.executor.now();
+        let lost = self.quorum.replace_group(rng, now, &state.locks, &UNUSED_FAULTS);
+        self.lost_groups.add(&lost.finish().0);
+        servers.map_group.restore(&state.map);
+        servers.net.set_lost_coordinators(&[]);
+        self.is_lost = false;
+    }
+
+    fn close_lock_services(&self) {
+        self.members.iter().for_each(|(.., service_slot)| drop(service_slot.lock().take()));
     }
 
     /// Returns the processes that have started since the last call.
@@ -161,8 +214,9 @@ impl Coordinators {
     /// Returns the coordinators' counters.
     pub(super) fn finish(self) -> Report {
         // Break the reference cycles through the servers.
-        self.members.iter().for_each(|(.., service_slot)| drop(service_slot.lock().take()));
-        let (consensus, _) = self.quorum.group.finish();
+        self.close_lock_services();
+        let (mut consensus, _) = self.quorum.group.finish();
+        consensus.add(&self.lost_groups);
         let checker = std::mem::take(&mut *self.checker.lock());
         let mut report = Report { judged: checker.check_counts, ..Report::default() };
         for what in ["leaders elected", "checkpoints installed"] {

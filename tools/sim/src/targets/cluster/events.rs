@@ -9,6 +9,10 @@ pub(super) const REPLACED_DISKS: &str = "disks replaced";
 pub(super) const ABSENT_DISKS: &str = "disks absent at boot";
 pub(super) const REPLACEMENTS_WITHOUT_CLIENTS: &str = "all servers replaced without clients";
 pub(super) const REVERTS: &str = "reverts";
+pub(super) const RECOVERIES_FROM_BLOCKS: &str = "disaster recoveries from the block servers";
+pub(super) const RECOVERIES_FROM_SURVIVOR: &str = "disaster recoveries from a survivor";
+pub(super) const INTERRUPTED_RECOVERIES: &str = "disaster recoveries interrupted";
+pub(super) const FENCED_OLD_SESSIONS: &str = "writes refused after a disaster";
 pub(super) const QUOTA_CHANGES: &str = "quota changes";
 pub(super) const QUOTA_REFUSALS: &str = "calls refused by a quota";
 pub(super) const DIRECTORY_RENAMES: &str = "directory renames";
@@ -26,6 +30,10 @@ pub const EVENTS: &[&str] = &[
     ABSENT_DISKS,
     REPLACEMENTS_WITHOUT_CLIENTS,
     REVERTS,
+    RECOVERIES_FROM_BLOCKS,
+    RECOVERIES_FROM_SURVIVOR,
+    INTERRUPTED_RECOVERIES,
+    FENCED_OLD_SESSIONS,
     QUOTA_CHANGES,
     QUOTA_REFUSALS,
     DIRECTORY_RENAMES,

@@ -16,6 +16,8 @@ pub(super) struct Features {
     pub(super) renames_directories: bool,
     /// An operator changes the block servers and reverts the volume.
     pub(super) has_operator: bool,
+    /// Some tasks of the operator are the loss of the coordinators and a disaster recovery.
+    pub(super) has_disasters: bool,
     /// The servers run in node directories, which record that a disk was formatted.
     pub(super) records_disks: bool,
     pub(super) quorum: Quorum,
@@ -34,6 +36,7 @@ impl Features {
                 has_operator: rng.chance(70),
                 quorum: if rng.chance(15) { Quorum::FourOfSix } else { Quorum::Majority },
                 records_disks: rng.chance(50),
+                has_disasters: rng.chance(30),
             },
             Scope::Files => Self {
                 takes_snapshots: seed % 4 == 1,
@@ -43,6 +46,7 @@ impl Features {
                 has_operator: false,
                 quorum: Quorum::Majority,
                 records_disks: false,
+                has_disasters: false,
             },
         }
     }

@@ -417,6 +417,7 @@ impl Schedule {
             || self.kill_trapped_committer()
             || any
             || self.run_operator_actions()
+            || self.poll_recovery()
     }
 
     fn log(&self, line: impl FnOnce() -> String) {
@@ -506,7 +507,8 @@ mod tests {
 
     #[test]
     fn schedule_leaks_no_machine() {
-        for seed in 0..10 {
+        // Seed 14 has a disaster.
+        for seed in (0..9).chain([14]) {
             let schedule = Schedule::new(seed, Scope::Cluster, &Options::default());
             // This returns `Some` for as long as any clock of the executor is alive.
             let running = schedule.servers.executor.running();

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lockservice::{Error, Shard};
+use lockservice::{Error, Shard, Table};
 use parking_lot::Mutex;
 use raft::{Event, MemberId, ReadMode, Role};
 use world::World;
@@ -67,16 +67,30 @@ impl<A> Quorum<A> {
     ) -> Self {
         let replicas: Vec<_> =
             (0..size).map(|_| Replica::new(Shard::HOME, shards, Arc::clone(checker))).collect();
-        let machine = |id: MemberId| -> Box<dyn StateMachine> {
-            Box::new(Locks(Arc::clone(&replicas[id.0 as usize - 1])))
-        };
-        let (built, drifts) = members(rng, size, size, without, &machine);
-        let net = Net::new(rng.fork(), 4);
-        let mut group = Group::new(rng.fork(), built, net, lines);
-        if drifts {
-            group.fault_counts.add(Fault::Drift);
-        }
+        let group = new_group(rng, Duration::ZERO, &replicas, without, lines);
         Self { group, replicas, machines: Vec::new(), requests: Arc::default() }
+    }
+
+    /// Kills the servers of all members. Only [`Self::replace_group`] may follow.
+    pub(crate) fn kill_machines(&mut self, executor: &Executor) {
+        for member_index in 0..self.machines.len() {
+            self.restart(member_index, None, executor);
+        }
+        self.requests.lock().queued.clear();
+    }
+
+    /// Starts new members at `now`, whose log begins with `table`. Returns the old group.
+    pub(crate) fn replace_group(
+        &mut self,
+        rng: &mut Rng,
+        now: Duration,
+        table: &Table,
+        without: &[Fault],
+    ) -> Group<A> {
+        for replica in &self.replicas {
+            replica.lock().recovered = Some(table.save().to_vec());
+        }
+        std::mem::replace(&mut self.group, new_group(rng, now, &self.replicas, without, None))
     }
 
     /// Creates one machine per member.
@@ -215,4 +229,25 @@ impl<A> Quorum<A> {
         }
         any
     }
+}
+
+/// Creates a group with one member for each of `replicas`.
+fn new_group<A>(
+    rng: &mut Rng,
+    now: Duration,
+    replicas: &[Arc<Mutex<Replica>>],
+    without: &[Fault],
+    lines: Option<usize>,
+) -> Group<A> {
+    let machine = |id: MemberId| -> Box<dyn StateMachine> {
+        Box::new(Locks(Arc::clone(&replicas[id.0 as usize - 1])))
+    };
+    let size = replicas.len() as u64;
+    let (built, drifts) = members(rng, size, size, without, &machine);
+    let net = Net::new(rng.fork(), 4);
+    let mut group = Group::starting_at(now, rng.fork(), built, net, lines);
+    if drifts {
+        group.fault_counts.add(Fault::Drift);
+    }
+    group
 }

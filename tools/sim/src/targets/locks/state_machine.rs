@@ -26,6 +26,8 @@ pub(crate) struct Replica {
     pub(super) replies: BTreeMap<Ticket, Bytes>,
     /// Changes whenever a command is applied or the role changes.
     pub(super) changed: watch::Sender<u64>,
+    /// The saved table from which the log starts, after a disaster recovery.
+    pub(super) recovered: Option<Vec<u8>>,
     shard: Shard,
     shards: u32,
     index: Index,
@@ -47,6 +49,7 @@ impl Replica {
     ) -> Arc<Mutex<Self>> {
         Arc::new(Mutex::new(Self {
             table: initial_table(shard, shards),
+            recovered: None,
             shard,
             shards,
             leading: None,
@@ -188,7 +191,10 @@ impl StateMachine for Locks {
     fn restore(&mut self, from: Option<&[u8]>) -> bool {
         let mut replica = self.0.lock();
         let Some(mut bytes) = from else {
-            let table = initial_table(replica.shard, replica.shards);
+            let table = match &replica.recovered {
+                Some(saved) => Table::load(saved).expect("a saved table loads"),
+                None => initial_table(replica.shard, replica.shards),
+            };
             (replica.table, replica.index, replica.digest) = (table, Index::ZERO, 0);
             return true;
         };

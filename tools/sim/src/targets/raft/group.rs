@@ -81,10 +81,21 @@ pub(crate) struct Group<A> {
 
 impl<A> Group<A> {
     pub(crate) fn new(rng: Rng, members: Vec<Member>, net: Net, lines: Option<usize>) -> Self {
+        Self::starting_at(Duration::ZERO, rng, members, net, lines)
+    }
+
+    /// Creates a group whose members start at `now`.
+    pub(crate) fn starting_at(
+        now: Duration,
+        rng: Rng,
+        members: Vec<Member>,
+        net: Net,
+        lines: Option<usize>,
+    ) -> Self {
         let checks = check::all();
         let count = members.len();
         let mut group = Self {
-            now: Duration::ZERO,
+            now,
             rng,
             net,
             fault_counts: FaultCounts::default(),
@@ -106,7 +117,7 @@ impl<A> Group<A> {
             members,
         };
         for member_index in 0..count {
-            group.schedule(Duration::ZERO, GroupEvent::Restart { member_index });
+            group.schedule(now, GroupEvent::Restart { member_index });
         }
         group
     }

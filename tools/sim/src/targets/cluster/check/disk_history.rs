@@ -51,6 +51,8 @@ pub(in crate::targets::cluster) struct DiskHistory {
     /// By session: the start of its latest completed flush.
     flushed: BTreeMap<u64, Duration>,
     fenced: BTreeMap<u64, Duration>,
+    /// When a disaster recovery fenced all sessions below this one.
+    fenced_below: BTreeMap<u64, Duration>,
     /// The periods from before a snapshot until after the revert to it.
     pub(in crate::targets::cluster) reverted: Vec<Range<Duration>>,
     pub(in crate::targets::cluster) results: CheckResults,
@@ -106,10 +108,10 @@ impl DiskHistory {
 
     /// Records the acknowledgement of a change.
     pub(in crate::targets::cluster) fn done(&mut self, id: ChangeId, now: Duration) {
-        let change = &mut self.changes[id.0];
-        change.end = Some(now);
-        let Some(fence) = self.fenced.get(&change.session) else { return };
-        let violation = fenced::violation(change.session, (*fence, change.start, now));
+        self.changes[id.0].end = Some(now);
+        let change = &self.changes[id.0];
+        let Some(fence) = self.fenced_at(change.session) else { return };
+        let violation = fenced::violation(change.session, (fence, change.start, now));
         self.results.record(fenced::NAME, violation);
     }
 
@@ -125,6 +127,16 @@ impl DiskHistory {
         self.results.record(fenced::NAME, None);
     }
 
+    /// Records that all sessions below `session` are fenced.
+    pub(in crate::targets::cluster) fn fence_below(&mut self, session: u64, now: Duration) {
+        self.fenced_below.entry(session).or_insert(now);
+    }
+
+    fn fenced_at(&self, session: u64) -> Option<Duration> {
+        let bounds = self.fenced_below.iter().filter(|(bound, _)| session < **bound);
+        bounds.map(|(_, at)| at).chain(self.fenced.get(&session)).copied().min()
+    }
+
     /// Allows the changes from now on to disappear.
     pub(in crate::targets::cluster) fn begin_reverted_period(&mut self, now: Duration) {
         self.reverted.push(now..Duration::MAX);
@@ -138,7 +150,7 @@ impl DiskHistory {
     /// Returns the latest time at which a change can take effect: its acknowledgement or its
     /// session's fence.
     fn latest_effect(&self, change: &Change) -> Duration {
-        let fence = self.fenced.get(&change.session).copied().unwrap_or(Duration::MAX);
+        let fence = self.fenced_at(change.session).unwrap_or(Duration::MAX);
         change.end.unwrap_or(Duration::MAX).min(fence)
     }
 

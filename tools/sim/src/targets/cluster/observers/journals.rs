@@ -94,6 +94,10 @@ impl JournalStore for ObservedStore {
         Ok(batches)
     }
 
+    async fn has_replica(&self, set: &ReplicaSet) -> Result<bool, Error> {
+        self.store.has_replica(set).await
+    }
+
     fn remove(&self, set: &ReplicaSet) {
         self.store.remove(set);
     }

@@ -175,8 +175,7 @@ impl Schedule {
     fn inject_raft_fault(&mut self, fault: raft::Fault) -> bool {
         let max_millis = if self.rng.chance(50) { 6000 } else { 900 };
         let duration: Duration = self.rng.millis(50, max_millis);
-        self.coordinators.inject(&mut self.rng, fault, duration);
-        true
+        self.coordinators.inject(&mut self.rng, fault, duration)
     }
 
     fn inject_disk_fault(&mut self, server: NodeAddr, fault: DiskFault) -> bool {

@@ -3,21 +3,29 @@
 //! The operator relies on the product's refusals: it repeats a command until the cluster accepts it,
 //! and then destroys whatever the cluster has given up.
 
+mod disaster;
 mod revert;
 mod servers;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use blockstore::map::MapClient;
-use client::Connector;
+use client::{Connector, failure::Outcome};
 use parking_lot::Mutex;
+use server::admin::Connect;
 use tokio::sync::oneshot;
+use wire::NodeId;
 use world::World;
 
+use self::disaster::RunningRecovery;
 use super::Schedule;
 use crate::{
     runtime::rng::Rng,
-    targets::{blocks::net::NodeAddr, cluster::events},
+    targets::{
+        blocks::net::{COORDINATORS, NodeAddr},
+        cluster::events,
+    },
 };
 
 const OPERATOR_ADDR: NodeAddr = 850;
@@ -32,22 +40,61 @@ const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Something that the operator does to the machines, between two polls of tasks.
 type Action = Box<dyn FnOnce(&mut Schedule) + Send>;
 
+/// The actions that wait for the schedule.
+#[derive(Clone, Default)]
+struct Actions(Arc<Mutex<Vec<Action>>>);
+
+impl Actions {
+    /// Runs `action` on the schedule, and returns its result.
+    async fn run<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&mut Schedule) -> T + Send + 'static,
+    ) -> T {
+        let (sender, result) = oneshot::channel();
+        self.0.lock().push(Box::new(|schedule| drop(sender.send(action(schedule)))));
+        result.await.expect("the schedule runs every action")
+    }
+}
+
 /// The schedule's side of the operator.
 #[derive(Default)]
 pub(super) struct OperatorState {
-    actions: Arc<Mutex<Vec<Action>>>,
+    actions: Actions,
+    recovery: Option<RunningRecovery>,
     /// A task is in progress.
     pub(super) is_busy: bool,
     /// The task has taken servers out, so no other server may fail.
     pub(super) has_servers_out: bool,
 }
 
+/// The operator's connections to the cluster.
+struct Connections {
+    map: MapClient,
+    connector: Connector,
+}
+
+#[async_trait]
+impl Connect for Connections {
+    fn map(&self, _: &World) -> Outcome<MapClient> {
+        Ok(self.map.clone())
+    }
+
+    async fn coordinator_ids(&self, _: &World, _: Duration) -> Outcome<BTreeSet<NodeId>> {
+        Ok(COORDINATORS.map(NodeId).into())
+    }
+
+    async fn main_volume(&self, _: &World, _: &str, _: Duration) -> Outcome<Connector> {
+        Ok(self.connector.clone())
+    }
+}
+
 struct Operator {
     world: World,
     rng: Rng,
-    map: MapClient,
-    connector: Connector,
-    actions: Arc<Mutex<Vec<Action>>>,
+    /// Decides on the disasters, if the schedule has any.
+    disaster_rng: Option<Rng>,
+    cluster: Connections,
+    actions: Actions,
     /// Whether the faults of the schedule allow a server to be unavailable.
     may_stop_servers: bool,
     /// Whether a server needs consent to start on an empty disk.
@@ -59,9 +106,12 @@ impl Schedule {
         let world = self.servers.helper_machine();
         let operator = Operator {
             rng: self.rng.fork(),
-            map: self.servers.map_client(OPERATOR_ADDR, &world),
-            connector: self.connector(&world, OPERATOR_ADDR),
-            actions: Arc::clone(&self.operator.actions),
+            disaster_rng: self.features.has_disasters.then(|| Rng::new(self.seed ^ 0xd15a)),
+            cluster: Connections {
+                map: self.servers.map_client(OPERATOR_ADDR, &world),
+                connector: self.connector(&world, OPERATOR_ADDR),
+            },
+            actions: self.operator.actions.clone(),
             may_stop_servers: !self.faults.iter().any(|fault| fault.is_corruption()),
             records_disks: self.features.records_disks,
             world: world.clone(),
@@ -71,7 +121,7 @@ impl Schedule {
 
     /// Returns whether the operator had any actions.
     pub(super) fn run_operator_actions(&mut self) -> bool {
-        let actions = std::mem::take(&mut *self.operator.actions.lock());
+        let actions = std::mem::take(&mut *self.operator.actions.0.lock());
         let any = !actions.is_empty();
         actions.into_iter().for_each(|action| action(self));
         any
@@ -92,18 +142,25 @@ impl Operator {
             if !self.act(Schedule::begin_operator_task).await {
                 return;
             }
-            match self.rng.between(0, 100) {
-                0..8 => self.grow().await,
-                8..16 => self.start_and_cancel_drain().await,
-                16..46 => {
-                    let server = self.random_server().await;
-                    self.replace(server).await;
-                }
-                46..64 => self.boot_without_disks().await,
-                64..82 => self.replace_all_without_clients().await,
-                _ => self.change_and_revert().await,
+            match self.disaster_rng.as_mut().and_then(|rng| rng.chance(50).then(|| rng.fork())) {
+                Some(rng) => self.lose_and_recover_coordinators(rng).await,
+                None => self.maintain().await,
             }
             self.act(|schedule| schedule.operator.is_busy = false).await;
+        }
+    }
+
+    async fn maintain(&mut self) {
+        match self.rng.between(0, 100) {
+            0..8 => self.grow().await,
+            8..16 => self.start_and_cancel_drain().await,
+            16..46 => {
+                let server = self.random_server().await;
+                self.replace(server).await;
+            }
+            46..64 => self.boot_without_disks().await,
+            64..82 => self.replace_all_without_clients().await,
+            _ => self.change_and_revert().await,
         }
     }
 
@@ -128,14 +185,11 @@ impl Operator {
         self.act(Schedule::kill_and_hold_clients).await;
     }
 
-    /// Runs `action` on the schedule, and returns its result.
     async fn act<T: Send + 'static>(
         &self,
         action: impl FnOnce(&mut Schedule) -> T + Send + 'static,
     ) -> T {
-        let (sender, result) = oneshot::channel();
-        self.actions.lock().push(Box::new(|schedule| drop(sender.send(action(schedule)))));
-        result.await.expect("the schedule runs every action")
+        self.actions.run(action).await
     }
 
     /// Repeats `attempt` on the schedule until it returns true.
@@ -143,6 +197,10 @@ impl Operator {
         while !self.act(attempt.clone()).await {
             self.world.clock.sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    async fn judge(&self, invariant: &'static str, violation: Option<String>) {
+        self.act(move |it| it.observers.blocks.lock().results.record(invariant, violation)).await;
     }
 
     async fn count(&self, event: &'static str) {

@@ -1,8 +1,10 @@
-//! The operator's changes to the block servers and their disks.
+//! The operator's changes to the block servers and their disks, through the code of the commands.
 
 use std::time::Duration;
 
 use blockstore::{ids::ServerId, map::Change, protocol::empty_disk::EmptyDiskPolicy};
+use client::failure::Outcome;
+use server::{admin, drain, node::replace_disk};
 
 use super::{Operator, RETRY_INTERVAL};
 use crate::{
@@ -15,7 +17,10 @@ use crate::{
 
 /// The number of servers above which the cluster does not grow.
 const MAX_SERVERS: usize = 6;
+const WEIGHT: u32 = 100;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of `disk replace`. It is short, so that the operator notices a server that exits.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the operator waits for the cluster to give up a disk, before it puts the disk back. A
 /// journal keeps a server that is down for up to 10 s.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(25);
@@ -44,8 +49,7 @@ impl Operator {
         match if self.may_stop_servers { self.rng.between(0, 5) } else { 0 } {
             0 | 1 => {
                 self.add_beside(server).await;
-                self.drain(server).await;
-                self.remove(server).await;
+                self.drain_and_remove(server).await;
                 self.count(events::REMOVED_SERVERS).await;
             }
             2 => self.remove_while_down(server).await,
@@ -60,27 +64,78 @@ impl Operator {
         }
         self.drain(server).await;
         self.pause(300).await;
-        self.insist(Change::Undrain(ServerId(server))).await;
+        let undrain = Change::Undrain(ServerId(server));
+        self.insist("server undrain", server, || {
+            admin::change(&self.world, &self.cluster, undrain.clone(), COMMAND_TIMEOUT)
+        })
+        .await;
         self.count(events::CANCELLED_DRAINS).await;
     }
 
     /// Adds a server in the failure domain of `neighbour`.
     async fn add_beside(&mut self, neighbour: NodeAddr) {
         let (id, domain) = self.act(move |schedule| schedule.install_beside(neighbour)).await;
-        self.insist(Change::Add { server: ServerId(id), weight: 100, domain }).await;
+        self.add(id, &domain).await;
         self.count(events::ADDED_SERVERS).await;
         self.maybe_inject_fault().await;
     }
 
+    /// Adds a server to the map, or sets its failure domain.
+    pub(super) async fn add(&self, server: NodeAddr, domain: &str) {
+        let Self { world, cluster, .. } = self;
+        let add =
+            || admin::add_block_server(world, cluster, server, WEIGHT, domain, COMMAND_TIMEOUT);
+        self.insist("server add", server, add).await;
+    }
+
     async fn drain(&mut self, server: NodeAddr) {
-        self.insist(Change::Drain(ServerId(server))).await;
+        let start = || drain::start(&self.world, &self.cluster, server, COMMAND_TIMEOUT, |_| {});
+        self.insist("server drain", server, start).await;
         self.count(events::DRAINS).await;
         self.maybe_inject_fault().await;
     }
 
-    /// Removes a server from the map, and destroys its machine.
+    /// Empties and destroys a server, as `node remove` does, or with the commands of `server`.
+    async fn drain_and_remove(&mut self, server: NodeAddr) {
+        if self.rng.chance(50) {
+            let servers = [server];
+            let remove = || {
+                drain::remove_block_servers(
+                    &self.world,
+                    &self.cluster,
+                    &servers,
+                    COMMAND_TIMEOUT,
+                    &ignore_step,
+                )
+            };
+            self.insist("node remove", server, remove).await;
+        } else {
+            self.drain(server).await;
+            let wait = || {
+                drain::wait_for_journals(
+                    &self.world,
+                    &self.cluster,
+                    server,
+                    false,
+                    COMMAND_TIMEOUT,
+                    |_| {},
+                )
+            };
+            self.insist("wait for journals", server, wait).await;
+            self.remove(server).await;
+        }
+        self.destroy(server).await;
+    }
+
     async fn remove(&self, server: NodeAddr) {
-        self.insist(Change::Remove(ServerId(server))).await;
+        let Self { world, cluster, .. } = self;
+        let remove = || {
+            admin::remove_block_server(world, cluster, ServerId(server), COMMAND_TIMEOUT, |_| {})
+        };
+        self.insist("server remove", server, remove).await;
+    }
+
+    async fn destroy(&self, server: NodeAddr) {
         self.act(move |schedule| {
             schedule.cancel_restart(server);
             schedule.servers.uninstall(server);
@@ -93,15 +148,15 @@ impl Operator {
         self.add_beside(server).await;
         self.take_out(vec![server]).await;
         let deadline = self.world.clock.now() + RELEASE_TIMEOUT;
-        let remove = self.world.until(deadline, self.insist(Change::Remove(ServerId(server))));
-        if remove.await.is_ok() {
+        if self.world.until(deadline, self.remove(server)).await.is_ok() {
             self.count(events::REMOVED_DEAD_SERVERS).await;
         } else {
             // The cluster may need the server's data.
             self.act(move |schedule| schedule.boot(server, None)).await;
             self.drain(server).await;
+            self.remove(server).await;
         }
-        self.remove(server).await;
+        self.destroy(server).await;
         self.end_outage().await;
     }
 
@@ -140,11 +195,7 @@ impl Operator {
         }
         for (&server, empty) in servers.iter().zip(empty_disks) {
             if self.records_disks {
-                let violation = empty_disk::violation(server, &empty);
-                self.act(|it| {
-                    it.observers.blocks.lock().results.record(empty_disk::NAME, violation);
-                })
-                .await;
+                self.judge(empty_disk::NAME, empty_disk::violation(server, &empty)).await;
                 self.act_until(move |schedule| schedule.servers.is_running(server)).await;
             } else {
                 // The cluster may have accepted the empty disk as a replacement.
@@ -185,8 +236,15 @@ impl Operator {
                 } else if has_exited || clock.now() >= deadline {
                     break;
                 } else if consents && self.records_disks {
-                    let deadline = clock.now() + COMMAND_TIMEOUT;
-                    let answer = self.map.replace_disk(ServerId(server), deadline).await;
+                    let Self { world, cluster, .. } = self;
+                    let answer = replace_disk::block(
+                        world,
+                        cluster,
+                        ServerId(server),
+                        REPLACE_TIMEOUT,
+                        |_| {},
+                    )
+                    .await;
                     tracing::debug!(?answer, server, "operator: disk replace");
                 }
             }
@@ -204,17 +262,22 @@ impl Operator {
         self.act(|schedule| schedule.operator.has_servers_out = false).await;
     }
 
-    /// Repeats `change` until the map accepts it.
-    async fn insist(&self, change: Change) {
-        let clock = &self.world.clock;
-        while let Err(error) = self.map.change(change.clone(), clock.now() + COMMAND_TIMEOUT).await
-        {
-            tracing::debug!(?change, %error, "operator");
-            clock.sleep(RETRY_INTERVAL).await;
+    /// Repeats the command `name` until it succeeds.
+    async fn insist<T: Send, F: Future<Output = Outcome<T>>>(
+        &self,
+        name: &str,
+        server: NodeAddr,
+        command: impl Fn() -> F,
+    ) {
+        while let Some(error) = command().await.err() {
+            tracing::debug!(server, %error, "operator: {name}");
+            self.world.clock.sleep(RETRY_INTERVAL).await;
         }
-        tracing::info!(?change, "operator");
+        tracing::info!(server, "operator: {name}");
     }
 }
+
+const fn ignore_step(_: drain::Step<'_>) {}
 
 impl Schedule {
     /// Starts a new server, which is not in the map yet. Returns its number and its failure domain.
