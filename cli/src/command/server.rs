@@ -11,7 +11,7 @@ use client::{
 use server::{
     admin::{self, rows::ServerRow},
     dev::datadir,
-    drain,
+    drain, session,
 };
 use world::World;
 
@@ -143,9 +143,18 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
     let journals = match left {
         0 => {
             let on_wait = |journal: &ActiveJournal| output.line(&format!("waiting: {journal}"));
+            let on_main = client.clone().on_volume(Some(wire::rights::MAIN_VOLUME));
+            let connector = session::tool_connector(world, &on_main, "drain", timeout).await?;
             Some(
-                drain::wait_for_journals(world, &client, server, target.no_wait, timeout, on_wait)
-                    .await?,
+                drain::wait_for_journals(
+                    world,
+                    &connector,
+                    server,
+                    target.no_wait,
+                    timeout,
+                    on_wait,
+                )
+                .await?,
             )
         }
         _ => None,

@@ -6,7 +6,10 @@ use blockstore::{
     ids::ServerId,
     map::{Change, ServerInfo, ServerState},
 };
-use client::failure::{Failure, Kind, Outcome};
+use client::{
+    Connector,
+    failure::{Failure, Kind, Outcome},
+};
 use world::World;
 
 use crate::admin::{self, Connect, is_up};
@@ -136,13 +139,12 @@ pub async fn start(
 /// those that remain, which is zero unless `no_wait` is set.
 pub async fn wait_for_journals(
     world: &World,
-    cluster: &dyn Connect,
+    connector: &Connector,
     server: u64,
     no_wait: bool,
     timeout: Duration,
     on_wait: impl Fn(&client::ActiveJournal),
 ) -> Outcome<u64> {
-    let connector = cluster.main_volume(world, "drain", timeout).await?;
     let (deadline, mut shown) = (world.clock.now() + timeout, None);
     loop {
         let journals = match connector.journals_on(ServerId(server)).await {

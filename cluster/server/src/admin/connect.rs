@@ -4,11 +4,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::map::MapClient;
-use client::{Connector, config::Client, failure::Outcome, remote::Remote};
-use wire::{NodeId, Role, rights::MAIN_VOLUME};
+use client::{config::Client, failure::Outcome, remote::Remote};
+use wire::{NodeId, Role};
 use world::World;
-
-use crate::session;
 
 /// A running cluster. Commands pass its configuration, and the simulator its own connections.
 #[async_trait]
@@ -18,10 +16,6 @@ pub trait Connect: Sync {
 
     /// The members of the coordinators' Raft groups.
     async fn coordinator_ids(&self, world: &World, timeout: Duration) -> Outcome<BTreeSet<NodeId>>;
-
-    /// A connector to the main volume for the command `tool`.
-    async fn main_volume(&self, world: &World, tool: &str, timeout: Duration)
-    -> Outcome<Connector>;
 }
 
 #[async_trait]
@@ -33,15 +27,5 @@ impl Connect for Client {
     async fn coordinator_ids(&self, world: &World, timeout: Duration) -> Outcome<BTreeSet<NodeId>> {
         let remote = Remote::new(world, self, Role::Tool, 0)?;
         Ok(remote.survey(world.clock.now() + timeout).await.members())
-    }
-
-    async fn main_volume(
-        &self,
-        world: &World,
-        tool: &str,
-        timeout: Duration,
-    ) -> Outcome<Connector> {
-        let on_main = self.clone().on_volume(Some(MAIN_VOLUME));
-        session::tool_connector(world, &on_main, tool, timeout).await
     }
 }

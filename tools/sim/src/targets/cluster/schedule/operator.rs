@@ -67,24 +67,19 @@ pub(super) struct OperatorState {
     pub(super) has_servers_out: bool,
 }
 
-/// The operator's connections to the cluster.
-struct Connections {
+/// The operator's connection to the coordinators.
+struct Connection {
     map: MapClient,
-    connector: Connector,
 }
 
 #[async_trait]
-impl Connect for Connections {
+impl Connect for Connection {
     fn map(&self, _: &World) -> Outcome<MapClient> {
         Ok(self.map.clone())
     }
 
     async fn coordinator_ids(&self, _: &World, _: Duration) -> Outcome<BTreeSet<NodeId>> {
         Ok(COORDINATORS.map(NodeId).into())
-    }
-
-    async fn main_volume(&self, _: &World, _: &str, _: Duration) -> Outcome<Connector> {
-        Ok(self.connector.clone())
     }
 }
 
@@ -93,7 +88,8 @@ struct Operator {
     rng: Rng,
     /// Decides on the disasters, if the schedule has any.
     disaster_rng: Option<Rng>,
-    cluster: Connections,
+    cluster: Connection,
+    connector: Connector,
     actions: Actions,
     /// Whether the faults of the schedule allow a server to be unavailable.
     may_stop_servers: bool,
@@ -107,10 +103,8 @@ impl Schedule {
         let operator = Operator {
             rng: self.rng.fork(),
             disaster_rng: self.features.has_disasters.then(|| Rng::new(self.seed ^ 0xd15a)),
-            cluster: Connections {
-                map: self.servers.map_client(OPERATOR_ADDR, &world),
-                connector: self.connector(&world, OPERATOR_ADDR),
-            },
+            cluster: Connection { map: self.servers.map_client(OPERATOR_ADDR, &world) },
+            connector: self.connector(&world, OPERATOR_ADDR),
             actions: self.operator.actions.clone(),
             may_stop_servers: !self.faults.iter().any(|fault| fault.is_corruption()),
             records_disks: self.features.records_disks,

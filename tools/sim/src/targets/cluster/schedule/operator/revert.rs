@@ -34,7 +34,7 @@ impl Operator {
     async fn take_snapshot(&mut self) -> String {
         loop {
             let name = format!("operator-{}", self.rng.next_u64());
-            if let Ok(mut session) = self.cluster.connector.snapshot_session().await {
+            if let Ok(mut session) = self.connector.snapshot_session().await {
                 let taken = session.create(&name).await;
                 session.close().await;
                 tracing::info!(?taken, "operator: snapshot");
@@ -48,7 +48,7 @@ impl Operator {
 
     /// Changes every file in a mount that then unmounts or crashes. A fault may cut this short.
     async fn damage_files(&mut self) {
-        let Ok(connection) = self.cluster.connector.connect().await else { return };
+        let Ok(connection) = self.connector.connect().await else { return };
         for name in self.act(|schedule| schedule.tree.file_names()).await {
             let damaged = damage(connection.fs(), name, self.rng.chance(40)).await;
             tracing::debug!(?damaged, "operator");
@@ -61,7 +61,7 @@ impl Operator {
     }
 
     async fn try_revert(&self, snapshot: &str) -> Result<(), client::Error> {
-        let mut session = self.cluster.connector.snapshot_session().await?;
+        let mut session = self.connector.snapshot_session().await?;
         let reverted = session.revert(snapshot).await;
         session.close().await;
         reverted.map(drop)

@@ -114,7 +114,7 @@ impl Operator {
             let wait = || {
                 drain::wait_for_journals(
                     &self.world,
-                    &self.cluster,
+                    &self.connector,
                     server,
                     false,
                     COMMAND_TIMEOUT,
