@@ -11,7 +11,7 @@ use client::{
 use server::{
     admin::{self, rows::ServerRow},
     dev::datadir,
-    drain, session,
+    drain,
 };
 use world::World;
 
@@ -144,7 +144,8 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
         0 => {
             let on_wait = |journal: &ActiveJournal| output.line(&format!("waiting: {journal}"));
             let on_main = client.clone().on_volume(Some(wire::rights::MAIN_VOLUME));
-            let connector = session::tool_connector(world, &on_main, "drain", timeout).await?;
+            let connector =
+                runtime::session::tool_connector(world, &on_main, "drain", timeout).await?;
             Some(
                 drain::wait_for_journals(
                     world,

@@ -11,5 +11,3 @@ mod enrollment;
 pub mod exit_watcher;
 pub(crate) mod generation;
 mod publisher;
-
-pub(crate) use runtime::endpoint;

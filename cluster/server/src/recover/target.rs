@@ -15,12 +15,13 @@ use client::{
     remote::Remote,
     tls,
 };
+use runtime::{directory::lock_dir, endpoint::Endpoint};
 use wire::{Identity, NodeId, Role};
 use world::{Address, File, World};
 
 use crate::{
     dev::datadir::{self, DataDir},
-    role::{self, block::BlockServer, coordinator, endpoint::Endpoint},
+    role::{self, block::BlockServer},
 };
 
 /// How long another coordinator has to say whether it leads.
@@ -85,7 +86,7 @@ impl Target {
             voters.insert(NodeId(config.node), address.to_string());
         }
         let address = endpoint.listen;
-        let locks = coordinators.iter().map(|config| coordinator::lock_dir(world, &config.dir));
+        let locks = coordinators.iter().map(|config| lock_dir(world, &config.dir));
         let locks = locks.collect::<Outcome<_>>()?;
         Ok(Self {
             path: path.to_owned(),

@@ -19,7 +19,7 @@ use futures_util::{
 };
 use lockservice::{Server, Service, Shard, Table, engine::Replicated};
 use replica::{GroupConfig, Host, Mesh, Runtime, Transport};
-pub(crate) use runtime::directory::lock_dir;
+use runtime::directory::lock_dir;
 use runtime::{endpoint::Endpoint, reporting::VERSION};
 use wire::{Identity, NodeId, Role, ServerHandle};
 use world::{File, World};
