@@ -121,7 +121,9 @@ fn exit(status: process::ExitStatus) -> Exit {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, os::unix::process::CommandExt as _, path::PathBuf};
+    use std::{
+        collections::BTreeMap, os::unix::process::CommandExt as _, path::PathBuf, process::Stdio,
+    };
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -165,9 +167,13 @@ mod tests {
     fn kill_orphans_spares_other_processes() {
         let dir = tempfile::tempdir().unwrap();
         let sleeper = |variable: &str| {
-            let mut command = std::process::Command::new("sleep");
-            command.arg("1000").current_dir(dir.path()).env(variable, "1").process_group(0);
-            command.spawn().unwrap()
+            let mut command = std::process::Command::new("sh");
+            command.args(["-c", "echo; read -r line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            command.current_dir(dir.path()).env(variable, "1").process_group(0);
+            let mut child = command.spawn().unwrap();
+            // `spawn` can return before the kernel shows the new program's environment.
+            std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+            child
         };
         let (mut orphan, mut other) = (sleeper("LEFT_BY_TEST"), sleeper("OTHER_VARIABLE"));
         super::kill_orphans(dir.path(), "LEFT_BY_TEST").unwrap();
