@@ -177,7 +177,16 @@ impl Schedule {
         }
     }
 
-    pub(super) fn run(mut self) -> (Result<Report, Error>, Vec<String>) {
+    /// Runs the schedule, and checks that its machines are freed: a long run would exhaust the memory.
+    pub(super) fn run(self) -> (Result<Report, Error>, Vec<String>) {
+        // This returns `Some` for as long as any clock of the executor is alive.
+        let running = self.cluster.executor.running();
+        let (result, trace) = self.run_and_report();
+        assert!(result.is_err() || running().is_none(), "a machine outlived its schedule");
+        (result, trace)
+    }
+
+    fn run_and_report(mut self) -> (Result<Report, Error>, Vec<String>) {
         let end = self.run_phases();
         let mut shared = self.shared.lock();
         let lines = shared.trace.take();
@@ -445,20 +454,4 @@ fn now(clock: &dyn Clock) -> Duration {
 /// Formats a sector for error messages.
 fn at(sector: u64) -> String {
     format!("sector at {sector}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn schedule_leaks_no_machine() {
-        for seed in 0..10 {
-            let schedule = Schedule::new(seed, &Options::default());
-            // This returns `Some` for as long as any clock of the executor is alive.
-            let running = schedule.cluster.executor.running();
-            schedule.run().0.unwrap();
-            assert_eq!(running(), None, "seed {seed}");
-        }
-    }
 }

@@ -205,7 +205,16 @@ impl Schedule {
         }
     }
 
-    pub(super) fn run(mut self) -> (Result<Report, Error>, Vec<String>) {
+    /// Runs the schedule, and checks that its machines are freed: a long run would exhaust the memory.
+    pub(super) fn run(self) -> (Result<Report, Error>, Vec<String>) {
+        // This returns `Some` for as long as any clock of the executor is alive.
+        let running = self.servers.executor.running();
+        let (result, trace) = self.run_and_report();
+        assert!(result.is_err() || running().is_none(), "a machine outlived its schedule");
+        (result, trace)
+    }
+
+    fn run_and_report(mut self) -> (Result<Report, Error>, Vec<String>) {
         let end = if self.recorder.lock().is_tracing() {
             let capture = LogCapture {
                 clock: Arc::clone(&self.clock),
@@ -499,21 +508,4 @@ fn random_config(rng: &mut Rng) -> Config {
 fn skew(rng: &mut Rng, drift: bool) -> ClockSkew {
     let fast = if drift { 9_000 - rng.between(0, 18_000).cast_signed() } else { 0 };
     ClockSkew { offset: rng.millis(0, 100_000), fast }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn schedule_leaks_no_machine() {
-        // Seed 14 has a disaster.
-        for seed in (0..9).chain([14]) {
-            let schedule = Schedule::new(seed, Scope::Cluster, &Options::default());
-            // This returns `Some` for as long as any clock of the executor is alive.
-            let running = schedule.servers.executor.running();
-            schedule.run().0.unwrap();
-            assert_eq!(running(), None, "seed {seed}");
-        }
-    }
 }
