@@ -200,6 +200,9 @@ impl History {
         if !sizes.contains(&content.len()) {
             return Err(format!("{} bytes, none of {sizes:?}", content.len()));
         }
+        if versions.iter().any(|version| version.as_slice() == content) {
+            return Ok(());
+        }
         for (i, byte) in content.iter().enumerate() {
             if !versions.iter().any(|v| v.get(i).copied().unwrap_or(0) == *byte) {
                 let operations = self.operations_on(id);

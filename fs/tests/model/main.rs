@@ -29,6 +29,10 @@ use rng::Rng;
 use tokio::runtime::Builder;
 use world::World;
 
+/// With the C library's allocator, these tests spend a fifth of their time on allocation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const OPERATIONS: u32 = 100;
 
 fn seeds(default: u64) -> std::ops::Range<u64> {

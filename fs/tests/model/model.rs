@@ -37,7 +37,8 @@ pub(crate) struct Node {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Model {
-    pub(crate) nodes: BTreeMap<Id, Node>,
+    /// Copies of the model share their unchanged nodes.
+    pub(crate) nodes: BTreeMap<Id, Arc<Node>>,
     /// The ID of the next node to be created.
     pub(crate) next: Id,
 }
@@ -66,12 +67,12 @@ impl Model {
             opens: BTreeMap::new(),
             mtime: None,
         };
-        self.nodes.insert(id, node);
+        self.nodes.insert(id, Arc::new(node));
         id
     }
 
     pub(crate) fn node(&mut self, id: Id) -> &mut Node {
-        self.nodes.get_mut(&id).unwrap()
+        Arc::make_mut(self.nodes.get_mut(&id).unwrap())
     }
 
     pub(crate) fn get(&self, id: Id) -> &Node {

@@ -144,8 +144,8 @@ impl Op {
 
     fn any(rng: &mut Rng, model: &Model) -> Self {
         let of = |kind| -> Vec<Id> {
-            let is = |(id, node): (&Id, &crate::model::Node)| (node.kind == kind).then_some(*id);
-            model.nodes.iter().filter_map(is).collect()
+            let matching = model.nodes.iter().filter(|(_, node)| node.kind == kind);
+            matching.map(|(id, _)| *id).collect()
         };
         let named = |ids: Vec<Id>| -> Vec<Id> {
             ids.into_iter().filter(|id| model.get(*id).links > 0).collect()

@@ -6,3 +6,7 @@ mod engine;
 mod lockservice;
 mod raft;
 mod whole_clusters;
+
+/// With the C library's allocator, these tests spend a fifth of their time on allocation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
