@@ -1,8 +1,6 @@
 //! `plumeria bench`: a short report on the speed of a directory, in a mount or on any other file
 //! system.
 
-mod workloads;
-
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -13,9 +11,9 @@ use indicatif::ProgressBar;
 use monitor::format;
 use runtime::signals;
 use serde_json::{Value, json};
+use workloads::{Bench, Measurement, Progress, WORKLOADS};
 use world::World;
 
-use self::workloads::{Bench, Measurement, WORKLOADS};
 use crate::{
     args::monitor as args,
     output::{self, Output},
@@ -34,7 +32,8 @@ pub(crate) async fn run(world: &World, args: &args::Bench, output: Output) -> Ou
     } else {
         output::progress_bar(args.duration.as_millis() as u64, "{prefix:28} {wide_bar} {msg}")
     };
-    let bench = Bench::new(dir.clone(), args.size, args.duration, bar.clone());
+    let progress = show_progress(bar.clone(), args.duration);
+    let bench = Bench::new(dir.clone(), args.size, args.duration, progress);
     let stop = Arc::clone(&bench.stop);
     let mut work = std::pin::pin!(world.blocking(move || bench.run_and_clean_up()));
     let results = tokio::select! {
@@ -63,13 +62,30 @@ pub(crate) async fn run(world: &World, args: &args::Bench, output: Output) -> Ou
     Ok(())
 }
 
+fn show_progress(bar: ProgressBar, duration: Duration) -> Progress {
+    Box::new(move |title, result, used| {
+        let left = format::time_span(duration.saturating_sub(used).as_secs());
+        bar.set_prefix(title);
+        bar.set_position(used.as_millis() as u64);
+        bar.set_message(format!("{}, at most {left} left", speed(result)));
+    })
+}
+
+fn speed(result: &Measurement) -> String {
+    let seconds = result.elapsed.as_secs_f64();
+    match result.bytes {
+        0 => format!("{}/s", format::rate(result.operations as f64 / seconds)),
+        bytes => format::throughput(bytes as f64 / seconds),
+    }
+}
+
 fn cells(title: &str, result: &Measurement) -> Vec<String> {
     let amount = match result.bytes {
         0 => output::count(result.operations, "operation"),
         bytes => output::bytes(bytes),
     };
     let [median, p99] = [0.5, 0.99].map(|quantile| format::latency(result.quantile(quantile)));
-    vec![title.to_owned(), result.speed(), median, p99, amount]
+    vec![title.to_owned(), speed(result), median, p99, amount]
 }
 
 fn json_row(key: &str, result: &Measurement) -> Value {

@@ -68,6 +68,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
     ("sim", Allowed::AllExcept(&["cli", "bench", "fuzz", "xtask"])),
     ("fuzz", Allowed::AllExcept(&["cli", "sim", "bench", "xtask"])),
     ("launcher", Allowed::Only(&[])),
+    ("workloads", Allowed::Only(&[])),
     ("bench", Allowed::AllExcept(&[])),
     // `xtask` must build even when the product does not.
     ("xtask", Allowed::Only(&[])),

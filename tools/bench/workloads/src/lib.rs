@@ -1,5 +1,6 @@
 //! The workloads of `plumeria bench`. Each ends after a fixed amount of work, or when its share of
 //! the time is over.
+#![expect(clippy::disallowed_methods, reason = "a benchmark reads real clocks and real files")]
 
 use std::{
     fs::{self, File},
@@ -13,8 +14,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use indicatif::ProgressBar;
-use monitor::format;
 use rustix::fs::{Advice, fadvise, statvfs};
 
 const LARGE_IO: usize = 1 << 20;
@@ -26,15 +25,18 @@ const WRITES_PER_SYNC: u64 = 256;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One row of the report.
-pub(super) struct Workload {
-    pub(super) key: &'static str,
-    pub(super) title: &'static str,
+pub struct Workload {
+    /// The name in JSON output.
+    pub key: &'static str,
+    /// The name in a table.
+    pub title: &'static str,
     /// The share of the total time, in percent.
     percent: u32,
     run: fn(&mut Bench) -> io::Result<Measurement>,
 }
 
-pub(super) const WORKLOADS: [Workload; 8] = [
+/// All workloads, in the order in which they run.
+pub const WORKLOADS: [Workload; 8] = [
     Workload { key: "write", title: "write a large file, fsync", percent: 25, run: Bench::write },
     Workload { key: "read", title: "read it", percent: 15, run: Bench::read },
     Workload {
@@ -52,37 +54,37 @@ pub(super) const WORKLOADS: [Workload; 8] = [
 
 /// The result of one workload.
 #[derive(Default)]
-pub(super) struct Measurement {
-    pub(super) operations: u64,
+pub struct Measurement {
+    /// The number of timed calls.
+    pub operations: u64,
     /// Zero unless the workload is measured by its throughput.
-    pub(super) bytes: u64,
-    pub(super) elapsed: Duration,
+    pub bytes: u64,
+    /// The time of all calls.
+    pub elapsed: Duration,
     /// Sorted once the workload has ended.
     latencies: Vec<Duration>,
 }
 
 impl Measurement {
-    pub(super) fn quantile(&self, quantile: f64) -> Option<f64> {
+    /// A quantile of the latencies, in seconds.
+    pub fn quantile(&self, quantile: f64) -> Option<f64> {
         let index = (self.latencies.len().checked_sub(1)? as f64 * quantile).round() as usize;
         Some(self.latencies[index].as_secs_f64())
     }
-
-    pub(super) fn speed(&self) -> String {
-        let seconds = self.elapsed.as_secs_f64();
-        match self.bytes {
-            0 => format!("{}/s", format::rate(self.operations as f64 / seconds)),
-            bytes => format::throughput(bytes as f64 / seconds),
-        }
-    }
 }
 
+/// Receives the current workload's title, its result so far, and the part of the run's time that is used.
+pub type Progress = Box<dyn Fn(&'static str, &Measurement, Duration) + Send>;
+
 /// One run, in a directory of its own.
-pub(super) struct Bench {
+pub struct Bench {
     /// Ends the run early.
-    pub(super) stop: Arc<AtomicBool>,
+    pub stop: Arc<AtomicBool>,
     dir: PathBuf,
     duration: Duration,
-    bar: ProgressBar,
+    progress: Progress,
+    /// The title of the current workload.
+    title: &'static str,
     /// The time limit of the current workload, and the sum of those before it.
     budget: Duration,
     spent: Duration,
@@ -92,26 +94,27 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    pub(super) fn new(dir: PathBuf, size: u64, duration: Duration, bar: ProgressBar) -> Self {
-        let (budget, spent, large_blocks) =
-            (Duration::ZERO, Duration::ZERO, size / LARGE_IO as u64);
+    /// Prepares a run in the empty directory `dir`, with a large file of at most `size` bytes.
+    pub fn new(dir: PathBuf, size: u64, duration: Duration, progress: Progress) -> Self {
         Self {
             stop: Arc::default(),
             dir,
             duration,
-            bar,
-            budget,
-            spent,
-            large_blocks,
+            progress,
+            title: "",
+            budget: Duration::ZERO,
+            spent: Duration::ZERO,
+            large_blocks: size / LARGE_IO as u64,
             small_files: 0,
         }
     }
 
-    pub(super) fn run_and_clean_up(mut self) -> io::Result<Vec<Measurement>> {
+    /// Runs all workloads, and deletes the directory.
+    pub fn run_and_clean_up(mut self) -> io::Result<Vec<Measurement>> {
         let run = |workload: &Workload| {
             self.spent +=
                 std::mem::replace(&mut self.budget, self.duration / 100 * workload.percent);
-            self.bar.set_prefix(workload.title);
+            self.title = workload.title;
             (workload.run)(&mut self)
         };
         let results: io::Result<_> = WORKLOADS.iter().map(run).collect();
@@ -126,8 +129,9 @@ impl Bench {
         bytes_per_step: usize,
         mut step: impl FnMut(u64) -> io::Result<()>,
     ) -> io::Result<Measurement> {
-        let (mut result, started, mut shown) =
-            (Measurement::default(), Instant::now(), Duration::ZERO);
+        let mut result = Measurement::default();
+        let started = Instant::now();
+        let mut shown = Duration::ZERO;
         while result.operations == 0 || (result.operations < limit && result.elapsed < self.budget)
         {
             if self.stop.load(Ordering::Relaxed) {
@@ -136,14 +140,12 @@ impl Bench {
             let before = Instant::now();
             step(result.operations)?;
             result.latencies.push(before.elapsed());
-            (result.operations, result.elapsed) = (result.operations + 1, started.elapsed());
+            result.operations += 1;
+            result.elapsed = started.elapsed();
             result.bytes += bytes_per_step as u64;
-            if result.elapsed >= shown + PROGRESS_INTERVAL {
+            if result.operations == 1 || result.elapsed >= shown + PROGRESS_INTERVAL {
                 shown = result.elapsed;
-                let position = self.spent + shown.min(self.budget);
-                let left = format::time_span(self.duration.saturating_sub(position).as_secs());
-                self.bar.set_position(position.as_millis() as u64);
-                self.bar.set_message(format!("{}, at most {left} left", result.speed()));
+                (self.progress)(self.title, &result, self.spent + shown.min(self.budget));
             }
         }
         result.latencies.sort_unstable();
