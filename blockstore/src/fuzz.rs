@@ -34,6 +34,7 @@ use crate::{
         message::{Reply, Request, checksum},
     },
     scrub, snapshot,
+    volume_usage::VolumeUsage,
 };
 
 /// The decoders of this crate.
@@ -64,6 +65,14 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| ChainRecord::decode(str::from_utf8(input).ok()?).map(drop),
         samples: || {
             vec![b"bits 1\nseen ab versions 3 9\nchain 1 version 4 synced 7:spare\n".into()]
+        },
+    },
+    Decoder {
+        name: "volume usage",
+        decode: |input| VolumeUsage::decode(input).map(|usage| drop(usage.clone().plus(usage))),
+        samples: || {
+            let volumes = vec![pb::VolumeBytes { volume: 1, used: 2, in_snapshots: 3, shared: 4 }];
+            vec![pb::VolumeUsage { groups: 1, revision: 2, age_ms: 3, volumes }.encode_to_vec()]
         },
     },
     Decoder {

@@ -12,6 +12,7 @@
 //! - [`rebuild`] makes a new volume map from the block servers after the coordinators are lost.
 //! - [`scrub`] verifies and repairs a server's data in the background.
 //! - [`snapshot`] is the catalog of snapshots, and [`usage`] measures their space.
+//! - [`volume_usage`] measures the space of each volume.
 //! - [`testing`] has in-memory test doubles.
 
 pub mod bug;
@@ -51,6 +52,7 @@ mod ten_years;
 pub mod testing;
 pub mod usage;
 mod version;
+pub mod volume_usage;
 
 #[doc(hidden)]
 pub use compat::root::*;

@@ -30,12 +30,13 @@ use crate::{
         link::{LinkError, MapLink},
         message::{Dial, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
     },
+    snapshot::readers::BytesByVolume,
     store::{HashRange, ReadResult, Store, StoreError, Verify},
 };
 
 use self::{
     core::{ServerCore, restart_state},
-    snapshot_usage::Exclusive,
+    snapshot_usage::{Exclusive, HeadedGroup},
     verify::GroupVerifier,
 };
 pub use config::ServerConfig;
@@ -78,6 +79,7 @@ mod sync_latency;
 mod tests;
 mod updates;
 mod verify;
+mod volume_usage;
 
 /// A block server. Attach it to a [`crate::protocol::bulk::BulkService`] or a [`Dial`] to make it
 /// reachable.
@@ -206,6 +208,16 @@ impl Server {
         deadline: Time,
     ) -> Option<(u32, Exclusive)> {
         snapshot_usage::measure_snapshots(&self.core.context, volume, revision, deadline).await
+    }
+
+    /// The groups that this server heads, with their catalogs; `None` without a lease.
+    pub(crate) fn headed_groups(&self) -> Option<Vec<HeadedGroup>> {
+        snapshot_usage::headed_groups(&self.core.context)
+    }
+
+    /// See [`volume_usage::measure`].
+    pub(crate) async fn measure_volumes(&self, groups: Vec<HeadedGroup>) -> Option<BytesByVolume> {
+        volume_usage::measure(&self.core.context, groups).await
     }
 
     /// See [`GroupVerifier::first`].

@@ -14,6 +14,7 @@ mod family;
 mod limits;
 mod lineage;
 mod published;
+pub(crate) mod readers;
 mod schedule;
 pub(crate) mod shared_bounds;
 #[cfg(test)]

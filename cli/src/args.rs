@@ -475,7 +475,7 @@ pub(crate) struct ServerTarget {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum VolumeCommand {
-    /// List the volumes, with their number of replicas and the free space.
+    /// List the volumes, with the space that each uses, and the free space.
     #[command(after_long_help = legend::VOLUME_LS)]
     Ls(Cluster),
     /// Set the number of replicas, and wait until every block has that many.

@@ -9,6 +9,7 @@
 //! | `report` | Limits and usage, for tools and `statfs` |
 //! | `scan` | Charging an existing tree to a new quota |
 //! | `state` | This mount's ledger, under the state mutex |
+//! | `unlocked` | Listing the quotas of a volume without a session |
 //! | `usage` | Reading and publishing the ledgers |
 //! | `wait` | The waits of an operation that has used up its grant |
 
@@ -18,12 +19,13 @@ mod grants;
 mod report;
 mod scan;
 pub(crate) mod state;
+mod unlocked;
 mod usage;
 mod wait;
 
 use std::sync::Arc;
 
-pub use self::report::Quota;
+pub use self::{report::Quota, unlocked::list_unlocked};
 pub use crate::layout::quota::Limits;
 use crate::{
     context::Context, error::Error, features::VolumeFeatures, journal::JournalWriter,

@@ -96,6 +96,8 @@ class Cluster:
         """Runs a job, and then reads, writes and shares files until the context ends."""
         first, second = self.mounts
         (first / "logs").mkdir()
+        self.plumeria("quota", "set", first / "logs", "--bytes", "1GiB", "--inodes", "10")
+        self.plumeria("snapshot", "create", self.node, "first")
         self.share("logs/build.log", 10)
         self.share("Cargo.lock", 3)
         self.plumeria("mr", "run", "wordcount", first / "logs/build.log", first / "counts")

@@ -47,6 +47,8 @@ class Page:
         self.await_text("#mounts", str(self.cluster.mounts[1]))
         self.await_text("#contended", "/logs/build.log")
         self.await_text("#jobs", "wordcount")
+        self.await_text("#volumes", "MiB")
+        self.await_text("#quotas", "/logs")
 
     def resize(self, screen: str, scheme: str, height: int = 700) -> None:
         size = {"width": SCREENS[screen], "height": height, "mobile": screen == "phone"}

@@ -1,7 +1,8 @@
 //! The definitions of all metrics. `docs/reference/metrics.md` lists them for operators.
 //!
-//! A metric has at most one label, whose values come from a fixed list or name a server or a Raft
-//! group. Paths, users, sessions and jobs are never label values.
+//! A metric has at most one label, whose values come from a fixed list or name something that an
+//! operator has set up, such as a server, a volume or a quota. Files, users, sessions and jobs are
+//! never label values.
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,6 +174,24 @@ define! {
         "Space for files, after replication.";
     VOLUME_FREE: Gauge "plumeria_volume_free_bytes"
         "Free space for files, after replication.";
+    VOLUME_USED: Gauge "plumeria_volume_used_bytes" {volume}
+        "The space of the volume's current content, counting one copy.";
+    VOLUME_SNAPSHOT_BYTES: Gauge "plumeria_volume_snapshot_bytes" {volume}
+        "The further space that the volume's snapshots take.";
+    VOLUME_SHARED: Gauge "plumeria_volume_shared_bytes" {volume}
+        "The part of both that a clone, or the source of a clone, has too.";
+    VOLUME_SNAPSHOTS: Gauge "plumeria_volume_snapshots" {volume}
+        "The number of the volume's snapshots.";
+    NEWEST_SNAPSHOT: Gauge "plumeria_volume_newest_snapshot_timestamp_seconds" {volume}
+        "When the volume's newest snapshot was taken.";
+    QUOTA_USED_BYTES: Gauge "plumeria_quota_used_bytes" {directory}
+        "The sum of the sizes of the files under the quota.";
+    QUOTA_MAX_BYTES: Gauge "plumeria_quota_max_bytes" {directory}
+        "The quota's limit on bytes, if it has one.";
+    QUOTA_USED_INODES: Gauge "plumeria_quota_used_inodes" {directory}
+        "The number of inodes under the quota.";
+    QUOTA_MAX_INODES: Gauge "plumeria_quota_max_inodes" {directory}
+        "The quota's limit on inodes, if it has one.";
     PLACEMENT_GROUPS: Gauge "plumeria_placement_groups" {state}
         "Placement groups that are complete, degraded or unavailable.";
     SESSIONS: Gauge "plumeria_sessions" {state}

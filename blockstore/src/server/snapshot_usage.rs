@@ -16,6 +16,20 @@ use crate::{
 /// For each snapshot's id, the bytes that deleting it would free.
 pub(crate) type Exclusive = BTreeMap<u32, u64>;
 
+/// The hashes of a group that this server heads, and the catalog of its chain.
+pub(crate) type HeadedGroup = (HashRange, Arc<Catalog>);
+
+/// Returns `None` while the server has no lease.
+pub(super) fn headed_groups(context: &Context) -> Option<Vec<HeadedGroup>> {
+    context.lease.check().ok()?;
+    let headed = |replica: &Arc<ChainReplica>| {
+        let machine = replica.machine.lock();
+        let is_head = machine.phase() == Phase::Serving && machine.is_head();
+        is_head.then(|| (replica.hashes, machine.catalog()))
+    };
+    Some(context.replicas.read().values().filter_map(headed).collect())
+}
+
 /// Measures the snapshots of `volume` in the groups that this server heads, and returns the
 /// number of those groups too. Returns `None` if that takes until `deadline`, or the server does
 /// not have `revision` of the catalog yet.
@@ -25,13 +39,7 @@ pub(super) async fn measure_snapshots(
     revision: u32,
     deadline: Time,
 ) -> Option<(u32, Exclusive)> {
-    context.lease.check().ok()?;
-    let headed = |replica: &Arc<ChainReplica>| {
-        let machine = replica.machine.lock();
-        let is_head = machine.phase() == Phase::Serving && machine.is_head();
-        is_head.then(|| (replica.hashes, machine.catalog()))
-    };
-    let groups: Vec<_> = context.replicas.read().values().filter_map(headed).collect();
+    let groups = headed_groups(context)?;
     let count = groups.len() as u32;
     let mut total = Exclusive::new();
     for (hashes, catalog) in groups {

@@ -35,7 +35,10 @@ Columns:
   free               space that all volumes share, after replication
   kind               file system, or raw disk with its size
   clone of           the name that the source of a clone had
-  snapshots          their number; `plumeria snapshot ls --volume NAME` lists them";
+  snapshots          their number; `plumeria snapshot ls --volume NAME` lists them
+  used               space of the current content, counting one copy
+  in snapshots       further space that its snapshots take
+  shared             the part of both that a clone, or the source of a clone, has too";
 
 pub(super) const SESSIONS: &str = "\
 Columns:

@@ -5,10 +5,13 @@ mod lifecycle;
 
 use std::{path::Path, time::Duration};
 
-use blockstore::map::{Change, MapView};
-use client::{VolumeRef, config::Client, failure::Outcome};
+use blockstore::{
+    map::{Change, MapView},
+    volume_usage::VolumeBytes,
+};
+use client::{VolumeRef, config::Client, failure::Outcome, remote::Remote};
 use server::{
-    admin::{self, redundancy},
+    admin::{self, redundancy, usage::VolumeSizes},
     dev::datadir,
 };
 use world::World;
@@ -18,6 +21,9 @@ use crate::{
     args::{VolumeCommand, VolumeReplicas},
     output::{self, Output},
 };
+
+/// Older sizes are shown with their age.
+const MAX_UNMARKED_AGE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(
     world: &World,
@@ -53,12 +59,17 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     };
     let origin = |volume: &VolumeRef| catalog.find_volume(&volume.name)?.origin.clone();
     let volumes = VolumeRef::all(&catalog);
+    let me = Remote::new(world, client, wire::Role::Tool, 0)?.me;
+    let sizes = VolumeSizes::measure(world, me, &view, &catalog).await;
     let json = volumes.iter().map(|volume| {
         serde_json::json!({
             "name": volume.name,
             "size_bytes": volume.size,
             "clone_of": origin(volume),
             "snapshots": snapshots(volume),
+            "used_bytes": sizes.of(volume).map(|bytes| bytes.used),
+            "snapshot_bytes": sizes.of(volume).map(|bytes| bytes.in_snapshots),
+            "shared_bytes": sizes.of(volume).map(|bytes| bytes.shared),
             "copies": copies,
             "groups": groups,
             "groups_that_lack_copies": incomplete,
@@ -67,6 +78,9 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     });
     output.json(&serde_json::json!({"volumes": json.collect::<Vec<_>>()}));
     let rows = volumes.iter().map(|volume| {
+        let size = |of: fn(VolumeBytes) -> u64| {
+            sizes.of(volume).map_or_else(|| "-".to_owned(), |bytes| output::bytes(of(bytes)))
+        };
         vec![
             volume.name.clone(),
             copies.to_string(),
@@ -76,6 +90,9 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
             lifecycle::kind(volume),
             origin(volume).unwrap_or_else(|| "-".to_owned()),
             snapshots(volume).len().to_string(),
+            size(|bytes| bytes.used),
+            size(|bytes| bytes.in_snapshots),
+            size(|bytes| bytes.shared),
         ]
     });
     let header = [
@@ -87,8 +104,19 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
         "kind",
         "clone of",
         "snapshots",
+        "used",
+        "in snapshots",
+        "shared",
     ];
     output.table(&header, rows.collect());
+    if volumes.iter().any(|volume| sizes.of(volume).is_none()) {
+        output.line(
+            "not all block servers have measured the space yet: try again, or see `plumeria health`",
+        );
+    } else if sizes.age() > MAX_UNMARKED_AGE {
+        let age = monitor::format::time_span(sizes.age().as_secs());
+        output.line(&format!("the space was measured up to {age} ago"));
+    }
     Ok(())
 }
 

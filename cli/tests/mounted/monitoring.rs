@@ -2,6 +2,7 @@
 
 mod doctor;
 mod logs;
+mod usage;
 
 use std::{
     fs,

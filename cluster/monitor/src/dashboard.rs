@@ -14,8 +14,10 @@ mod chart;
 mod page;
 #[cfg(test)]
 mod tests;
+mod usage;
+mod widgets;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::{
     Router,
@@ -25,6 +27,7 @@ use axum::{
     response::{Html, IntoResponse as _, Response},
     routing::get,
 };
+use futures_util::future::join;
 use metrics::{Snapshot, catalog};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -33,8 +36,10 @@ use world::{Listener, World};
 pub use self::access::{Access, Identity};
 use crate::{
     health::{Health, Verdict},
+    history,
     http::{self, HttpServer},
-    sampler::{Process, Sampler, Source},
+    sampler::{Process, Sampler},
+    source::Source,
 };
 
 /// Job pages have an inline style sheet and no script.
@@ -63,11 +68,12 @@ impl Dashboard {
         source: Arc<dyn Source>,
     ) -> HttpServer {
         let tls = access.tls_acceptor();
-        let dashboard = Self {
+        let dashboard = Arc::new(Self {
             sampler: Sampler::new(world, source),
             scheme: if tls.is_some() { "https" } else { "http" },
             last_known: Mutex::default(),
-        };
+        });
+        world.spawn("history", record_history(world.clone(), Arc::downgrade(&dashboard)));
         let asset = |media_type: &'static str, text: &'static str| {
             get(move || async move { ([(header::CONTENT_TYPE, media_type)], text) })
         };
@@ -86,8 +92,18 @@ impl Dashboard {
             .route("/targets", get(targets))
             .route("/targets/{id}/{name}", get(process_endpoint))
             .layer(middleware::from_fn_with_state(Arc::new(access), access::guard))
-            .with_state(Arc::new(dashboard));
+            .with_state(dashboard);
         HttpServer::start(world, listener, router, tls)
+    }
+}
+
+/// Samples the load until the server is dropped, whether or not anyone has the page open.
+async fn record_history(world: World, dashboard: Weak<Dashboard>) {
+    loop {
+        let Some(dashboard) = dashboard.upgrade() else { return };
+        dashboard.sampler.record_history().await;
+        drop(dashboard);
+        world.clock.sleep(history::INTERVAL).await;
     }
 }
 
@@ -134,7 +150,9 @@ async fn cluster_metrics(State(dashboard): Shared) -> Response {
     cluster.collect_metrics(&mut snapshot);
     conditions.collect_metrics(&cluster, &mut snapshot);
     if !cluster.is_leaderless {
-        let jobs = dashboard.sampler.source().jobs(&cluster, false).await;
+        let jobs = dashboard.sampler.source().jobs(&cluster, false);
+        let (jobs, usage) = join(jobs, dashboard.sampler.usage()).await;
+        usage.iter().for_each(|usage| usage.collect_metrics(&mut snapshot));
         snapshot.set(&catalog::JOBS_RUNNING, jobs.len() as u64);
     }
     http::metrics(&snapshot)

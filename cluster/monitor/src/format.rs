@@ -30,14 +30,20 @@ pub fn latency(seconds: Option<f64>) -> String {
     }
 }
 
-/// For example, `45 s`, `3 min` or `2 h 5 min`.
+/// For example, `45 s`, `3 min`, `2 h 5 min` or `3 days`.
 #[must_use]
 pub fn time_span(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
+        172_800.. => format!("{} days", seconds / 86_400),
         _ => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
     }
+}
+
+/// For example, `1 volume` or `2 volumes`.
+pub(crate) fn count(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// For example, `97%`. A dash stands for `None`.

@@ -1,18 +1,33 @@
-//! The decoder of other processes' reports, for the fuzzer.
+//! The decoders of other processes' reports and quotas, for the fuzzer.
 
 use std::time::Duration;
 
-use metrics::{Histogram, catalog};
+use metrics::{Histogram, Snapshot, catalog};
 use world::fuzz::Decoder;
 
-use crate::{ClientReport, Load, Report, Role};
+use crate::{ClientReport, Load, Report, Role, Usage, quota_rpc};
 
 /// The decoders of this crate.
-pub const DECODERS: &[Decoder] = &[Decoder {
-    name: "report",
-    decode: report,
-    samples: || serde_json::to_vec(&sample()).into_iter().collect(),
-}];
+pub const DECODERS: &[Decoder] = &[
+    Decoder {
+        name: "report",
+        decode: report,
+        samples: || serde_json::to_vec(&sample()).into_iter().collect(),
+    },
+    Decoder {
+        name: "quotas",
+        decode: quotas,
+        samples: || vec![br#"{"Ok":[{"directory":"/a","used_bytes":1,"max_bytes":2}]}"#.into()],
+    },
+];
+
+fn quotas(input: &[u8]) -> Option<()> {
+    let usage = Usage { quotas: quota_rpc::decode(input).ok()?, ..Usage::default() };
+    let mut metrics = Snapshot::default();
+    usage.collect_metrics(&mut metrics);
+    drop(metrics.to_text());
+    Some(())
+}
 
 fn report(input: &[u8]) -> Option<()> {
     let report = serde_json::from_slice::<ClientReport>(input).ok()?.report?;

@@ -12,13 +12,18 @@ pub mod format;
 #[doc(hidden)]
 pub mod fuzz;
 mod health;
+mod history;
 mod http;
 mod load;
 mod probes;
 mod proto;
+pub mod quota_rpc;
 mod report;
 pub mod rpc;
 mod sampler;
+mod source;
+mod usage;
+mod usage_cache;
 
 pub use cluster::{
     ClusterState, ContendedFile, Job, Repair, Server, Session, SessionState, Storage, Volume,
@@ -30,4 +35,6 @@ pub use http::HttpServer;
 pub use load::Load;
 pub use probes::Probes;
 pub use report::{ClientReport, Peer, Report, Reporter, Role};
-pub use sampler::{Overview, Process, Sampler, Source};
+pub use sampler::{Overview, Process, Sampler};
+pub use source::Source;
+pub use usage::{QuotaUsage, Usage, VolumeUsage};

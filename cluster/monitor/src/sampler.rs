@@ -1,17 +1,15 @@
 //! Samples a cluster on request, and computes rates from consecutive samples.
 //!
-//! Nothing runs in the background, so a dashboard that nobody watches causes no load. Concurrent
-//! requests share one sample.
+//! Concurrent requests share one sample. Only the history is recorded while nobody watches.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::Arc,
     time::Duration,
 };
 
-use async_trait::async_trait;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use metrics::catalog;
 use serde::Serialize;
 use tokio::sync::Mutex;
@@ -21,39 +19,18 @@ use crate::{
     cluster::{ClusterState, ContendedFile, Job, Repair, Server, SessionState, Volume},
     conditions::Conditions,
     health::Health,
+    history::History,
     load::Load,
     report::{Report, Role},
+    source::Source,
+    usage::Usage,
+    usage_cache::UsageCache,
 };
 
 /// A sample is reused for this long.
 const MAX_AGE: Duration = Duration::from_millis(500);
-/// The time that the charts cover.
-pub(crate) const HISTORY: Duration = Duration::from_secs(300);
 /// The number of contended files in an overview.
 const MAX_CONTENDED_FILES: usize = 10;
-
-/// Reads a cluster. Every method has its own deadline.
-#[async_trait]
-pub trait Source: Send + Sync {
-    /// Returns the state of the cluster, also during an outage.
-    async fn cluster(&self) -> ClusterState;
-    /// Like [`Source::cluster`], with the conditions of the same moment.
-    async fn cluster_with_conditions(&self) -> (ClusterState, Conditions) {
-        (self.cluster().await, Conditions::default())
-    }
-    /// Fetches the report of a server, or says why there is none.
-    async fn report(&self, server: &Server) -> Result<Report, String>;
-    /// Lists the running jobs, and after them the recent ones if `finished` is set.
-    async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job>;
-    /// Returns the media type and the contents of a job's page. Its links start with `base`.
-    async fn job_page(
-        &self,
-        cluster: &ClusterState,
-        job: u64,
-        base: &str,
-        page: &str,
-    ) -> Option<(&'static str, String)>;
-}
 
 /// A server or a mount.
 #[derive(Clone, Debug, Serialize)]
@@ -96,6 +73,9 @@ pub struct Overview {
     pub contended_files: Vec<ContendedFile>,
     /// The running jobs, and then recent ones.
     pub jobs: Vec<Job>,
+    /// Who uses the space. Only the dashboard measures that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
     /// The earlier totals with their ages, oldest first.
     #[serde(skip)]
     pub(crate) history: Vec<(Duration, Load)>,
@@ -107,7 +87,6 @@ struct Previous {
     overview: Option<(Time, Arc<Overview>)>,
     /// The reports by process ID.
     reports: BTreeMap<String, Report>,
-    history: VecDeque<(Time, Load)>,
 }
 
 /// The state and the conditions of a cluster at one moment.
@@ -119,13 +98,32 @@ pub struct Sampler {
     source: Arc<dyn Source>,
     cluster: Mutex<Option<(Time, Observed)>>,
     previous: Mutex<Previous>,
+    history: parking_lot::Mutex<History>,
+    usage: UsageCache,
 }
 
 impl Sampler {
     /// Creates a sampler, which has not contacted the cluster yet.
     #[must_use]
     pub fn new(world: &World, source: Arc<dyn Source>) -> Self {
-        Self { world: world.clone(), source, cluster: Mutex::default(), previous: Mutex::default() }
+        Self {
+            world: world.clone(),
+            usage: UsageCache::new(world, Arc::clone(&source)),
+            source,
+            cluster: Mutex::default(),
+            previous: Mutex::default(),
+            history: parking_lot::Mutex::default(),
+        }
+    }
+
+    /// Adds a sample to the history that the overviews contain.
+    pub(crate) async fn record_history(&self) {
+        let sessions = self.source.sessions().await;
+        self.history.lock().record(sessions, self.world.clock.now());
+    }
+
+    pub(crate) async fn usage(&self) -> Option<Usage> {
+        self.usage.get().await
     }
 
     pub(crate) fn source(&self) -> &dyn Source {
@@ -164,7 +162,8 @@ impl Sampler {
         }
     }
 
-    /// Takes a sample. The rates cover the time since the previous one.
+    /// Takes a sample. The rates cover the time since the previous one. `with_jobs` adds the jobs and
+    /// the usage.
     pub async fn overview(&self, with_jobs: bool) -> Arc<Overview> {
         let mut previous = self.previous.lock().await;
         if let Some(recent) = self.if_recent(previous.overview.as_ref()) {
@@ -179,12 +178,12 @@ impl Sampler {
         }));
         let jobs =
             async { if with_jobs { self.source.jobs(&cluster, true).await } else { vec![] } };
-        let (reports, jobs) = join(reports, jobs).await;
+        let usage = async { if with_jobs { self.usage().await } else { None } };
+        let (reports, jobs, usage) = join3(reports, jobs, usage).await;
         let now = self.world.clock.now();
-        let total = previous.advance(&mut processes, reports, now);
+        let total = previous.advance(&mut processes, reports);
         let mut contended_files = cluster.contended_files();
         contended_files.truncate(MAX_CONTENDED_FILES);
-        let aged = |(at, load): &(Time, Load)| (now.since(*at), load.clone());
         let overview = Arc::new(Overview {
             cluster: cluster.id.clone(),
             health: Health::with_conditions(&cluster, &conditions),
@@ -194,7 +193,8 @@ impl Sampler {
             total,
             contended_files,
             jobs,
-            history: previous.history.iter().map(aged).collect(),
+            usage,
+            history: self.history.lock().aged(now),
         });
         previous.overview = Some((now, Arc::clone(&overview)));
         overview
@@ -203,12 +203,7 @@ impl Sampler {
 
 impl Previous {
     /// Fills in the loads of `processes` from their `reports`, and returns that of all mounts.
-    fn advance(
-        &mut self,
-        processes: &mut [Process],
-        reports: Vec<Option<Report>>,
-        now: Time,
-    ) -> Load {
+    fn advance(&mut self, processes: &mut [Process], reports: Vec<Option<Report>>) -> Load {
         let earlier = std::mem::take(&mut self.reports);
         let mut total = Load::default();
         for (process, report) in processes.iter_mut().zip(reports) {
@@ -224,10 +219,6 @@ impl Previous {
             }
             self.reports.insert(process.id.clone(), report);
         }
-        if self.overview.is_some() {
-            self.history.push_back((now, total.clone()));
-        }
-        self.history.retain(|(at, _)| now.since(*at) <= HISTORY);
         total
     }
 }

@@ -8,6 +8,7 @@ pub mod raft_admin;
 pub mod raft_groups;
 pub mod redundancy;
 pub mod rows;
+pub mod usage;
 
 use std::time::Duration;
 

@@ -11,3 +11,4 @@ mod enrollment;
 pub mod exit_watcher;
 pub(crate) mod generation;
 mod publisher;
+mod quota_reader;

@@ -12,7 +12,7 @@ use crate::{
         bitmap::Bitmap,
         geometry::{INODE_BYTES, InodeNo},
         inode::Inode,
-        quota::{Limits, QuotaId, QuotaRecord, index_address},
+        quota::{Limits, QuotaId, QuotaRecord, UsageBySlot, index_address},
         text::TextPage,
     },
     quota::Quotas,
@@ -37,6 +37,19 @@ pub struct Quota {
     /// `false` until [`crate::Fs::set_quota`] has counted the whole tree. No limit applies before
     /// that.
     pub is_complete: bool,
+}
+
+impl Quota {
+    pub(super) fn new(record: &QuotaRecord, usage: &UsageBySlot) -> Self {
+        let total = usage.total_without_deleted();
+        Self {
+            root: record.root,
+            limits: record.limits,
+            used_bytes: total.bytes.clamp(0, u64::MAX.into()) as u64,
+            used_inodes: total.inodes.try_into().unwrap_or(0),
+            is_complete: record.is_complete,
+        }
+    }
 }
 
 impl Quotas {
@@ -114,14 +127,7 @@ impl Quotas {
         let Some(record) = QuotaRecord::decode(&page)? else { return Ok(None) };
         let mut by_slot = self.read_usage(quota).await?;
         self.ctx.state.lock().add_own_usage(quota, &mut by_slot);
-        let total = by_slot.total_without_deleted();
-        Ok(Some(Quota {
-            root: record.root,
-            limits: record.limits,
-            used_bytes: total.bytes.clamp(0, u64::MAX.into()) as u64,
-            used_inodes: total.inodes.try_into().unwrap_or(0),
-            is_complete: record.is_complete,
-        }))
+        Ok(Some(Quota::new(&record, &by_slot)))
     }
 
     /// The newest version of a metadata block that this mount can see without a lock.

@@ -22,10 +22,23 @@ use crate::{
 };
 
 /// Reads page `number` of every ledger. The result is indexed by journal slot.
-async fn read_ledgers(disk: &dyn VirtualDisk, number: u32) -> Result<Vec<LedgerPage>, Error> {
+pub(super) async fn read_ledgers(
+    disk: &dyn VirtualDisk,
+    number: u32,
+) -> Result<Vec<LedgerPage>, Error> {
     let bytes = slots::read_ledger_pages(disk, number, slots::count(disk).await?).await?;
     let decode = |page| LedgerPage::decode(&TextPage::decode(page)?);
     Ok(bytes.chunks_exact(PAGE as usize).map(decode).collect::<Result<_, Damaged>>()?)
+}
+
+/// Returns `session` if it no longer has a journal in `slot`.
+pub(super) async fn ended_session(
+    disk: &dyn VirtualDisk,
+    slot: u32,
+    session: SessionId,
+) -> Result<Option<SessionId>, Error> {
+    let header = JournalHeader::decode(&disk.read(journal_start(slot), SECTOR).await?)?;
+    Ok(header.is_none_or(|header| header.session != session).then_some(session))
 }
 
 impl Quotas {
@@ -68,7 +81,7 @@ impl Quotas {
         let mut ledgers = read_ledgers(&*self.ctx.disk, quota.ledger_page()).await?;
         let active =
             (0..).zip(&ledgers).filter(|(_, it)| it.get(quota) != durable_part(it.get(quota)));
-        let checks = active.map(|(slot, page)| self.ended_session(slot, page.session));
+        let checks = active.map(|(slot, page)| ended_session(&*self.ctx.disk, slot, page.session));
         let ended: Vec<SessionId> = try_join_all(checks).await?.into_iter().flatten().collect();
         if !ended.is_empty() {
             // A recovery since the first read may have turned unwritten bytes into used ones.
@@ -83,17 +96,6 @@ impl Quotas {
             }
         }
         Ok(usage)
-    }
-
-    /// Returns `session` if it no longer has a journal in `slot`.
-    async fn ended_session(
-        &self,
-        slot: u32,
-        session: SessionId,
-    ) -> Result<Option<SessionId>, Error> {
-        let header =
-            JournalHeader::decode(&self.ctx.disk.read(journal_start(slot), SECTOR).await?)?;
-        Ok(header.is_none_or(|header| header.session != session).then_some(session))
     }
 
     /// Whether another mount may be waiting for the usage after a reclaim. Clears that flag.

@@ -159,6 +159,11 @@ pub(super) async fn check_table(callers: &Callers) {
         }
         for (name, request, allowed) in [
             ("report", Message::new(monitor::rpc::BULK_KIND, Bytes::new(), Bytes::new()), ANY_NODE),
+            (
+                "volume usage",
+                Message::new(blockstore::volume_usage::KIND, Bytes::new(), Bytes::new()),
+                ANY_NODE,
+            ),
             ("scrub status", scrub::rpc::request(scrub::Command::Status), ANY_NODE),
             ("start scrub", scrub::rpc::request(scrub::Command::Start), OPERATORS),
             ("cancel scrub", scrub::rpc::request(scrub::Command::Cancel), OPERATORS),

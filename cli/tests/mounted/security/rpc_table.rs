@@ -19,6 +19,7 @@ const PEERS: &str = "plumeria.replica.Peers";
 const MAP: &str = "plumeria.blockstore.Map";
 const ENROLLMENT: &str = "plumeria.nodes.Enrollment";
 const MONITOR: &str = "plumeria.monitor.Monitor";
+const QUOTAS: &str = "plumeria.monitor.Quotas";
 const WORKERS: &str = "plumeria.mapreduce.Workers";
 
 /// A service, a method, a request, and the callers that must be served. A request need not be
@@ -122,6 +123,7 @@ fn rows(own: u64, foreign: u64) -> Vec<Row> {
         (PEERS, "Look", ANY_NODE),
         (PEERS, "Order", OPERATORS),
         (MONITOR, "Report", ANY_NODE),
+        (QUOTAS, "List", "admin monitor"),
         (ENROLLMENT, "Join", ANY_NODE_OR_ANONYMOUS),
         (ENROLLMENT, "Renew", ANY_NODE_OR_ANONYMOUS),
         (ENROLLMENT, "Poll", ANY_NODE_OR_ANONYMOUS),

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
-use crate::{format, load::Load, sampler::HISTORY};
+use crate::{format, history::SPAN, load::Load};
 
 /// The size of the SVG's coordinate system, which is stretched to the page.
 const WIDTH: f64 = 600.0;
 const HEIGHT: f64 = 100.0;
 /// The shortest time that a chart covers.
 const MIN_SPAN: Duration = Duration::from_secs(30);
-/// Samples that are further apart are not joined: nobody was watching in between.
-const MAX_GAP: Duration = Duration::from_secs(15);
+/// Samples that are further apart are not joined: the cluster did not answer in between.
+const MAX_GAP: Duration = Duration::from_secs(14);
 
 /// A line's name, and its value in a sample.
 pub(super) type Line = (&'static str, fn(&Load) -> Option<f64>);
@@ -24,10 +24,11 @@ pub(super) fn chart(
     lines: &[Line],
     show: fn(f64) -> String,
 ) -> Markup {
-    let span = history.first().map_or(MIN_SPAN, |(age, _)| *age).clamp(MIN_SPAN, HISTORY);
+    let span = history.first().map_or(MIN_SPAN, |(age, _)| *age).clamp(MIN_SPAN, SPAN);
     let values = lines.iter().flat_map(|(_, value)| history.iter().filter_map(|it| value(&it.1)));
     let peak = values.fold(0.0, f64::max);
-    let latest = |line: &Line| history.last().and_then(|(_, load)| line.1(load)).map(show);
+    let current = history.last().filter(|(age, _)| *age <= MAX_GAP);
+    let latest = |line: &Line| current.and_then(|(_, load)| line.1(load)).map(show);
     html! {
         figure.card.chart {
             figcaption {
@@ -57,7 +58,7 @@ pub(super) fn chart(
 fn path(history: &[(Duration, Load)], (_, value): &Line, span: Duration, peak: f64) -> String {
     let mut path = String::new();
     let mut previous: Option<Duration> = None;
-    for (age, load) in history {
+    for (age, load) in history.iter().filter(|(age, _)| *age <= span) {
         let Some(value) = value(load) else {
             previous = None;
             continue;

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use maud::{DOCTYPE, Markup, html};
 
-use super::chart::{Line, chart};
+use super::{
+    chart::{Line, chart},
+    usage,
+    widgets::{table, usage_bar},
+};
 use crate::{
     cluster::{Job, Server},
     format,
@@ -62,6 +66,7 @@ pub(super) fn content(overview: &Overview) -> Markup {
         }
         (servers(overview))
         (mounts(overview))
+        .pair { (usage::tables(overview.usage.as_ref())) }
         .pair { (contended_files(overview)) (jobs(&overview.jobs)) }
     }
 }
@@ -87,11 +92,6 @@ fn health(health: &Health) -> Markup {
             }
         }
     }
-}
-
-fn usage_bar(total: u64, free: u64) -> Markup {
-    let used = total.saturating_sub(free);
-    html! { progress.full[free < total / 10] value=(used) max=(total.max(1)) aria-label="used space" {} }
 }
 
 fn capacity(overview: &Overview) -> Markup {
@@ -158,25 +158,6 @@ fn server_item(server: &Server, process: &Process) -> Markup {
                 }
                 @if let Some(storage) = server.storage {
                     span { (format::bytes(storage.free_bytes)) " free" }
-                }
-            }
-        }
-    }
-}
-
-/// A card with a table. On a narrow screen each cell shows its column's name.
-fn table(id: &str, title: &str, columns: &[&str], rows: &[Vec<Markup>], empty: &str) -> Markup {
-    html! {
-        section.card id=(id) {
-            h2 { (title) }
-            @if rows.is_empty() { p.muted { (empty) } } @else {
-                table {
-                    thead { tr { @for column in columns { th { (column) } } } }
-                    tbody {
-                        @for row in rows {
-                            tr { @for (column, cell) in columns.iter().zip(row) { td data-column=(column) { (cell) } } }
-                        }
-                    }
                 }
             }
         }

@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use world::{Address, World};
 
 use crate::{
-    Access, ClientReport, ClusterState, Dashboard, HttpServer, Job, Report, Role, Server, Session,
-    SessionState, Source, Volume,
+    Access, ClientReport, ClusterState, Dashboard, HttpServer, Job, QuotaUsage, Report, Role,
+    Server, Session, SessionState, Source, Usage, Volume, VolumeUsage,
 };
 
 const HOSTILE: &str = "<script>\"'`&";
@@ -20,6 +20,12 @@ struct Invented(Mutex<ClusterState>);
 impl Source for Invented {
     async fn cluster(&self) -> ClusterState {
         self.0.lock().clone()
+    }
+
+    async fn usage(&self) -> Option<Usage> {
+        let volume = VolumeUsage { name: HOSTILE.to_owned(), ..VolumeUsage::default() };
+        let quota = QuotaUsage { directory: HOSTILE.to_owned(), ..QuotaUsage::default() };
+        Some(Usage { volumes: vec![volume], quotas: vec![quota], ..Usage::default() })
     }
 
     async fn report(&self, _: &Server) -> Result<Report, String> {
@@ -98,7 +104,7 @@ async fn text_of_users_is_escaped() {
     let (code, page) = Fixture::start(Access::default()).await.get("/content").await;
     assert_eq!(code, 200);
     assert!(!page.contains("<script"), "{page}");
-    assert!(page.matches("&lt;script&gt;&quot;").count() >= 8, "{page}");
+    assert!(page.matches("&lt;script&gt;&quot;").count() >= 10, "{page}");
 }
 
 #[tokio::test]

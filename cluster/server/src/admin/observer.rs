@@ -26,13 +26,20 @@ use futures_util::future::join_all;
 use job::workers::{self, KnownWorker};
 use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
-use monitor::{ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Source, rpc};
+use monitor::{
+    ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Session, Source, Usage,
+    quota_rpc, rpc,
+};
 use nodes::{Catalog, NodeRecord};
 use parking_lot::Mutex;
 use runtime::membership::{self, Registration};
 use world::{Time, World};
 
-use super::rows::{CoordinatorRow, ServerRow, SessionRow};
+use super::{
+    raft_groups::MAP,
+    rows::{CoordinatorRow, ServerRow, SessionRow},
+    usage::{self, VolumeSizes},
+};
 use crate::admin;
 
 pub use self::model::session;
@@ -95,7 +102,7 @@ impl Observation {
 pub struct Observer {
     world: World,
     client: Client,
-    /// Created at the first use, so that an unused dashboard has no connections.
+    /// Created at the first use.
     handles: OnceLock<(Remote, Access, Peers)>,
     connections: Mutex<BTreeMap<(Role, String), rpc::Client>>,
 }
@@ -247,6 +254,26 @@ impl Source for Observer {
     async fn cluster_with_conditions(&self) -> (ClusterState, Conditions) {
         let observation = self.observe(LEADER_TIMEOUT).await;
         (observation.state, observation.conditions)
+    }
+
+    async fn sessions(&self) -> Option<Vec<Session>> {
+        let locks = &self.handles().1.services.locks;
+        let rows = locks.sessions(self.world.clock.now() + LEADER_TIMEOUT).await.ok()?;
+        Some(rows.into_iter().filter_map(|row| session(&SessionRow::from(row))).collect())
+    }
+
+    async fn usage(&self) -> Option<Usage> {
+        let (world, (remote, access, _)) = (&self.world, self.handles());
+        let (map, deadline) = (&access.services.map, world.clock.now() + LEADER_TIMEOUT);
+        let (view, catalog, survey) =
+            tokio::join!(map.view(0, deadline), map.catalog(deadline), remote.survey(deadline));
+        let (view, catalog) = (view.ok()??, catalog.ok()?);
+        let sizes = VolumeSizes::measure(world, remote.me, &view, &catalog).await;
+        let mut measured = usage::of_volumes(&catalog, &sizes, world.clock.wall().seconds);
+        let leader = survey.address(survey.leader(MAP)?.me)?;
+        let coordinator = quota_rpc::Client::new(world, remote.me, leader);
+        usage::add_quotas(world, &coordinator, &catalog, &mut measured).await;
+        Some(measured)
     }
 
     async fn report(&self, server: &Server) -> Result<Report, String> {

@@ -13,6 +13,7 @@ use blockstore::{
     server::{Server, ServerConfig},
     store::Store,
     usage::UsageService,
+    volume_usage::VolumeUsageService,
 };
 use client::{
     config,
@@ -95,6 +96,8 @@ impl BlockServer {
         let service = BulkService::new(world, server.clone());
         let service = Extended { service, extension: ScrubService(scrubber.clone()) };
         let service = Extended { service, extension: UsageService::new(world, server.clone()) };
+        let extension = VolumeUsageService::new(world, server.clone());
+        let service = Extended { service, extension };
         let service = Arc::new(Extended { service, extension: ReportService(reporter.clone()) });
         let serving = wire::bulk::serve(world, me, listener, service);
         let (node, version) = (config.node, reporting::VERSION);

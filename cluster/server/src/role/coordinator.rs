@@ -99,6 +99,8 @@ impl Coordinator {
         let reporter = CoordinatorReporter::start(world, &runtime, &lock_hosts, &locks, &map_host);
         let server = super::enrollment::server(world, me, config, &follower, &locks[0])?;
         let server = add_services(world, server, &lock_hosts[0], &locks[0], &map);
+        let quotas = super::quota_reader::Reader::new(world, &config.client, &follower);
+        let server = monitor::quota_rpc::add_to(server, quotas);
         let serving = monitor::rpc::add_to(server, reporter.clone())
             .service(mesh.service())
             .serve(&endpoint.listen)
