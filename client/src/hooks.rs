@@ -40,6 +40,9 @@ pub trait Hooks: Send + Sync {
     ) -> Option<Task> {
         None
     }
+
+    /// Called after each check of the snapshot schedule, with the reason if a snapshot has failed.
+    fn schedule_checked(&self, _failure: Option<&str>) {}
 }
 
 /// The default [`Hooks`].
@@ -71,4 +74,6 @@ impl Hooks for NoHooks {
     ) -> Option<Task> {
         None
     }
+
+    fn schedule_checked(&self, _failure: Option<&str>) {}
 }

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use blockstore::snapshot::Period;
+use blockstore::snapshot::{Catalog, Period, Snapshot};
 
 use crate::{
-    connect::Connector, error::Error, snapshot_names::scheduled_name, snapshots::Requester,
+    connect::Connector, error::Error, failure::Failure, snapshot_names::scheduled_name,
+    snapshots::Requester,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -17,24 +18,40 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 pub async fn run_schedule(connector: Connector) {
     loop {
         let mut pause = POLL_INTERVAL;
-        if let Err(error) = take_due_snapshots(&connector).await {
-            tracing::warn!(?error, "cannot take a scheduled snapshot; retrying in ten minutes");
-            pause = RETRY_INTERVAL;
+        // Other parts of the client report an unreachable cluster.
+        if let Ok(catalog) = connector.catalog().await {
+            let taken = take_due_snapshots(&connector, &catalog).await;
+            for snapshot in taken.iter().flatten() {
+                tracing::info!(name = snapshot.name, "took a scheduled snapshot");
+            }
+            let failure = taken.err().map(|error| format!("{:#}", Failure::from(error)));
+            connector.hooks.schedule_checked(failure.as_deref());
+            if let Some(error) = failure {
+                tracing::warn!(error, "cannot take a scheduled snapshot; retrying in ten minutes");
+                pause = RETRY_INTERVAL;
+            }
         }
         connector.world.clock.sleep(pause).await;
     }
 }
 
-async fn take_due_snapshots(connector: &Connector) -> Result<(), Error> {
-    // Other parts of the client report an unreachable cluster.
-    let Ok(catalog) = connector.catalog().await else { return Ok(()) };
+/// Takes the snapshots of the connector's volume that are due according to `catalog`, except those
+/// that another client is taking.
+///
+/// # Errors
+/// As for [`crate::SnapshotSession::create`].
+pub async fn take_due_snapshots(
+    connector: &Connector,
+    catalog: &Catalog,
+) -> Result<Vec<Snapshot>, Error> {
     let (volume, now) = (connector.volume.handle, connector.world.clock.wall().seconds);
+    let mut snapshots = Vec::new();
     for period in Period::ALL.into_iter().filter(|period| catalog.is_due(volume, *period, now)) {
         let mut session = connector.open_snapshot_session(Requester::Schedule).await?;
         let taken = session.create_scheduled(&scheduled_name(period, now), period).await;
         session.close().await;
         let Some(snapshot) = taken? else { break };
-        tracing::info!(name = snapshot.name, "took a scheduled snapshot");
+        snapshots.push(snapshot);
     }
-    Ok(())
+    Ok(snapshots)
 }

@@ -58,4 +58,7 @@ pub(crate) struct Schedule {
     /// Keep this many weekly snapshots. A week starts on Monday.
     #[arg(long, value_name = "N")]
     pub(crate) weekly: Option<u32>,
+    /// Take the snapshots that are due now. Otherwise a mount or worker does, within a minute.
+    #[arg(long)]
+    pub(crate) now: bool,
 }

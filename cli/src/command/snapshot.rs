@@ -144,8 +144,20 @@ async fn schedule(connector: &Connector, request: &args::Schedule, output: Outpu
     if schedule != current {
         connector.change_catalog(Command::Schedule(schedule)).await?;
     }
+    let mut taken = Vec::new();
+    if request.now {
+        let catalog = connector.catalog().await?;
+        for snapshot in client::take_due_snapshots(connector, &catalog).await? {
+            output.line(&format!("took snapshot {}", snapshot.name));
+            taken.push(snapshot.name);
+        }
+    }
     let Schedule { hourly, daily, weekly } = schedule;
-    output.json(&json!({ "hourly": hourly, "daily": daily, "weekly": weekly }));
+    let mut json = json!({ "hourly": hourly, "daily": daily, "weekly": weekly });
+    if request.now {
+        json["taken"] = taken.into();
+    }
+    output.json(&json);
     output.line(&match schedule == Schedule::default() {
         true => "no snapshots are scheduled".to_owned(),
         false => format!("keeping {hourly} hourly, {daily} daily and {weekly} weekly snapshots"),

@@ -22,6 +22,7 @@ use fs::{Fs, Recovery};
 use lockservice::{
     Clerk, Holder, Locks as _, Recoverer, SessionId, clerk, message::Kind as SessionKind,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 use world::{Task, World};
 
@@ -30,6 +31,8 @@ use crate::membership;
 
 /// How often the stats for `plumeria status` are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// Limit on the length of a message in those stats.
+const MAX_FAILURE_CHARS: usize = 300;
 
 /// Identifies the client that opens a session.
 #[derive(Clone)]
@@ -134,7 +137,11 @@ impl ClientIdentity {
             .session(self.session())
             .local_host(self.local_host.clone())
             .close_on_drop(false)
-            .hooks(Arc::new(StatusPublisher { world: world.clone(), identity: self }));
+            .hooks(Arc::new(StatusPublisher {
+                world: world.clone(),
+                identity: self,
+                schedule_failure: Arc::default(),
+            }));
         options
     }
 }
@@ -155,6 +162,8 @@ pub async fn tool_connector(
 struct StatusPublisher {
     world: World,
     identity: ClientIdentity,
+    /// Why this client's last scheduled snapshot has failed.
+    schedule_failure: Arc<Mutex<Option<String>>>,
 }
 
 #[async_trait]
@@ -195,6 +204,11 @@ impl Hooks for StatusPublisher {
         let report = self.clone().report_stats(clerk.clone(), disk.clone(), fs.clone());
         Some(self.world.spawn("report", report))
     }
+
+    fn schedule_checked(&self, failure: Option<&str>) {
+        let shorten = |text: &str| text.chars().take(MAX_FAILURE_CHARS).collect();
+        *self.schedule_failure.lock() = failure.map(shorten);
+    }
 }
 
 impl StatusPublisher {
@@ -222,6 +236,7 @@ impl StatusPublisher {
                 "written_bytes": traffic.written_bytes,
                 "flushes": traffic.flushes,
                 "discards": traffic.discards,
+                "schedule_failure": self.schedule_failure.lock().clone(),
             });
             let kernel = self.identity.kernel_monitor.get().map(Box::as_ref);
             clerk.report(client_report::encode(
