@@ -4,7 +4,14 @@
 pub mod rpc;
 mod status;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use metrics::{Counter, Snapshot, catalog};
 use parking_lot::Mutex;
@@ -56,6 +63,9 @@ pub struct Scrubber {
     /// Notified when a command has started or cancelled a pass.
     changed: Notify,
     checked_bytes: Counter,
+    /// The server's failed read repairs from before the last complete pass began. That pass has
+    /// repaired their blocks, or counted them as lost.
+    covered_failures: AtomicU64,
 }
 
 impl Scrubber {
@@ -71,6 +81,7 @@ impl Scrubber {
             status: Mutex::new(status),
             changed: Notify::new(),
             checked_bytes: Counter::default(),
+            covered_failures: AtomicU64::new(0),
         })
     }
 
@@ -88,6 +99,8 @@ impl Scrubber {
     pub fn collect_metrics(&self, into: &mut Snapshot) {
         into.set(&catalog::SCRUB_BYTES, self.checked_bytes.get());
         let status = self.status.lock();
+        let covered = self.covered_failures.load(Relaxed);
+        into.set(&catalog::UNREPAIRED_READS, self.server.failed_repairs().saturating_sub(covered));
         into.set(&catalog::SCRUB_LOST_BLOCKS, status.lost_blocks());
         if let Some(finished) = status.last.as_ref().and_then(|pass| pass.finished) {
             into.set_seconds(&catalog::SCRUB_FINISHED, finished as f64);
@@ -117,6 +130,7 @@ impl Scrubber {
         tracing::info!(server, pass = number, is_resumed = cursor > 0, "scrub started");
         let (mut progressed, mut saved) = (clock.now(), clock.now());
         let mut verifier = None;
+        let earlier_failures = (cursor == 0).then(|| self.server.failed_repairs());
         while self.update(number, |pass| pass.cursor = cursor).is_some() {
             if clock.now().since(saved) > SAVE_INTERVAL {
                 self.save().await;
@@ -154,6 +168,9 @@ impl Scrubber {
         }
         if let Some(pass) = self.status.lock().finish(number, self.now()) {
             let (bytes, repaired, lost) = (pass.bytes, pass.repaired_blocks, pass.lost_blocks);
+            if let Some(failures) = earlier_failures.filter(|_| pass.skipped_groups == 0) {
+                self.covered_failures.store(failures, Relaxed);
+            }
             tracing::info!(server, pass = number, bytes, repaired, lost, "scrub finished");
         }
     }

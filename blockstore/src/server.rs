@@ -220,6 +220,11 @@ impl Server {
         volume_usage::measure(&self.core.context, groups).await
     }
 
+    /// How often a read has found damage that the other replicas could not repair.
+    pub(crate) fn failed_repairs(&self) -> u64 {
+        self.core.context.metrics.failed_repairs.get()
+    }
+
     /// See [`GroupVerifier::first`].
     pub(crate) fn verifier(&self, from: u64) -> Option<GroupVerifier> {
         GroupVerifier::first(&self.core.context, &self.core.members, from)

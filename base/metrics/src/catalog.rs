@@ -144,6 +144,8 @@ define! {
         "Block versions that the server listed for resyncs, backfills and scrubs.";
     JOURNAL_REPAIRS: Counter "plumeria_journal_repairs_total"
         "Times that a journal replica fetched missing batches from another replica.";
+    UNREPAIRED_READS: Gauge "plumeria_unrepaired_reads"
+        "Reads since the last complete scrub that found damage which no other replica could repair.";
     SCRUB_BYTES: Counter "plumeria_scrub_bytes_total"
         "Data that scrubs have verified.";
     SCRUB_FINISHED: Gauge "plumeria_scrub_finished_timestamp_seconds"
@@ -154,6 +156,8 @@ define! {
     // The cluster
     CLUSTER_HEALTH: Gauge "plumeria_cluster_health" {state}
         "1 for the current verdict, and 0 for the other two.";
+    HEALTH_PROBLEMS: Gauge "plumeria_health_problems" {code}
+        "The number of problems with this code that `plumeria health` reports.";
     COORDINATOR_UP: Gauge "plumeria_coordinator_up" {node}
         "1 if the coordinator answers, otherwise 0.";
     COORDINATOR_DISK_MISSING: Gauge "plumeria_coordinator_disk_missing" {node}
