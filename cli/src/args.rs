@@ -100,11 +100,11 @@ pub(crate) enum Command {
     ExitWatcher(Role),
     /// Show the cluster's health, capacity and repairs, and all servers and mounts.
     #[command(after_long_help = legend::STATUS)]
-    Status(Cluster),
+    Status(node::DefaultCluster),
     /// Check the cluster's health, for scripts and monitors.
     ///
     /// Exit codes: 0 healthy, 1 degraded, 3 unavailable. Waits at most 4s for a leader.
-    Health(Cluster),
+    Health(monitor::Health),
     /// Show live rates and latencies of every mount and server.
     #[command(after_long_help = legend::TOP)]
     Top(monitor::Top),

@@ -118,8 +118,8 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Status(cluster) => {
             command::status::status(&world, &cluster, timeout, output).await
         }
-        Command::Health(cluster) => {
-            command::status::health(&world, &cluster, timeout, output).await
+        Command::Health(request) => {
+            command::status::health(&world, &request, timeout, output).await
         }
         Command::Top(top) => command::top::run(&world, &top, output).await,
         Command::Dashboard(dashboard) => command::dashboard::run(&world, &dashboard, output).await,

@@ -65,7 +65,112 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Block server {{ $labels.node }} has less than 15% free"
-          description: "Delete files, or add a block server."
+          description: "Delete files or snapshots, or add a disk. `plumeria volume ls` shows who uses the space."
+      - alert: PlumeriaDamageUnrepaired
+        expr: plumeria_health_problems{code="damage_unrepaired"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A read has found damage that no other copy could repair"
+          description: "`plumeria server scrub` repairs it or names the files."
+      - alert: PlumeriaServerUnreachable
+        expr: plumeria_health_problems{code="server_unreachable"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A block server has a lease, but does not answer the dashboard"
+          description: "Check its address and the firewall."
+      - alert: PlumeriaServerRestarting
+        expr: plumeria_health_problems{code="server_restarting"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server keeps restarting, or cannot start"
+          description: "`plumeria health` names the server and its error."
+      - alert: PlumeriaServerSlow
+        expr: plumeria_health_problems{code="server_slow"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A block server is out of its chains because it is slow"
+          description: "`plumeria health` names it. Check its disk, processor and network."
+      - alert: PlumeriaCloneRefused
+        expr: plumeria_health_problems{code="clone_refused"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A copy of a running block server is refused"
+          description: "`plumeria health` says where it runs. Stop it."
+      - alert: PlumeriaLongMaintenance
+        expr: plumeria_health_problems{code="maintenance"} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "A machine has been in maintenance for an hour"
+          description: "Its data has one copy less until `plumeria node resume`."
+      - alert: PlumeriaCoordinatorMissing
+        expr: plumeria_health_problems{code="coordinator_missing"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A coordinator is no voter"
+          description: "`plumeria health` says how to add it."
+      - alert: PlumeriaCoordinatorLagging
+        expr: plumeria_health_problems{code="coordinator_lagging"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A coordinator lags or is being rebuilt"
+          description: "The cluster tolerates one failure less. `plumeria health` names the cause."
+      - alert: PlumeriaTooFewDomains
+        expr: plumeria_health_problems{code="too_few_domains"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "There are fewer failure domains than copies"
+          description: "Add block servers in other domains."
+      - alert: PlumeriaMapRefused
+        expr: plumeria_health_problems{code="map_refused"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A block server refuses the volume map"
+          description: "`plumeria health` names the cause. Do not empty the server."
+      - alert: PlumeriaMountFailed
+        expr: plumeria_health_problems{code="mount_failed"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A mount has failed"
+          description: "`plumeria health` names it. Mount it again."
+      - alert: PlumeriaCaExpiring
+        expr: plumeria_health_problems{code="ca_expiring"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The CA expires within 30 days, and the cluster then stops"
+          description: "Run `plumeria cert replace-ca`."
+      - alert: PlumeriaCaReplacementStalled
+        expr: plumeria_health_problems{code="ca_replacement_stalled"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "A running machine has not switched to the new CA"
+          description: "`plumeria health` names it. Run `plumeria cert renew` there."
+      - alert: PlumeriaScheduleStopped
+        expr: plumeria_health_problems{code="schedule_stopped"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Scheduled snapshots are not taken"
+          description: "`plumeria health` names the volume and the cause."
+      - alert: PlumeriaQuotaFilling
+        expr: plumeria_quota_used_bytes > 0.9 * plumeria_quota_max_bytes or plumeria_quota_used_inodes > 0.9 * plumeria_quota_max_inodes
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The quota of {{ $labels.directory }} is more than 90% full"
+          description: "Delete files, or raise it with `plumeria quota set`."
       - alert: PlumeriaChecksumErrors
         expr: increase(plumeria_checksum_errors_total[1h]) > 0
         labels: {severity: warning}

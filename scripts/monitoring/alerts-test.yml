@@ -27,6 +27,187 @@ tests:
               description: "Start `plumeria dashboard`. Until then no other alert fires."
   - interval: 1m
     input_series:
+      - {series: 'plumeria_health_problems{code="damage_unrepaired"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaDamageUnrepaired}
+      - eval_time: 90m
+        alertname: PlumeriaDamageUnrepaired
+        exp_alerts:
+          - exp_labels: {"code": "damage_unrepaired", "severity": "critical"}
+            exp_annotations:
+              summary: "A read has found damage that no other copy could repair"
+              description: "`plumeria server scrub` repairs it or names the files."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="server_unreachable"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaServerUnreachable}
+      - eval_time: 90m
+        alertname: PlumeriaServerUnreachable
+        exp_alerts:
+          - exp_labels: {"code": "server_unreachable", "severity": "warning"}
+            exp_annotations:
+              summary: "A block server has a lease, but does not answer the dashboard"
+              description: "Check its address and the firewall."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="server_restarting"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaServerRestarting}
+      - eval_time: 90m
+        alertname: PlumeriaServerRestarting
+        exp_alerts:
+          - exp_labels: {"code": "server_restarting", "severity": "warning"}
+            exp_annotations:
+              summary: "A server keeps restarting, or cannot start"
+              description: "`plumeria health` names the server and its error."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="server_slow"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaServerSlow}
+      - eval_time: 90m
+        alertname: PlumeriaServerSlow
+        exp_alerts:
+          - exp_labels: {"code": "server_slow", "severity": "warning"}
+            exp_annotations:
+              summary: "A block server is out of its chains because it is slow"
+              description: "`plumeria health` names it. Check its disk, processor and network."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="clone_refused"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaCloneRefused}
+      - eval_time: 90m
+        alertname: PlumeriaCloneRefused
+        exp_alerts:
+          - exp_labels: {"code": "clone_refused", "severity": "warning"}
+            exp_annotations:
+              summary: "A copy of a running block server is refused"
+              description: "`plumeria health` says where it runs. Stop it."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="maintenance"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaLongMaintenance}
+      - eval_time: 90m
+        alertname: PlumeriaLongMaintenance
+        exp_alerts:
+          - exp_labels: {"code": "maintenance", "severity": "warning"}
+            exp_annotations:
+              summary: "A machine has been in maintenance for an hour"
+              description: "Its data has one copy less until `plumeria node resume`."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="coordinator_missing"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaCoordinatorMissing}
+      - eval_time: 90m
+        alertname: PlumeriaCoordinatorMissing
+        exp_alerts:
+          - exp_labels: {"code": "coordinator_missing", "severity": "warning"}
+            exp_annotations:
+              summary: "A coordinator is no voter"
+              description: "`plumeria health` says how to add it."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="coordinator_lagging"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaCoordinatorLagging}
+      - eval_time: 90m
+        alertname: PlumeriaCoordinatorLagging
+        exp_alerts:
+          - exp_labels: {"code": "coordinator_lagging", "severity": "warning"}
+            exp_annotations:
+              summary: "A coordinator lags or is being rebuilt"
+              description: "The cluster tolerates one failure less. `plumeria health` names the cause."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="too_few_domains"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaTooFewDomains}
+      - eval_time: 90m
+        alertname: PlumeriaTooFewDomains
+        exp_alerts:
+          - exp_labels: {"code": "too_few_domains", "severity": "warning"}
+            exp_annotations:
+              summary: "There are fewer failure domains than copies"
+              description: "Add block servers in other domains."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="map_refused"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaMapRefused}
+      - eval_time: 90m
+        alertname: PlumeriaMapRefused
+        exp_alerts:
+          - exp_labels: {"code": "map_refused", "severity": "critical"}
+            exp_annotations:
+              summary: "A block server refuses the volume map"
+              description: "`plumeria health` names the cause. Do not empty the server."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="mount_failed"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaMountFailed}
+      - eval_time: 90m
+        alertname: PlumeriaMountFailed
+        exp_alerts:
+          - exp_labels: {"code": "mount_failed", "severity": "warning"}
+            exp_annotations:
+              summary: "A mount has failed"
+              description: "`plumeria health` names it. Mount it again."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="ca_expiring"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaCaExpiring}
+      - eval_time: 90m
+        alertname: PlumeriaCaExpiring
+        exp_alerts:
+          - exp_labels: {"code": "ca_expiring", "severity": "critical"}
+            exp_annotations:
+              summary: "The CA expires within 30 days, and the cluster then stops"
+              description: "Run `plumeria cert replace-ca`."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="ca_replacement_stalled"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaCaReplacementStalled}
+      - eval_time: 90m
+        alertname: PlumeriaCaReplacementStalled
+        exp_alerts:
+          - exp_labels: {"code": "ca_replacement_stalled", "severity": "warning"}
+            exp_annotations:
+              summary: "A running machine has not switched to the new CA"
+              description: "`plumeria health` names it. Run `plumeria cert renew` there."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="schedule_stopped"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaScheduleStopped}
+      - eval_time: 90m
+        alertname: PlumeriaScheduleStopped
+        exp_alerts:
+          - exp_labels: {"code": "schedule_stopped", "severity": "warning"}
+            exp_annotations:
+              summary: "Scheduled snapshots are not taken"
+              description: "`plumeria health` names the volume and the cause."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_quota_used_bytes{directory="/team"}', values: 90x10 91x120}
+      - {series: 'plumeria_quota_max_bytes{directory="/team"}', values: 100x130}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaQuotaFilling}
+      - eval_time: 90m
+        alertname: PlumeriaQuotaFilling
+        exp_alerts:
+          - exp_labels: {"directory": "/team", "severity": "warning"}
+            exp_annotations:
+              summary: "The quota of /team is more than 90% full"
+              description: "Delete files, or raise it with `plumeria quota set`."
+  - interval: 1m
+    input_series:
       - {series: 'plumeria_coordinator_up{node="2"}', values: 1x10 0x120}
     alert_rule_test:
       - {eval_time: 10m, alertname: PlumeriaCoordinatorDown}
@@ -109,7 +290,7 @@ tests:
           - exp_labels: {"node": "2", "severity": "warning"}
             exp_annotations:
               summary: "Block server 2 has less than 15% free"
-              description: "Delete files, or add a block server."
+              description: "Delete files or snapshots, or add a disk. `plumeria volume ls` shows who uses the space."
   - interval: 1m
     input_series:
       - {series: 'plumeria_checksum_errors_total{instance="2"}', values: 0x10 1x120}

@@ -1,4 +1,4 @@
-//! The arguments of `plumeria top`, `dashboard`, `info`, `doctor` and `bench`.
+//! The arguments of `plumeria health`, `top`, `dashboard`, `info`, `doctor` and `bench`.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -14,10 +14,18 @@ pub(crate) const DASHBOARD_PORT: u16 = 9470;
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
+pub(crate) struct Health {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Wait until the cluster is healthy, at most for --timeout.
+    #[arg(long)]
+    pub(crate) wait: bool,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct Top {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: PathBuf,
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
     /// Time between two samples, at least 500ms.
     #[arg(long, value_name = "D", value_parser = parse_interval, default_value = "2s")]
     pub(crate) interval: Duration,

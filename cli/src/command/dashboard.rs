@@ -13,7 +13,7 @@ use client::{
 };
 use monitor::{Access, Dashboard, HttpServer, Identity};
 use runtime::{parent, signals::Shutdown};
-use server::admin::observer::Observer;
+use server::{admin::observer::Observer, dev::datadir::DataDir};
 use world::{Address, Listener, World};
 
 use super::default_cluster;
@@ -26,10 +26,11 @@ use crate::{
 const ALTERNATIVE_PORTS: u16 = 10;
 
 pub(crate) async fn run(world: &World, args: &args::Dashboard, output: Output) -> Outcome {
-    let client = Client::find(default_cluster::locate(args.cluster.cluster.as_deref())?)?;
+    let name = default_cluster::locate(args.cluster.cluster.as_deref())?;
+    let observer = Observer::new(world, &Client::find(&name)?)?.named(&name);
     let address = args.listen.clone().unwrap_or_else(|| loopback(DASHBOARD_PORT));
     let access = access(args, &address)?;
-    let server = serve(world, &client, listen(world, &address, &access).await?, access)?;
+    let server = serve(world, observer, listen(world, &address, &access).await?, access);
     let mut shutdown = Shutdown::listen()?;
     parent::report_ready();
     let url = server.url();
@@ -39,22 +40,23 @@ pub(crate) async fn run(world: &World, args: &args::Dashboard, output: Output) -
     Ok(())
 }
 
-/// Serves the dashboard of a `dev` cluster on `address`, or else on a free loopback port.
+/// Serves the dashboard of the `dev` cluster in `dir` on `address`, or else on a free loopback port.
 pub(super) async fn serve_locally(
     world: &World,
-    client: &Client,
+    dir: &DataDir,
     address: Option<&Address>,
 ) -> Outcome<HttpServer> {
+    let observer = Observer::new(world, &dir.client())?.named(&dir.root);
     let access = Access::default();
     if let Some(address) = address {
-        return serve(world, client, listen(world, address, &access).await?, access);
+        return Ok(serve(world, observer, listen(world, address, &access).await?, access));
     }
     for port in DASHBOARD_PORT..DASHBOARD_PORT + ALTERNATIVE_PORTS {
         if let Ok(listener) = world.net.listen(&loopback(port)).await {
-            return serve(world, client, listener, access);
+            return Ok(serve(world, observer, listener, access));
         }
     }
-    serve(world, client, listen(world, &loopback(0), &access).await?, access)
+    Ok(serve(world, observer, listen(world, &loopback(0), &access).await?, access))
 }
 
 fn loopback(port: u16) -> Address {
@@ -68,13 +70,13 @@ async fn listen(world: &World, address: &Address, access: &Access) -> Outcome<Bo
 
 fn serve(
     world: &World,
-    client: &Client,
+    observer: Observer,
     listener: Box<dyn Listener>,
     access: Access,
-) -> Outcome<HttpServer> {
-    let server = Dashboard::serve(world, listener, access, Arc::new(Observer::new(world, client)?));
+) -> HttpServer {
+    let server = Dashboard::serve(world, listener, access, Arc::new(observer));
     tracing::info!(url = server.url(), "dashboard started");
-    Ok(server)
+    server
 }
 
 fn access(args: &args::Dashboard, address: &Address) -> Outcome<Access> {

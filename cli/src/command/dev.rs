@@ -103,8 +103,7 @@ async fn start_dashboard(world: &World, dev: &Dev, dir: &DataDir) -> Outcome<Opt
     if dev.no_dashboard {
         return Ok(None);
     }
-    let server = match dashboard::serve_locally(world, &dir.client(), dev.dashboard.as_ref()).await
-    {
+    let server = match dashboard::serve_locally(world, dir, dev.dashboard.as_ref()).await {
         Err(failure) if dev.dashboard.is_none() => {
             tracing::warn!("{failure:#}");
             return Ok(None);

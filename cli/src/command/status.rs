@@ -19,22 +19,28 @@ use server::admin::{
 };
 use world::World;
 
+use super::default_cluster;
 use crate::{
-    args::Cluster,
+    args::{self, node::DefaultCluster},
     cells::Cells as _,
     exit,
     output::{self, Output},
     unreachable,
 };
 
+/// How often `health --wait` checks the cluster, and how often it prints what it waits for.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Prints everything. Fails only if the coordinators have no leader within `timeout`.
 pub(crate) async fn status(
     world: &World,
-    cluster: &Cluster,
+    cluster: &DefaultCluster,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let client = Client::find(&cluster.cluster)?;
+    let name = default_cluster::locate(cluster.cluster.as_deref())?;
+    let client = Client::find(&name)?;
     let observer = Observer::new(world, &client)?;
     let hint = async {
         world.clock.sleep(2 * LEADER_TIMEOUT).await;
@@ -43,7 +49,7 @@ pub(crate) async fn status(
     };
     let (observation, result) = tokio::select! {
         biased;
-        observed = observe(world, &observer, &cluster.cluster, timeout) => observed,
+        observed = observe(world, &observer, &name, timeout) => observed,
         never = hint => never,
     };
     print_status(&observation, output);
@@ -61,13 +67,26 @@ pub(crate) async fn status(
 /// Prints the verdict and the problems, and fails unless the cluster is healthy.
 pub(crate) async fn health(
     world: &World,
-    cluster: &Cluster,
+    request: &args::monitor::Health,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let observer = Observer::new(world, &Client::find(&cluster.cluster)?)?;
-    let observation = observer.observe(timeout.min(LEADER_TIMEOUT)).await;
-    let health = observation.named(&cluster.cluster).health();
+    let name = default_cluster::locate(request.cluster.cluster.as_deref())?;
+    let observer = Observer::new(world, &Client::find(&name)?)?.named(&name);
+    let (deadline, mut print_at) = (world.clock.now() + timeout, world.clock.now());
+    let health = loop {
+        let observation = observer.observe(timeout.min(LEADER_TIMEOUT)).await;
+        let (health, now) = (observation.health(), world.clock.now());
+        if !request.wait || health.state == Verdict::Healthy || now >= deadline {
+            break health;
+        }
+        if now >= print_at {
+            output.line(&format!("waiting: {}", output::printable(&health.summary)));
+            observation.state.repairs().iter().for_each(|it| output.line(&format!("repair: {it}")));
+            print_at = now + PROGRESS_INTERVAL;
+        }
+        world.clock.sleep(POLL_INTERVAL).await;
+    };
     print_health(&health, output);
     output.json(&json!(health));
     match health.state {
@@ -97,7 +116,7 @@ pub(super) fn print_health(health: &Health, output: Output) {
     output.heading(&output::printable(&format!("{}: {}", health.state, health.summary)));
     for problem in &health.problems {
         output.line(&format!("  - {}", output::printable(&problem.summary)));
-        output.line(&format!("    remedy: {}", problem.remedy));
+        output.line(&format!("    remedy: {}", output::printable(&problem.remedy)));
     }
 }
 

@@ -8,13 +8,15 @@ use runtime::signals;
 use server::admin::observer::Observer;
 use world::World;
 
+use super::default_cluster;
 use crate::{
     args::monitor::Top,
     output::{self, Output},
 };
 
 pub(crate) async fn run(world: &World, top: &Top, output: Output) -> Outcome {
-    let observer = Observer::new(world, &Client::find(&top.cluster)?)?;
+    let name = default_cluster::locate(top.cluster.cluster.as_deref())?;
+    let observer = Observer::new(world, &Client::find(&name)?)?.named(&name);
     let sampler = Sampler::new(world, Arc::new(observer));
     let redraws = std::io::stdout().is_terminal() && top.count.is_none();
     let show = async {

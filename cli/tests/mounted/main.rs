@@ -45,6 +45,7 @@ mod raft;
 mod recover;
 mod registry;
 mod released;
+mod remedy_table;
 mod repair;
 mod resources;
 mod rust_client;

@@ -7,3 +7,4 @@ mod growth;
 mod health;
 mod journals;
 mod processes;
+pub(crate) mod remedies;

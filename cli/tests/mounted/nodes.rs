@@ -5,6 +5,7 @@ mod disaster;
 mod disks;
 mod machines;
 mod migration;
+pub(crate) mod remedies;
 mod rust_example;
 
 use std::{

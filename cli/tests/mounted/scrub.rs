@@ -1,13 +1,13 @@
 //! `plumeria server scrub` and `plumeria fsck --data`, with flipped bits in the servers' files.
 
-use std::{fs, io::Write as _, os::unix::fs::FileExt as _, time::Duration};
+use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path, time::Duration};
 
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, assert_rejected, describe, eventually, plumeria};
 
 /// Page `number` of the file with this `tag`.
-fn page(tag: u8, number: u32) -> Vec<u8> {
+pub(crate) fn page(tag: u8, number: u32) -> Vec<u8> {
     [&b"page"[..], &[tag; 8], &number.to_le_bytes()].concat().repeat(256)
 }
 
@@ -15,15 +15,20 @@ fn contents(tag: u8) -> Vec<u8> {
     (0..256).flat_map(|number| page(tag, number)).collect()
 }
 
-fn write(cluster: &Cluster, name: &str, tag: u8) {
+pub(crate) fn write(cluster: &Cluster, name: &str, tag: u8) {
     let mut file = fs::File::create(cluster.path(name)).unwrap();
     file.write_all(&contents(tag)).and_then(|()| file.sync_all()).unwrap();
 }
 
 /// Flips a bit in `page` in a server's extent files. Returns whether the page was there.
 fn flip(cluster: &Cluster, server: u64, page: &[u8]) -> bool {
+    flip_in(&cluster.path(&format!("data/block-{server}")), page)
+}
+
+/// As [`flip`], for the server with the directory `dir`.
+pub(crate) fn flip_in(dir: &Path, page: &[u8]) -> bool {
     let mut found = false;
-    for entry in fs::read_dir(cluster.path(&format!("data/block-{server}/extents"))).unwrap() {
+    for entry in fs::read_dir(dir.join("extents")).unwrap() {
         let path = entry.unwrap().path();
         let bytes = fs::read(&path).unwrap();
         let file = fs::File::options().write(true).open(path).unwrap();

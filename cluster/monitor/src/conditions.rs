@@ -1,10 +1,14 @@
 //! What needs an operator's attention, in addition to the state of the servers and the volume.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metrics::{Snapshot, catalog};
 
-use crate::{cluster::ClusterState, report::Role};
+use crate::{
+    cluster::{ClusterState, Server},
+    finding::Finding,
+    report::Role,
+};
 
 /// The conditions that are observed together with a [`ClusterState`].
 #[derive(Clone, Debug, Default)]
@@ -18,6 +22,40 @@ pub struct Conditions {
     pub waiting_coordinators: BTreeMap<u64, String>,
     /// The recoveries that wait for a consent, and the accepted losses that are not acknowledged.
     pub journal_losses: Vec<JournalLoss>,
+    /// The coordinators that run without their state, and so do not vote.
+    pub empty_coordinators: BTreeSet<u64>,
+    /// The machines of a secured cluster.
+    pub machines: Vec<Machine>,
+    /// Whether weights that follow the disks' sizes would make more space usable.
+    pub reweighting_helps: bool,
+    /// All other faults, the worst first.
+    pub findings: Vec<Finding>,
+}
+
+/// A node of a secured cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Machine {
+    /// The node's number.
+    pub node: u64,
+    /// Its name.
+    pub name: String,
+    /// The roles and numbers of the servers that its `plumeria run` starts.
+    pub servers: Vec<(Role, u64)>,
+}
+
+impl Machine {
+    /// Describes node number `node`.
+    #[must_use]
+    pub const fn new(node: u64, name: String, servers: Vec<(Role, u64)>) -> Self {
+        Self { node, name, servers }
+    }
+
+    /// Whether `server` runs on this machine.
+    #[must_use]
+    pub fn has(&self, server: &Server) -> bool {
+        self.servers.contains(&(server.role, server.node))
+    }
 }
 
 /// A block server that waits because its disk is empty or missing.
@@ -71,6 +109,15 @@ impl Conditions {
     /// The CLUSTER argument, or a placeholder for it.
     pub(crate) fn cluster(&self) -> &str {
         self.cluster_argument.as_deref().unwrap_or("CLUSTER")
+    }
+
+    pub(crate) fn machine_of(&self, server: &Server) -> Option<&Machine> {
+        self.machines.iter().find(|machine| machine.has(server))
+    }
+
+    pub(crate) fn machine_name(&self, node: u64) -> String {
+        let machine = self.machines.iter().find(|machine| machine.node == node);
+        machine.map_or_else(|| format!("node {node}"), |machine| machine.name.clone())
     }
 
     pub(crate) fn missing_disk(&self, node: u64) -> Option<&MissingDisk> {

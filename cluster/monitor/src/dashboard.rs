@@ -142,11 +142,8 @@ async fn job_page(State(dashboard): Shared, Path((job, page)): Path<(String, Str
 
 async fn cluster_metrics(State(dashboard): Shared) -> Response {
     let (cluster, conditions) = dashboard.sampler.observe().await;
-    let verdict = Health::with_conditions(&cluster, &conditions).state;
     let mut snapshot = Snapshot::default();
-    for each in Verdict::ALL {
-        snapshot.set_labeled(&catalog::CLUSTER_HEALTH, &each.to_string(), (each == verdict).into());
-    }
+    Health::with_conditions(&cluster, &conditions).collect_metrics(&mut snapshot);
     cluster.collect_metrics(&mut snapshot);
     conditions.collect_metrics(&cluster, &mut snapshot);
     if !cluster.is_leaderless {

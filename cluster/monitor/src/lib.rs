@@ -8,6 +8,7 @@
 mod cluster;
 mod conditions;
 mod dashboard;
+mod finding;
 pub mod format;
 #[doc(hidden)]
 pub mod fuzz;
@@ -28,8 +29,9 @@ mod usage_cache;
 pub use cluster::{
     ClusterState, ContendedFile, Job, Repair, Server, Session, SessionState, Storage, Volume,
 };
-pub use conditions::{Conditions, JournalLoss, MissingDisk};
+pub use conditions::{Conditions, JournalLoss, Machine, MissingDisk};
 pub use dashboard::{Access, Dashboard, Identity};
+pub use finding::{Finding, Lag};
 pub use health::{Health, Problem, Verdict};
 pub use http::HttpServer;
 pub use load::Load;

@@ -96,12 +96,10 @@ fn health(health: Health) -> Vec<Check> {
     if health.problems.is_empty() {
         return vec![Check::ok("health", health.summary)];
     }
-    let check = |problem: monitor::Problem| match (
-        Check::ok("health", problem.summary),
-        problem.severity,
-    ) {
-        (check, Verdict::Unavailable) => check.error(problem.remedy),
-        (check, _) => check.warning(problem.remedy),
+    let check = |problem: monitor::Problem| {
+        let is_error = problem.severity == Verdict::Unavailable || problem.code == "blocks_lost";
+        let check = Check::ok("health", problem.summary);
+        if is_error { check.error(problem.remedy) } else { check.warning(problem.remedy) }
     };
     health.problems.into_iter().map(check).collect()
 }
@@ -155,12 +153,6 @@ fn disks(answers: &[Answer<'_>]) -> Vec<Check> {
             checks.push(
                 check.warning("they are repaired from other copies; check the disk with smartctl"),
             );
-        }
-        let lost = report.metrics.number(&catalog::SCRUB_LOST_BLOCKS, "").unwrap_or(0.0);
-        if lost > 0.0 {
-            let detail = format!("{server} has blocks without an intact copy: {lost}");
-            let remedy = "`plumeria server scrub --status` names the files";
-            checks.push(Check::ok("disks", detail).error(remedy));
         }
         let journal = report.metrics.distributions(&catalog::DISK_SYNC_DURATION);
         let logs = journal.filter(|(file, _)| *file == "journal");

@@ -67,7 +67,7 @@ fn verdict_and_probes_follow_failures() {
     let status = String::from_utf8(processes.cluster.run(&["status", &client]).stdout).unwrap();
     assert!(status.starts_with("degraded: block server "), "{status}");
     assert!(
-        status.contains("server remove CLUSTER 13") && status.contains("capacity: "),
+        status.contains(&format!("server remove {client} 13")) && status.contains("capacity: "),
         "{status}"
     );
 

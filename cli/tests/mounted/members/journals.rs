@@ -17,7 +17,7 @@ fn start_block_server(processes: &mut Processes, node: u64) {
 }
 
 /// One coordinator and three block servers. Also returns the client's file.
-fn cluster() -> (Processes, String) {
+pub(super) fn cluster() -> (Processes, String) {
     let mut processes = Processes::new();
     processes.seeds = vec![(1, processes.socket("c1"))];
     processes.start("c1", "node = 1\nreplicas = 3\nservers = [11, 12, 13]");
@@ -28,7 +28,7 @@ fn cluster() -> (Processes, String) {
 }
 
 /// Mounts `volume`, and waits until its journal commits on a quorum.
-fn mount(processes: &Processes, client: &str, volume: &str) -> Process {
+pub(super) fn mount(processes: &Processes, client: &str, volume: &str) -> Process {
     let mut command = Command::new(program());
     command.args(["mount", client, &processes.cluster.text("mnt"), "--volume", volume]);
     command.env("PLUMERIA_LOG", "info,fs::journal=debug");
@@ -41,7 +41,7 @@ fn mount(processes: &Processes, client: &str, volume: &str) -> Process {
     mount
 }
 
-fn sync_lines_and_kill(processes: &Processes, mount: Process) {
+pub(super) fn sync_lines_and_kill(processes: &Processes, mount: Process) {
     let mut file = fs::File::create(processes.cluster.path("mnt/ledger")).unwrap();
     for _ in 0..LINES {
         file.write_all(b"payment\n").and_then(|()| file.sync_all()).unwrap();

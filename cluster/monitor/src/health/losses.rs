@@ -1,6 +1,6 @@
 //! The problems of journals that have lost their read quorum.
 
-use super::{Problem, Verdict, degraded};
+use super::problem::{Problem, Verdict, degraded};
 use crate::{
     cluster::{ClusterState, SessionState},
     conditions::{Conditions, JournalLoss},

@@ -1,7 +1,11 @@
 //! Tests of the verdict.
 
 use super::*;
-use crate::cluster::{Session, Storage};
+use crate::{
+    cluster::{Server, Session, Storage, Volume},
+    conditions::{Machine, MissingDisk},
+    finding::Finding,
+};
 
 fn cluster() -> ClusterState {
     let server = |role, node| Server {
@@ -98,4 +102,76 @@ fn repair_has_a_time_once_it_has_a_rate() {
     let repairs = cluster.repairs();
     assert_eq!(repairs.iter().map(|it| it.seconds_left).collect::<Vec<_>>(), [None, Some(300)]);
     assert!(repairs[1].to_string().ends_with("300.00 MiB left at 1.00 MiB/s, about 5 min"));
+}
+
+/// Machine N runs coordinator N and block server 10 + N.
+fn on_machines() -> Conditions {
+    let machine = |node| {
+        let servers = vec![(Role::Coordinator, node), (Role::Block, 10 + node)];
+        Machine::new(node, format!("host{node}"), servers)
+    };
+    Conditions { machines: (1..=3).map(machine).collect(), ..Conditions::default() }
+}
+
+#[test]
+fn dead_machine_is_removed_as_a_whole_and_has_nowhere_to_be_copied_to() {
+    let mut cluster = cluster();
+    (cluster.servers[5].up, volume(&mut cluster).degraded_groups) = (false, 8);
+    let problems = Health::with_conditions(&cluster, &on_machines()).problems;
+    assert!(problems[0].remedy.ends_with("`plumeria disk replace 13` on host3"), "{problems:?}");
+    assert!(problems[1].remedy.starts_with("there is nowhere to copy"), "{problems:?}");
+    cluster.servers[2].up = false;
+    for problem in &Health::with_conditions(&cluster, &on_machines()).problems[..2] {
+        assert!(problem.remedy.ends_with("`plumeria node remove CLUSTER 3`"), "{problem:?}");
+    }
+}
+
+#[test]
+fn maintenance_explains_only_its_own_servers() {
+    let (mut cluster, mut conditions) = (cluster(), on_machines());
+    conditions.findings.push(Finding::Maintenance { machine: 3, until: String::new() });
+    [2, 4, 5].into_iter().for_each(|position| cluster.servers[position].up = false);
+    let problems = Health::with_conditions(&cluster, &conditions).problems;
+    assert_eq!(
+        problems.iter().map(|it| it.code).collect::<Vec<_>>(),
+        ["maintenance", "server_down"]
+    );
+    assert!(problems[1].summary.starts_with("block server 12"), "{problems:?}");
+}
+
+#[test]
+fn empty_coordinators_are_no_network_problem() {
+    let cluster = ClusterState { is_leaderless: true, volume: None, ..cluster() };
+    let conditions = Conditions { empty_coordinators: [2, 3].into(), ..Conditions::default() };
+    let health = Health::with_conditions(&cluster, &conditions);
+    assert_eq!(health.summary, "no majority: only 1 of 3 coordinators are up and have their state");
+    assert!(health.problems[0].remedy.starts_with("mount the disks"), "{health:?}");
+}
+
+#[test]
+fn silent_mount_is_named_but_is_no_problem() {
+    let (mut cluster, latest) = (cluster(), Default::default());
+    let (role, state) = (Role::Mount, SessionState::Silent);
+    cluster.sessions.push(Session { id: 1, role, name: String::new(), state, latest });
+    let health = Health::of(&cluster);
+    assert_eq!(health.state, Verdict::Healthy);
+    assert!(health.summary.ends_with("1 mount (1 silent)"), "{health:?}");
+}
+
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the guide and the rules are files of the repository"
+)]
+fn every_code_has_a_row_in_the_guide_and_an_alert_rule() {
+    let read = |path| String::from_utf8(std::fs::read(format!("../../{path}")).unwrap()).unwrap();
+    let (guide, rules) =
+        (read("docs/guide/monitoring.md"), read("packaging/prometheus/alerts.yml"));
+    for code in Problem::CODES {
+        let row = guide.lines().find(|line| line.starts_with(&format!("| `{code}` |")));
+        let row = row.unwrap_or_else(|| panic!("the guide lacks {code}"));
+        let alerts: Vec<_> = row.split('`').filter(|it| it.starts_with("Plumeria")).collect();
+        let exists = |alert: &&str| rules.contains(&format!("- alert: {alert}\n"));
+        assert!(!alerts.is_empty() && alerts.iter().all(exists), "{row}");
+    }
 }

@@ -2,11 +2,14 @@
 
 mod jobs;
 mod model;
+mod reports;
+mod schedules;
+mod voters;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -14,6 +17,7 @@ use async_trait::async_trait;
 use blockstore::{
     map::{MapError, MapView},
     protocol::identity::MapStatus,
+    snapshot,
 };
 use client::{
     config::Client,
@@ -27,14 +31,15 @@ use job::workers::{self, KnownWorker};
 use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{
-    ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Session, Source, Usage,
-    quota_rpc, rpc,
+    ClusterState, Conditions, Finding, Health, Job, Peer, Report, Role, Server, Session, Source,
+    Usage, quota_rpc, rpc,
 };
-use nodes::{Catalog, NodeRecord};
+use nodes::{CaProgress, Catalog, NodeRecord};
 use parking_lot::Mutex;
 use runtime::membership::{self, Registration};
 use world::{Time, World};
 
+use self::voters::Voters;
 use super::{
     raft_groups::MAP,
     rows::{CoordinatorRow, ServerRow, SessionRow},
@@ -68,6 +73,10 @@ pub struct Contents {
     workers: Vec<KnownWorker>,
     /// The machines of a secured cluster, without the revoked ones.
     nodes: Vec<NodeRecord>,
+    /// An unfinished replacement of the CA.
+    ca_replacement: Option<CaProgress>,
+    /// The volumes and their snapshots; empty while the map is suspended.
+    volumes: Arc<snapshot::Catalog>,
 }
 
 /// A cluster at one moment.
@@ -102,6 +111,8 @@ impl Observation {
 pub struct Observer {
     world: World,
     client: Client,
+    /// The CLUSTER argument for the commands in remedies.
+    cluster_argument: Option<String>,
     /// Created at the first use.
     handles: OnceLock<(Remote, Access, Peers)>,
     connections: Mutex<BTreeMap<(Role, String), rpc::Client>>,
@@ -112,7 +123,14 @@ impl Observer {
     pub fn new(world: &World, client: &Client) -> Outcome<Self> {
         tls::enable_as(world, client, wire::Role::Tool, 0)?;
         let (world, client) = (world.clone(), client.clone());
-        Ok(Self { world, client, handles: OnceLock::new(), connections: Mutex::default() })
+        let (handles, connections) = (OnceLock::new(), Mutex::default());
+        Ok(Self { world, client, cluster_argument: None, handles, connections })
+    }
+
+    /// Makes the commands in all remedies refer to the cluster as `name`.
+    #[must_use]
+    pub fn named(self, name: &Path) -> Self {
+        Self { cluster_argument: Some(crate::shell::quoted(name)), ..self }
     }
 
     /// The configuration of the cluster.
@@ -141,15 +159,55 @@ impl Observer {
         let coordinators = admin::coordinators(&self.client, &survey);
         let mut state = model::cluster(&self.client, &coordinators, contents.as_ref().ok());
         let mut conditions = contents.as_ref().map(model::conditions).unwrap_or_default();
+        conditions.cluster_argument.clone_from(&self.cluster_argument);
         conditions.waiting_coordinators = self.waiting_coordinators(&state).await;
-        if contents.is_err() {
-            let others = self.probe_peers(&state.servers).await;
-            state.servers.extend(others);
+        let is_empty = |row: &&CoordinatorRow| row.status.as_ref().is_some_and(|it| it.rebuilding);
+        conditions.empty_coordinators =
+            coordinators.iter().filter(is_empty).map(|it| it.node).collect();
+        match &contents {
+            Ok(contents) => {
+                conditions.findings = self.findings(&state, &survey, contents, &conditions).await;
+            }
+            Err(_) => {
+                let others = self.probe_peers(&state.servers).await;
+                state.servers.extend(others);
+            }
         }
         self.connections.lock().retain(|(role, address), _| {
             state.servers_of(*role).any(|server| server.address == *address)
         });
         Observation { state, conditions, survey, coordinators, contents }
+    }
+
+    /// Asks every running server for what the coordinators do not know.
+    async fn findings(
+        &self,
+        state: &ClusterState,
+        survey: &Survey,
+        contents: &Contents,
+        conditions: &Conditions,
+    ) -> Vec<Finding> {
+        let mut asked = Vec::new();
+        for server in state.servers.iter().filter(|server| server.up) {
+            asked.push(
+                async move { (server, self.fetch_report(server.role, &server.address).await) },
+            );
+        }
+        let voters = Voters::new(&self.world, self.handles().0.me, survey);
+        let (answers, voters) = tokio::join!(join_all(asked), voters.findings(&contents.nodes));
+        let (sessions, now) = (&contents.sessions, self.world.clock.wall().seconds);
+        let own_ca = wire::tls::credentials(&self.world).map(|own| own.ca_expires_at().seconds);
+        let lease = survey.lease().unwrap_or(self.client.lease);
+        [
+            reports::of_block_servers(&answers),
+            voters,
+            model::findings(contents),
+            reports::of_certificates(&answers, sessions, &conditions.machines, own_ca, now),
+            model::stalled_ca_replacement(contents, state, &conditions.machines, lease, now),
+            reports::of_mounts(sessions),
+            schedules::findings(&contents.volumes, sessions, now),
+        ]
+        .concat()
     }
 
     async fn contents(&self, deadline: Time) -> Outcome<Contents> {
@@ -158,12 +216,13 @@ impl Observer {
         let servers = map.servers(deadline).await.or_fail(Kind::Unreachable, unreachable)?;
         // A leader that appeared just before the deadline gets the time to answer.
         let deadline = deadline.max(self.world.clock.now() + SERVER_TIMEOUT);
-        let (status, view, sessions, registered, nodes) = tokio::join!(
+        let (status, view, sessions, registered, nodes, volumes) = tokio::join!(
             map.status(deadline),
             map.view(0, deadline),
             locks.sessions(deadline),
             membership::read(&**locks, deadline),
             self.nodes(deadline),
+            map.catalog(deadline),
         );
         let view = match view {
             Err(MapError::Refused(_)) => None,
@@ -172,6 +231,7 @@ impl Observer {
         };
         let sessions = sessions.or_fail(Kind::Unreachable, unreachable)?;
         let registered = registered.or_fail(Kind::Unreachable, unreachable)?;
+        let (nodes, ca_replacement) = nodes.unwrap_or_default();
         Ok(Contents {
             servers: servers.into_iter().map(ServerRow).collect(),
             map: status.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?,
@@ -179,18 +239,21 @@ impl Observer {
             sessions: sessions.into_iter().map(SessionRow::from).collect(),
             workers: workers::known_workers(&self.client, &registered),
             registered,
-            nodes: nodes.unwrap_or_default(),
+            nodes,
+            ca_replacement,
+            volumes: volumes.unwrap_or_default(),
         })
     }
 
-    async fn nodes(&self, deadline: Time) -> Option<Vec<NodeRecord>> {
+    async fn nodes(&self, deadline: Time) -> Option<(Vec<NodeRecord>, Option<CaProgress>)> {
         self.client.tls.as_ref()?;
         let (locks, timeout) =
             (&self.handles().1.services.locks, deadline.since(self.world.clock.now()));
         let catalog = Catalog::new(&self.world, locks.clone(), timeout);
-        let (mut nodes, revoked) = tokio::try_join!(catalog.nodes(), catalog.revoked()).ok()?;
+        let (mut nodes, revoked, ca_replacement) =
+            tokio::try_join!(catalog.nodes(), catalog.revoked(), catalog.ca_replacement()).ok()?;
         nodes.retain(|record| !record.removed && !revoked.contains(&record.node));
-        Some(nodes)
+        Some((nodes, ca_replacement))
     }
 
     /// Asks the coordinators that are down whether they wait for their disks.

@@ -8,6 +8,7 @@ use lockservice::{Name, SessionVolume, message::Kind};
 use monitor::{ClientReport, SessionState};
 use runtime::session::client_report::MONITOR_KEY;
 use serde_json::{Value, json};
+use wire::rights::MAIN_VOLUME;
 
 /// A coordinator's replica of one group.
 #[non_exhaustive]
@@ -139,6 +140,8 @@ pub struct SessionRow {
     pub kind: Kind,
     /// The host and the mount point or owner name.
     pub location: String,
+    /// The name of the client's volume.
+    pub volume: String,
     /// False while the session awaits recovery.
     pub live: bool,
     /// The rest of the lease.
@@ -167,6 +170,11 @@ impl From<lockservice::message::SessionRow> for SessionRow {
             session: row.session.0,
             kind: row.client.kind,
             location: format!("{}:{name}{suffix}", row.client.host),
+            volume: profile
+                .volume
+                .as_ref()
+                .map_or(MAIN_VOLUME, |volume| volume.name.as_str())
+                .to_owned(),
             live: row.live,
             lease_left: row.lease_left,
             locks: row.spans,

@@ -1,6 +1,9 @@
 //! Converts the replies of the services into the model of the `monitor` crate.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use blockstore::{
     Space,
@@ -11,8 +14,10 @@ use blockstore::{
 use client::config::Client;
 use lockservice::message::Kind;
 use monitor::{
-    ClusterState, Conditions, JournalLoss, MissingDisk, Role, Server, Session, Storage, Volume,
+    ClusterState, Conditions, Finding, JournalLoss, Machine, MissingDisk, Role, Server, Session,
+    Storage, Volume,
 };
+use nodes::NodeRecord;
 use wire::{NodeId, auth::Grant};
 
 use super::Contents;
@@ -20,6 +25,9 @@ use crate::admin::{
     redundancy::count_incomplete,
     rows::{CoordinatorRow, CoordinatorState, ServerRow, SessionRow},
 };
+
+/// A running machine switches to a new CA well within this many leases.
+const CA_SWITCH_LEASES: u32 = 3;
 
 /// Without `contents`, the result has only the coordinators.
 pub(super) fn cluster(
@@ -64,7 +72,62 @@ pub(super) fn conditions(contents: &Contents) -> Conditions {
             accepted_at,
         ));
     }
+    conditions.machines = contents.nodes.iter().map(machine).collect();
+    conditions.reweighting_helps =
+        contents.map.reweighting.as_ref().is_some_and(|it| it.is_worthwhile());
     conditions
+}
+
+/// A machine without a host runs its servers from hand-written files, if it has any.
+fn machine(record: &NodeRecord) -> Machine {
+    let server = |grant: &Grant| match grant {
+        _ if record.machine.host.is_empty() => None,
+        Grant::Coordinator(id) => Some((Role::Coordinator, id.0)),
+        Grant::Block(id) => Some((Role::Block, id.0)),
+        Grant::Worker(id) => Some((Role::Worker, id.0)),
+        _ => None,
+    };
+    let servers = record.grants.iter().filter_map(server).collect();
+    Machine::new(record.node, record.machine.name.clone(), servers)
+}
+
+/// What the supervisors have reported to the volume map, and what that has refused or recorded.
+pub(super) fn findings(contents: &Contents) -> Vec<Finding> {
+    let failures = contents.map.failures.iter().map(|failure| Finding::Restarting {
+        machine: failure.machine,
+        name: failure.name.clone(),
+        block_server: failure.server.map(|server| server.0),
+        error: failure.error.clone(),
+        is_retried: failure.is_restarted,
+    });
+    let clones = contents.map.clones.iter();
+    let clones = clones.map(|it| Finding::Clone { node: it.server.0, address: it.address.clone() });
+    let maintenance = contents.map.maintenance.iter().map(|it| Finding::Maintenance {
+        machine: it.machine,
+        until: client::format_time(it.until),
+    });
+    failures.chain(clones).chain(maintenance).collect()
+}
+
+/// The machines that still have a certificate of the old CA, although one of their servers runs. An
+/// idle machine switches at its next command. `now` is in seconds since 1970.
+pub(super) fn stalled_ca_replacement(
+    contents: &Contents,
+    state: &ClusterState,
+    machines: &[Machine],
+    lease: Duration,
+    now: i64,
+) -> Vec<Finding> {
+    let limit = lease.saturating_mul(CA_SWITCH_LEASES).as_secs() as i64;
+    let replacement = contents.ca_replacement.as_ref();
+    let overdue = replacement.filter(|it| now.saturating_sub(it.started_at) > limit);
+    let waiting = overdue.into_iter().flat_map(|replacement| &replacement.waiting);
+    let is_running = |node: &u64| {
+        let machine = machines.iter().find(|machine| machine.node == *node);
+        machine.is_some_and(|machine| state.servers.iter().any(|it| it.up && machine.has(it)))
+    };
+    let running = waiting.map(|record| record.node).filter(is_running);
+    running.map(|machine| Finding::CaReplacementStalled { machine }).collect()
 }
 
 /// A server of which nothing else is known.

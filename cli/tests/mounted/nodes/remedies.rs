@@ -1,0 +1,226 @@
+//! The problems of a cluster that `init` and `join` have set up, and their remedies.
+
+use std::{fs, path::PathBuf, process::Command};
+
+use super::machines::Machines;
+use crate::{
+    harness::{describe, kill, plumeria},
+    remedy_table::{
+        self, Row, Site,
+        Step::{Do, Run},
+        await_healthy, shell,
+    },
+};
+
+/// Machines named `a`, `b` and so on. `health` runs on `a`.
+struct Nodes {
+    /// What the test has mounted. Dropped first, so that the scratch directory can be deleted.
+    mounts: Vec<Mounted>,
+    machines: Machines,
+}
+
+struct Mounted(PathBuf);
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = launcher::detach(&self.0);
+    }
+}
+
+impl Site for Nodes {
+    fn cluster(&self) -> String {
+        self.machines.text("a")
+    }
+
+    /// Stands in for systemd.
+    fn execute(&mut self, command: &str, machine: Option<&str>) -> (Option<i32>, String) {
+        let machine = machine.unwrap_or("a");
+        if command != "systemctl restart plumeria" {
+            return shell(command, &self.machines.text(machine));
+        }
+        if self.machines.launcher.process_id(machine).is_ok() {
+            self.machines.stop(machine);
+        }
+        self.machines.start(machine);
+        (Some(0), String::new())
+    }
+}
+
+impl Nodes {
+    /// Runs a shell command in the scratch directory, with `a` as the default cluster.
+    fn sh(&self, command: &str) {
+        let command = format!("cd {} && {command}", self.machines.text(""));
+        let (code, output) = shell(&command, &self.cluster());
+        assert_eq!(code, Some(0), "{command}: {output}");
+    }
+
+    fn add(&mut self, name: &str, number: u8, roles: &str) {
+        self.machines.join(name, number, &self.machines.token("a", roles, 1));
+        self.machines.start(name);
+    }
+
+    /// Restarts `c` with an empty directory in the place of `dir`.
+    fn lose_disk(&mut self, dir: &str) {
+        self.machines.stop("c");
+        self.sh(&format!("rm -r c/{dir} && mkdir c/{dir}"));
+        self.machines.start("c");
+    }
+
+    fn mount(&mut self, arguments: &str, path: &str) {
+        self.sh(&format!("mkdir -p {path} && mount {arguments} {path}"));
+        self.mounts.push(Mounted(self.machines.path(path)));
+    }
+
+    /// Keeps `b` from storing a new certificate, while its current one is fresh.
+    fn make_certificates_read_only(&mut self) {
+        self.sh("plumeria cert renew b");
+        self.mount("--bind -o ro b/tls", "b/tls");
+    }
+}
+
+const SERVERS: &[Row<Nodes>] = &[
+    Row {
+        cause: |it| it.machines.stop("c"),
+        problems: &[("server_down", &[Run("systemctl restart", 0)])],
+    },
+    Row {
+        cause: |it| it.machines.stop("c"),
+        problems: &[(
+            "under_replicated",
+            &[Do("bring the other block servers back", |it| it.machines.start("c"))],
+        )],
+    },
+    Row {
+        cause: |it| it.sh("plumeria node maintain a c --timeout 2m"),
+        problems: &[("maintenance", &[Run("node resume", 0)])],
+    },
+    Row {
+        cause: |it| it.lose_disk("block"),
+        problems: &[("disk_missing", &[Run("disk replace", 0)])],
+    },
+    Row {
+        cause: |it| it.lose_disk("coordinator"),
+        problems: &[("disk_missing", &[Run("disk replace", 0)])],
+    },
+    Row {
+        cause: |it| it.sh("plumeria raft remove a 3"),
+        problems: &[("coordinator_missing", &[Run("raft add", 0)])],
+    },
+    Row {
+        cause: |it| {
+            let (nobody, port) = (it.machines.host(9), it.machines.port());
+            it.sh(&format!(
+                "plumeria raft transfer a 1 && plumeria raft add a 3 --address {nobody}:{port}"
+            ));
+        },
+        problems: &[("coordinator_lagging", &[Run("raft add", 0)])],
+    },
+    Row {
+        cause: |it| {
+            it.sh("cp c/block-301.toml kept && echo broken >> c/block-301.toml");
+            kill(it.machines.child("c", "block"));
+        },
+        problems: &[(
+            "server_restarting",
+            &[Do("correct that", |it| it.sh("cp kept c/block-301.toml")), Run("systemctl", 0)],
+        )],
+    },
+    Row {
+        cause: |it| {
+            let (original, other) = (it.machines.host(3), it.machines.host(5));
+            it.machines.stop("c");
+            it.sh(&format!("cp -a c copy && sed -i '/^listen/s/=.*:/= \"{other}:/' copy/*.toml"));
+            it.sh(&format!(
+                "sed -i 's|/c/|/copy/|' copy/*.toml && grep -q {original} copy/node.toml"
+            ));
+            it.machines.start("c");
+            await_healthy(&it.cluster());
+            it.machines.spawn("copy");
+        },
+        problems: &[("clone_refused", &[Do("stop the copy", |it| it.machines.stop("copy"))])],
+    },
+    Row {
+        cause: |it| {
+            it.mount("-t tmpfs -o size=700m tmpfs", "small");
+            it.sh("plumeria disk add b small --timeout 2m");
+            await_healthy(&it.cluster());
+            // The new server allocates space at the same time, so an attempt can fail.
+            let size = "$(($(df -k --output=avail small | tail -n 1) - 8192))k";
+            let fill = format!("fallocate -l {size} small/other");
+            it.sh(&format!("for _ in $(seq 20); do {fill} && exit; sleep 1; done; false"));
+        },
+        problems: &[(
+            "disk_full",
+            &[
+                Run("volume ls", 0),
+                Do("remove other programs' files", |it| it.sh("rm small/other")),
+            ],
+        )],
+    },
+    Row {
+        cause: |it| it.machines.stop("c"),
+        problems: &[(
+            "server_down",
+            &[Do("join another", |it| it.add("d", 4, "coordinator,block")), Run("node remove", 0)],
+        )],
+    },
+];
+
+#[test]
+fn remedies_restore_the_servers() {
+    let mut nodes = Nodes { mounts: Vec::new(), machines: Machines::new() };
+    nodes.machines.init("a", &["--lease", "6s", "--no-worker"]);
+    nodes.machines.start("a");
+    nodes.add("b", 2, "coordinator,block");
+    nodes.add("c", 3, "coordinator,block");
+    await_healthy(&nodes.cluster());
+    remedy_table::run(&mut nodes, SERVERS);
+}
+
+const CERTIFICATES: &[Row<Nodes>] = &[
+    // The cluster starts with a CA that lasts one day.
+    Row { cause: |_| {}, problems: &[("ca_expiring", &[Run("cert replace-ca", 0)])] },
+    Row {
+        cause: |it| {
+            it.make_certificates_read_only();
+            // The command stops waiting for `b`, and the replacement continues.
+            plumeria(&["cert", "replace-ca", &it.cluster(), "--timeout", "3s"]);
+        },
+        problems: &[(
+            "ca_replacement_stalled",
+            &[Run("cert renew", 1), Do("correct what it reports", |it| it.mounts.clear())],
+        )],
+    },
+    Row {
+        cause: Nodes::make_certificates_read_only,
+        problems: &[
+            ("certificate_expiring", &[Run("cert renew", 1)]),
+            (
+                "certificate_expiring",
+                &[Do("correct what it reports", |it| it.mounts.clear()), Run("cert renew", 0)],
+            ),
+        ],
+    },
+];
+
+#[test]
+fn remedies_renew_the_certificates() {
+    let mut nodes = Nodes { mounts: Vec::new(), machines: Machines::new() };
+    let [certificate, key] = ["ca.pem", "ca.key"].map(|name| nodes.machines.text(name));
+    let mut openssl = Command::new("openssl");
+    openssl
+        .args(["req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=Test", "-days", "1"]);
+    openssl.args(["-addext", "keyUsage=keyCertSign", "-keyout", &key, "-out", &certificate]);
+    let output = openssl.output().unwrap();
+    assert!(output.status.success() && fs::exists(&key).unwrap(), "{}", describe(&output));
+    let own_ca = ["--ca-cert", &certificate, "--ca-key", &key, "--cert-lifetime", "40s"];
+    let small = ["--lease", "4s", "--replicas", "1", "--no-worker"];
+    nodes.machines.init("a", &[&own_ca[..], &small].concat());
+    nodes.machines.start("a");
+    nodes.add("b", 2, "block");
+    remedy_table::run(&mut nodes, CERTIFICATES);
+}
+
+pub(crate) fn codes() -> Vec<&'static str> {
+    [SERVERS, CERTIFICATES].map(remedy_table::codes).concat()
+}

@@ -1,0 +1,120 @@
+//! The faults that the observer finds by asking processes and by comparing their answers.
+
+/// A fault that the [`crate::ClusterState`] does not show. Times are text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Finding {
+    /// A coordinator is no voter in some Raft group, although the cluster was set up with it.
+    CoordinatorMissing {
+        /// Its number.
+        node: u64,
+        /// Where it answers; `None` if it does not.
+        address: Option<String>,
+    },
+    /// A member answers, but does not follow its leader.
+    CoordinatorLagging {
+        /// Its number.
+        node: u64,
+        /// The first Raft group that is affected.
+        group: String,
+        /// How it lags.
+        lag: Lag,
+        /// Where it answers, if the leader calls it at another address.
+        moved_to: Option<String>,
+        /// A voter that is up to date, and does not lead the group.
+        successor: Option<u64>,
+    },
+    /// A block server has a lease, but does not answer this machine.
+    Unreachable {
+        /// Its number.
+        node: u64,
+        /// The error.
+        error: String,
+    },
+    /// A supervisor cannot keep a server running.
+    Restarting {
+        /// The number of the machine.
+        machine: u64,
+        /// The server's role and number, such as `block 302`.
+        name: String,
+        /// The number, if it is a block server.
+        block_server: Option<u64>,
+        /// The last error.
+        error: String,
+        /// Whether the supervisor still tries.
+        is_retried: bool,
+    },
+    /// A copy of a running block server is refused.
+    Clone {
+        /// The server's number.
+        node: u64,
+        /// Where the copy calls from.
+        address: String,
+    },
+    /// An operator has taken a machine out of service.
+    Maintenance {
+        /// The number of the machine.
+        machine: u64,
+        /// When its data begins to be copied to other machines.
+        until: String,
+    },
+    /// A scrub has found blocks without an intact copy.
+    BlocksLost {
+        /// The block server.
+        node: u64,
+        /// The number of blocks.
+        blocks: u64,
+    },
+    /// Reads have found damage that no other replica could repair, and no scrub has followed.
+    UnrepairedReads {
+        /// The block server.
+        node: u64,
+    },
+    /// A machine that runs a server or a mount has not renewed its certificate in time.
+    CertificateExpiring {
+        /// The number of the machine, if it is known.
+        machine: Option<u64>,
+        /// One of its processes.
+        process: String,
+        /// When the certificate expires.
+        expires_at: String,
+    },
+    /// The CA is near its end.
+    CaExpiring {
+        /// When it expires.
+        expires_at: String,
+    },
+    /// A replacement of the CA waits for a machine that runs.
+    CaReplacementStalled {
+        /// The number of the machine.
+        machine: u64,
+    },
+    /// A scheduled snapshot is overdue.
+    ScheduleStopped {
+        /// The name of the volume.
+        volume: String,
+        /// `hourly`, `daily` or `weekly`.
+        period: &'static str,
+        /// Why the last attempt has failed; `None` if no client has tried.
+        failure: Option<String>,
+    },
+    /// A mount's calls fail until it is replaced.
+    MountFailed {
+        /// The host and the mount point.
+        name: String,
+        /// The cause.
+        reason: String,
+    },
+}
+
+/// The way in which a coordinator lags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lag {
+    /// It has lost its state or is new, and does not vote until it has caught up.
+    Rebuilding,
+    /// It does not hear from the leader.
+    NoLeader,
+    /// It has not applied this many entries that were committed some seconds ago.
+    Entries(u64),
+}

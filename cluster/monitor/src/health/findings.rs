@@ -1,0 +1,170 @@
+//! The problem and the remedy for each [`Finding`].
+
+use super::{
+    problem::{Problem, degraded},
+    servers::failed_disk_remedy,
+};
+use crate::{
+    conditions::Conditions,
+    finding::{Finding, Lag},
+    format,
+};
+
+pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
+    let cluster = conditions.cluster();
+    let name_of = |machine: &u64| conditions.machine_name(*machine);
+    let add = |node: &u64, address: &str| {
+        format!("`plumeria raft add {cluster} {node} --address {}`", format::shell_word(address))
+    };
+    match finding {
+        Finding::CoordinatorMissing { node, address } => degraded(
+            "coordinator_missing",
+            format!("coordinator {node} is no voter, so the cluster tolerates fewer failures"),
+            match address {
+                Some(address) => format!(
+                    "a new machine joins within seconds; otherwise run {}. If it was removed on \
+                     purpose, stop it and delete its configuration file",
+                    add(node, address)
+                ),
+                None => format!(
+                    "run `systemctl restart plumeria` on {}, and see its log; if the machine is \
+                     lost for good, run `plumeria node remove {cluster} {node}`",
+                    name_of(node)
+                ),
+            },
+        ),
+        Finding::CoordinatorLagging { node, group, lag, moved_to, successor } => {
+            let state = match lag {
+                Lag::Rebuilding => "is being rebuilt, and does not vote".to_owned(),
+                Lag::NoLeader => "does not hear from the leader".to_owned(),
+                Lag::Entries(entries) => format!("lags by {entries} entries"),
+            };
+            let check = "check its disk, its log, and the network between it and the leader";
+            let remedy = match (lag, successor, moved_to) {
+                (.., Some(address)) => format!(
+                    "the leader calls it at another address; if it has moved, run {}; otherwise \
+                     {check}",
+                    add(node, address)
+                ),
+                (Lag::Rebuilding, ..) => format!(
+                    "that ends by itself while a majority of the other coordinators is up; \
+                     otherwise {check}"
+                ),
+                (Lag::Entries(_), Some(successor), _) => format!(
+                    "{check}; if it was restored from an image, run `plumeria raft transfer \
+                     {cluster} {successor} --group {group}`"
+                ),
+                _ => check.to_owned(),
+            };
+            degraded(
+                "coordinator_lagging",
+                format!("coordinator {node} {state} in {group}"),
+                remedy,
+            )
+        }
+        Finding::Unreachable { node, error } => degraded(
+            "server_unreachable",
+            format!("block server {node} has a lease, but does not answer this machine: {error}"),
+            "unless it has just stopped or frozen, check its address and the firewall",
+        ),
+        Finding::Restarting { machine, name, block_server, error, is_retried } => {
+            let machine = name_of(machine);
+            let (state, next) = if *is_retried {
+                ("keeps restarting", "and it starts by itself".to_owned())
+            } else {
+                ("cannot start", format!("then run `systemctl restart plumeria` on {machine}"))
+            };
+            let disk = block_server.map(|node| format!(". {}", failed_disk_remedy(node, &machine)));
+            degraded(
+                "server_restarting",
+                format!("{name} on {machine} {state}: {error}"),
+                format!("correct that, {next}{}", disk.unwrap_or_default()),
+            )
+        }
+        Finding::Clone { node, address } => degraded(
+            "clone_refused",
+            format!("a copy of block server {node} runs at {address}, and is refused"),
+            "stop the copy; to use its machine, empty its node directory and its disks, and join it \
+             with a new token",
+        ),
+        Finding::Maintenance { machine, until } => degraded(
+            "maintenance",
+            format!("{} is in maintenance, at most until {until}", name_of(machine)),
+            format!("when the work is done, run `plumeria node resume {cluster} {machine}`"),
+        ),
+        Finding::BlocksLost { node, blocks } => degraded(
+            "blocks_lost",
+            format!(
+                "block server {node} has {} without an intact copy",
+                format::count(*blocks, "block")
+            ),
+            format!(
+                "`plumeria server scrub {cluster} --status` names the files; restore or delete \
+                 them and the snapshots that have them, then run `plumeria server scrub {cluster}`"
+            ),
+        ),
+        Finding::UnrepairedReads { node } => degraded(
+            "damage_unrepaired",
+            format!(
+                "a read has found damage on block server {node} that no other copy could repair"
+            ),
+            format!("run `plumeria server scrub {cluster}`, which repairs it or names the files"),
+        ),
+        Finding::CertificateExpiring { machine, process, expires_at } => {
+            let place =
+                machine.as_ref().map_or_else(|| format!("the machine of {process}"), name_of);
+            degraded(
+                "certificate_expiring",
+                format!(
+                    "the certificate of {place} is not being renewed, and expires at {expires_at}"
+                ),
+                format!("run `plumeria cert renew` on {place}, and correct what it reports"),
+            )
+        }
+        Finding::CaExpiring { expires_at } => degraded(
+            "ca_expiring",
+            format!("the CA expires at {expires_at}, and the cluster then stops"),
+            format!(
+                "run `plumeria cert replace-ca {cluster}`; for a CA of your own, add --ca-cert and \
+                 --ca-key"
+            ),
+        ),
+        Finding::CaReplacementStalled { machine } => degraded(
+            "ca_replacement_stalled",
+            format!(
+                "{} has not switched to the new CA, so the old one is still trusted",
+                name_of(machine)
+            ),
+            format!(
+                "run `plumeria cert renew` on {}, and correct what it reports; a machine with an \
+                 earlier release must be upgraded",
+                name_of(machine)
+            ),
+        ),
+        Finding::ScheduleStopped { volume, period, failure } => {
+            stopped_schedule(volume, period, failure.as_deref(), cluster)
+        }
+        Finding::MountFailed { name, reason } => degraded(
+            "mount_failed",
+            format!("the mount {name} has failed: {reason}"),
+            "correct that, then mount it again or restart its unit, which replaces it",
+        ),
+    }
+}
+
+fn stopped_schedule(volume: &str, period: &str, failure: Option<&str>, cluster: &str) -> Problem {
+    let schedule =
+        format!("plumeria snapshot schedule {cluster} --volume {}", format::shell_word(volume));
+    let (cause, remedy) = match failure {
+        Some(failure) => (failure, format!("correct that, then run `{schedule} --now`")),
+        None => (
+            "no mount or worker takes them",
+            format!(
+                "run `{schedule} --now`, and keep the volume mounted for writing; or end the \
+                 schedule with `{schedule} --{period} 0`"
+            ),
+        ),
+    };
+    let summary = format!("the {period} snapshots of volume {volume} have stopped: {cause}");
+    degraded("schedule_stopped", summary, remedy)
+}

@@ -1,0 +1,100 @@
+//! Finds lost blocks, failed mounts and expiring certificates in the reports of running processes.
+
+use std::collections::BTreeMap;
+
+use client::format_time;
+use lockservice::message::Kind;
+use metrics::catalog::{self, Metric};
+use monitor::{Finding, Machine, Report, Role, Server, SessionState};
+use wire::rights::SessionOwner;
+
+use crate::admin::rows::SessionRow;
+
+/// A certificate is overdue after this share of the time between its renewal date and its end.
+const OVERDUE_SHARE: f64 = 0.25;
+
+/// A running server and its reply. That is `None` from a release without reports.
+pub(super) type Answer<'a> = (&'a Server, Result<Option<Report>, String>);
+
+fn number(report: &Report, metric: &Metric) -> Option<f64> {
+    report.metrics.number(metric, "")
+}
+
+/// The findings on the block servers: lost data first.
+pub(super) fn of_block_servers(answers: &[Answer<'_>]) -> Vec<Finding> {
+    let (mut damage, mut unreachable) = (Vec::new(), Vec::new());
+    for (server, reply) in answers.iter().filter(|(server, _)| server.role == Role::Block) {
+        let node = server.node;
+        match reply {
+            Err(error) => unreachable.push(Finding::Unreachable { node, error: error.clone() }),
+            Ok(None) => {}
+            Ok(Some(report)) => {
+                let blocks = number(report, &catalog::SCRUB_LOST_BLOCKS).unwrap_or(0.0) as u64;
+                if blocks > 0 {
+                    damage.push(Finding::BlocksLost { node, blocks });
+                } else if number(report, &catalog::UNREPAIRED_READS) > Some(0.0) {
+                    damage.push(Finding::UnrepairedReads { node });
+                }
+            }
+        }
+    }
+    damage.extend(unreachable);
+    damage
+}
+
+/// The sessions whose reports are current, with those reports.
+fn reporting(sessions: &[SessionRow]) -> impl Iterator<Item = (&SessionRow, &Report)> {
+    let live = sessions.iter().filter(|row| row.state() == SessionState::Live);
+    live.filter_map(|row| Some((row, row.latest.report.as_ref()?)))
+}
+
+/// A mount that has failed for good reports that under the session of a tool. One that is not ready
+/// under its own session only waits, unless its release cannot wait and so has no such state.
+pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
+    let failed = |(row, report): (&SessionRow, &Report)| {
+        let is_waiting = report.metrics.number(&catalog::MOUNT_STATE, "waiting") > Some(0.0);
+        let reason = report.not_ready.clone().filter(|_| row.kind == Kind::Tool || !is_waiting)?;
+        Some(Finding::MountFailed { name: row.location.clone(), reason })
+    };
+    reporting(sessions).filter_map(failed).collect()
+}
+
+/// At most one finding for each machine, and one for the CA. `own_ca_expiry` is that of this process.
+pub(super) fn of_certificates(
+    answers: &[Answer<'_>],
+    sessions: &[SessionRow],
+    machines: &[Machine],
+    own_ca_expiry: Option<i64>,
+    now: i64,
+) -> Vec<Finding> {
+    let servers = answers.iter().filter_map(|(server, reply)| {
+        let machine = machines.iter().find(|machine| machine.has(server)).map(|it| it.node);
+        Some((machine, server.to_string(), reply.as_ref().ok()?.as_ref()?))
+    });
+    let mounts = reporting(sessions).map(|(row, report)| {
+        let machine = SessionOwner::of_session(row.session).map(SessionOwner::node);
+        (machine, format!("the mount {}", row.location), report)
+    });
+    let (mut overdue, mut ca_expiries) = (BTreeMap::new(), Vec::from_iter(own_ca_expiry));
+    for (machine, process, report) in servers.chain(mounts) {
+        ca_expiries.extend(number(report, &catalog::CA_EXPIRY).map(|time| time as i64));
+        if let Some(expiry) = expiry_if_overdue(report) {
+            let (key, expires_at) = (machine.ok_or_else(|| process.clone()), format_time(expiry));
+            overdue.entry(key).or_insert(Finding::CertificateExpiring {
+                machine,
+                process,
+                expires_at,
+            });
+        }
+    }
+    let warn_before = now.saturating_add(nodes::CA_EXPIRY_WARNING.as_secs() as i64);
+    let ca = ca_expiries.into_iter().min().filter(|expiry| *expiry < warn_before);
+    let ca = ca.map(|expiry| Finding::CaExpiring { expires_at: format_time(expiry) });
+    ca.into_iter().chain(overdue.into_values()).collect()
+}
+
+fn expiry_if_overdue(report: &Report) -> Option<i64> {
+    let renewal = number(report, &catalog::CERTIFICATE_RENEWAL)?;
+    let expiry = number(report, &catalog::CERTIFICATE_EXPIRY)?;
+    (report.time > renewal + (expiry - renewal) * OVERDUE_SHARE).then_some(expiry as i64)
+}

@@ -1,0 +1,44 @@
+//! Finds the snapshot schedules that have stopped.
+
+use blockstore::snapshot::{Catalog, Period};
+use client::VolumeRef;
+use monitor::{Finding, SessionState};
+
+use crate::admin::rows::SessionRow;
+
+/// At most one finding for each volume. `now` is in seconds since 1970.
+pub(super) fn findings(catalog: &Catalog, sessions: &[SessionRow], now: i64) -> Vec<Finding> {
+    let stopped = |volume: VolumeRef| {
+        let is_client =
+            |it: &&SessionRow| it.state() == SessionState::Live && it.volume == volume.name;
+        let mut clients = sessions.iter().filter(is_client);
+        let failure = clients.find_map(|row| row.stats["schedule_failure"].as_str());
+        let is_stopped = |period: &Period| {
+            let snapshots = catalog.snapshots(volume.handle).iter();
+            let taken = snapshots.filter(|it| it.is_complete && it.period == Some(*period));
+            let newest = taken.map(|snapshot| snapshot.created).max();
+            catalog.is_due(volume.handle, *period, now)
+                && (failure.is_some() || newest.is_some_and(|it| has_missed(*period, it, now)))
+        };
+        let period = Period::ALL.into_iter().find(is_stopped)?.name();
+        let failure = failure.map(str::to_owned);
+        Some(Finding::ScheduleStopped { volume: volume.name, period, failure })
+    };
+    VolumeRef::all(catalog).into_iter().filter_map(stopped).collect()
+}
+
+/// Whether a whole period lies between the snapshot of time `newest` and `now`.
+const fn has_missed(period: Period, newest: i64, now: i64) -> bool {
+    newest < period.start(period.start(now).saturating_sub(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn schedule_has_stopped_after_a_whole_period_without_a_snapshot() {
+        let missed = |now| has_missed(Period::Hourly, 3600, now);
+        assert_eq!([3601, 7200, 10_799, 10_800].map(missed), [false, false, false, true]);
+    }
+}
