@@ -67,8 +67,52 @@ seeded_bugs! {
     EmptiedVotes("emptied-votes", "a member that lost its disk votes before it is rebuilt"),
 }
 
+/// A seeded bug that is newer than [`Bug`], which cannot gain variants. The simulator detects every
+/// one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum InternalBug {
+    /// Faulty behaviour: a member that lacks entries it had acknowledged is not rebuilt.
+    IgnoreRollback,
+}
+
 thread_local! {
     static SELECTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static SELECTED_INTERNAL: Cell<Option<InternalBug>> = const { Cell::new(None) };
+}
+
+impl InternalBug {
+    /// The bugs that the simulator can select.
+    pub const ALL: &[Self] = &[Self::IgnoreRollback];
+
+    /// Returns the name that selects this bug.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::IgnoreRollback => "ignore-rollback",
+        }
+    }
+
+    /// Returns a description of the faulty behaviour.
+    #[must_use]
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::IgnoreRollback => {
+                "a member that lacks entries it had acknowledged is not rebuilt"
+            }
+        }
+    }
+
+    /// Like [`Bug::choose`].
+    pub fn choose(bug: Option<Self>) {
+        SELECTED_INTERNAL.set(bug);
+    }
+
+    /// Returns whether this bug is enabled on this thread.
+    #[inline]
+    pub(crate) fn is_enabled(self) -> bool {
+        cfg!(feature = "seeded-bugs") && SELECTED_INTERNAL.get() == Some(self)
+    }
 }
 
 impl Bug {

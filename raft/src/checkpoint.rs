@@ -76,8 +76,12 @@ impl Node {
     }
 
     fn acknowledge_checkpoint(&mut self, to: MemberId, round: Round, matched: Index) {
+        let outcome = Outcome::Accepted { matched };
+        if let State::Follower(follower) = &mut self.state {
+            follower.track_missing(&outcome, self.log.last().index);
+        }
         // This reply acknowledges the whole checkpoint, so it waits until all state is durable.
-        self.send_reply(to, round, Outcome::Accepted { matched }, self.persist_for_all());
+        self.send_reply(to, round, outcome, self.persist_for_all());
     }
 
     fn send_install_reply(

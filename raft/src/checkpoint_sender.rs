@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::ids::Round;
 use crate::message::{Body, Checkpoint, Chunk, Install, InstallReply};
+use crate::resend_budget::ResendBudget;
 
 /// A transfer without a reply for this long no longer delays log compaction.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,8 +80,13 @@ impl CheckpointSender {
         (self.acknowledged, self.checkpoint.size)
     }
 
-    /// Returns a probe if one is due, or else the next chunk to read if the window allows.
-    pub(crate) fn next_action(&mut self, context: &TransferContext) -> Option<Action> {
+    /// Returns a probe if one is due, or else the next chunk to read if the window and the budget
+    /// allow.
+    pub(crate) fn next_action(
+        &mut self,
+        context: &TransferContext,
+        budget: &mut ResendBudget,
+    ) -> Option<Action> {
         let size = self.checkpoint.size;
         if self
             .last_progress
@@ -98,6 +104,9 @@ impl CheckpointSender {
             return None;
         }
         let (offset, limit) = (self.next, context.chunk_bytes.min(size - self.next));
+        if !budget.take_chunk(&self.checkpoint, offset, limit, context.now) {
+            return None;
+        }
         self.next += limit;
         Some(Action::Read(ChunkRequest { checkpoint: self.checkpoint.clone(), offset, limit }))
     }

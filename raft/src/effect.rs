@@ -175,7 +175,8 @@ pub enum Effect {
         /// The new role.
         role: Role,
     },
-    /// A safety violation: a leader asked to overwrite a committed entry. The node has stopped.
+    /// A safety violation: a leader's log contradicts what this member has committed. The node has
+    /// stopped, and must not start from this state again.
     Halted(&'static str),
 }
 
@@ -233,7 +234,8 @@ pub struct HardState {
     pub vote: Option<MemberId>,
     /// The member lost stored state. It replicates the log, but neither votes nor counts towards a
     /// quorum until the leader has rebuilt it. A driver sets this flag when it starts a voter with
-    /// less state than it had stored. The node clears the flag through [`Persist::hard`].
+    /// less state than it had stored. The node sets it after a rollback, and clears it, through
+    /// [`Persist::hard`].
     pub rebuilding: bool,
 }
 

@@ -12,6 +12,8 @@ use crate::node::{Node, State};
 #[derive(Default)]
 pub(crate) struct Follower {
     pub(crate) leader: Option<MemberId>,
+    /// The lowest index at which the log is known to lack the leader's entry. See `rollback`.
+    pub(crate) missing: Option<Index>,
 }
 
 impl Node {
@@ -95,6 +97,9 @@ impl Node {
         let Append { prev, entries, commit, round } = append;
         let heartbeat = entries.is_empty();
         let Some(outcome) = self.try_append(prev, entries, commit) else { return };
+        if let State::Follower(follower) = &mut self.state {
+            follower.track_missing(&outcome, self.log.last().index);
+        }
         let stable = self.log.stable();
         match outcome {
             // Acknowledge only the durable prefix, at once: a heartbeat round need not wait for a

@@ -162,6 +162,13 @@ impl Node {
         }
         let last = self.log.last().index;
         let State::Leader(leader) = &mut self.state else { return };
+        // Such a rejection is late, or the follower has lost entries (see `rollback`). Resending
+        // would not help, and a follower that accepts nothing must not keep this leader in office.
+        if let Outcome::Rejected { prev, .. } = reply.outcome
+            && leader.progress.get(&from).is_some_and(|progress| prev <= progress.matched)
+        {
+            return;
+        }
         let Some(progress) = leader.record_reply(from, reply.round, self.now) else { return };
         match reply.outcome {
             Outcome::Accepted { matched } if matched <= last => {

@@ -22,6 +22,8 @@
 //! | Joint consensus, catch-up, learners | section 6; thesis 4.2, 4.3 | `membership`, `quorum` |
 //! | Leadership transfer | thesis 3.10 | `transfer` |
 //! | Rebuilding a member that lost its disk | | `rebuild` |
+//! | Detecting a member whose state was rolled back | | `rollback` |
+//! | A limit on retransmissions | | `resend_budget` |
 //! | Persist before send | section 5.2 | `outbox`, `log` |
 //! | Message encoding | | [`codec`] |
 //!
@@ -40,6 +42,7 @@
 //! - Client sessions (section 8; thesis 6.3).
 //! - Taking and storing checkpoints. A node holds at most one window of chunks.
 //! - Setting [`HardState::rebuilding`] when the disk has lost acknowledged state.
+//! - Fetching the leader's status for [`Node::check_rollback`].
 //! - Admitting only messages from the same cluster. Their contents may be arbitrary.
 
 mod bug;
@@ -68,11 +71,13 @@ mod quorum;
 mod read;
 mod rebuild;
 mod receive;
+mod resend_budget;
 mod rng;
+mod rollback;
 mod status;
 mod transfer;
 
-pub use bug::Bug;
+pub use bug::{Bug, InternalBug};
 pub use config::Config;
 pub use configuration::Configuration;
 pub use effect::{Effect, Event, HardState, Persist, Refusal, Stored};

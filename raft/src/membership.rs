@@ -116,6 +116,13 @@ impl Node {
             return Err(Refusal::Invalid("the target configuration must not be joint"));
         }
         target.check().map_err(Refusal::Invalid)?;
+        // A rebuild needs a quorum without its member, so such a change could never commit.
+        let is_rebuilding_voter = |id: MemberId| {
+            current.votes(id) && leader.progress.get(&id).is_some_and(|p| p.rebuilding.is_some())
+        };
+        if !Voters::new(&target).has_quorum(|id| !is_rebuilding_voter(id)) {
+            return Err(Refusal::Invalid("the new voters have no majority until one is rebuilt"));
+        }
         let new = target.voters.iter().copied().filter(|id| !current.votes(*id));
         let new: Vec<MemberId> = new.collect();
         let mut stage = Stage::Committing;
@@ -274,6 +281,7 @@ impl Node {
         if !Arc::ptr_eq(configuration, &self.group) {
             self.group = configuration.clone();
             self.voters = Voters::new(configuration);
+            self.sole_voter_since = None;
             self.update_progress();
         }
     }

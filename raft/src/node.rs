@@ -43,7 +43,7 @@ pub struct Node {
     pub(crate) voters: Voters,
     /// The current configuration.
     pub(crate) group: Arc<Configuration>,
-    rng: Rng,
+    pub(crate) rng: Rng,
     /// The highest time passed to `handle`. Never decreases.
     pub(crate) now: Duration,
     /// The last time passed to `handle`, even if it went backwards. Used for lease start times,
@@ -72,6 +72,8 @@ pub struct Node {
     pub(crate) last_leader_contact: Option<Duration>,
     /// Identifies this run of the member while it is rebuilding.
     pub(crate) incarnation: Serial,
+    /// The last index at start, if this member was the only voter then and the group is unchanged.
+    pub(crate) sole_voter_since: Option<Index>,
     /// The id of the last ReadIndex request.
     pub(crate) serial: Serial,
     pub(crate) follower_reads: FollowerReads,
@@ -105,6 +107,7 @@ impl Node {
             group,
             incarnation: Serial(rng.next_u64()),
             serial: Serial(rng.next_u64()),
+            sole_voter_since: None,
             follower_reads: FollowerReads::default(),
             rng,
             now: Duration::ZERO,
@@ -252,6 +255,7 @@ impl Node {
             self.last_leader_contact = Some(self.now);
         }
         if self.is_sole_voter() {
+            self.sole_voter_since = Some(self.log.last().index);
             self.campaign(false);
         } else {
             self.reset_election_timer();

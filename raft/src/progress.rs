@@ -7,6 +7,7 @@ use crate::checkpoint_sender::{Action, CheckpointSender, TransferContext};
 use crate::ids::{Index, Round, Serial};
 use crate::log::Log;
 use crate::message::{Append, Body, Checkpoint, Chunk, Conflict, InstallReply, Position};
+use crate::resend_budget::ResendBudget;
 
 /// How the leader replicates to a follower. The modes match etcd's probe, replicate and snapshot.
 #[derive(Debug)]
@@ -45,6 +46,7 @@ pub(crate) struct Progress {
     /// Set once the follower is removed from the group. The leader keeps contacting it until this
     /// deadline so that it learns of its removal.
     pub(crate) removal_deadline: Option<Duration>,
+    pub(crate) budget: ResendBudget,
 }
 
 /// The leader's state and limits, shared by all followers during one `replicate` call.
@@ -80,14 +82,14 @@ impl LeaderView<'_> {
         TransferContext { now, round, chunk_bytes, chunk_window, chunk_timeout }
     }
 
-    fn append(&self, before: Index, entries: bool) -> Option<Body> {
+    fn append(&self, before: Index, entries: bool) -> Option<Append> {
         let prev = Position { index: before, term: self.log.term(before)? };
         let entries = if entries {
             self.log.slice(before.next(), self.log.last().index, self.batch_bytes)
         } else {
             Vec::new()
         };
-        Some(Body::Append(Append { prev, entries, commit: self.commit, round: self.round }))
+        Some(Append { prev, entries, commit: self.commit, round: self.round })
     }
 }
 
@@ -102,6 +104,7 @@ impl Progress {
             rebuilding: None,
             rebuilt: None,
             removal_deadline: None,
+            budget: ResendBudget::default(),
         }
     }
 
@@ -117,24 +120,27 @@ impl Progress {
             return self.install(view);
         }
         let last = view.log.last().index;
-        match &mut self.mode {
-            Mode::Probe { probe_sent: true } => None,
+        if !self.budget.allows_append(self.next.min(last), view.now) {
+            return None;
+        }
+        let append = match &mut self.mode {
+            Mode::Probe { probe_sent: true } => return None,
             Mode::Replicate { inflights } => {
                 if self.next > last || inflights.len() >= view.window {
                     return None;
                 }
-                let body = view.append(self.next.back(), true)?;
-                if let Body::Append(append) = &body {
-                    self.next = append.entries.last().map_or(self.next, |e| e.index.next());
-                    inflights.push_back(self.next.back());
-                }
-                Some(Action::Send(body))
+                let append = view.append(self.next.back(), true)?;
+                self.next = append.entries.last().map_or(self.next, |e| e.index.next());
+                inflights.push_back(self.next.back());
+                append
             }
             Mode::Probe { .. } | Mode::Install(_) => {
                 self.mode = Mode::Probe { probe_sent: true };
-                view.append(self.next.back(), true).map(Action::Send)
+                view.append(self.next.back(), true)?
             }
-        }
+        };
+        self.budget.record_append(&append, view.now);
+        Some(Action::Send(Body::Append(append)))
     }
 
     fn install(&mut self, view: &LeaderView<'_>) -> Option<Action> {
@@ -143,13 +149,13 @@ impl Progress {
             self.mode = Mode::Install(CheckpointSender::new(checkpoint, view.now));
         }
         let Mode::Install(sender) = &mut self.mode else { return None };
-        sender.next_action(&view.transfer_context())
+        sender.next_action(&view.transfer_context(), &mut self.budget)
     }
 
     /// Returns an append without entries, which carries the commit index and the round. Its
     /// consistency check also detects lost appends.
     pub(crate) fn heartbeat(&self, view: &LeaderView<'_>) -> Option<Body> {
-        view.append(self.next.back().max(view.log.base().index), false)
+        view.append(self.next.back().max(view.log.base().index), false).map(Body::Append)
     }
 
     /// Handles an acknowledgement up to `matched`. The leader's log starts after `base`.
@@ -178,12 +184,12 @@ impl Progress {
         }
     }
 
-    /// Handles a failed consistency check at `prev` by backing up one term (section 5.3).
+    /// Handles a failed consistency check at `prev`, which is above `matched`, by backing up one term
+    /// (section 5.3).
     pub(crate) fn handle_rejected(&mut self, prev: Index, conflict: Conflict, log: &Log) {
-        // A delayed or duplicated rejection may refer to an index that has matched since, or to an
-        // earlier probe. Such a rejection is ignored.
+        // A delayed or duplicated rejection may refer to an earlier probe, and is then ignored.
         let is_current = match self.mode {
-            Mode::Replicate { .. } => prev > self.matched,
+            Mode::Replicate { .. } => true,
             Mode::Probe { .. } => prev == self.next.back(),
             Mode::Install(_) => false,
         };

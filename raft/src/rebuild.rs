@@ -53,6 +53,9 @@ impl Node {
                 progress.rebuilt = Some(incarnation);
             }
             (_, Some(incarnation)) => {
+                if !progress.budget.take_rebuild(self.now) {
+                    return false;
+                }
                 progress.reset_match();
                 let (index, term) = (self.log.last().index.next(), self.hard.term);
                 progress.rebuilding = Some(Rebuilding {

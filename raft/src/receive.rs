@@ -20,6 +20,12 @@ impl Node {
         if to != self.config.id || from == to {
             return;
         }
+        // Nothing is committed without the only voter. See `rollback`.
+        if let Body::Append(append) = &body
+            && self.sole_voter_since.is_some_and(|last| append.commit > last)
+        {
+            return self.halt("the stored state is from before the other voters were added");
+        }
         match body {
             Body::PreVote { last } => return self.handle_pre_vote(from, term, last),
             // A member that is cut off from the leader must not depose it (thesis, 4.2.3).
@@ -70,7 +76,8 @@ impl Node {
         if term > self.hard.term {
             self.set_hard(HardState { term, vote: None, ..self.hard });
         }
-        let old = std::mem::replace(&mut self.state, State::Follower(Follower { leader }));
+        let follower = Follower { leader, missing: None };
+        let old = std::mem::replace(&mut self.state, State::Follower(follower));
         match old {
             State::Leader(old) => {
                 self.fail_leader_requests(*old, leader);

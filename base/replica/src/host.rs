@@ -2,7 +2,7 @@
 //!
 //! `driver` feeds the Raft node, `apply` runs the state machine, and `runtime` owns the log writer
 //! and the timer that all groups share. `recovery`, `bootstrap` and `upgrade` bring a group into
-//! service.
+//! service, and `rollback` notices files that are older than they should be.
 
 mod apply;
 mod bootstrap;
@@ -13,6 +13,7 @@ mod node;
 pub(crate) mod offline;
 mod recovery;
 mod request;
+mod rollback;
 pub(crate) mod runtime;
 mod state;
 mod upgrade;
@@ -123,6 +124,7 @@ impl<M: StateMachine> Host<M> {
         transport: Arc<dyn Transport>,
         owns_runtime: bool,
     ) -> Result<Self, Error> {
+        rollback::check_not_halted(&*world.disk, runtime.dir())?;
         let checkpoints =
             CheckpointStore::new(&world.disk, runtime.dir(), runtime.owner(), config.group);
         let recovered = recover_group(world, runtime, &config, &checkpoints).await?;

@@ -21,7 +21,7 @@
 //!   them ([`Host::version`]).
 //! - A torn log tail is erased. After log corruption, checkpoint corruption or a wiped directory, a
 //!   node neither votes nor counts until its peers have rebuilt it. A corrupt node without peers
-//!   refuses to start.
+//!   refuses to start. A node whose leader finds that it has lost entries is rebuilt likewise.
 //! - After a disaster, [`StoredLog`] and [`NewLog`] restart the groups in a new [`Generation`].
 //!   Nodes of an earlier generation cannot affect them.
 //! - Checkpoints are written while commands continue, and are transferred in chunks, so neither

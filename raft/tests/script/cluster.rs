@@ -7,6 +7,8 @@
 //! | `stored N term=T [vote=V] [TERM...]` | sets the contents of N's disk; `same` keeps the log |
 //! | `start [N...]`, `crash N...` | starts all or some members; a crash loses unsynced writes |
 //! | `wipe N` | erases the disk of the stopped member N, which restarts as rebuilding |
+//! | `image N`, `restore N` | copies N's disk; puts that copy back while N is stopped |
+//! | `query N`, `answer N` | N fetches its leader's status; N checks the status that it last fetched |
 //! | `timeout N` | advances time to N's deadline and wakes N |
 //! | `pass MS` | advances time |
 //! | `tick N TIMES` | repeats `timeout N` and `deliver` |
@@ -32,7 +34,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::{
     Config, Configuration, Effect, Entry, Event, Index, MemberId, Message, Node, Payload, ReadMode,
-    Term, Ticket, codec,
+    Status, Term, Ticket, codec,
 };
 
 use crate::describe;
@@ -46,6 +48,8 @@ pub(crate) struct Cluster {
     in_flight: Vec<Message>,
     delayed: Vec<Message>,
     cut: BTreeSet<(u64, u64)>,
+    /// By follower: the status that it fetched from its leader.
+    fetched: BTreeMap<u64, Status>,
     ticket: u64,
     output: Vec<String>,
 }
@@ -119,6 +123,8 @@ impl Cluster {
                 self.event(number(rest[0]), taken);
                 self.drain(number(rest[0]));
             }
+            "query" => self.query(number(rest[0])),
+            "answer" => self.answer(number(rest[0])),
             "status" => self.status(),
             _ => self.disk(verb, number(rest[0]), rest),
         }
@@ -131,6 +137,8 @@ impl Cluster {
             "sync" => self.sync(id, false),
             "step" => self.sync(id, true),
             "wipe" => member.wipe(),
+            "image" => member.image = (member.stored.clone(), member.data.clone()),
+            "restore" => (member.stored, member.data) = member.image.clone(),
             "damage" => member.corrupt_next = true,
             "unreadable" => member.unreadable = !member.unreadable,
             "clock" => member.clock_offset_ms += rest[1].parse::<i64>().expect("milliseconds"),
@@ -295,6 +303,29 @@ impl Cluster {
         for event in member.sync() {
             self.event(id, event);
         }
+        self.drain(id);
+    }
+
+    fn node(&mut self, id: u64) -> &mut Node {
+        self.member(id).node.as_mut().expect("a member that is up")
+    }
+
+    fn query(&mut self, id: u64) {
+        let Some(leader) = self.node(id).leader_to_query() else {
+            return self.output.push(format!("  n{id} lacks nothing"));
+        };
+        let status = self.node(leader.0).status();
+        self.output.push(format!("  n{id} fetches the status of n{leader}"));
+        self.fetched.insert(id, status);
+    }
+
+    fn answer(&mut self, id: u64) {
+        let Status { term, configuration, followers, .. } = self.fetched[&id].clone();
+        let matched = followers.iter().find(|f| f.id.0 == id).expect("a follower").matched;
+        let rebuilds = self.node(id).check_rollback(term, &configuration, matched);
+        let verdict = if rebuilds { "rebuilds" } else { "does not rebuild" };
+        self.output
+            .push(format!("  n{id} had acknowledged {matched} in term {term}, and {verdict}"));
         self.drain(id);
     }
 

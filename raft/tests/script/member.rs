@@ -14,6 +14,8 @@ pub(crate) struct Member {
     pub(crate) stored: Stored,
     /// The bytes of the checkpoint in `stored`.
     pub(crate) data: Bytes,
+    /// An earlier copy of `stored` and `data`.
+    pub(crate) image: (Stored, Bytes),
     /// The previous checkpoint, which stays readable.
     older: Option<(Checkpoint, Bytes)>,
     /// The bytes of the checkpoint that is being received.

@@ -77,13 +77,18 @@ impl<M: StateMachine> Shared<M> {
     /// Passes a message to the node, unless sender and node belong to different generations.
     pub(crate) fn receive(&self, message: Message) {
         let (sender, mut is_superseded) = (message.from, false);
+        let mut leader_to_query = None;
         self.with_core(|core, now| {
             match generation::check_sender(core.node.term(), message.term) {
                 Verdict::Accept => core.node.handle(now.as_duration(), Event::Received(message)),
                 Verdict::Ignore => {}
                 Verdict::Superseded => is_superseded = true,
             }
+            leader_to_query = core.start_leader_query(now, self.config.election_max);
         });
+        if let Some(leader) = leader_to_query {
+            self.query_leader(leader);
+        }
         if is_superseded {
             let reason = Generation::explain_superseded(node(sender));
             tracing::error!(group = %self.config.group, "stopping the Raft group: {reason}");
@@ -137,7 +142,7 @@ impl<M: StateMachine> Shared<M> {
     }
 
     /// Runs `act` on the node and processes the effects. Does nothing if stopped or paused.
-    fn with_core(&self, act: impl FnOnce(&mut Core, Time)) {
+    pub(super) fn with_core(&self, act: impl FnOnce(&mut Core, Time)) {
         self.lock_core(|core| {
             if core.stopped.is_none() && !core.paused {
                 act(core, self.world.clock.now());
@@ -202,8 +207,8 @@ impl<M: StateMachine> Shared<M> {
 
     fn process_effects(&self, core: &mut Core, steps: &mut Vec<Step>) {
         while let Some(effect) = core.node.poll() {
-            if let Effect::Halted(reason) = effect {
-                return self.stop_core(core, reason, steps);
+            if let Effect::Halted(cause) = effect {
+                return self.stop_core(core, &self.record_halt(cause), steps);
             }
             self.process_effect(core, effect, steps);
         }

@@ -36,6 +36,8 @@ pub(crate) struct Core {
     pub(super) issued: Sequence,
     /// The last persist completed.
     pub(super) stored: Sequence,
+    /// The earliest time of the next query of the leader's status.
+    pub(super) next_leader_query: Time,
     /// Set while `node` is being replaced during bootstrap. Events are dropped meanwhile.
     pub(crate) paused: bool,
     /// Why the group has stopped.
@@ -55,6 +57,7 @@ impl Core {
             role: raft::Role::Follower { leader: None },
             issued: Sequence::default(),
             stored: Sequence::default(),
+            next_leader_query: Time::ZERO,
             paused: false,
             stopped: None,
         }

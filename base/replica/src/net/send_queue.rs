@@ -22,6 +22,8 @@ use crate::net::proto::{Envelope, Parcel};
 
 /// The maximum number of queued messages per peer.
 const MAX_QUEUED: usize = 4096;
+/// A queue that holds this many bytes accepts no further message.
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The maximum number of messages in a batch.
 const MAX_BATCH_MESSAGES: usize = 512;
 /// The byte limit of a batch. A larger message is sent alone.
@@ -38,9 +40,16 @@ thread_local! {
 /// The messages queued for one peer.
 #[derive(Default)]
 pub(crate) struct SendQueue {
-    waiting: Mutex<VecDeque<Envelope>>,
+    waiting: Mutex<Waiting>,
     waker: AtomicWaker,
     closed: AtomicBool,
+}
+
+#[derive(Default)]
+struct Waiting {
+    envelopes: VecDeque<Envelope>,
+    /// The total size of their messages.
+    bytes: usize,
 }
 
 impl SendQueue {
@@ -61,9 +70,13 @@ impl SendQueue {
     fn push(&self, envelopes: impl IntoIterator<Item = Envelope>) {
         {
             let mut waiting = self.waiting.lock();
-            // Excess messages are dropped, which Raft tolerates.
-            let capacity = MAX_QUEUED.saturating_sub(waiting.len());
-            waiting.extend(envelopes.into_iter().take(capacity));
+            for envelope in envelopes {
+                // Excess messages are dropped, which Raft tolerates.
+                if waiting.envelopes.len() < MAX_QUEUED && waiting.bytes < MAX_QUEUED_BYTES {
+                    waiting.bytes += envelope.message.len();
+                    waiting.envelopes.push_back(envelope);
+                }
+            }
         }
         self.waker.wake();
     }
@@ -86,14 +99,15 @@ impl SendQueue {
             bytes += envelope.message.len();
             first || bytes < MAX_BATCH_BYTES
         };
-        let count = waiting.iter().take(MAX_BATCH_MESSAGES).take_while(fits).count();
-        let envelopes: Vec<Envelope> = waiting.drain(..count).collect();
+        let count = waiting.envelopes.iter().take(MAX_BATCH_MESSAGES).take_while(fits).count();
+        let envelopes: Vec<Envelope> = waiting.envelopes.drain(..count).collect();
+        waiting.bytes -= envelopes.iter().map(|envelope| envelope.message.len()).sum::<usize>();
         (!envelopes.is_empty()).then_some(Parcel { envelopes })
     }
 
     /// Discards the queued messages.
     pub(crate) fn clear(&self) {
-        self.waiting.lock().clear();
+        *self.waiting.lock() = Waiting::default();
     }
 
     /// Ends the stream of batches.
@@ -163,6 +177,15 @@ mod tests {
         assert_eq!(batch(&queue), Some(vec![1, 2]));
         queue.send(envelope(4, 10), true);
         assert_eq!(batch(&queue), Some(vec![4]));
+    }
+
+    #[test]
+    fn queued_bytes_are_bounded() {
+        let (queue, large) = (Arc::new(SendQueue::default()), envelope(1, MAX_QUEUED_BYTES / 4));
+        for _ in 0..2 {
+            (0..10).for_each(|_| queue.send(large.clone(), false));
+            assert_eq!(std::iter::from_fn(|| batch(&queue)).count(), 4);
+        }
     }
 
     #[test]
