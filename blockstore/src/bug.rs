@@ -163,6 +163,26 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        ListNoDiscards(
+            "list-no-discards",
+            "the list of changed blocks omits those that were discarded",
+            Test("restores_equal_their_snapshots")
+        ),
+        ListOnlyNewer(
+            "list-only-newer",
+            "the list of changed blocks omits those that a revert has taken back",
+            Test("changes_cover_reverts_and_clones")
+        ),
+        ListOnePage(
+            "list-one-page",
+            "a listing of changed blocks asks for each group only once",
+            Test("listing_continues_across_a_split_and_a_new_head")
+        ),
+        ListDeletedSnapshot(
+            "list-deleted-snapshot",
+            "a server lists the changes of a snapshot whose blocks are being deleted",
+            Test("snapshot_that_is_deleted_during_a_listing_is_refused")
+        ),
         StoreSummary(
             "store-summary",
             "a head stores its summary of garbage as a block",

@@ -4,6 +4,7 @@
 //! retries until they are answered. Unflushed mutations are retained, and replayed if a chain may
 //! have lost them.
 
+mod changes;
 mod conditional;
 mod detach;
 mod flush;
@@ -34,6 +35,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use world::{Address, Task, Time, World};
 
+pub use self::changes::ChangeList;
 use self::{
     detach::DetachOnDrop,
     group_state::{Content, GroupState, GroupTable, Part},

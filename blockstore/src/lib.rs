@@ -13,10 +13,12 @@
 //! - [`scrub`] verifies and repairs a server's data in the background.
 //! - [`snapshot`] is the catalog of snapshots, and [`usage`] measures their space.
 //! - [`volume_usage`] measures the space of each volume.
+//! - [`changes`] describes the differences between two snapshots.
 //! - [`testing`] has in-memory test doubles.
 
 pub mod bug;
 mod chain;
+pub mod changes;
 pub mod client;
 mod compat;
 mod disk;

@@ -10,7 +10,7 @@
 //! | assembly, dispatch, life cycle | `core`, `handover`, `disk_check` |
 //! | following the map | `heartbeat`, `updates` |
 //! | background work | `resync`, `backfill`, `collect`, `verify`, `confirm`, `slow_peers`, `ended_sessions` |
-//! | client requests | `replication`, `reads`, `journals`, `snapshot_usage` |
+//! | client requests | `replication`, `reads`, `journals`, `changes`, `snapshot_usage` |
 //! | calls | `members`, `local_member`, `peers`, `map_session` |
 //! | state | `context`, `lease`, `replicas`, `fences`, `stamps`, `space`, `reports`, `sync_latency` |
 
@@ -45,6 +45,7 @@ pub use handover::report_exit;
 pub(crate) use verify::{Batch, Defect};
 
 mod backfill;
+mod changes;
 mod collect;
 mod config;
 mod confirm;

@@ -89,6 +89,14 @@ pub struct Snapshot {
     lineage: Lineage,
 }
 
+impl Snapshot {
+    /// The session that took the snapshot.
+    #[must_use]
+    pub const fn session(&self) -> Fence {
+        self.session
+    }
+}
+
 /// Why a volume number names no view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NoView {

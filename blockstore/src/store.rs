@@ -10,6 +10,7 @@ use crate::{
     protocol::message::{BlockContent, Change},
 };
 
+pub(crate) mod changes;
 pub(crate) mod copy_on_write;
 pub(crate) mod digest;
 pub(crate) mod epochs;

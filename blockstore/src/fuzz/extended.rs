@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
+    changes::{ChangePage, ChangedChunk, ChangedRange, Comparison, Granularity, ListChanges},
     disk::Fence,
     ids::{
         BlockId, ChainVersion, Group, ServerId, Volume,
@@ -44,6 +45,12 @@ pub(super) fn extended_requests() -> Vec<Vec<u8>> {
     let (group, chain, after) = (Group(3), ChainVersion(4), Some(BlockId::default()));
     let others = [
         ExtendedRequest::Ping,
+        ExtendedRequest::ListChanges(ListChanges {
+            group,
+            chain,
+            comparison: Comparison::new(Some(Volume(1)), Volume(2), Granularity::Page),
+            first_hash: 5,
+        }),
         ExtendedRequest::Digests {
             group,
             chain,
@@ -69,6 +76,10 @@ pub(super) fn extended_replies() -> Vec<Vec<u8>> {
         ExtendedReply::Latency(std::time::Duration::from_millis(3)),
         ExtendedReply::Batches { batches: vec![BATCH], more: true, copied: 512 },
         ExtendedReply::UnknownJournal,
+        ExtendedReply::Changes(ChangePage {
+            chunks: vec![ChangedChunk::new(0, vec![ChangedRange::new(4096, 8192, true)])],
+            last_hash: 9,
+        }),
     ];
     replies.into_iter().map(|reply| encode_reply(reply).2.into()).collect()
 }

@@ -26,6 +26,7 @@ use crate::{
 };
 
 mod access;
+mod changes_codec;
 mod codec;
 pub(crate) mod extended_codec;
 #[cfg(test)]

@@ -205,6 +205,7 @@ pub(crate) fn decode_extended_request(request: ExtendedRequest) -> ServerRequest
             member(MemberRequest::List { group, chain, chunks: Some(hashes), after })
         }
         ExtendedRequest::Ping => ServerRequest::Ping,
+        ExtendedRequest::ListChanges(list) => ServerRequest::ListChanges(list),
         ExtendedRequest::Journal(id, op) => ServerRequest::Journal(id, op),
     }
 }
@@ -254,6 +255,7 @@ fn encode_request(request: ServerRequest) -> Encoded {
         },
         ServerRequest::Journal(id, op) => Extended(ExtendedRequest::Journal(id, op)),
         ServerRequest::Ping => Extended(ExtendedRequest::Ping),
+        ServerRequest::ListChanges(list) => Extended(ExtendedRequest::ListChanges(list)),
         ServerRequest::Status => Basic(Request::Status),
     }
 }
@@ -300,6 +302,7 @@ fn decode_reply(reply: ExtendedReply) -> ServerReply {
             ServerReply::Batches { batches, more, copied }
         }
         ExtendedReply::UnknownJournal => ServerReply::UnknownJournal,
+        ExtendedReply::Changes(page) => ServerReply::Changes(page),
     }
 }
 
@@ -322,6 +325,7 @@ pub(crate) fn encode_extended_reply(reply: ServerReply) -> ExtendedReply {
             ExtendedReply::Batches { batches, more, copied }
         }
         ServerReply::UnknownJournal => ExtendedReply::UnknownJournal,
+        ServerReply::Changes(page) => ExtendedReply::Changes(page),
     }
 }
 

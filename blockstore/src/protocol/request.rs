@@ -13,6 +13,7 @@ use super::{
     mutation::Mutation,
 };
 use crate::{
+    changes::{ChangePage, ListChanges},
     ids::{
         BlockId, BlockVersion, ChainVersion, Group, Order, Volume,
         hashes::{DigestLevel, HashRange},
@@ -40,6 +41,7 @@ pub(crate) enum ServerRequest {
     Forward(Group, OrderedMutation),
     Member(MemberRequest),
     Journal(JournalId, JournalOp),
+    ListChanges(ListChanges),
     /// Asks for the time that small syncs take.
     Ping,
     Status,
@@ -142,6 +144,7 @@ pub(crate) enum ServerReply {
         copied: u64,
     },
     UnknownJournal,
+    Changes(ChangePage),
     Latency(Duration),
     Status(ServerStatus),
     Refused(Refusal),

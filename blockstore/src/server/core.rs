@@ -6,6 +6,7 @@ use world::{Task, Time, World};
 
 use super::{
     backfill::Backfills,
+    changes,
     collect::Collector,
     config::ServerConfig,
     confirm::FenceConfirmer,
@@ -242,6 +243,9 @@ impl ServerCore {
             }
             ServerRequest::Member(request) => self.local.handle(request, deadline).await,
             ServerRequest::Journal(id, op) => self.journals.handle(id, op).await,
+            ServerRequest::ListChanges(list) => {
+                changes::list(&self.context, list).await.map(ServerReply::Changes)
+            }
             ServerRequest::Ping => {
                 Ok(ServerReply::Latency(self.sync_latency.current(self.context.world.clock.now())))
             }

@@ -51,6 +51,7 @@ impl ServerMetrics {
             },
             ServerRequest::Applied { .. }
             | ServerRequest::Journal(..)
+            | ServerRequest::ListChanges(_)
             | ServerRequest::Ping
             | ServerRequest::Status => None,
         }

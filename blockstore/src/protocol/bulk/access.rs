@@ -7,6 +7,7 @@ use wire::{
 };
 
 use crate::{
+    changes::Comparison,
     ids::{ChainVersion, Group, ServerId, Target, Volume},
     protocol::{
         extended::{JournalId, JournalOp},
@@ -29,6 +30,9 @@ pub(super) fn check(
             return principal.require(&[GrantKind::Block], "probe block servers").map(|()| None);
         }
         ServerRequest::Journal(id, op) => return check_journal(principal, *id, op, server),
+        ServerRequest::ListChanges(list) => {
+            return check_comparison(principal, list.comparison, server);
+        }
         ServerRequest::Mutate { ticket, mutation, .. } => {
             rights::require_writable_session(principal, ticket.writer.session.0, "write blocks")?;
             // A barrier changes nothing, and the head refuses all other mutations without data.
@@ -62,6 +66,19 @@ pub(super) fn check(
         ) => (*group, *chain),
     };
     check_member(principal, group, chain, server)
+}
+
+/// Checks that `principal` may read both views.
+fn check_comparison(
+    principal: &Principal,
+    comparison: Comparison,
+    server: &dyn Service,
+) -> Result<Option<Refusal>, Denied> {
+    principal.require(READERS, "list changed blocks")?;
+    match (check_volume(principal, comparison.to, Access::ReadOnly, server)?, comparison.from) {
+        (None, Some(from)) => check_volume(principal, from, Access::ReadOnly, server),
+        (refusal, _) => Ok(refusal),
+    }
 }
 
 /// Checks that `principal` may execute `op` on a replica of the journal `id`.

@@ -5,7 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use super::codec::{self, Malformed};
+use super::{
+    changes_codec,
+    codec::{self, Malformed},
+};
 use crate::{
     disk::Fence,
     ids::{
@@ -45,6 +48,7 @@ pub(crate) fn encode_request(request: ExtendedRequest) -> Bytes {
             })
         }
         ExtendedRequest::Ping => RequestBody::Ping(true),
+        ExtendedRequest::ListChanges(x) => RequestBody::ListChanges(changes_codec::request(x)),
         ExtendedRequest::Journal(id, op) => RequestBody::Journal(journal_record(id, op)),
     };
     pb::ExtendedAsk { what: Some(body) }.encode_to_vec().into()
@@ -64,6 +68,7 @@ pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> 
         }
         RequestBody::ListChunks(_) => return Err(Malformed),
         RequestBody::Ping(_) => ExtendedRequest::Ping,
+        RequestBody::ListChanges(x) => ExtendedRequest::ListChanges(changes_codec::from_request(x)),
         RequestBody::Journal(x) => {
             let (id, op) = from_journal_record(x)?;
             ExtendedRequest::Journal(id, op)
@@ -98,6 +103,7 @@ pub(crate) fn encode_reply(reply: ExtendedReply) -> (u16, Bytes, Bytes) {
             ReplyBody::Batches(pb::JournalBatches { batches, more, copied })
         }
         ExtendedReply::UnknownJournal => ReplyBody::UnknownJournal(true),
+        ExtendedReply::Changes(x) => ReplyBody::Changes(changes_codec::page(&x)),
     };
     (REPLY, Bytes::new(), pb::ExtendedAnswer { what: Some(body) }.encode_to_vec().into())
 }
@@ -123,6 +129,9 @@ pub(crate) fn decode_reply(
             ExtendedReply::Batches { batches, more: x.more, copied: x.copied }
         }
         ReplyBody::UnknownJournal(_) => ExtendedReply::UnknownJournal,
+        ReplyBody::Changes(x) => {
+            ExtendedReply::Changes(changes_codec::from_page(&x).ok_or(Malformed)?)
+        }
     })
 }
 

@@ -1,10 +1,11 @@
-//! The requests to block servers that version 5 added: digests for a resync, latency probes, and
-//! quorum journals. A server of version 4 refuses them with [`Refusal::Invalid`].
+//! The requests to block servers that versions after 4 added: digests for a resync, latency probes,
+//! quorum journals and changed blocks. An older server refuses them with [`Refusal::Invalid`].
 
 use std::time::Duration;
 
 use super::{Refusal, Reply};
 use crate::{
+    changes::{ChangePage, ListChanges},
     disk::Fence,
     ids::{
         BlockId, ChainVersion, Group, ServerId, Volume,
@@ -46,12 +47,18 @@ pub enum ExtendedRequest {
     Ping,
     /// An operation on a journal replica.
     Journal(JournalId, JournalOp),
+    /// Asks for the differences between two views. Needs version 6. Reply: [`ExtendedReply::Changes`].
+    ListChanges(ListChanges),
 }
 
 impl ExtendedRequest {
     /// Whether only block servers may send this request.
     pub(crate) const fn is_internal(&self) -> bool {
-        !matches!(self, Self::Journal(_, op) if !matches!(op, JournalOp::Read { .. }))
+        match self {
+            Self::Journal(_, op) => matches!(op, JournalOp::Read { .. }),
+            Self::ListChanges(_) => false,
+            Self::Digests { .. } | Self::ListChunks { .. } | Self::Ping => true,
+        }
     }
 }
 
@@ -127,6 +134,8 @@ pub enum ExtendedReply {
     },
     /// The server has no such replica.
     UnknownJournal,
+    /// The differences in some chunks.
+    Changes(ChangePage),
 }
 
 impl From<Refusal> for ExtendedReply {

@@ -1,0 +1,152 @@
+//! Collects the differences between two views from all chains.
+//!
+//! The position of a listing is the set of chunk hashes that no reply has covered yet. It names no
+//! group and no server, so splits and new chains neither repeat nor skip a chunk.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::try_join_all;
+
+use super::{Client, ClientCore, detach::DetachOnDrop, group_state::GroupState};
+use crate::{
+    bug::InternalBug,
+    changes::{ChangePage, ChangedChunk, Comparison, Granularity, ListChanges, ListError},
+    ids::hashes::HashRange,
+    protocol::{
+        bulk::Malformed,
+        codec,
+        link::Chain,
+        message::Refusal,
+        request::{ServerReply, ServerRequest},
+    },
+};
+
+const MAX_CONCURRENT_REQUESTS: usize = 8;
+/// Timeouts of an attempt in the first round. Later rounds double them.
+const BLOCK_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+const PAGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A listing in progress. It holds at most one batch of replies, and has no request in flight
+/// between two calls.
+pub struct ChangeList {
+    client: Arc<Client>,
+    comparison: Comparison,
+    /// The hashes that are still to be listed. Each range lies within one group.
+    remaining: Vec<HashRange>,
+    received: Vec<ChangedChunk>,
+}
+
+impl Client {
+    /// Starts to list the differences between two views of this client's family of volumes.
+    #[must_use]
+    pub fn list_changes(self: &Arc<Self>, comparison: Comparison) -> ChangeList {
+        let table = self.core.table();
+        let hashes = table.all.iter().rev().map(|state| table.bits.hashes(state.group));
+        let remaining = hashes.map(|(first, last)| HashRange { first, last }).collect();
+        ChangeList { client: Arc::clone(self), comparison, remaining, received: Vec::new() }
+    }
+}
+
+impl ChangeList {
+    /// The next chunk that differs, in no particular order. Each is returned once. A call that has
+    /// failed or was cancelled can be repeated.
+    ///
+    /// # Errors
+    /// [`ListError::Refused`] once a view is deleted; otherwise as for a read.
+    pub async fn next(&mut self) -> Result<Option<ChangedChunk>, ListError> {
+        while self.received.is_empty() && !self.remaining.is_empty() {
+            let (core, comparison) = (&self.client.core, self.comparison);
+            let start = self.remaining.len().saturating_sub(MAX_CONCURRENT_REQUESTS);
+            let batch = self.remaining[start..].to_vec();
+            let pages =
+                try_join_all(batch.iter().map(|it| core.list_page(comparison, *it))).await?;
+            self.remaining.truncate(start);
+            for (hashes, page) in batch.into_iter().zip(pages) {
+                if page.last_hash < hashes.last && !InternalBug::ListOnePage.is_enabled() {
+                    self.remaining.push(HashRange { first: page.last_hash + 1, ..hashes });
+                }
+                self.received.extend(page.chunks);
+            }
+        }
+        Ok(self.received.pop())
+    }
+}
+
+impl ClientCore {
+    /// Lists the start of `hashes`.
+    async fn list_page(
+        &self,
+        comparison: Comparison,
+        hashes: HashRange,
+    ) -> Result<ChangePage, ListError> {
+        let attempts = async {
+            let mut round = 0;
+            loop {
+                let state = self.group_of_hash(hashes.first);
+                if let Some(chain) = self.chain(&state)
+                    && let Some(page) =
+                        self.ask_members(&state, &chain, comparison, hashes, round).await?
+                {
+                    return Ok::<_, ListError>(page);
+                }
+                self.backoff(round).await;
+                round += 1;
+            }
+        };
+        match self.world.until(self.deadline(), attempts).await {
+            Ok(listed) => listed,
+            Err(_) => Err(self.stalled(&self.group_of_hash(hashes.first)).await.into()),
+        }
+    }
+
+    fn group_of_hash(&self, hash: u64) -> Arc<GroupState> {
+        let table = self.table();
+        Arc::clone(table.of(table.bits.of_hash(hash)))
+    }
+
+    /// Asks the members in turn, the head first. Returns `None` if another round may succeed.
+    async fn ask_members(
+        &self,
+        state: &GroupState,
+        chain: &Chain,
+        comparison: Comparison,
+        hashes: HashRange,
+        round: u32,
+    ) -> Result<Option<ChangePage>, ListError> {
+        let first_hash = hashes.first;
+        let request =
+            ListChanges { group: state.group, chain: chain.version, comparison, first_hash };
+        let timeout = match comparison.granularity {
+            Granularity::Block => BLOCK_ATTEMPT_TIMEOUT,
+            Granularity::Page => PAGE_ATTEMPT_TIMEOUT,
+        };
+        let members: Vec<_> = chain.serving().cloned().collect();
+        let mut refusals = Vec::new();
+        for member in &members {
+            let service = self.service(member.server, &member.address);
+            let deadline = self.world.clock.now() + timeout * (1 << round.min(4));
+            let call = DetachOnDrop::new(&self.world, async move {
+                codec::call(&*service, ServerRequest::ListChanges(request), deadline).await
+            });
+            match self.unless_outdated(state, chain.version, call).await {
+                None => return Ok(None),
+                Some(Ok(ServerReply::Changes(page))) if hashes.contains(page.last_hash) => {
+                    return Ok(Some(page));
+                }
+                // Another member may run a later release.
+                Some(Ok(ServerReply::Refused(Refusal::Invalid(reason)))) => {
+                    refusals.push(match reason == Malformed.to_string() {
+                        true => format!("block server {} is too old: upgrade it", member.server),
+                        false => reason,
+                    });
+                }
+                Some(_) => state.tracker.lock().blocked_by = Some(member.server),
+            }
+        }
+        let is_unanimous = refusals.len() == members.len();
+        match refusals.pop().filter(|_| is_unanimous) {
+            Some(reason) => Err(ListError::Refused(reason)),
+            None => Ok(None),
+        }
+    }
+}
