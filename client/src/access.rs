@@ -3,7 +3,10 @@
 
 use blockstore::Fence;
 use fs::layout::geometry::{LOCK_INODES, LOCK_OPENS, LOCK_VOLUME};
-use lockservice::{SessionId, Table, server::ReadOnlyLocks};
+use lockservice::{Name, SessionId, Table, server::ReadOnlyLocks};
+
+/// The lock that the writer of a raw volume holds exclusively, and so does the restore of any volume.
+pub const LOCK_RAW_WRITER: Name = Name::new(7, 0, 0);
 
 /// The locks that a read-only mount needs. Writers take journals, space segments and inode segments
 /// without waiting, so readers may not lock the first two and must give up the third.

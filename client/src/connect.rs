@@ -305,13 +305,18 @@ impl Connector {
             status::wait_for_servers(&self.world, map, deadline).await?;
             self.format(deadline).await?;
         }
+        self.mark_formatted(deadline).await
+    }
+
+    /// Records in the map that the volume must never be formatted.
+    pub(crate) async fn mark_formatted(&self, deadline: Time) -> Result<(), Error> {
         if !self.volume.is_main() {
             return self
                 .change_catalog(Command::Volume(VolumeCommand::MarkFormatted))
                 .await
                 .map(drop);
         }
-        let marked = map.mark_formatted(deadline).await;
+        let marked = self.cluster.map.mark_formatted(deadline).await;
         marked.or_unreachable("cannot record that the volume is formatted")
     }
 

@@ -15,7 +15,7 @@ use world::Time;
 use crate::{
     connect::Connector,
     error::{Context as _, Error},
-    volume,
+    restore_mark, volume,
     volume_ref::VolumeRef,
 };
 
@@ -98,7 +98,10 @@ impl Connector {
         let (volume, near) = (self.volume.handle, self.config.local_host.clone());
         let disk =
             self.open_client(ClientConfig { volume, near, ..ClientConfig::new(Fence(0)) }).await?;
-        if volume::is_blank(&(disk.clone() as _)).await? {
+        // During a restore, a replica reads the last snapshot that was published before it.
+        if !restore_mark::is_set(&self.volume, &*disk).await?
+            && volume::is_blank(&(disk.clone() as _)).await?
+        {
             let remedy = "first mount it without the option follow";
             return Err(Error::Refused(format!("the volume has no file system yet: {remedy}")));
         }

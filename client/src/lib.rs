@@ -10,7 +10,8 @@
 //! formats the volume if it is new, and starts a file system on both. The result is a
 //! [`Connection`]. [`keep_connected`] replaces the connection of a mount that has lost its lease.
 //! A [`SnapshotSession`] takes a snapshot or reverts to one. A [`ReadReplica`] follows the snapshots
-//! that [`run_publisher`] takes. A connector works on the main volume
+//! that [`run_publisher`] takes. A backup reads the [`Changes`] between two snapshots, and a [`restore`]
+//! writes them to another volume. A connector works on the main volume
 //! unless it is [given another](Connector::on_volume).
 //!
 //! From the connector down, all I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
@@ -18,6 +19,7 @@
 
 mod access;
 mod change_watch;
+mod changes;
 mod cluster;
 pub mod config;
 mod connect;
@@ -38,6 +40,8 @@ mod reconnect;
 mod recoverer;
 pub mod remote;
 mod replica_reports;
+pub mod restore;
+mod restore_mark;
 mod schedule;
 mod snapshot_names;
 mod snapshot_source;
@@ -51,7 +55,8 @@ mod volume;
 mod volume_ref;
 mod volumes;
 
-pub use access::{READ_ONLY_LOCKS, recovering_node};
+pub use access::{LOCK_RAW_WRITER, READ_ONLY_LOCKS, recovering_node};
+pub use changes::Changes;
 pub use cluster::{Cluster, LockServiceFactory, open_volume};
 pub use connect::{Config, Connection, Connector};
 pub use error::Error;

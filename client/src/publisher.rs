@@ -161,6 +161,15 @@ impl Publisher {
         let announced = self.announced;
         let force_at = || announced.map_or(now, |it| it + max_waiting_lag(*interval.borrow()));
         let published = session.publish(watch, force_at, self.max_pause).await;
+        if matches!(published, Err(Error::Refused(_)))
+            && matches!(session.require_not_restoring().await, Err(Error::Refused(_)))
+        {
+            // The restore began with a publication, and the volume counts as unchanged until it ends.
+            let catalog = self.connector.catalog().await?;
+            if let Some(last) = catalog.published(self.volume).iter().rfind(|it| it.is_complete) {
+                return Ok((last.handle, now));
+            }
+        }
         self.max_pause = match published {
             Ok(_) => (self.max_pause / 2).max(FIRST_MAX_PAUSE),
             Err(_) => (self.max_pause * 2).min(LAST_MAX_PAUSE),

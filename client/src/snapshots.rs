@@ -16,6 +16,7 @@ use crate::{
     change_watch::ChangeWatch,
     connect::Connector,
     error::{Context as _, Error},
+    restore_mark,
     snapshot_names::unused_name,
     take_snapshot::{find, sync},
 };
@@ -27,7 +28,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time for cleaning up after a failure.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-const NOT_STOPPED: &str = "a mount has not written its changes back in time: `plumeria status` \
+pub(crate) const NOT_STOPPED: &str = "a mount has not written its changes back in time: `plumeria status` \
     shows which one is unresponsive";
 
 /// Who wants a [`SnapshotSession`].
@@ -42,8 +43,8 @@ pub(crate) enum Requester {
 /// The writer of a raw disk does not, so the caller must hold that writer's lock.
 pub struct SnapshotSession {
     connector: Connector,
-    clerk: Arc<Clerk>,
-    disk: Arc<Client>,
+    pub(crate) clerk: Arc<Clerk>,
+    pub(crate) disk: Arc<Client>,
     volume: Volume,
     /// A snapshot may have been begun and not completed.
     is_unfinished: bool,
@@ -73,21 +74,20 @@ impl Connector {
             // map completes no snapshot for a fenced session.
             Requester::Publisher => connector.open_internal_tool(true).await?,
         };
-        // A dead mount must be recovered before the snapshot, and there may be no other client.
-        let recoverer = self.recoverer(clerk.session(), disk.clone(), self.volume.size.is_none());
-        clerk.attach(Arc::new(clerk::NoopHolder), Some(recoverer));
-        Ok(SnapshotSession {
-            connector,
-            clerk,
-            disk,
-            volume: self.volume.handle,
-            is_unfinished: false,
-            is_reverting: false,
-        })
+        Ok(SnapshotSession::attach(connector, clerk, disk))
     }
 }
 
 impl SnapshotSession {
+    /// Uses a session from [`Connector::open_tool`].
+    pub(crate) fn attach(connector: Connector, clerk: Arc<Clerk>, disk: Arc<Client>) -> Self {
+        let (volume, has_journals) = (connector.volume.handle, connector.volume.size.is_none());
+        // A dead mount must be recovered before the snapshot, and there may be no other client.
+        let recoverer = connector.recoverer(clerk.session(), disk.clone(), has_journals);
+        clerk.attach(Arc::new(clerk::NoopHolder), Some(recoverer));
+        Self { connector, clerk, disk, volume, is_unfinished: false, is_reverting: false }
+    }
+
     /// Takes a snapshot that has every change that any mount completed before the call.
     ///
     /// # Errors
@@ -142,6 +142,7 @@ impl SnapshotSession {
             if idle_at.is_none() {
                 freeze.stop_writers().await.map_err(fs_error)?;
             }
+            self.require_not_restoring().await?;
             self.take(&freeze, &name, None).await
         };
         let taken = world.until(now + max_pause, take).await;
@@ -188,7 +189,11 @@ impl SnapshotSession {
         let (world, deadline) = (self.connector.world.clone(), self.pause_deadline());
         let stopped = world.until(deadline, freeze.stop_writers()).await;
         stopped.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
-        let taken = world.until(deadline, self.take(freeze, name, period)).await;
+        let take = async {
+            self.require_not_restoring().await?;
+            self.take(freeze, name, period).await
+        };
+        let taken = world.until(deadline, take).await;
         taken.or_unreachable("cannot take the snapshot in time: see `plumeria status`")?
     }
 
@@ -278,8 +283,13 @@ impl SnapshotSession {
         }
     }
 
+    /// Fails while the volume is half restored. A restore begins and ends under the barrier.
+    pub(crate) async fn require_not_restoring(&self) -> Result<(), Error> {
+        restore_mark::require_unset(&self.connector.volume, &*self.disk).await
+    }
+
     /// Takes a snapshot while the writers are stopped.
-    async fn take(
+    pub(crate) async fn take(
         &mut self,
         freeze: &Freeze<'_>,
         name: &str,
@@ -292,7 +302,7 @@ impl SnapshotSession {
     }
 
     /// Checks that all chains work, so that no writer is stopped for a snapshot that cannot be taken.
-    async fn check_chains(&self) -> Result<Arc<Catalog>, Error> {
+    pub(crate) async fn check_chains(&self) -> Result<Arc<Catalog>, Error> {
         let catalog = self.connector.catalog().await?;
         sync(&self.disk, &catalog).await.map(|()| catalog)
     }
@@ -301,16 +311,16 @@ impl SnapshotSession {
         self.connector.change_catalog(command).await
     }
 
-    fn fence(&self) -> Fence {
+    pub(crate) fn fence(&self) -> Fence {
         Fence(self.clerk.session().0)
     }
 
-    fn pause_deadline(&self) -> Time {
+    pub(crate) fn pause_deadline(&self) -> Time {
         self.connector.world.clock.now() + self.connector.config.timeout.min(MAX_PAUSE)
     }
 }
 
-fn fs_error(error: fs::Error) -> Error {
+pub(crate) fn fs_error(error: fs::Error) -> Error {
     if error.refusal().is_some() {
         return Error::Refused(error.to_string());
     }

@@ -12,13 +12,16 @@ use world::Time;
 
 use crate::{
     error::{Context as _, Error, map_error},
-    status,
+    restore_mark, status,
     volume_ref::VolumeRef,
 };
 
-/// Whether the superblock reads as zeros.
+/// Whether the superblock reads as zeros. Fails while the volume is half restored.
 pub(crate) async fn is_blank(disk: &Arc<dyn VirtualDisk>) -> Result<bool, Error> {
     let page = disk.read(SUPERBLOCK, PAGE).await.or_failed("cannot read the superblock")?;
+    if fs::restore::is_marked(&page) {
+        return Err(restore_mark::refusal());
+    }
     Ok(page.iter().all(|byte| *byte == 0))
 }
 

@@ -256,6 +256,21 @@ world::seeded_bugs! {
             "a read replica reads a deleted file's inode in the next snapshot",
             Test("open_files_outlive_their_inode_number")
         ),
+        RestoreKeepsVersions(
+            "restore-keeps-versions",
+            "restored metadata keeps the grant numbers of the source cluster",
+            Test("changes_synced_after_a_restore_survive_a_crash")
+        ),
+        RestoreUnmarked(
+            "restore-unmarked",
+            "a volume can be mounted while it is being restored",
+            Test("restores_equal_their_snapshots")
+        ),
+        RestoreKeepsCacheToken(
+            "restore-keeps-cache-token",
+            "a read replica keeps its cache across a restore",
+            Test("replica_follows_restores")
+        ),
         SnapshotNameCached(
             "snapshot-name-cached",
             "the kernel may cache the name of a snapshot, which a later one can get",

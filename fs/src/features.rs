@@ -40,6 +40,9 @@ pub(crate) fn check_supported(features: Features, write: bool) -> Result<(), Err
     if unknown == Features::NONE {
         return Ok(());
     }
+    if features.contains(Features::RESTORING) {
+        return Err(Refusal::Restoring.into());
+    }
     Err(Refusal::UnknownFeatures(unknown).into())
 }
 
@@ -103,8 +106,13 @@ impl VolumeFeatures {
             // Only a revert revokes one of these locks. The others stay until the session ends.
             drop(self.ctx.locks.acquire(span, span, Mode::Shared).await?);
         }
-        let features = read(&self.ctx.disk).await?;
+        let page = self.ctx.disk.read(SUPERBLOCK, PAGE).await?;
+        let features = superblock::features(&page)?;
         *self.ctx.features.lock() = features;
+        // A restore may have replaced the file system while the locks were awaited.
+        if let Some(superblock) = superblock::Superblock::decode(&page)? {
+            self.ctx.state.lock().hash_key = superblock.hash_key;
+        }
         check_supported(features, write)
     }
 

@@ -35,6 +35,7 @@ use crate::{
         inode::Inode,
         version::{Version, version_of},
     },
+    mkfs,
     snapshots::{locks::SnapshotLocks, retained::Snapshot, state::Identity},
     span::covering_spans,
 };
@@ -123,6 +124,8 @@ impl Follower {
     ) -> Result<(), Error> {
         let features = features::read(&snapshot).await?;
         features::check_supported(features, false)?;
+        // A restore can replace the whole file system. It also renews the token.
+        let hash_key = mkfs::superblock(&snapshot).await?.hash_key;
         let token = cache_token::read(&*snapshot).await?;
         // With an unreadable token, the replica cannot know what has changed.
         let may_keep = token.is_some() && token == self.token;
@@ -150,6 +153,7 @@ impl Follower {
 
         self.retain_deleted(&is_gone);
         self.disk.switch(snapshot);
+        self.fs.ctx.state.lock().hash_key = hash_key;
         (*self.fs.ctx.features.lock(), self.versions, self.token) = (features, kept, token);
         self.locks.renew(expiry);
         self.locks.resume_granting();

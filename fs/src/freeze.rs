@@ -98,6 +98,21 @@ impl<'a> Freeze<'a> {
         self.locks.held(LOCK_BARRIER, Mode::Exclusive).map(drop).ok_or(Error::Expired)
     }
 
+    /// Lets clients and snapshots continue while the session stays open. Should the session die, a
+    /// revert, a repair and a deletion still wait until it is fenced.
+    ///
+    /// # Errors
+    /// If the lock service fails.
+    pub async fn release(mut self) -> Result<(), Error> {
+        self.pins.clear();
+        for name in [LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_IN_USE] {
+            self.locks.give_up(Span::one(name)).await?;
+        }
+        let in_use = Span::one(LOCK_IN_USE);
+        drop(self.locks.acquire(in_use, in_use, Mode::Shared).await?);
+        Ok(())
+    }
+
     async fn try_acquire(&mut self, name: Name) -> Result<bool, Error> {
         let pin = self.locks.try_acquire(Span::one(name), Mode::Exclusive).await?;
         Ok(pin.map(|pin| self.pins.push(pin)).is_some())

@@ -52,6 +52,8 @@
 //! | [`orphans`] | Finding the deleted files that no mount will free |
 //! | [`truncations`] | Finding the truncated files whose extents no mount will free |
 //! | [`dirty_segments`] | Space segments whose free extents may hold data |
+//! | [`diff`] | The paths that differ between two snapshots |
+//! | [`restore`] | Turning the blocks of a backup into a file system |
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`clients`] | Who uses the volume, apart from the cluster's own sessions |
 //! | [`control`] | The names and values of the requests that tools send to a mount |
@@ -99,6 +101,7 @@ mod compat;
 mod config;
 mod context;
 pub mod control;
+pub mod diff;
 mod dir;
 pub mod dirty_segments;
 mod disk;
@@ -124,6 +127,7 @@ pub mod permissions;
 mod prefetch;
 pub mod quota;
 mod reclaim;
+pub mod restore;
 mod revoke;
 mod search;
 mod sharing;

@@ -13,10 +13,11 @@ use crate::{
     error::{Error, Refusal},
     layout::{
         bitmap::Bitmap,
+        features::Features,
         geometry::{InodeNo, JOURNAL_SLOTS, SUPERBLOCK},
         hash::HashKey,
         inode::{FileType, Inode, Timestamp},
-        superblock::{FORMAT, Superblock},
+        superblock::{FORMAT, Superblock, features},
         version::Version,
     },
 };
@@ -87,8 +88,11 @@ pub async fn format(
 }
 
 async fn read_superblock(disk: &Arc<dyn VirtualDisk>) -> Result<Option<Superblock>, Error> {
-    let found = Superblock::decode(&disk.read(SUPERBLOCK, PAGE).await?)?;
-    match found {
+    let page = disk.read(SUPERBLOCK, PAGE).await?;
+    if features(&page)?.contains(Features::RESTORING) {
+        return Err(Refusal::Restoring.into());
+    }
+    match Superblock::decode(&page)? {
         Some(superblock) if !superblock.is_known_format() => {
             Err(Refusal::UnknownFormat(superblock.format).into())
         }

@@ -30,6 +30,7 @@ const CANNOT_FIND: &str = "cannot look for orphans";
 const CANNOT_FREE: &str = "cannot free orphans";
 
 /// What a look at the disk has found, without locks.
+#[derive(Default)]
 struct Leftovers {
     orphans: Vec<InodeNo>,
     truncated: Vec<InodeNo>,
@@ -69,6 +70,10 @@ async fn find_leftovers(
 ) -> Result<(Arc<Client>, Leftovers), Error> {
     let config = ClientConfig { volume: connector.volume.handle, ..ClientConfig::new(Fence(0)) };
     let disk = connector.open_client(config).await?;
+    // The end of the restore's session causes another round.
+    if fs::restore::is_unfinished(&*disk).await.or_failed(CANNOT_FIND)? {
+        return Ok((disk, Leftovers::default()));
+    }
     let (orphans, truncated) = match task {
         Task::Scan => (orphans::list(&*disk).await, truncations::list(&*disk).await),
         Task::Recheck(open) => (orphans::still_listed(&*disk, None, open).await, Ok(Vec::new())),

@@ -65,6 +65,11 @@ fn encode(refusal: Refusal) -> String {
         Refusal::NoJournalSlot { slots } => format!("all {slots}{NO_JOURNAL_SLOT}"),
         Refusal::NoJournalStore => "this disk cannot read the replicas of a journal".into(),
         Refusal::NotFormatted => "the volume has no file system yet: format it first".into(),
+        Refusal::Restoring => {
+            "the volume is being restored: wait for `plumeria backup restore`, or \
+            repeat it if it was interrupted"
+                .into()
+        }
         Refusal::UnknownFormat(format) => format!(
             "the volume has format version {format}, this program knows {FORMAT} and \
              {FORMAT_WITH_FEATURES}: upgrade the program"

@@ -47,6 +47,7 @@ pub(crate) enum Refusal {
     },
     NoJournalStore,
     NotFormatted,
+    Restoring,
     UnknownFormat(u32),
     UnknownFeatures(Features),
 }

@@ -30,6 +30,7 @@ use crate::{
     features,
     layout::{
         Damaged,
+        features::Features,
         geometry::{
             Block, LOCK_BARRIER, LOCK_JOURNALS, LOCK_SPACE, MAX_JOURNAL_SLOTS, SegmentNo,
             journal_start,
@@ -67,8 +68,13 @@ impl Recovery {
         // If no "recovered" line follows, this recovery was interrupted and another mount repeats
         // it.
         tracing::info!(session = dead.0, "recovering a dead session");
+        let features = features::read(&self.disk).await?;
+        if features.contains(Features::RESTORING) {
+            // All journals were replayed before the restore began, and none can have been started.
+            return Ok(self.disk.fence(Fence(dead.0)).await?);
+        }
         // An incompatible feature may change the journal's format.
-        features::check_supported(features::read(&self.disk).await?, false)?;
+        features::check_supported(features, false)?;
         if !bug::is_enabled(Bug::RecoverUnfenced) {
             self.disk.fence(Fence(dead.0)).await?;
         }

@@ -12,12 +12,13 @@
 //!            (class 0, from 1 TiB into segment s: the allocation maps of inode segment s)
 //!            (class 1, likewise: the append receipts of the holder in journal slot s)
 //! (64+c)<<57 metadata extents of class c, likewise
+//! 127<<57    the record of the last restore (one page)
 //! ```
 //!
 //! The sibling modules define the contents of the blocks. Lock names are defined here because they
 //! derive from the same segment and index numbers.
 
-use std::{fmt, num::NonZeroU64};
+use std::{fmt, num::NonZeroU64, ops::Range};
 
 use blockstore::{Offset, PAGE};
 use lockservice::{Name, Span};
@@ -107,6 +108,10 @@ pub(crate) const CACHE_TOKEN: Offset = Offset(PAGE);
 pub(crate) const CLEANING_REQUEST: Offset = Offset(2 * PAGE);
 /// The address of the truncation list of the first journal slot.
 pub(crate) const TRUNCATION_LISTS: Offset = Offset(1 << 20);
+/// The address of the record of the last restore. It is also beyond the end of every raw volume.
+pub const RESTORE_RECORD: Offset = Offset(127 << REGION_BITS);
+/// The addresses of all inodes.
+pub(crate) const INODE_REGION: Range<u64> = INODES..INODES + SEGMENTS as u64 * INODES_STRIDE;
 
 /// An allocation segment, of inodes or of space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -303,6 +308,16 @@ pub const fn journal_start(slot: u32) -> Offset {
 /// The address of the page with the [receipt](super::receipt) between two journal slots.
 pub(crate) const fn receipt_address(holder: u32, appender: u32) -> Offset {
     Offset(RECEIPTS + ((holder as u64) << EXTENT_SEGMENT_BITS) + appender as u64 * PAGE)
+}
+
+/// Whether `at` is in a journal or among the append receipts. Neither shares a chunk with anything else.
+pub(crate) const fn is_session_state(at: Offset) -> bool {
+    let is_journal =
+        at.0 >= JOURNALS && at.0 - JOURNALS < MAX_JOURNAL_SLOTS as u64 * JOURNAL_SLOT_BYTES;
+    let in_segment = at.0 % (1 << EXTENT_SEGMENT_BITS);
+    let is_receipt = at.0 >> REGION_BITS == RECEIPTS >> REGION_BITS
+        && in_segment >= RECEIPTS % (1 << EXTENT_SEGMENT_BITS);
+    is_journal || is_receipt
 }
 
 /// What an extent stores.

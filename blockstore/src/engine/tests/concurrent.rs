@@ -254,7 +254,7 @@ fn dirty_bytes_are_published_under_lock() {
         let waker = Waker::from(Arc::clone(&witness));
         let mut dirty = engine.core.dirty.subscribe();
         for change in [|engine: &Engine| write(engine, 0, &[1; 4096], 1), commit] {
-            dirty.mark_unchanged();
+            drop(dirty.borrow_and_update());
             let mut changed = std::pin::pin!(dirty.changed());
             let polled = changed.as_mut().poll(&mut Context::from_waker(&waker));
             assert!(matches!(polled, Poll::Pending));

@@ -47,10 +47,16 @@ pub(super) async fn run(
         let device = Device::new(world, disk, (&volume.name, size), Access::ReadOnly);
         return export.serve(&device, None).await;
     }
+    connector.require_not_restoring().await?;
     if request.read_only {
         return export.serve(&export.open(Fence::default(), Access::ReadOnly).await?, None).await;
     }
     let lock = WriterLock::acquire(world, &client, &connector, timeout).await?;
+    // A restore may have begun, and died, while the lock was awaited.
+    if let Err(error) = connector.require_not_restoring().await {
+        lock.release(world, timeout).await;
+        return Err(error.into());
+    }
     let device = export.open(Fence(lock.clerk.session().0), Access::ReadWrite).await?;
     let served = export.serve(&device, Some(&lock)).await;
     // After a failed flush the lock stays, so that the session is fenced before the next writer.

@@ -112,6 +112,10 @@ impl Restore<'_> {
                     findings.damage.extend(named.is_formatted.then_some(lost));
                     continue;
                 }
+                // A half-restored volume has no journal to replay, and no tree to check.
+                if fs::restore::is_unfinished(&*disk).await == Ok(true) {
+                    continue;
+                }
                 self.replay_journals(&map, &disk, volume, &lost_servers, record).await?;
                 findings.add(volume, self.check(&disk, volume, record).await?);
             }

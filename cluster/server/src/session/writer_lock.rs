@@ -15,14 +15,13 @@ use client::{
     remote::Remote,
 };
 use lockservice::{
-    Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, message::SessionRow,
+    Clerk, Holder, Locks as _, Mode, Pin, Purpose, SessionId, Span, message::SessionRow,
 };
 use runtime::session::ClientIdentity;
 use tokio::sync::Notify;
 use world::{Time, World};
 
-/// The lock that the writer of a raw volume holds exclusively.
-pub const LOCK_RAW_WRITER: Name = Name::new(7, 0, 0);
+pub use client::LOCK_RAW_WRITER;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

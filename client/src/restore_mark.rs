@@ -1,0 +1,48 @@
+//! The mark of an unfinished restore, and the record of a volume's last restore. A file system has
+//! the mark in its superblock. A raw volume has only the record.
+
+use blockstore::{Durability, PAGE, VirtualDisk};
+use fs::layout::{geometry::RESTORE_RECORD, restore_record::RestoreRecord};
+
+use crate::{
+    error::{Context as _, Error},
+    volume_ref::VolumeRef,
+};
+
+/// Returns `None` if the volume was never restored, or the record is lost.
+pub(crate) async fn read_record(disk: &dyn VirtualDisk) -> Result<Option<RestoreRecord>, Error> {
+    match disk.read(RESTORE_RECORD, PAGE).await {
+        Err(blockstore::Error::Damaged { .. }) => Ok(None),
+        page => Ok(RestoreRecord::decode(&page.or_unreachable("cannot read the volume")?)),
+    }
+}
+
+/// Writes durably. `done_below` is `None` for a finished restore.
+pub(crate) async fn write_record(
+    disk: &dyn VirtualDisk,
+    label: &str,
+    done_below: Option<u64>,
+) -> Result<(), Error> {
+    let page = RestoreRecord::new(label, done_below).encode();
+    let written = disk.write(RESTORE_RECORD, vec![page.into()], Durability::Now).await;
+    written.or_failed("cannot record the state of the restore")
+}
+
+/// Whether a restore of `volume`, whose content is on `disk`, has begun and not finished.
+pub(crate) async fn is_set(volume: &VolumeRef, disk: &dyn VirtualDisk) -> Result<bool, Error> {
+    match volume.size {
+        Some(_) => Ok(read_record(disk).await?.is_some_and(|it| it.done_below.is_some())),
+        None => fs::restore::is_unfinished(disk).await.or_unreachable("cannot read the superblock"),
+    }
+}
+
+/// Fails while the mark [is set](is_set).
+pub(crate) async fn require_unset(volume: &VolumeRef, disk: &dyn VirtualDisk) -> Result<(), Error> {
+    if is_set(volume, disk).await? { Err(refusal()) } else { Ok(()) }
+}
+
+/// The error for a use of a volume that has the mark.
+pub(crate) fn refusal() -> Error {
+    let remedy = "wait for `plumeria backup restore`, or repeat it if it was interrupted";
+    Error::Refused(format!("the volume is being restored: {remedy}"))
+}
