@@ -13,6 +13,11 @@ pub(crate) enum SnapshotCommand {
     Create(Named),
     /// List the snapshots, with the space that deleting each would free.
     Ls(List),
+    /// List the paths that differ between two snapshots.
+    ///
+    /// Each line starts with + (added), - (removed), M (changed) or R (renamed). For a raw volume,
+    /// each line has M or - (now zeros), an offset and a length.
+    Diff(Diff),
     /// Delete a snapshot. Its space is freed in the background.
     Delete(Named),
     /// Replace the whole volume with a snapshot. Refused while the volume is mounted.
@@ -43,6 +48,18 @@ pub(crate) struct List {
     /// Do not measure the space, for which the block servers scan their indexes.
     #[arg(long)]
     pub(crate) no_space: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Diff {
+    #[command(flatten)]
+    pub(crate) target: ClusterVolume,
+    /// The snapshot to compare from, usually the older one.
+    #[arg(value_parser = parse_snapshot_name)]
+    pub(crate) from: String,
+    /// The snapshot to compare to.
+    #[arg(value_parser = parse_snapshot_name)]
+    pub(crate) to: String,
 }
 
 #[derive(Args, Debug)]

@@ -1,4 +1,6 @@
-//! `plumeria snapshot`: takes, lists and deletes snapshots, reverts to one, and sets their schedule.
+//! `plumeria snapshot`: takes, lists, compares and deletes snapshots, reverts to one, and sets their schedule.
+
+mod diff;
 
 use std::time::Duration;
 
@@ -39,6 +41,9 @@ pub(crate) async fn run(
             Ok(())
         }
         SnapshotCommand::Ls(list) => ls(&open(&list.target).await?, list, output).await,
+        SnapshotCommand::Diff(request) => {
+            diff::run(&open(&request.target).await?.connector, request, output).await
+        }
         SnapshotCommand::Delete(Named { target, name }) => {
             delete(&open(target).await?.connector, name, output).await
         }
