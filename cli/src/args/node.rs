@@ -111,14 +111,32 @@ pub(crate) enum TokenCommand {
     },
 }
 
+/// A role that a token can give.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum TokenRole {
+    Granted(GrantKind),
+    /// The cluster records this role, and the certificate has `mount-ro`.
+    Backup,
+}
+
+fn parse_role(text: &str) -> Result<TokenRole, String> {
+    match text {
+        "backup" => Ok(TokenRole::Backup),
+        _ => text
+            .parse::<GrantKind>()
+            .map(TokenRole::Granted)
+            .map_err(|error| format!("{error}, or backup")),
+    }
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct TokenCreate {
     #[command(flatten)]
     pub(crate) cluster: DefaultCluster,
     /// Roles of the joining machine, separated by commas: coordinator (includes admin), block,
-    /// worker, mount, mount-ro, jobs, monitor, admin.
-    #[arg(long, value_name = "LIST", value_delimiter = ',', required = true)]
-    pub(crate) roles: Vec<GrantKind>,
+    /// worker, mount, mount-ro, backup (includes mount-ro), jobs, monitor, admin.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', required = true, value_parser = parse_role)]
+    pub(crate) roles: Vec<TokenRole>,
     /// How long the token is valid.
     #[arg(long, value_name = "D", value_parser = parse_ttl, default_value = "1h")]
     pub(crate) ttl: Duration,

@@ -14,7 +14,7 @@ use super::{
     default_cluster,
 };
 use crate::{
-    args::node::{TokenCommand, TokenCreate},
+    args::node::{TokenCommand, TokenCreate, TokenRole},
     output::Output,
 };
 
@@ -64,7 +64,11 @@ pub(crate) async fn run(
 }
 
 async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: Output) -> Outcome {
-    let wanted: BTreeSet<GrantKind> = create.roles.iter().copied().collect();
+    let grant = |role: &TokenRole| match role {
+        TokenRole::Granted(kind) => *kind,
+        TokenRole::Backup => GrantKind::MountReadOnly,
+    };
+    let wanted: BTreeSet<GrantKind> = create.roles.iter().map(grant).collect();
     if create.user.is_some() {
         let unlimited = [GrantKind::Admin, GrantKind::Coordinator, GrantKind::Worker];
         if !wanted.contains(&GrantKind::Jobs) || unlimited.iter().any(|role| wanted.contains(role))
@@ -89,6 +93,7 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
     let expires_at = world.clock.wall().seconds + create.ttl.as_secs().cast_signed();
     let mut record = TokenRecord::new(&token, create.user.clone(), expires_at, create.uses);
     record.volumes.extend(create.volume.iter().cloned());
+    record.backup = create.roles.contains(&TokenRole::Backup);
     admin::catalog(world, &client, timeout)?.add_token(&record).await?;
 
     let mut value = to_json(&record);
@@ -118,7 +123,8 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
 }
 
 fn roles(token: &TokenRecord) -> Vec<String> {
-    token.roles.iter().map(ToString::to_string).collect()
+    let backup = token.backup.then(|| "backup".to_owned());
+    token.roles.iter().map(ToString::to_string).chain(backup).collect()
 }
 
 fn volumes(token: &TokenRecord) -> Vec<String> {

@@ -167,7 +167,7 @@ impl Catalog {
         Ok(Writer { world: self.world.clone(), clerk, closed: false })
     }
 
-    async fn children(&self, parent: &str) -> Result<Vec<String>, Error> {
+    pub(crate) async fn children(&self, parent: &str) -> Result<Vec<String>, Error> {
         let path = NodePath::new(parent).map_err(lockservice::Error::from)?;
         let found = self.read(&[path], QueryKind::Children).await?.pop().flatten();
         Ok(found.map(|node| node.children).unwrap_or_default())

@@ -14,8 +14,9 @@ use wire::{
 use world::{Address, Time, World};
 
 use crate::{
+    backups::BackupAction,
     error::Error,
-    proto::{self, enrollment_client},
+    proto::{self, backup_request::Action, enrollment_client},
     record::{ClusterSettings, Machine},
     token::Token,
 };
@@ -148,6 +149,30 @@ impl EnrollmentClient {
             proto::AdmitRequest { grant: grant.to_string(), machine: Some(machine.encode()) };
         let method = |mut stub: Stub, request| async move { stub.admit(request).await };
         self.call(message, method, ADMIT_TIMEOUT, None).await.map(drop)
+    }
+
+    /// Has a coordinator execute `action` on `volume`, for a node with the role `backup`. Tries each
+    /// coordinator once, for `timeout`.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`].
+    pub async fn backup(
+        &mut self,
+        volume: &str,
+        action: BackupAction,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let action = match action {
+            BackupAction::CreateSnapshot(name) => Action::CreateSnapshot(name),
+            BackupAction::DeleteSnapshot(name) => Action::DeleteSnapshot(name),
+            BackupAction::SetRecord(repository, record) => {
+                Action::SetRecord(proto::BackupRecord { repository, json: record.to_string() })
+            }
+        };
+        let message = proto::BackupRequest { volume: volume.to_owned(), action: Some(action) };
+        let method = |mut stub: Stub, request| async move { stub.backup(request).await };
+        let reply = self.call(message, method, timeout, None).await?;
+        reply.refusal.map_or(Ok(()), |reason| Err(Error::Refused(reason)))
     }
 
     /// Returns a successor of `certificate`.

@@ -9,9 +9,11 @@
 //! | [`Catalog`] | Nodes, tokens and revocations, stored in the registry below `/cluster` |
 //! | [`Enrollment`] | The service on the coordinators that issues certificates |
 //! | [`EnrollmentClient`] | Its client |
+//! | [`BackupAction`] | What the service does for a node with the role `backup` |
 //! | [`Agent`] | Renews a process's certificate and polls for revocations |
 
 mod agent;
+mod backups;
 mod catalog;
 mod client;
 mod error;
@@ -28,6 +30,7 @@ mod tls_dir;
 mod token;
 
 pub use agent::Agent;
+pub use backups::{BackupAction, BackupSnapshots, MAX_BACKUPS_OF_ROLE, is_backup_snapshot};
 pub use catalog::Catalog;
 pub use client::{Application, EnrollmentClient, Joined};
 pub use error::Error;

@@ -1,5 +1,6 @@
 //! The enrollment service, which every coordinator of a secured cluster serves.
 
+mod backup;
 mod join;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -14,6 +15,7 @@ use wire::{
 use world::{Address, World};
 
 use crate::{
+    backups::BackupSnapshots,
     catalog::{Catalog, NODES},
     error::Error,
     proto::{
@@ -53,6 +55,7 @@ pub struct Enrollment {
     catalog: Catalog,
     membership: Arc<dyn Membership>,
     lease: Duration,
+    backups: Option<Arc<dyn BackupSnapshots>>,
 }
 
 impl Enrollment {
@@ -65,17 +68,20 @@ impl Enrollment {
         membership: Arc<dyn Membership>,
         lease: Duration,
     ) -> Self {
-        Self { world: world.clone(), credentials, dir, catalog, membership, lease }
+        Self { world: world.clone(), credentials, dir, catalog, membership, lease, backups: None }
     }
 
     /// Who may call each method.
     #[must_use]
     pub fn rules() -> Rules {
-        Rules::new().allow(SERVICE_NAME, &["Join", "Renew", "Poll"], Rule::Open).allow(
-            SERVICE_NAME,
-            &["Admit"],
-            Rule::AnyOf(&[GrantKind::Coordinator, GrantKind::Block]),
-        )
+        Rules::new()
+            .allow(SERVICE_NAME, &["Join", "Renew", "Poll"], Rule::Open)
+            .allow(
+                SERVICE_NAME,
+                &["Admit"],
+                Rule::AnyOf(&[GrantKind::Coordinator, GrantKind::Block]),
+            )
+            .allow(SERVICE_NAME, &["Backup"], Rule::AnyNode)
     }
 
     /// Adds the service and its rules to `server`.
@@ -198,6 +204,14 @@ impl enrollment_server::Enrollment for Enrollment {
             lease_ms: self.lease.as_millis() as u64,
             coordinators: coordinators.iter().map(ToString::to_string).collect(),
         }))
+    }
+
+    async fn backup(
+        &self,
+        request: Request<proto::BackupRequest>,
+    ) -> Result<Response<proto::BackupReply>, Status> {
+        let caller = wire::principal(&request).map(|caller| Principal::clone(&caller));
+        Ok(Response::new(self.serve_backup(caller, request.into_inner()).await?))
     }
 
     async fn admit(

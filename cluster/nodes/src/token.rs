@@ -144,6 +144,9 @@ pub struct TokenRecord {
     /// The volumes on which the roles apply. Without any, that is the main volume.
     #[serde(default, with = "text")]
     pub volumes: BTreeSet<VolumeRight>,
+    /// The machine also gets the role `backup`. Its certificate has `mount-ro` for that.
+    #[serde(default)]
+    pub backup: bool,
     /// The end of the token's validity, in seconds since 1970.
     pub expires_at: i64,
     /// The number of machines that may join.
@@ -163,6 +166,7 @@ impl TokenRecord {
             roles: token.roles.clone(),
             user: user.map(|user| (user.uid, user.gids)),
             volumes: BTreeSet::new(),
+            backup: false,
             expires_at,
             uses,
             hash: hash_of(&token.secret),

@@ -23,7 +23,8 @@ pub(super) async fn run(
     output: Output,
 ) -> Outcome {
     let catalog = admin::catalog(world, client, timeout)?;
-    let (records, revoked) = tokio::try_join!(catalog.nodes(), catalog.revoked())?;
+    let (records, revoked, backup_nodes) =
+        tokio::try_join!(catalog.nodes(), catalog.revoked(), catalog.backup_nodes())?;
     let cluster = ClusterState::read(world, client, timeout).await?;
     let (mut rows, mut values) = (Vec::new(), Vec::new());
     for record in records.iter().filter(|record| all || !record.removed) {
@@ -33,7 +34,8 @@ pub(super) async fn run(
             (false, false) => state(record, &cluster),
         };
         let (machine, mounts) = (&record.machine, cluster.mounts_of(record.node));
-        let grants: Vec<String> = record.grants.iter().map(ToString::to_string).collect();
+        let mut grants: Vec<String> = record.grants.iter().map(ToString::to_string).collect();
+        grants.extend(backup_nodes.contains(&record.node).then(|| "backup".to_owned()));
         let known = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
         let cell = |text: &str| known(text).unwrap_or_else(|| "-".to_owned());
         values.push(json!({

@@ -62,6 +62,9 @@ impl Enrollment {
         let certificate = authority.issue(&signing_request, &principal, now, lifetime_of(&me))?;
         let record = NodeRecord::new(&CertificateInfo::from_pem(&certificate)?, machine);
         writer.update(NODES, &node.to_string(), |_| Ok(record.clone())).await?;
+        if token.backup {
+            writer.add_backup_node(node).await?;
+        }
         writer.close().await;
         tracing::info!(%principal, name = record.machine.name, token = token_id, "node joined");
 

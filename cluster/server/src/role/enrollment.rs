@@ -9,11 +9,14 @@ use client::{
     coordinators::follower::Follower,
     failure::{Failure, Kind, Outcome},
 };
-use nodes::{ClusterSettings, Enrollment, Error, Membership, TlsDir};
+use nodes::{BackupSnapshots, ClusterSettings, Enrollment, Error, Membership, TlsDir};
 use wire::{Identity, tls::Credentials};
 use world::{Address, World};
 
-use crate::admin::{self, raft_admin};
+use crate::{
+    admin::{self, raft_admin},
+    session::{backup_source, snapshots::Target},
+};
 
 /// The timeout of one request that the service makes on behalf of a caller.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -44,7 +47,8 @@ pub(crate) fn server(
     });
     let catalog = admin::catalog(world, &membership.client(), REQUEST_TIMEOUT)?;
     let keys = (credentials, TlsDir::new(world, &tls.dir));
-    Ok(Enrollment::new(world, keys, catalog, membership, config.client.lease).add_to(server))
+    let service = Enrollment::new(world, keys, catalog, membership.clone(), config.client.lease);
+    Ok(service.with_backups(membership).add_to(server))
 }
 
 async fn expire_revoked(world: World, credentials: Credentials, home: Arc<lockservice::Server>) {
@@ -59,7 +63,7 @@ async fn expire_revoked(world: World, credentials: Credentials, home: Arc<lockse
     }
 }
 
-/// Lists and adds servers with this coordinator's rights.
+/// Lists and adds servers, and takes the snapshots of backups, with this coordinator's rights.
 struct Servers {
     world: World,
     config: config::Coordinator,
@@ -72,6 +76,23 @@ impl Servers {
         let mut client = self.config.client.without_members_file();
         client.coordinators = self.follower.directory().current();
         client
+    }
+
+    async fn target(&self, volume: &str) -> Result<Target<'_>, Error> {
+        let client = self.client().on_volume(Some(volume));
+        let target = Target::open(&self.world, client, backup_source::DELEGATED_STEP_TIMEOUT).await;
+        target.map_err(to_error)
+    }
+}
+
+#[async_trait]
+impl BackupSnapshots for Servers {
+    async fn create(&self, volume: &str, name: &str) -> Result<(), Error> {
+        backup_source::create_for_role(&self.target(volume).await?, name).await.map_err(to_error)
+    }
+
+    async fn delete(&self, volume: &str, name: &str) -> Result<(), Error> {
+        backup_source::delete_for_role(&self.target(volume).await?, name).await.map_err(to_error)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! | Subtree | Changed by, besides admins and coordinators |
 //! |---|---|
+//! | `/backups` | nobody |
 //! | `/cluster` | nobody; `/cluster/tokens` is also hidden from all others |
 //! | `/mounts/SESSION` | the session's node |
 //! | `/workers/ID` | worker `ID` |
@@ -57,7 +58,7 @@ pub(crate) fn check_change(principal: &Principal, op: &Op) -> Result<(), Denied>
         ["mounts" | "workers"] if creates_parent(op) => principal.require(READERS, &action),
         ["mounts", name] if is_member_op(op) && is_own_session(name) => Ok(()),
         ["workers", name] if is_member_op(op) && is_own_worker(name) => Ok(()),
-        ["cluster" | "mounts" | "workers", ..] => principal.require(OPERATORS, &action),
+        ["backups" | "cluster" | "mounts" | "workers", ..] => principal.require(OPERATORS, &action),
         [root, ..] if let Some(volume) = volume_of(root, "mapreduce") => {
             principal.require(JOB_RUNNERS, &action)?;
             rights::require_volume(principal, volume, Access::ReadWrite)
