@@ -18,8 +18,8 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use metrics::{Histogram, Snapshot, catalog};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{oneshot, watch};
-use world::{World, disk::Sharers};
+use tokio::sync::oneshot;
+use world::{World, disk::Sharers, watch};
 
 use crate::{
     bug::{self, Bug},

@@ -7,12 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use prost::Message as _;
-use tokio::sync::watch;
 use wire::{
     auth::{Denied, Principal},
     bulk::{self, Message},
 };
-use world::{Time, World};
+use world::{Time, World, watch};
 
 pub use crate::snapshot::readers::VolumeBytes;
 use crate::{

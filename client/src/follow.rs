@@ -9,8 +9,7 @@ use blockstore::{
     map::MapError,
 };
 use fs::{Fs, follow::Follower};
-use tokio::sync::watch;
-use world::Time;
+use world::{Time, watch};
 
 use crate::{
     connect::Connector,

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
 
 use blockstore::{ids::Volume, map::MapServer, snapshot::Snapshot};
 use lockservice::Purpose;
-use tokio::sync::{mpsc, watch};
-use world::{Time, World};
+use tokio::sync::mpsc;
+use world::{Time, World, watch};
 
 use crate::{
     change_watch::ChangeWatch,

@@ -19,8 +19,7 @@ use lockservice::{
     Clerk, Held, Locks as _, Namespace, RecoverError, Recoverer, Server, SessionId, clerk,
     message::{Kind, SessionRow},
 };
-use tokio::sync::watch;
-use world::World;
+use world::{World, watch};
 
 use crate::{
     connect::Connector,

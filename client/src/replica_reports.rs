@@ -8,7 +8,7 @@ use blockstore::{
     map::{MapError, ReplicaReport},
 };
 use fs::Fs;
-use tokio::sync::watch;
+use world::watch;
 
 use crate::{
     connect::Connector,

@@ -14,8 +14,7 @@ use lockservice::{
     server::SessionEnd,
 };
 use parking_lot::Mutex;
-use tokio::sync::watch;
-use world::World;
+use world::{World, watch};
 
 use self::schedule::Schedule;
 use crate::{connect::Connector, volume_ref::VolumeRef};

@@ -37,8 +37,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
-use world::{Task, Time, World};
+use tokio::sync::{Notify, oneshot};
+use world::{Task, Time, World, watch};
 
 use crate::{
     bug::{self, Bug},

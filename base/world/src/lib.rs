@@ -17,6 +17,7 @@ pub mod process;
 pub mod rng;
 pub mod task;
 pub mod testing;
+pub mod watch;
 
 mod compat;
 mod real;

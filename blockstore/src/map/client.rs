@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::future::{Either, select};
-use tokio::sync::{Notify, watch};
-use world::{Time, World};
+use tokio::sync::Notify;
+use world::{Time, World, watch};
 
 use super::api::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate};
 use crate::{
@@ -47,7 +47,7 @@ enum ReplyTime {
 #[derive(Clone)]
 pub struct MapClient {
     world: World,
-    peers: watch::Receiver<Arc<[Peer]>>,
+    peers: tokio::sync::watch::Receiver<Arc<[Peer]>>,
     /// Notified when `peers` may be out of date.
     refresh: Arc<Notify>,
     /// The node number of the coordinator that answered last.
@@ -66,7 +66,7 @@ impl MapClient {
     /// [`super::RemoteMap`]).
     #[must_use]
     pub fn new(world: &World, peers: Vec<(u64, Arc<dyn MapService>)>) -> Self {
-        Self::following(world, watch::channel(peers.into()).1, Arc::default())
+        Self::following(world, tokio::sync::watch::channel(peers.into()).1, Arc::default())
     }
 
     /// Creates a client for the coordinators that `peers` currently holds. It notifies `refresh`
@@ -74,7 +74,7 @@ impl MapClient {
     #[must_use]
     pub fn following(
         world: &World,
-        peers: watch::Receiver<Arc<[(u64, Arc<dyn MapService>)]>>,
+        peers: tokio::sync::watch::Receiver<Arc<[(u64, Arc<dyn MapService>)]>>,
         refresh: Arc<Notify>,
     ) -> Self {
         let first = peers.borrow().first().map(|(node, _)| *node);

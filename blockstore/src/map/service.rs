@@ -34,8 +34,7 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 use replica::Host;
-use tokio::sync::watch;
-use world::{Address, Time, World};
+use world::{Address, Time, World, watch};
 
 use self::{
     leases::{LeaderState, Lease},

@@ -6,9 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio_stream::wrappers::WatchStream;
-use world::{Time, World};
+use world::{Time, World, watch};
 
 use super::{
     api::MapError,
@@ -63,7 +61,7 @@ impl Log for SoloLog {
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.applied.subscribe()).map(|_| ()).boxed()
+        self.applied.subscribe().into_changes().boxed()
     }
 
     fn version(&self) -> wire::Version {

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
-use world::World;
+use world::{World, watch};
 
 use super::{lease::Lease, monitoring::ServerMetrics, replicas::Replicas};
 use crate::{

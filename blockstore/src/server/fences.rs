@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use world::watch;
 
 use crate::{
     disk::Fence,

@@ -9,7 +9,7 @@ use blockstore::{
 };
 use fs::{Fs, InodeNo, dirty_segments, orphans, truncations};
 use lockservice::{Locks, clerk, message::Kind};
-use tokio::sync::watch;
+use world::watch;
 
 use super::schedule::Task;
 use crate::{

@@ -7,9 +7,9 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use wire::rights::SessionOwner;
-use world::{Time, World};
+use world::{Time, World, watch};
 
 use crate::protocol::{
     error::Error,
@@ -41,7 +41,7 @@ pub struct Router {
 enum Members {
     Fixed(Arc<[Member]>),
     Following {
-        current: watch::Receiver<Arc<[Member]>>,
+        current: tokio::sync::watch::Receiver<Arc<[Member]>>,
         /// Notified when the list may be out of date.
         refresh: Arc<Notify>,
         /// The shard to address on each coordinator; `None` for the listed service itself.
@@ -107,7 +107,7 @@ impl Router {
     #[must_use]
     pub fn following(
         world: World,
-        members: watch::Receiver<Arc<[Member]>>,
+        members: tokio::sync::watch::Receiver<Arc<[Member]>>,
         refresh: Arc<Notify>,
         peer: Option<&Self>,
     ) -> Arc<Self> {
@@ -416,7 +416,7 @@ mod tests {
     use async_trait::async_trait;
     use bytes::Bytes;
     use futures_util::{FutureExt as _, stream::BoxStream};
-    use world::{Time, World};
+    use world::{Time, World, watch};
 
     use super::{Member, Router, attempt_timeout};
     use crate::{

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
-use world::{Time, World};
+use tokio::sync::{Notify, mpsc, oneshot};
+use world::{Time, World, watch};
 
 use crate::protocol::{
     error::Error,

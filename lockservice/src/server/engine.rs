@@ -6,9 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
-use world::Time;
+use world::{Time, watch};
 
 use replica::{Host, Role};
 
@@ -74,7 +73,7 @@ impl Engine for InMemory {
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.applied.subscribe()).map(|_| ()).boxed()
+        self.applied.subscribe().into_changes().boxed()
     }
 
     fn version(&self) -> wire::Version {
@@ -85,7 +84,7 @@ impl Engine for InMemory {
 /// This node's replica of a table in a Raft group.
 pub struct Replicated {
     host: Host<Table>,
-    role: watch::Receiver<Role>,
+    role: tokio::sync::watch::Receiver<Role>,
 }
 
 impl Replicated {

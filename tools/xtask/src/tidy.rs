@@ -5,6 +5,7 @@
 mod bug_tests;
 mod cycles;
 mod dependencies;
+mod determinism;
 mod elapsed_time;
 mod job_dependencies;
 mod methods;
@@ -31,6 +32,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
         match file.extension().and_then(|extension| extension.to_str()) {
             Some("rs") => {
                 check_source(file, &text, &mut findings);
+                determinism::check(file, &text, &mut findings);
                 elapsed_time::check(file, &text, &mut findings);
                 sources.insert(file.clone(), text);
             }

@@ -86,8 +86,7 @@ struct State {
     tasks: BTreeMap<u64, TaskSlot>,
     /// The tasks of the current round.
     ready: VecDeque<u64>,
-    /// The tasks of the next round. They are sorted before the round starts, because the order of
-    /// wake-ups is not deterministic: tokio's watch channels use their own RNG.
+    /// The tasks of the next round. They are sorted before the round starts.
     woken: Vec<u64>,
     timers: BTreeMap<(Duration, u64), Waker>,
     /// The last id given to a task or timer.

@@ -44,6 +44,13 @@ fn cluster_schedules_pass_with_full_coverage() {
 
 #[test]
 fn cluster_schedules_are_deterministic() {
-    let run = || format!("{:?}", Cluster::run(1, &Options::default()));
-    assert_eq!(run(), run());
+    let run = |seed| Cluster::run(seed, &Options::default()).unwrap();
+    let has_disaster = |report: &Report| {
+        report.counts.iter().any(|(what, n)| what.starts_with("disaster recoveries") && *n > 0)
+    };
+    // A change to the schedule can take the disaster out of a fixed seed.
+    let with_disaster = (14..50).map(|seed| (seed, run(seed))).find(|(_, it)| has_disaster(it));
+    for (seed, first) in [(1, run(1)), with_disaster.expect("a schedule has a disaster")] {
+        assert_eq!(format!("{first:?}"), format!("{:?}", run(seed)), "seed {seed}");
+    }
 }

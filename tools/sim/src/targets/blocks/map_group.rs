@@ -12,9 +12,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use parking_lot::Mutex;
 use replica::{Index, StateMachine as _};
-use tokio::sync::watch;
-use tokio_stream::wrappers::WatchStream;
-use world::{Time, World};
+use world::{Time, World, watch};
 
 use super::net::{COORDINATORS, MapConnection, Net, NodeAddr, ServiceSlot};
 use crate::runtime::{
@@ -87,7 +85,7 @@ impl Log for MapLog {
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.0.replica.lock().moved.subscribe()).map(|_| ()).boxed()
+        self.0.replica.lock().moved.subscribe().into_changes().boxed()
     }
 }
 

@@ -15,7 +15,6 @@ use lockservice::{Error, Table, engine::Engine, message::Command};
 use parking_lot::Mutex;
 use raft::Ticket;
 use tokio::sync::oneshot;
-use tokio_stream::wrappers::WatchStream;
 use world::{Time, World};
 
 use super::state_machine::Replica;
@@ -104,6 +103,6 @@ impl Engine for MemberEngine {
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.replica.lock().changed.subscribe()).map(|_| ()).boxed()
+        self.replica.lock().changed.subscribe().into_changes().boxed()
     }
 }

@@ -8,7 +8,6 @@ use futures_util::{StreamExt as _, stream::BoxStream};
 use lockservice::{Error, Shard, Table, engine::Engine, message::Command};
 use parking_lot::Mutex;
 use raft::Index;
-use tokio_stream::wrappers::WatchStream;
 use world::Time;
 
 use super::{check::LockChecker, state_machine::Replica};
@@ -82,6 +81,6 @@ impl Engine for ExtraShardEngine {
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.0.replica.lock().changed.subscribe()).map(|_| ()).boxed()
+        self.0.replica.lock().changed.subscribe().into_changes().boxed()
     }
 }

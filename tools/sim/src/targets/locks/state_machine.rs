@@ -12,7 +12,7 @@ use lockservice::{
 };
 use parking_lot::Mutex;
 use raft::{Entry, Index, Payload, Ticket};
-use tokio::sync::watch;
+use world::watch;
 
 use super::check::LockChecker;
 use crate::targets::raft::{Applied, StateMachine};

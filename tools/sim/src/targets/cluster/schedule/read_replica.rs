@@ -14,8 +14,7 @@ use std::{
 use blockstore::map::MapServer;
 use fs::{Fs, InodeNo, Lookup};
 use parking_lot::Mutex;
-use tokio::sync::watch;
-use world::World;
+use world::{World, watch};
 
 use self::reader::Reader;
 use super::Schedule;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use blockstore::map::MapService as _;
-use tokio::sync::watch;
+use world::watch;
 
 use super::Schedule;
 use crate::{
