@@ -136,6 +136,31 @@ world::seeded_bugs! {
             "a queue in the registry compares only the last ten digits of its entries",
             Test("order_holds_beyond_ten_digits")
         ),
+        JeopardyUsesLocks(
+            "jeopardy-uses-locks",
+            "a client uses its locks while it waits for the renewal of a lapsed lease",
+            Test("lock_schedules_resume_sessions")
+        ),
+        ResumeAfterExpiry(
+            "resume-after-expiry",
+            "a client resumes a session that the service has expired",
+            Test("lock_schedules_resume_sessions")
+        ),
+        SilentHolderBlocks(
+            "silent-holder-blocks",
+            "a silent session is kept although another one waits for its lock",
+            Test("lock_schedules_resume_sessions")
+        ),
+        SilentSessionExpires(
+            "silent-session-expires",
+            "a retained session expires with its lease",
+            Test("cluster_schedules_outlast_outages")
+        ),
+        SilentRecoverer(
+            "silent-recoverer",
+            "a silent session is assigned a recovery, and expired for it",
+            Test("silent_session_is_assigned_no_recovery")
+        ),
     }
 }
 

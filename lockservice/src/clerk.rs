@@ -16,6 +16,9 @@ mod links;
 pub mod machine;
 #[cfg(test)]
 mod machine_tests;
+mod outage;
+#[cfg(test)]
+mod outage_tests;
 mod recovery;
 mod relay;
 mod sessions;
@@ -41,7 +44,7 @@ use tokio::sync::{Notify, oneshot};
 use world::{Task, Time, World, watch};
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     clerk::api::{Holder, Locks, Pin, Recoverer},
     protocol::{
         advisory::{LockOutcome, LockRequest, WaitMode},
@@ -121,6 +124,8 @@ struct Shared {
     messages: AtomicU64,
     /// Set by [`Clerk::abandon`].
     abandoned: AtomicBool,
+    /// Set by [`Clerk::outlast_outages`].
+    outlasts_outages: AtomicBool,
     state: Mutex<State>,
     /// The stats to send with the next renewal.
     report: Mutex<String>,
@@ -290,6 +295,7 @@ impl Clerk {
             valid_until: AtomicU64::new(valid_until.0),
             messages: AtomicU64::new(1),
             abandoned: AtomicBool::new(false),
+            outlasts_outages: AtomicBool::new(false),
             state: Mutex::default(),
             report: Mutex::default(),
             renew: Notify::new(),
@@ -374,6 +380,7 @@ impl Clerk {
     /// Stops without notifying the service, as a crash would. The session expires later.
     pub fn abandon(&self) {
         self.shared.abandoned.store(true, Ordering::Release);
+        self.shared.stop_outlasting_outages();
         self.shared.renew.notify_one();
         let tasks = self.shared.tasks.lock();
         tasks.iter().chain(self.idle_release_task.lock().as_ref()).for_each(Task::abort);
@@ -476,17 +483,18 @@ impl Shared {
         }
     }
 
-    /// Returns whether the session is usable, and ends it if the lease has lapsed. Called before
-    /// using, sending or accepting anything, so that a paused process notices the expiry first.
+    /// Returns whether the session continues, and ends it if the lease has lapsed and the clerk does
+    /// not outlast outages. Called before using, sending or accepting anything, so that a paused
+    /// process notices the expiry first.
     fn check_lease(self: &Arc<Self>) -> bool {
         if self.end_reason().is_some() {
             return false;
         }
-        let valid = self.valid();
-        if !valid {
+        let continues = self.valid() || self.outlasts_outages();
+        if !continues {
             self.end(Error::Expired);
         }
-        valid
+        continues
     }
 
     /// Builds the payload of the next renewal.
@@ -520,8 +528,24 @@ impl Locks for Clerk {
     fn held(&self, name: Name, mode: Mode) -> Option<Held> {
         let (now, namespace) = (self.shared.world.clock.now(), self.shared.namespace);
         let held = self.shared.state.lock().machine.held.touch(namespace.translate(name), now)?;
-        let valid = self.shared.valid() || bug::is_enabled(Bug::PausedUsesGrant);
+        let valid = self.shared.valid()
+            || bug::is_enabled(Bug::PausedUsesGrant)
+            || (InternalBug::JeopardyUsesLocks.is_enabled() && self.shared.outlasts_outages());
         (held.mode >= mode && valid).then(|| namespace.held_to_user(held))
+    }
+
+    fn granted(&self, name: Name, mode: Mode) -> Option<Held> {
+        let (now, namespace) = (self.shared.world.clock.now(), self.shared.namespace);
+        let held = self.shared.state.lock().machine.held.touch(namespace.translate(name), now)?;
+        (held.mode >= mode).then(|| namespace.held_to_user(held))
+    }
+
+    async fn wait_for_lease(&self) -> Result<(), Error> {
+        self.shared.wait_for_lease(Time::NEVER).await
+    }
+
+    async fn expire_silent_sessions(&self) -> Result<(), Error> {
+        self.shared.expire_silent_sessions().await
     }
 
     fn all_held(&self) -> Vec<Held> {
@@ -534,14 +558,13 @@ impl Locks for Clerk {
     }
 
     async fn acquire(&self, need: Span, wish: Span, mode: Mode) -> Result<Pin, Error> {
-        let deadline = self.shared.world.clock.now() + self.shared.acquire_timeout;
-        self.acquire_by(need, wish, mode, deadline).await
+        let (need, wish) = (self.shared.to_service(need)?, self.shared.to_service(wish)?);
+        self.shared.acquire_with_retries((need, wish, mode), true).await?.ok_or(Error::Deadline)
     }
 
     async fn try_acquire(&self, need: Span, mode: Mode) -> Result<Option<Pin>, Error> {
-        let deadline = self.shared.world.clock.now() + self.shared.acquire_timeout;
         let need = self.shared.to_service(need)?;
-        self.shared.acquire((need, need, mode), false, deadline).await
+        self.shared.acquire_with_retries((need, need, mode), false).await
     }
 
     async fn hint(&self, names: &[Name], mode: Mode) -> Result<(), Error> {
@@ -565,17 +588,15 @@ impl Locks for Clerk {
             tickets.into_iter().map(open).collect()
         };
         shared.wake_senders();
-        let deadline = shared.world.clock.now() + shared.acquire_timeout;
-        for (pending, receiver) in pending {
-            let completion = shared.wait_for_delivery(receiver, deadline).await;
-            drop(pending);
-            match completion {
-                Some(Delivery::Over(error)) => return Err(error),
-                Some(_) => {}
-                None => return Err(Error::Unreachable),
+        let delivered = async {
+            for (_cancel_on_drop, receiver) in pending {
+                if let Delivery::Over(error) = receiver.await.map_err(|_| Error::Closed)? {
+                    return Err(error);
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        };
+        shared.with_timeout(delivered).await.unwrap_or(Err(Error::Unreachable))
     }
 
     async fn give_up(&self, span: Span) -> Result<(), Error> {

@@ -9,7 +9,9 @@ use crate::{
     protocol::{
         convert::{self, Decoded, groups, registry},
         message::{Command, Reply},
+        name::SessionId,
         proto::{self, ask::Ask, command::Command as Request},
+        retention::RetentionCommand,
     },
     table::Table,
 };
@@ -28,6 +30,7 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| converted(input, convert::relay::decode_envelope),
         samples: || vec![proto::Relayed { kind: 4, id: 1, peer: 2, body: vec![3] }.encode_to_vec()],
     },
+    Decoder { name: "retention command", decode: retention, samples: retention_samples },
     Decoder { name: "reply", decode: reply, samples: || vec![Reply::Done.encode()] },
 ];
 
@@ -80,6 +83,23 @@ fn sample_requests() -> Vec<Vec<u8>> {
     requests.push(Request::Expire(1));
     let encode = |request| proto::Command { command: Some(request) }.encode_to_vec();
     requests.into_iter().map(encode).collect()
+}
+
+fn retention(input: &[u8]) -> Option<()> {
+    let command = RetentionCommand::decode(&with_extremes(input)).ok()?;
+    let mut table = Table::new();
+    apply_samples(&mut table);
+    table.handle_retention(command);
+    assert_eq!(table.check(), Ok(()));
+    let saved = table.save();
+    assert_eq!(Table::load(&saved).map(|loaded| loaded.save()), Ok(saved));
+    Some(())
+}
+
+fn retention_samples() -> Vec<Vec<u8>> {
+    let (session, retention) = (SessionId(2), std::time::Duration::from_secs(900));
+    let silence = RetentionCommand::Silence { silent: vec![session], resumed: vec![SessionId(1)] };
+    vec![RetentionCommand::Retain { session, retention }.encode(), silence.encode()]
 }
 
 fn checkpoint(input: &[u8]) -> Option<()> {

@@ -6,7 +6,7 @@
 //! 2. `message`, `relay`, `error`: requests, events, log commands and errors.
 //!    `namespace`, `profile`, `session_codec`: the properties of a session, and their encoding.
 //! 3. `store`, `service`: the traits of the registry and of the lock service.
-//! 4. `proto`, `convert`: generated protobuf code and validating conversions.
+//! 4. `proto`, `convert`, `retention`: generated protobuf code and validating conversions.
 //! 5. `access`: what each grant of a secured cluster may request.
 //! 6. `remote`, `router`, `shards`: gRPC, leader discovery and listings across shards.
 
@@ -23,6 +23,7 @@ pub(crate) mod profile;
 pub(crate) mod proto;
 pub mod relay;
 pub mod remote;
+pub(crate) mod retention;
 pub(crate) mod router;
 pub mod service;
 pub(crate) mod session_codec;

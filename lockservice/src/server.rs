@@ -14,6 +14,7 @@ mod nodes;
 mod read_only;
 mod registry;
 mod relay;
+mod retention;
 mod session_ends;
 #[cfg(test)]
 mod tests;
@@ -120,6 +121,7 @@ struct Inner {
     leases: Leases,
     /// Sessions whose lease has ended, and whose expiry waits for that of their possible recoverers.
     postponed: BTreeSet<SessionId>,
+    review: retention::Review,
     marks: Marks,
     /// When a revocation was resent to each holder that appeared to have missed it.
     resent_at: BTreeMap<SessionId, Time>,
@@ -222,6 +224,7 @@ impl Server {
         if !is_tick || term.is_none() {
             return;
         }
+        self.extend_leases_after_pause(&mut inner, now);
         let mut live = Vec::new();
         self.look(|table| {
             live = table.live_sessions().collect();
@@ -364,6 +367,7 @@ impl Service for Server {
     ) -> Result<(), Error> {
         self.count_requests(asks)?;
         let asks = self.admit(session, asks)?;
+        self.expire_advisory_blockers(session, &asks, deadline).await?;
         self.revoke_early((session, seq), &asks);
         let command = Command::Batch { session, seq, asks };
         let started = self.world.clock.now();
@@ -423,6 +427,7 @@ impl Service for Server {
             return Err(Error::Expired);
         }
         drop(inner);
+        self.relays.lock().on_renewed(session);
         self.renewed.notify_waiters();
         Ok(())
     }
@@ -498,6 +503,24 @@ impl Service for Server {
         self.open_relay(session, namespace, deadline).await
     }
 
+    async fn retain(
+        &self,
+        session: SessionId,
+        retention: Duration,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.set_retention(session, retention, deadline).await
+    }
+
+    async fn expire_silent(
+        &self,
+        namespace: Namespace,
+        only: Option<SessionId>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.expire_silent_in(namespace, only, deadline).await
+    }
+
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {
         let sibling = self.siblings.get()?.get(shard.0 as usize)?.upgrade()?;
         Some(sibling)
@@ -545,7 +568,10 @@ impl Service for Server {
             return Err(Error::NotLeader { leader: None });
         }
         let now = self.world.clock.now();
-        if hopeless || inner.leases.reports_no_revocation(session, now - self.config.lease / 2) {
+        if hopeless
+            || inner.leases.reports_no_revocation(session, now - self.config.lease / 2)
+            || inner.leases.silent_for(session, now).is_some()
+        {
             inner.leases.stop_renewing(session, now);
         }
         Ok(())

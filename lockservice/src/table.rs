@@ -20,6 +20,7 @@ mod owners;
 mod pieces;
 mod queue;
 mod restart;
+mod retention;
 mod session_index;
 mod sessions;
 mod slots;
@@ -41,6 +42,7 @@ use bytes::Bytes;
 pub use check::InvariantViolation;
 pub use checkpoint::CorruptCheckpoint;
 pub use locks::Mark;
+pub(crate) use retention::Retention;
 
 use crate::{
     bug::{self, Bug},
@@ -49,6 +51,7 @@ use crate::{
         message::{Client, Command, Event, LockOp, Reply, Seq, Ticket},
         name::{Grant, Held, SessionId, Span},
         profile::Profile,
+        retention::RetentionCommand,
     },
     registry::{NodeError, Op, OpResults, Tree},
 };
@@ -101,6 +104,7 @@ struct Session {
     /// The highest exclusive grant number given to the session.
     newest: Grant,
     state: State,
+    retention: Retention,
     /// The last batch of registry operations.
     tree_seq: Seq,
     /// The results of that batch, kept for retries.
@@ -310,10 +314,13 @@ impl replica::StateMachine for Table {
     fn apply(&mut self, _: replica::Index, command: &[u8]) -> Bytes {
         let reply = match Command::decode(command) {
             Ok(command) => self.handle(command),
-            Err(error) => {
-                tracing::error!(%error, "skipping an undecodable entry in the lock service log");
-                Reply::Malformed
-            }
+            Err(error) => match RetentionCommand::decode(command) {
+                Ok(command) => self.handle_retention(command),
+                Err(_) => {
+                    tracing::error!(%error, "skipping an undecodable entry in the lock service log");
+                    Reply::Malformed
+                }
+            },
         };
         reply.encode().into()
     }

@@ -20,7 +20,7 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) async fn wait_for_delivery(
+    async fn wait_for_delivery(
         &self,
         receiver: oneshot::Receiver<Delivery>,
         deadline: Time,
@@ -29,6 +29,23 @@ impl Shared {
             Ok(Ok(completion)) => Some(completion),
             Ok(Err(_)) => Some(Delivery::Over(Error::Closed)),
             Err(_) => None,
+        }
+    }
+
+    /// As [`Self::acquire`], with the acquire timeout. A clerk that outlasts outages then repeats
+    /// the request. It does not leave the first one waiting, because that would get a holder fenced
+    /// that only waits for the block servers.
+    pub(super) async fn acquire_with_retries(
+        self: &Arc<Self>,
+        request: (Span, Span, Mode),
+        wait: bool,
+    ) -> Result<Option<Pin>, Error> {
+        loop {
+            let deadline = self.world.clock.now() + self.acquire_timeout;
+            match self.acquire(request, wait, deadline).await {
+                Err(Error::Deadline) if self.outlasts_outages() => {}
+                result => return result,
+            }
         }
     }
 
@@ -41,9 +58,7 @@ impl Shared {
     ) -> Result<Option<Pin>, Error> {
         self.check_mode(request.2)?;
         loop {
-            if !self.check_lease() {
-                return Err(self.end_reason().unwrap_or(Error::Expired));
-            }
+            self.wait_for_lease(deadline).await?;
             let changed = self.changed.notified();
             let (sender, receiver) = oneshot::channel();
             let (status, effects) = {
@@ -60,10 +75,7 @@ impl Shared {
                 AcquireStatus::Have(pin, held) if self.valid() => {
                     return Ok(Some(self.pinned(pin, held)));
                 }
-                AcquireStatus::Have(pin, held) => {
-                    drop(self.pinned(pin, held));
-                    return Err(Error::Expired);
-                }
+                AcquireStatus::Have(pin, held) => drop(self.pinned(pin, held)),
                 AcquireStatus::Over(error) => return Err(error),
                 AcquireStatus::Straddles => return Err(Error::Straddles),
                 AcquireStatus::Revoking if !wait => return Ok(None),
@@ -77,8 +89,9 @@ impl Shared {
                     let completion = self.wait_for_delivery(receiver, deadline).await;
                     drop(pending);
                     match completion {
-                        Some(Delivery::Granted(pin)) if self.check_lease() => return Ok(Some(pin)),
-                        Some(Delivery::Granted(_)) => return Err(Error::Expired),
+                        Some(Delivery::Granted(pin)) => {
+                            return self.wait_for_lease(deadline).await.map(|()| Some(pin));
+                        }
                         Some(Delivery::Full) => return Err(Error::Full),
                         Some(Delivery::Over(error)) => return Err(error),
                         Some(Delivery::Refused | Delivery::Hinted) if !wait => return Ok(None),
@@ -91,9 +104,12 @@ impl Shared {
     }
 
     pub(super) async fn give_up(self: &Arc<Self>, span: Span) -> Result<(), Error> {
-        let deadline = self.world.clock.now() + self.acquire_timeout;
         let effects = self.state.lock().machine.revoke(span, None);
         self.run(effects);
+        self.with_timeout(self.wait_for_revocations(span)).await.unwrap_or(Err(Error::Deadline))
+    }
+
+    async fn wait_for_revocations(&self, span: Span) -> Result<(), Error> {
         loop {
             let changed = self.changed.notified();
             {
@@ -105,9 +121,7 @@ impl Shared {
                     return Ok(());
                 }
             }
-            if self.world.until(deadline, changed).await.is_err() {
-                return Err(Error::Deadline);
-            }
+            changed.await;
         }
     }
 }

@@ -53,10 +53,9 @@ impl Shared {
                 }
             }
         }
-        let deadline = self.world.clock.now() + self.acquire_timeout;
-        match self.world.until(deadline, receiver).await {
-            Ok(answer) => answer.unwrap_or_else(closed),
-            Err(_) => Err(Error::Unreachable),
+        match self.with_timeout(receiver).await {
+            Some(answer) => answer.unwrap_or_else(closed),
+            None => Err(Error::Unreachable),
         }
     }
 }

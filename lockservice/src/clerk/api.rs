@@ -47,12 +47,31 @@ pub trait Locks: Send + Sync {
     fn session(&self) -> SessionId;
 
     /// The local time until which held locks may be used: the end of the lease minus a safety
-    /// margin. Each renewal advances it.
+    /// margin. Each renewal advances it, in [jeopardy](crate::Clerk::outlast_outages) also from the
+    /// past.
     fn valid_until(&self) -> Time;
 
     /// Returns the lock on `name` if it is held in at least `mode` and the lease is valid. Cheap
     /// and non-blocking: call it before every use.
     fn held(&self, name: Name, mode: Mode) -> Option<Held>;
+
+    /// As [`Locks::held`], but also while the lease has lapsed and the session may still resume. For
+    /// bookkeeping: the lock must not be used on this evidence.
+    fn granted(&self, name: Name, mode: Mode) -> Option<Held> {
+        self.held(name, mode)
+    }
+
+    /// Waits while the lease has lapsed and the session may still resume. Fails once the session
+    /// has ended.
+    async fn wait_for_lease(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Expires the [silent](SessionRow::is_silent) sessions of this namespace, for a caller that
+    /// needs what they hold but cannot wait for a lock.
+    async fn expire_silent_sessions(&self) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Returns all held locks.
     fn all_held(&self) -> Vec<Held>;

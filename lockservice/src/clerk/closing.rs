@@ -16,6 +16,7 @@ use crate::protocol::{
 impl Shared {
     /// Releases all locks and closes the session.
     pub(super) async fn close(self: &Arc<Self>) -> Result<(), Error> {
+        self.stop_outlasting_outages();
         let all = Span::new(Name(0), Name(u64::MAX)).expect("the range is not empty");
         let deadline = self.world.clock.now() + self.acquire_timeout;
         // Release once before refusing new acquires: a flush may need to acquire further locks.

@@ -14,7 +14,7 @@ use super::{
     usable_lease,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     protocol::{
         error::Error,
         group::Shard,
@@ -126,8 +126,8 @@ async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
     }
 }
 
-/// Renews the lease at a third of its duration, and ends the session if the usable lease runs out.
-/// `world` and `service` belong to the renewal thread.
+/// Renews the lease at a third of its duration. If the usable lease runs out, ends the session, or
+/// keeps trying if the clerk outlasts outages. `world` and `service` belong to the renewal thread.
 pub(super) async fn renew(
     shared: Arc<Shared>,
     world: World,
@@ -136,36 +136,63 @@ pub(super) async fn renew(
 ) {
     let renewal_interval = shared.lease / 3;
     let mut next = opened + renewal_interval;
+    let mut jeopardy_since = None;
     loop {
         let until = Time(shared.valid_until.load(Ordering::Acquire));
-        let wake = next.min(until);
+        let wake = if jeopardy_since.is_some() { next } else { next.min(until) };
         // Wake when the renewal is due, or early if the service requests fresh stats.
         let _ = world.until(wake, shared.renew.notified()).await;
-        if shared.end_reason().is_some() || shared.abandoned.load(Ordering::Acquire) {
+        if shared.abandoned.load(Ordering::Acquire) || !shared.check_lease() {
             return;
         }
         let sent = world.clock.now();
-        if sent >= until {
-            return shared.end(Error::Expired);
+        let has_lapsed = sent >= until;
+        if has_lapsed && jeopardy_since.is_none() {
+            tracing::warn!(
+                session = shared.session.0,
+                "the lease has ended; calls wait for a renewal"
+            );
+            jeopardy_since = Some(until);
         }
-        match world.until(until, service.renew(shared.session, shared.renewal(), until)).await {
-            Ok(Ok(())) => {
+        let deadline = if has_lapsed { sent + RPC_TIMEOUT } else { until };
+        let renewal = service.renew(shared.session, shared.renewal(), deadline);
+        let renewed = match world.until(deadline, renewal).await {
+            Ok(Err(Error::Expired))
+                if has_lapsed && InternalBug::ResumeAfterExpiry.is_enabled() =>
+            {
+                Ok(())
+            }
+            result => result.unwrap_or(Err(Error::Unreachable)),
+        };
+        match renewed {
+            Ok(()) => {
+                // Without jeopardy, a lapse that `held` may have reported is final.
+                if !shared.check_lease() {
+                    return;
+                }
                 let late = bug::is_enabled(Bug::LeaseFromAnswer);
                 let from = if late { world.clock.now() } else { sent };
                 let valid = from + usable_lease(shared.lease);
-                if world.clock.now() >= until || shared.end_reason().is_some() {
-                    // `held` may already have reported the lapse, so the session cannot resume.
-                    return shared.end(Error::Expired);
+                let (success, failure) = (Ordering::AcqRel, Ordering::Acquire);
+                if shared.valid_until.compare_exchange(until.0, valid.0, success, failure).is_err()
+                {
+                    return;
                 }
-                shared.valid_until.store(valid.0, Ordering::Release);
                 next = sent + renewal_interval;
+                // The lease may also have ended while the renewal was in flight.
+                if world.clock.now() >= until && shared.valid() {
+                    shared.on_resumed(jeopardy_since.take().unwrap_or(until));
+                }
             }
-            Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
-            Ok(Err(error)) => {
+            Err(Error::Expired) => return shared.end(Error::Expired),
+            Err(Error::Denied(reason)) if has_lapsed => {
+                tracing::error!(reason, "the renewal was denied; ending the session");
+                return shared.end(Error::Expired);
+            }
+            Err(error) => {
                 tracing::debug!(%error, "lease renewal failed; retrying");
                 next = world.clock.now() + (shared.lease / 60).max(RETRY_INTERVAL);
             }
-            Err(_) => {}
         }
     }
 }

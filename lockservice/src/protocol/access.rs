@@ -43,6 +43,8 @@ pub fn rules() -> Rules {
         .allow(LOCKS, &session, Rule::AnyOf(SESSION_HOLDERS))
         .allow(LOCKS, &["Request", "Relay"], Rule::AnyOf(READERS))
         .allow(LOCKS, &["TellRecovered", "TellEstate"], Rule::AnyOf(WRITERS))
+        .allow(LOCKS, &["RetainSession"], Rule::AnyOf(READERS))
+        .allow(LOCKS, &["ExpireSilent"], Rule::AnyOf(WRITERS))
         .allow(LOCKS, &["ListSessions", "ListLocks", "ListGroups", "ListLoad"], Rule::AnyNode)
         .allow(LOCKS, &["Direct"], Rule::AnyOf(OPERATORS))
         .allow(LOCKS, &["Export", "Accuse"], Rule::AnyOf(&[GrantKind::Coordinator]))
@@ -132,6 +134,18 @@ pub(crate) fn check_relay(
 ) -> Result<(), Denied> {
     rights::require_session(principal, session)?;
     access_in(principal, namespace, names).map(drop)
+}
+
+/// Checks that `principal` may change the volume of `namespace`.
+pub(crate) fn check_writer(
+    principal: &Principal,
+    namespace: Namespace,
+    names: &VolumeNames,
+) -> Result<(), Denied> {
+    if access_in(principal, namespace, names)? == Access::ReadOnly {
+        return Err(Denied(format!("{principal} may only read this volume")));
+    }
+    Ok(())
 }
 
 /// An operator may request a move. Only coordinators execute its steps.

@@ -328,6 +328,15 @@ pub struct SessionRow {
     pub flushing: u32,
 }
 
+impl SessionRow {
+    /// Whether the session's lease has ended although the session has not. The service may keep such
+    /// a session until another one needs its locks; see [`Service::retain`](crate::Service::retain).
+    #[must_use]
+    pub const fn is_silent(&self) -> bool {
+        self.live && self.lease_left.is_zero()
+    }
+}
+
 /// A holder of a span.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {

@@ -304,6 +304,33 @@ impl Service for Remote {
         self.open_relay(session, namespace, deadline).await
     }
 
+    async fn retain(
+        &self,
+        session: SessionId,
+        retention: std::time::Duration,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        let message = proto::Retain { session: session.0, retention_ms: millis(retention) };
+        let call = |mut client: LockServiceClient<_>, request| async move {
+            client.retain_session(request).await
+        };
+        self.call(deadline, message, call).await.map(|proto::Done {}| ())
+    }
+
+    async fn expire_silent(
+        &self,
+        namespace: Namespace,
+        only: Option<SessionId>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        let session = only.map(|session| session.0);
+        let message = proto::SilentSessions { session, namespace: namespace.0.into() };
+        let call = |mut client: LockServiceClient<_>, request| async move {
+            client.expire_silent(request).await
+        };
+        self.call(deadline, message, call).await.map(|proto::Done {}| ())
+    }
+
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {
         Some(self.at(shard))
     }
@@ -509,6 +536,29 @@ impl LockService for Adapter {
         request: Request<tonic::Streaming<proto::Relayed>>,
     ) -> RpcResult<Self::RelayStream> {
         self.serve_relay(request).await.map(Response::new)
+    }
+
+    async fn retain_session(&self, request: Request<proto::Retain>) -> RpcResult<proto::Done> {
+        access::check_session(&request, request.get_ref().session)?;
+        let request = request.into_inner();
+        let session = decode_session_id(request.session).map_err(invalid_request)?;
+        let retention = std::time::Duration::from_millis(request.retention_ms);
+        done(self.service.retain(session, retention, self.deadline()).await)
+    }
+
+    async fn expire_silent(
+        &self,
+        request: Request<proto::SilentSessions>,
+    ) -> RpcResult<proto::Done> {
+        let (principal, request) = (wire::principal(&request), request.into_inner());
+        let namespace = u16::try_from(request.namespace)
+            .map(Namespace)
+            .map_err(|_| invalid_request(DecodeError("an invalid namespace")))?;
+        if let Some(principal) = principal {
+            access::check_writer(&principal, namespace, &self.names)?;
+        }
+        let only = request.session.map(SessionId);
+        done(self.service.expire_silent(namespace, only, self.deadline()).await)
     }
 
     async fn list_groups(&self, _: Request<proto::Question>) -> RpcResult<proto::Assignment> {

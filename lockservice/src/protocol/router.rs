@@ -301,6 +301,30 @@ impl Service for Router {
         Ok(Relay { sender, incoming })
     }
 
+    async fn retain(
+        &self,
+        session: SessionId,
+        retention: Duration,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.call_leader(deadline, |member, until| async move {
+            member.retain(session, retention, until).await
+        })
+        .await
+    }
+
+    async fn expire_silent(
+        &self,
+        namespace: Namespace,
+        only: Option<SessionId>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.call_leader(deadline, |member, until| async move {
+            member.expire_silent(namespace, only, until).await
+        })
+        .await
+    }
+
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {
         let member = |(node, service): &Member| Some((*node, service.shard(shard)?));
         let listed = self.members.current().iter().map(member).collect::<Option<Vec<Member>>>()?;

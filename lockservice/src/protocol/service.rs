@@ -1,6 +1,6 @@
 //! The lock service interface, implemented by the server, the gRPC client and the router.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
@@ -87,6 +87,26 @@ pub trait Service: Store {
     /// [`Error::Protocol`] if the service does not relay.
     async fn relay(&self, _: SessionId, _: Namespace, _: Time) -> Result<Relay, Error> {
         Err(Error::Protocol("this service relays no messages".to_owned()))
+    }
+
+    /// Keeps `session` for up to `retention` after its lease has ended, so that it can still renew.
+    /// The service expires such a *silent* session as soon as another one needs what it holds. Zero
+    /// restores the default, expiry with the lease.
+    ///
+    /// Fails with [`Error::Protocol`] until all coordinators run version 6.
+    async fn retain(&self, _: SessionId, _retention: Duration, _: Time) -> Result<(), Error> {
+        Err(Error::Protocol("this service retains no sessions".to_owned()))
+    }
+
+    /// Expires the silent sessions of a namespace, or `only` one of them. A session whose lease is
+    /// still running is not affected.
+    async fn expire_silent(
+        &self,
+        _: Namespace,
+        _only: Option<SessionId>,
+        _: Time,
+    ) -> Result<(), Error> {
+        Ok(())
     }
 
     // The remaining methods are for services with several shards. Shards other than home serve only

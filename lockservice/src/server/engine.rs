@@ -24,6 +24,10 @@ pub use crate::compat::engine::*;
 pub trait Engine: Send + Sync + 'static {
     /// Commits a command and returns the table's encoded reply.
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error>;
+    /// As [`Engine::propose`], for a log entry that [`Command`] cannot express.
+    async fn propose_encoded(&self, _command: Bytes, _deadline: Time) -> Result<Bytes, Error> {
+        Err(Error::Protocol("this engine commits only the commands of version 5".to_owned()))
+    }
     /// A linearizable read barrier: confirms that this replica led at some point during the call,
     /// and has applied everything committed before the call.
     async fn barrier(&self, deadline: Time) -> Result<(), Error>;
@@ -58,6 +62,13 @@ impl Engine for InMemory {
         let reply = self.table.lock().handle(command);
         self.applied.send_modify(|applied| *applied += 1);
         Ok(reply.encode().into())
+    }
+
+    async fn propose_encoded(&self, command: Bytes, _: Time) -> Result<Bytes, Error> {
+        let index = replica::Index::ZERO;
+        let reply = replica::StateMachine::apply(&mut *self.table.lock(), index, &command);
+        self.applied.send_modify(|applied| *applied += 1);
+        Ok(reply)
     }
 
     async fn barrier(&self, _: Time) -> Result<(), Error> {
@@ -112,7 +123,11 @@ fn convert_error(error: replica::Error) -> Error {
 #[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Engine for Replicated {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
-        self.host.propose(command.encode().into(), deadline).await.map_err(convert_error)
+        self.propose_encoded(command.encode().into(), deadline).await
+    }
+
+    async fn propose_encoded(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
+        self.host.propose(command, deadline).await.map_err(convert_error)
     }
 
     async fn barrier(&self, deadline: Time) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! Ends the sessions whose leases have run out.
+//! Ends the sessions whose leases have run out, except those that `retention` keeps.
 //!
 //! A recovery that is assigned to a dead session must wait for that session's own recovery. Sessions
 //! that fail together expire within a third of a lease, so the leader tells the table which ones are
@@ -21,7 +21,7 @@ const EXPIRE_MANY_VERSION: Version = Version(5);
 /// Removes from `due` the sessions to expire now, and returns them with the overdue recoverers.
 ///
 /// A session stays in `due` while only overdue sessions could recover it. That delays nothing: each of
-/// those soon renews or expires too.
+/// those soon renews, expires, or is marked as silent.
 fn plan(
     table: &Table,
     due: &mut BTreeSet<SessionId>,
@@ -45,8 +45,9 @@ impl Server {
         now: Time,
         live: &[SessionId],
     ) {
+        let kept = self.review_retained_sessions(inner, now);
         let (Inner { leases, postponed, .. }, lease) = (inner, self.config.lease);
-        postponed.extend(leases.sweep(now, lease, live));
+        postponed.extend(leases.sweep_except(now, lease, live, &kept));
         if postponed.is_empty() {
             return;
         }

@@ -3,7 +3,10 @@
 //! Once the leader decides to expire a session it never renews that session again, because the
 //! expiry command may already be in flight.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use world::Time;
 
@@ -72,12 +75,23 @@ impl Leases {
     /// Returns the sessions whose lease has expired. Also gives a full lease to each of `live` that
     /// has none, and drops the leases of all other sessions.
     pub fn sweep(&mut self, now: Time, lease: Duration, live: &[SessionId]) -> Vec<SessionId> {
+        self.sweep_except(now, lease, live, &BTreeSet::new())
+    }
+
+    /// As [`Leases::sweep`], but the sessions in `kept` may still renew.
+    pub(super) fn sweep_except(
+        &mut self,
+        now: Time,
+        lease: Duration,
+        live: &[SessionId],
+        kept: &BTreeSet<SessionId>,
+    ) -> Vec<SessionId> {
         let mut expired = Vec::new();
         let mut old = std::mem::take(&mut self.0);
         for &session in live {
             let first = if bug::is_enabled(Bug::NoFirstLease) { Duration::ZERO } else { lease };
             let mut held = old.remove(&session).unwrap_or_else(|| Lease::new(now + first));
-            if held.until < now {
+            if held.until < now && !kept.contains(&session) {
                 held.expiring = true;
                 // Report the session again later, in case the expiry command is lost.
                 held.until = now + lease.min(EXPIRY_RETRY_INTERVAL);
@@ -86,6 +100,25 @@ impl Leases {
             self.0.insert(session, held);
         }
         expired
+    }
+
+    /// The time since the lease of `session` ended, if it has ended and may still be renewed.
+    pub(super) fn silent_for(&self, session: SessionId, now: Time) -> Option<Duration> {
+        let lease = self.0.get(&session).filter(|lease| !lease.expiring && lease.until < now)?;
+        Some(now.since(lease.until))
+    }
+
+    /// Whether this leader has renewed the lease of `session`.
+    pub(super) fn was_renewed(&self, session: SessionId) -> bool {
+        self.0.get(&session).is_some_and(|lease| lease.renewed != Time::ZERO)
+    }
+
+    /// Extends the lease of `session` to `until`, if it was running at the time `valid_at`.
+    pub(super) fn extend(&mut self, session: SessionId, valid_at: Time, until: Time) {
+        let lease = self.0.get_mut(&session);
+        if let Some(lease) = lease.filter(|lease| !lease.expiring && lease.until >= valid_at) {
+            lease.until = lease.until.max(until);
+        }
     }
 
     /// Whether `session` has missed a renewal, and is therefore likely to expire.

@@ -2,7 +2,7 @@
 //! can still rely on its replies.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
 };
 
@@ -38,6 +38,8 @@ pub(super) struct Relays {
     /// The latest time at which each session may have replied. A session without an entry may be
     /// replying through an earlier leader.
     last_replies: BTreeMap<SessionId, Option<Time>>,
+    /// The sessions that were sent a request by name, and have neither replied nor renewed since.
+    unanswered: BTreeSet<SessionId>,
 }
 
 struct Route {
@@ -50,6 +52,17 @@ impl Relays {
     pub(super) fn sweep(&mut self, live: &[SessionId]) {
         let is_live = |session: &SessionId| live.binary_search(session).is_ok();
         self.routes.retain(|session, route| is_live(session) && !route.queue.is_closed());
+        self.unanswered.retain(is_live);
+    }
+
+    /// Whether another session waits for a reply of `session`.
+    pub(super) fn owes_reply(&self, session: SessionId) -> bool {
+        self.unanswered.contains(&session)
+    }
+
+    /// Records a renewal. A request that is still unanswered will be repeated.
+    pub(super) fn on_renewed(&mut self, session: SessionId) {
+        self.unanswered.remove(&session);
     }
 
     /// Forgets the sessions up to `newest` that are not among the sorted `listed`. A close or a
@@ -104,10 +117,16 @@ impl Forwarder {
             }
             if matches!(envelope, Envelope::Reply { .. }) {
                 relays.last_replies.insert(self.session, Some(self.world.clock.now()));
+                relays.unanswered.remove(&self.session);
             }
         }
         match envelope {
             Envelope::Request { id, peer, body } => {
+                if let Recipient::Session(to) = peer
+                    && self.is_in_namespace(to)
+                {
+                    self.relays.lock().unanswered.insert(to);
+                }
                 let to = match peer {
                     Recipient::Holder(name) => self.holder(name).filter(|it| self.is_live(*it)),
                     Recipient::Session(session) => Some(session),
@@ -152,6 +171,12 @@ impl Forwarder {
         let mut is_live = false;
         self.engine.look(&mut |table| is_live = table.is_live(session));
         is_live
+    }
+
+    fn is_in_namespace(&self, session: SessionId) -> bool {
+        let mut namespace = None;
+        self.engine.look(&mut |table| namespace = table.namespace_of(session));
+        namespace == Some(self.namespace)
     }
 
     fn holder(&self, name: Name) -> Option<SessionId> {

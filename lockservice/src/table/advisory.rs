@@ -211,6 +211,13 @@ impl Advisory {
         false
     }
 
+    /// The other sessions whose locks conflict with a request of `session`.
+    pub(crate) fn blockers(&self, session: SessionId, claim: &LockRequest) -> Vec<SessionId> {
+        let Some(file) = self.files.get(&claim.file) else { return Vec::new() };
+        let holders = file.held.conflicts((session, claim.by), claim);
+        holders.map(|((holder, _), _)| holder).filter(|holder| *holder != session).collect()
+    }
+
     /// Iterates over the waiting requests of `session`.
     pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = (u64, &AdvisoryRequest)> {
         let (from, to) = ((session, LockOwner(0)), (session, LockOwner(u64::MAX)));

@@ -22,6 +22,7 @@ use crate::protocol::{
         groups::{
             decode_assignment, decode_group_at, decode_waiter, encode_group_at, encode_waiter,
         },
+        millis,
         registry::decode_op_results,
         required,
     },
@@ -92,6 +93,8 @@ impl Table {
             tree_last: row.tree_last.as_ref().map(Into::into),
             refused: row.refused.map(|(group, by)| encode_group_at(group, by)),
             over: row.state == State::Ended,
+            retention_ms: millis(row.retention.duration),
+            silent: row.retention.is_silent,
         });
         let waiters = self
             .queue
@@ -271,6 +274,10 @@ fn decode_session(row: proto::SessionState) -> Result<Session, DecodeError> {
         refused: row.refused.map(|at| decode_group_at(Some(at))).transpose()?,
         newest: Grant(row.newest),
         state,
+        retention: super::Retention {
+            duration: std::time::Duration::from_millis(row.retention_ms),
+            is_silent: row.silent,
+        },
         tree_seq: Seq(row.tree_seq),
         tree_last: row.tree_last.map(decode_op_results).transpose()?,
     })

@@ -388,6 +388,7 @@ impl Session {
             refused: None,
             newest: Grant(0),
             state,
+            retention: super::Retention::default(),
             tree_seq: Seq(0),
             tree_last: None,
         }

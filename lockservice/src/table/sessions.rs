@@ -10,7 +10,7 @@ use wire::rights::{self, Access, SessionOwner};
 
 use super::{Session, State, Table};
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     protocol::{
         message::{Client, Event, Kind, Reply},
         name::{Grant, SessionId, Span},
@@ -18,6 +18,14 @@ use crate::{
         profile::Profile,
     },
 };
+
+impl Session {
+    /// Whether the session may be assigned a recovery.
+    fn is_recoverer(&self) -> bool {
+        let is_silent = self.retention.is_silent && !InternalBug::SilentRecoverer.is_enabled();
+        self.state == State::Live && self.client.able && !is_silent
+    }
+}
 
 impl Table {
     pub(super) fn open(
@@ -74,7 +82,7 @@ impl Table {
 
     /// The live sessions that can recover others, each with its namespace.
     pub(crate) fn recoverers(&self) -> impl Iterator<Item = (SessionId, Namespace)> {
-        let able = self.sessions.iter().filter(|(_, it)| it.state == State::Live && it.client.able);
+        let able = self.sessions.iter().filter(|(_, row)| row.is_recoverer());
         able.map(|(session, row)| (*session, row.profile.namespace()))
     }
 
@@ -169,7 +177,7 @@ impl Table {
         self.grant_waiters(&freed);
     }
 
-    fn assign_recoverers(&mut self) {
+    pub(super) fn assign_recoverers(&mut self) {
         self.assign_recoverers_except(&BTreeSet::new());
     }
 
@@ -200,7 +208,7 @@ impl Table {
             let recoverer = self
                 .sessions
                 .iter()
-                .filter(|(_, row)| row.state == State::Live && row.client.able)
+                .filter(|(_, row)| row.is_recoverer())
                 .filter(|(_, row)| row.profile.can_recover(dead_profile))
                 .filter(|(_, row)| {
                     row.profile.namespace() == dead_profile.namespace()

@@ -191,6 +191,30 @@ impl Service for LockConnection {
         .await
     }
 
+    async fn retain(
+        &self,
+        session: SessionId,
+        retention: Duration,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.call(deadline, move |service_slot, until| async move {
+            service_slot.retain(session, retention, until).await
+        })
+        .await
+    }
+
+    async fn expire_silent(
+        &self,
+        namespace: Namespace,
+        only: Option<SessionId>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.call(deadline, move |service_slot, until| async move {
+            service_slot.expire_silent(namespace, only, until).await
+        })
+        .await
+    }
+
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
         self.call(deadline, move |service_slot, until| async move {
             service_slot.close(session, until).await

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use lockservice::{
-    Error, Grant, LockGroup, MoveId, Name, Server, Service, SessionId, Shard,
+    Error, Grant, LockGroup, MoveId, Name, Namespace, Server, Service, SessionId, Shard,
     message::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LockOp, LockRows, LocksToRecover,
         Opened, Renewal, Seq, SessionRow,
@@ -389,6 +389,31 @@ impl Service for Connection {
             self.checker.lock().record_refused_renewal(session);
         }
         renewed
+    }
+
+    async fn retain(
+        &self,
+        session: SessionId,
+        retention: Duration,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        let call =
+            handler(
+                move |server, until| async move { server.retain(session, retention, until).await },
+            );
+        self.call(deadline, call).await
+    }
+
+    async fn expire_silent(
+        &self,
+        namespace: Namespace,
+        only: Option<SessionId>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        let call = handler(move |server, until| async move {
+            server.expire_silent(namespace, only, until).await
+        });
+        self.call(deadline, call).await
     }
 
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {

@@ -1,0 +1,269 @@
+//! Jeopardy, resumption and expiry on demand, in virtual time.
+
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{FutureExt as _, stream::BoxStream};
+use world::{Time, World, testing::simulate_from};
+
+use super::{Clerk, Config, NoopHolder};
+use crate::{
+    Error, Held, Locks as _, Mode, Name, Namespace, RecoverError, Recoverer, Server, Service,
+    SessionId, Span, Table,
+    advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
+    message::{Command, Kind},
+    server::{
+        self,
+        engine::{Engine, InMemory},
+    },
+};
+
+const LEASE: Duration = Duration::from_secs(30);
+const RETENTION: Duration = Duration::from_secs(900);
+const NAME: Name = Name(1);
+const LOCK: Span = Span::one(NAME);
+
+/// A table that can lose its majority. Each return is a new term.
+#[derive(Default)]
+struct Replicas {
+    table: InMemory,
+    is_down: AtomicBool,
+    term: std::sync::atomic::AtomicU64,
+}
+
+impl Replicas {
+    fn set_down(&self, is_down: bool) {
+        self.term.fetch_add(1, Ordering::SeqCst);
+        self.is_down.store(is_down, Ordering::SeqCst);
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        self.leading().map(drop).ok_or(Error::Unreachable)
+    }
+}
+
+#[async_trait]
+impl Engine for Replicas {
+    async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
+        self.propose_encoded(command.encode().into(), deadline).await
+    }
+
+    async fn propose_encoded(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
+        self.check()?;
+        self.table.propose_encoded(command, deadline).await
+    }
+
+    async fn barrier(&self, _: Time) -> Result<(), Error> {
+        self.check()
+    }
+
+    fn look(&self, visit: &mut dyn FnMut(&mut Table)) {
+        self.table.look(visit);
+    }
+
+    fn leading(&self) -> Option<u64> {
+        (!self.is_down.load(Ordering::SeqCst)).then(|| self.term.load(Ordering::SeqCst))
+    }
+
+    fn moves(&self) -> BoxStream<'static, ()> {
+        self.table.moves()
+    }
+}
+
+struct NoopRecoverer;
+
+#[async_trait]
+impl Recoverer for NoopRecoverer {
+    async fn recover(&self, _: SessionId, _: Vec<Held>) -> Result<(), RecoverError> {
+        Ok(())
+    }
+}
+
+/// A service, and a clerk with a retention that holds [`LOCK`].
+struct Fixture {
+    world: World,
+    replicas: Arc<Replicas>,
+    server: Arc<Server>,
+    holder: Arc<Clerk>,
+}
+
+impl Fixture {
+    async fn new(world: World) -> Self {
+        let replicas = Arc::new(Replicas::default());
+        let server =
+            Server::start(world.clone(), replicas.clone(), server::Config { lease: LEASE });
+        let holder = open(&world, &server, "holder", false).await;
+        holder.outlast_outages(RETENTION);
+        drop(holder.acquire(LOCK, LOCK, Mode::Exclusive).await.unwrap());
+        world.clock.sleep(Duration::from_secs(1)).await;
+        Self { world, replicas, server, holder }
+    }
+
+    async fn open(&self, owner: &str) -> Arc<Clerk> {
+        open(&self.world, &self.server, owner, false).await
+    }
+
+    /// Stops the holder's renewals, and waits until its lease has long been over.
+    async fn silence_holder(&self) {
+        self.holder.abandon();
+        self.world.clock.sleep(5 * LEASE).await;
+        assert!(self.is_live(), "the session was not retained");
+    }
+
+    fn is_live(&self) -> bool {
+        let rows = self.server.local_sessions();
+        rows.iter().any(|row| row.session == self.holder.session() && row.live)
+    }
+}
+
+async fn open(world: &World, server: &Arc<Server>, owner: &str, replace: bool) -> Arc<Clerk> {
+    let (owner, host) = (owner.to_owned(), String::new());
+    let config = Config { owner, host, kind: Kind::Mount, replace, patience: None };
+    let clerk = Clerk::open(world.clone(), Arc::clone(server) as _, config).await.unwrap();
+    clerk.attach(Arc::new(NoopHolder), Some(Arc::new(NoopRecoverer)));
+    clerk
+}
+
+async fn flock(clerk: &Clerk, wait_mode: WaitMode) -> LockOutcome {
+    let (by, stretch, mode) = (LockOwner(1), ByteRange::WHOLE, Some(Mode::Exclusive));
+    let request = LockRequest { file: 7, by, process: 1, stretch, mode };
+    clerk.claim(request, wait_mode, Box::pin(pending())).await.unwrap()
+}
+
+fn run<F: Future<Output = ()>>(test: impl FnOnce(Fixture) -> F) {
+    simulate_from(Time(1_000_000_000_000), |world| async { test(Fixture::new(world).await).await });
+}
+
+#[test]
+fn session_resumes_after_an_outage_of_the_service() {
+    run(|it| async move {
+        it.replicas.set_down(true);
+        it.world.clock.sleep(LEASE).await;
+        assert_eq!(it.holder.held(NAME, Mode::Shared), None);
+        assert!(it.holder.granted(NAME, Mode::Exclusive).is_some());
+        let mut acquire = it.holder.acquire(LOCK, LOCK, Mode::Exclusive);
+        let deadline = it.world.clock.now() + 2 * RETENTION;
+        assert!(it.world.until(deadline, &mut acquire).await.is_err(), "the acquire did not wait");
+        it.replicas.set_down(false);
+        let back = it.world.clock.now();
+        drop(acquire.await.unwrap());
+        assert!(it.world.clock.now().since(back) < Duration::from_secs(1));
+        assert!(it.holder.held(NAME, Mode::Exclusive).is_some());
+    });
+}
+
+#[test]
+fn silent_session_is_kept_for_its_retention_across_leaders() {
+    run(|it| async move {
+        it.silence_holder().await;
+        it.replicas.set_down(false);
+        it.world.clock.sleep(RETENTION).await;
+        let rows = it.server.sessions(Time::NEVER).await.unwrap();
+        assert!(rows[0].is_silent(), "{rows:?}");
+        it.world.clock.sleep(LEASE + Duration::from_secs(1)).await;
+        assert!(!it.is_live());
+    });
+}
+
+#[test]
+fn waiter_gets_the_lock_when_the_lease_ends() {
+    run(|it| async move {
+        let other = it.open("other").await;
+        it.holder.abandon();
+        let silent = it.world.clock.now();
+        drop(other.acquire(LOCK, LOCK, Mode::Shared).await.unwrap());
+        assert!(it.world.clock.now() > it.holder.valid_until());
+        assert!(it.world.clock.now().since(silent) < LEASE + Duration::from_secs(1));
+    });
+}
+
+#[test]
+fn request_that_does_not_wait_expires_nobody() {
+    run(|it| async move {
+        it.silence_holder().await;
+        let other = it.open("other").await;
+        assert!(other.try_acquire(LOCK, Mode::Shared).await.unwrap().is_none());
+        other.hint(&[NAME], Mode::Shared).await.unwrap();
+        it.world.clock.sleep(LEASE).await;
+        assert!(it.is_live());
+    });
+}
+
+#[test]
+fn advisory_lock_of_a_silent_session_is_free() {
+    for wait_mode in [WaitMode::Try, WaitMode::Test, WaitMode::Wait] {
+        run(|it| async move {
+            assert_eq!(flock(&it.holder, WaitMode::Try).await, LockOutcome::Done);
+            it.silence_holder().await;
+            assert_eq!(flock(&*it.open("other").await, wait_mode).await, LockOutcome::Done);
+        });
+    }
+}
+
+#[test]
+fn earlier_advisory_waiter_expires_the_holder() {
+    run(|it| async move {
+        assert_eq!(flock(&it.holder, WaitMode::Try).await, LockOutcome::Done);
+        let other = it.open("other").await;
+        it.holder.abandon();
+        let silent = it.world.clock.now();
+        assert_eq!(flock(&other, WaitMode::Wait).await, LockOutcome::Done);
+        assert!(it.world.clock.now().since(silent) < LEASE + Duration::from_secs(1));
+    });
+}
+
+#[test]
+fn explicit_expiry_affects_only_silent_sessions_of_the_namespace() {
+    run(|it| async move {
+        let other = it.open("other").await;
+        other.expire_silent_sessions().await.unwrap();
+        it.silence_holder().await;
+        it.server.expire_silent(Namespace(1), None, Time::NEVER).await.unwrap();
+        it.server.expire_silent(Namespace(0), Some(other.session()), Time::NEVER).await.unwrap();
+        assert!(it.is_live());
+        other.expire_silent_sessions().await.unwrap();
+        assert!(!it.is_live());
+        assert_eq!(other.wait_for_lease().now_or_never(), Some(Ok(())));
+    });
+}
+
+#[test]
+fn withdrawn_retention_ends_a_silent_session() {
+    run(|it| async move {
+        it.silence_holder().await;
+        it.server.retain(it.holder.session(), Duration::ZERO, Time::NEVER).await.unwrap();
+        it.world.clock.sleep(Duration::from_secs(1)).await;
+        assert!(!it.is_live());
+    });
+}
+
+#[test]
+fn silent_session_is_assigned_no_recovery() {
+    run(|it| async move {
+        it.silence_holder().await;
+        it.open("worker").await.abandon();
+        let successor = open(&it.world, &it.server, "worker", true).await;
+        it.world.clock.sleep(LEASE).await;
+        let sessions: Vec<_> = it.server.local_sessions().iter().map(|row| row.session).collect();
+        assert_eq!(sessions, [it.holder.session(), successor.session()]);
+    });
+}
+
+#[test]
+fn closing_does_not_wait_for_the_service() {
+    run(|it| async move {
+        it.replicas.set_down(true);
+        it.world.clock.sleep(LEASE).await;
+        let started = it.world.clock.now();
+        assert_eq!(it.holder.close().await, Err(Error::Expired));
+        assert!(it.world.clock.now().since(started) < Duration::from_secs(1));
+    });
+}

@@ -1,0 +1,230 @@
+//! Keeps silent sessions until their locks are needed.
+//!
+//! The end of a lease only forbids the client to use its locks. A session with a retention stays
+//! live afterwards, and resumes with its next renewal. It is expired when:
+//!
+//! - another session waits for one of its locks, on any shard, or requests a conflicting advisory lock;
+//! - another session waits for its reply to a relayed request, or for a recovery that it had begun;
+//! - a client asks for that with [`Service::expire_silent`](crate::Service::expire_silent);
+//! - its node is revoked, or its retention is over.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use wire::Version;
+use world::Time;
+
+use super::{Inner, MAX_WAITERS_CHECKED, Server, monitoring};
+use crate::{
+    bug::InternalBug,
+    protocol::{
+        error::Error,
+        message::{LockOp, Reply},
+        name::SessionId,
+        namespace::Namespace,
+        retention::RetentionCommand,
+    },
+    table::Retention,
+};
+
+/// The version from which on the log may contain a [`RetentionCommand`].
+const RETENTION_VERSION: Version = Version(6);
+/// The longest retention. A machine that never returns keeps its journal slot and its deleted files
+/// for this long.
+const MAX_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// What a leader remembers between two reviews.
+#[derive(Default)]
+pub(super) struct Review {
+    last_run: Option<Time>,
+    /// A [`RetentionCommand::Silence`] is in flight.
+    is_committing: bool,
+}
+
+impl Server {
+    /// See [`crate::Service::retain`].
+    pub(super) async fn set_retention(
+        &self,
+        session: SessionId,
+        retention: Duration,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.engine.barrier(deadline).await?;
+        if self.engine.version() < RETENTION_VERSION {
+            return Err(Error::Protocol("not all coordinators are upgraded".to_owned()));
+        }
+        let command = RetentionCommand::Retain { session, retention: retention.min(MAX_RETENTION) };
+        self.commit_retention(&command, deadline).await
+    }
+
+    async fn commit_retention(
+        &self,
+        command: &RetentionCommand,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        let reply = self.engine.propose_encoded(command.encode().into(), deadline).await?;
+        match Reply::decode(&reply) {
+            Ok(Reply::Done) => Ok(()),
+            Ok(Reply::Expired) => Err(Error::Expired),
+            other => Err(Error::Protocol(format!("unexpected reply to {command:?}: {other:?}"))),
+        }
+    }
+
+    /// See [`crate::Service::expire_silent`].
+    pub(super) async fn expire_silent_in(
+        &self,
+        namespace: Namespace,
+        only: Option<SessionId>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.engine.barrier(deadline).await?;
+        let sessions = self.look(|table| {
+            let retained = table.retained_sessions().map(|(session, _)| session);
+            retained
+                .filter(|session| only.is_none_or(|only| only == *session))
+                .filter(|session| table.namespace_of(*session) == Some(namespace))
+                .collect()
+        });
+        self.expire_if_silent(sessions, deadline).await
+    }
+
+    /// Expires the silent sessions whose advisory locks would make one of `ops` fail. A request that
+    /// does not wait is never queued, so no review would notice it.
+    pub(super) async fn expire_advisory_blockers(
+        &self,
+        session: SessionId,
+        ops: &[LockOp],
+        deadline: Time,
+    ) -> Result<(), Error> {
+        if !ops.iter().any(|op| matches!(op, LockOp::Claim { .. })) {
+            return Ok(());
+        }
+        let blockers = self.look(|table| table.advisory_blockers(session, ops));
+        self.expire_if_silent(blockers, deadline).await
+    }
+
+    /// Waits until the silent ones among `sessions` have expired.
+    async fn expire_if_silent(
+        &self,
+        mut sessions: Vec<SessionId>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        {
+            let (leases, now) = (&mut self.inner.lock().leases, self.world.clock.now());
+            sessions.retain(|session| leases.silent_for(*session, now).is_some());
+            for session in &sessions {
+                leases.stop_renewing(*session, now);
+            }
+        }
+        while !sessions.is_empty() {
+            let changed = self.changed.notified();
+            self.look(|table| sessions.retain(|session| table.is_live(*session)));
+            if !sessions.is_empty() {
+                self.world.until(deadline, changed).await.map_err(|_| Error::Unreachable)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the retained sessions a full lease if this leader has been paused, as a new leader
+    /// would. Their renewals may be waiting in its sockets.
+    pub(super) fn extend_leases_after_pause(&self, inner: &mut Inner, now: Time) {
+        let lease = self.config.lease;
+        let last_run = inner.review.last_run.replace(now);
+        let Some(last_run) = last_run.filter(|last_run| now.since(*last_run) > lease / 2) else {
+            return;
+        };
+        for (session, _) in self.retained_sessions() {
+            inner.leases.extend(session, last_run, now + lease);
+            // The pause is no fault of the holders that block a waiter.
+            inner.marks.clear();
+        }
+    }
+
+    /// Returns the sessions whose lease has ended, and that must not expire yet.
+    pub(super) fn review_retained_sessions(
+        self: &Arc<Self>,
+        inner: &mut Inner,
+        now: Time,
+    ) -> BTreeSet<SessionId> {
+        let retained = self.retained_sessions();
+        let is_kept = |(session, retention): &&(SessionId, Retention)| {
+            inner.leases.silent_for(*session, now).is_some_and(|time| time < retention.duration)
+                && !self.is_revoked(*session)
+                && !InternalBug::SilentSessionExpires.is_enabled()
+        };
+        let mut kept: BTreeSet<SessionId> =
+            retained.iter().filter(is_kept).map(|(session, _)| *session).collect();
+        if !kept.is_empty() && !InternalBug::SilentHolderBlocks.is_enabled() {
+            for session in self.awaited_among(&kept) {
+                tracing::warn!(session = session.0, "another client needs a silent session");
+                kept.remove(&session);
+            }
+        }
+        self.record_silence(inner, now, &retained, &kept);
+        kept
+    }
+
+    fn retained_sessions(&self) -> Vec<(SessionId, Retention)> {
+        self.look(|table| table.retained_sessions().collect())
+    }
+
+    /// Those of `silent` that another session waits for. This coordinator's tables of the other
+    /// shards may lag; their leaders then accuse the holder.
+    fn awaited_among(&self, silent: &BTreeSet<SessionId>) -> BTreeSet<SessionId> {
+        let in_table =
+            |server: &Self| server.look(|table| table.awaited_among(silent, MAX_WAITERS_CHECKED));
+        let mut awaited = in_table(self);
+        for shard in self.siblings.get().into_iter().flatten().skip(1).filter_map(Weak::upgrade) {
+            awaited.extend(in_table(&shard));
+        }
+        let relays = self.relays.lock();
+        awaited.extend(silent.iter().filter(|session| relays.owes_reply(**session)));
+        awaited
+    }
+
+    /// Tells the table which sessions are silent. After a failure, the next review tries again.
+    fn record_silence(
+        self: &Arc<Self>,
+        inner: &mut Inner,
+        now: Time,
+        retained: &[(SessionId, Retention)],
+        kept: &BTreeSet<SessionId>,
+    ) {
+        let (mut silent, mut resumed) = (Vec::new(), Vec::new());
+        for &(session, Retention { is_silent, .. }) in retained {
+            let leases = &inner.leases;
+            if !is_silent && kept.contains(&session) {
+                silent.push(session);
+            } else if is_silent
+                && leases.was_renewed(session)
+                && !leases.is_overdue(session, now, self.config.lease)
+            {
+                resumed.push(session);
+            }
+        }
+        if (silent.is_empty() && resumed.is_empty()) || inner.review.is_committing {
+            return;
+        }
+        inner.review.is_committing = true;
+        let (server, deadline) = (Arc::clone(self), now + self.config.lease);
+        self.world.spawn("lock-silence", async move {
+            let command =
+                RetentionCommand::Silence { silent: silent.clone(), resumed: resumed.clone() };
+            if server.commit_retention(&command, deadline).await.is_ok() {
+                for (sessions, event) in [
+                    (silent, "client is silent; keeping its locks until they are needed"),
+                    (resumed, "silent client resumed its session"),
+                ] {
+                    for session in sessions {
+                        monitoring::log_session(session, server.client_of(session), event);
+                    }
+                }
+            }
+            server.inner.lock().review.is_committing = false;
+        });
+    }
+}

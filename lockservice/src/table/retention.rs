@@ -1,0 +1,84 @@
+//! Sessions that are kept after their lease has ended, and the requests that need their locks.
+//!
+//! The table has no clock. It stores each session's retention, so that a new leader knows it, and
+//! whether the session is silent, so that it is assigned no recovery.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{State, Table};
+use crate::protocol::{
+    message::{LockOp, Reply},
+    name::SessionId,
+    retention::RetentionCommand,
+};
+
+/// The replicated part of a session's retention.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Retention {
+    /// How long the session is kept after the end of its lease.
+    pub(crate) duration: Duration,
+    /// A leader has seen the lease end, and none has seen a renewal since.
+    pub(crate) is_silent: bool,
+}
+
+impl Table {
+    pub(crate) fn handle_retention(&mut self, command: RetentionCommand) -> Reply {
+        match command {
+            RetentionCommand::Retain { session, retention } => {
+                let row = self.sessions.get_mut(&session).filter(|row| row.state == State::Live);
+                let Some(row) = row else { return Reply::Expired };
+                row.retention.duration = retention;
+            }
+            RetentionCommand::Silence { silent, resumed } => {
+                for (sessions, is_silent) in [(silent, true), (resumed, false)] {
+                    for session in sessions {
+                        self.sessions
+                            .entry(session)
+                            .and_modify(|row| row.retention.is_silent = is_silent);
+                    }
+                }
+                self.assign_recoverers();
+            }
+        }
+        Reply::Done
+    }
+
+    /// The live sessions that have a retention, or are marked as silent.
+    pub(crate) fn retained_sessions(&self) -> impl Iterator<Item = (SessionId, Retention)> {
+        let live = self.sessions.iter().filter(|(_, row)| row.state == State::Live);
+        live.map(|(session, row)| (*session, row.retention))
+            .filter(|(_, retention)| *retention != Retention::default())
+    }
+
+    /// Those of `silent` that block a waiter of another session, or have a recovery to finish.
+    /// Examines at most `limit` waiters.
+    pub(crate) fn awaited_among(
+        &self,
+        silent: &BTreeSet<SessionId>,
+        limit: usize,
+    ) -> BTreeSet<SessionId> {
+        let is_active = |session: &SessionId| !silent.contains(session);
+        let waiters = self.queue.iter().map(|(_, waiter)| waiter);
+        let waiters = waiters.filter(|waiter| is_active(&waiter.session)).take(limit);
+        let holders = waiters.flat_map(|waiter| self.blockers_of(waiter));
+        let advisory_waiters = self.advisory.waits().map(|(_, request)| request);
+        let advisory_holders = advisory_waiters
+            .filter(|request| is_active(&request.session))
+            .take(limit)
+            .flat_map(|request| self.advisory.blockers(request.session, &request.claim));
+        let recoverers = self.sessions.keys().filter_map(|dead| self.recoverer_of(*dead));
+        let awaited = holders.chain(advisory_holders).chain(recoverers);
+        awaited.filter(|session| silent.contains(session)).collect()
+    }
+
+    /// The sessions whose advisory locks conflict with a request of `session` in `ops`.
+    pub(crate) fn advisory_blockers(&self, session: SessionId, ops: &[LockOp]) -> Vec<SessionId> {
+        let mut blockers = Vec::new();
+        for op in ops {
+            if let LockOp::Claim { claim, .. } = op {
+                blockers.extend(self.advisory.blockers(session, claim));
+            }
+        }
+        blockers
+    }
+}
