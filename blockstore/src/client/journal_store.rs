@@ -33,6 +33,8 @@ const SERVERS_PER_ZONE: usize = 2;
 /// How often, and at which interval, the deletion of a replica is attempted.
 const REMOVE_ATTEMPTS: u32 = 30;
 const REMOVE_INTERVAL: Duration = Duration::from_secs(2);
+/// A recovery that lacks a replica says so after this time, however long its client waits for the disk.
+const MAX_SEAL_TIME: Duration = Duration::from_secs(60);
 
 /// The [`JournalStore`] of a cluster.
 pub(super) struct ClusterJournals {
@@ -245,7 +247,8 @@ impl JournalStore for ClusterJournals {
         let core = &self.core;
         let needed =
             if bug::is_enabled(Bug::RecoverFromOneReplica) { 1 } else { set.read_quorum() };
-        let (deadline, mut found) = (core.deadline(), Found::default());
+        let deadline = core.deadline().min(core.world.clock.now() + MAX_SEAL_TIME);
+        let mut found = Found::default();
         for round in 0.. {
             let have_all_answered = self.read_replicas(set, &mut found).await?;
             if found.intact.len() >= needed {

@@ -150,6 +150,7 @@ impl ServerCore {
             fences: Arc::clone(&self.fences),
             backfills: Arc::clone(&self.backfills),
             ended: Arc::clone(&self.ended),
+            journals: Arc::clone(&self.journals),
         };
         let confirmer = FenceConfirmer::new(&self.context, &self.fences, &self.members, &self.map);
         let prober = PeerProber::new(&self.context, &self.peers, &self.map, &self.sync_latency);

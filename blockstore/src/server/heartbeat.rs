@@ -9,6 +9,7 @@ use super::{
     context::Context,
     ended_sessions::EndedSessions,
     fences::FenceState,
+    journals::Journals,
     lease::UNREGISTERED,
     map_session::{MAP_TIMEOUT, MapSession, RETRY_INTERVAL, unexpected_answer},
     reports::{Reports, Versions},
@@ -27,6 +28,7 @@ pub(super) struct Heartbeats {
     pub(super) fences: Arc<FenceState>,
     pub(super) backfills: Arc<Backfills>,
     pub(super) ended: Arc<EndedSessions>,
+    pub(super) journals: Arc<Journals>,
 }
 
 impl Heartbeats {
@@ -59,6 +61,7 @@ impl Heartbeats {
                     let until = sent + (granted.lease - granted.lease / 20);
                     self.context.lease.extend(until);
                     self.ended.drop_state(granted.lease);
+                    self.journals.catch_up();
                     pause = granted.lease / 3;
                 }
                 Ok(_) => return self.context.fail(&unexpected_answer().to_string()),

@@ -3,6 +3,7 @@
 //! An operation takes effect in memory at once, and is acknowledged after the next group commit of
 //! the segment files.
 
+mod catch_up;
 pub(crate) mod segments;
 pub(crate) mod table;
 #[cfg(test)]
@@ -11,7 +12,7 @@ mod tests;
 use std::{io, sync::Arc};
 
 use parking_lot::Mutex;
-use world::World;
+use world::{Time, World};
 
 use self::{segments::Segments, table::Table};
 use super::{
@@ -83,6 +84,8 @@ pub(super) struct Journals {
     sync_latency: Arc<SyncLatency>,
     /// `None` if the store has no directory for journal replicas.
     files: Option<Arc<JournalFiles>>,
+    /// When the next round of `catch_up` is due; never while one is running.
+    next_catch_up: Mutex<Time>,
 }
 
 impl Journals {
@@ -101,6 +104,7 @@ impl Journals {
             peers: Arc::clone(peers),
             sync_latency: Arc::clone(sync_latency),
             files: files.map(Arc::new),
+            next_catch_up: Mutex::default(),
         })
     }
 

@@ -30,6 +30,8 @@ struct Replica {
     /// No batch is missing before this position.
     complete: u64,
     is_repairing: bool,
+    /// The value of `complete` at the last call of [`Table::idle_replicas`].
+    last_seen: Option<u64>,
 }
 
 impl Replica {
@@ -158,6 +160,20 @@ impl Table {
         let replica = self.replicas.get_mut(&id).filter(|replica| !replica.is_repairing)?;
         replica.is_repairing = true;
         Some((gap, replica.servers.clone()))
+    }
+
+    /// The replicas that have not grown since the last call, each with its servers.
+    pub(super) fn idle_replicas(&mut self) -> Vec<(JournalId, Vec<ServerId>)> {
+        let idle = |(id, replica): (&JournalId, &mut Replica)| {
+            let is_idle = replica.last_seen.replace(replica.complete) == Some(replica.complete);
+            is_idle.then(|| (*id, replica.servers.clone()))
+        };
+        self.replicas.iter_mut().filter_map(idle).collect()
+    }
+
+    /// The position before which no batch is missing.
+    pub(super) fn complete_until(&self, id: JournalId) -> Option<u64> {
+        self.replicas.get(&id).map(|replica| replica.complete)
     }
 
     pub(super) fn end_repair(&mut self, id: JournalId) {
