@@ -21,6 +21,7 @@ use crate::{
     cluster::{Cluster, open_volume},
     error::{Context as _, Error, map_error},
     hooks::{Hooks, NoHooks},
+    outage::OutagePolicy,
     status::{self, abort_if_suspended},
     volume,
     volume_ref::VolumeRef,
@@ -63,6 +64,7 @@ pub struct Connector {
     pub(crate) volume: VolumeRef,
     uses_loans: bool,
     quorum: Option<Quorum>,
+    pub(crate) outage_policy: Option<OutagePolicy>,
 }
 
 impl Connector {
@@ -78,6 +80,7 @@ impl Connector {
             volume,
             uses_loans: true,
             quorum: Some(Quorum::default()),
+            outage_policy: None,
         }
     }
 
@@ -97,6 +100,13 @@ impl Connector {
     #[must_use]
     pub fn with_journal_quorum(self, quorum: Option<Quorum>) -> Self {
         Self { quorum, ..self }
+    }
+
+    /// Sets whether file systems wait through outages. Without a policy, which is the default, a
+    /// session ends with its lease and calls fail after [`fs::Config::patience`]. Tools never wait.
+    #[must_use]
+    pub fn with_outage_policy(self, outage_policy: Option<OutagePolicy>) -> Self {
+        Self { outage_policy, ..self }
     }
 
     /// Works on `volume` instead.
@@ -196,6 +206,10 @@ impl Connector {
             world.until(deadline, fs.start()).await.or_unreachable(context)?.or_failed(context)
         };
         abort_if_suspended(world, map, start).await.inspect_err(|_| abandon_session(&clerk))?;
+        if let Some(policy) = self.outage_policy {
+            clerk.outlast_outages(policy.retention);
+            fs.set_outage_timeout(policy.timeout);
+        }
         // The file system requests an inode lock before every use, so idle ones can be released.
         let first = Name::new(LOCK_INODES, 0, 0);
         if let Some(inodes) = Span::new(first, Name::new(LOCK_INODES + 1, 0, 0)) {
@@ -244,7 +258,8 @@ impl Connector {
         let disk = self.open_disk(clerk, self.config.local_host.clone()).await?;
         let deadline = self.world.clock.now() + self.config.timeout;
         if is_read_only {
-            if volume::is_blank(&disk).await? {
+            let is_blank = self.world.until(deadline, volume::is_blank(&disk)).await;
+            if is_blank.or_unreachable("cannot read the volume")?? {
                 return Err(Error::Refused(READ_ONLY_AND_UNFORMATTED.to_owned()));
             }
             return Ok((disk, deadline));
@@ -288,7 +303,12 @@ impl Connector {
         clerk: &Clerk,
         local_host: Option<String>,
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
-        let open = self.open_client(ClientConfig { near: local_host, ..self.disk_config(clerk) });
+        let mut config = ClientConfig { near: local_host, ..self.disk_config(clerk) };
+        if self.outage_policy.is_some() {
+            // Calls have their own deadlines, and write-back must not give up.
+            config.deadline = Duration::MAX;
+        }
+        let open = self.open_client(config);
         let disk = self.world.until(self.world.clock.now() + self.config.timeout, open).await;
         let disk = disk.or_unreachable("cannot open the virtual disk")??;
         Ok(self.hooks.wrap_disk(clerk.session(), disk))

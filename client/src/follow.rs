@@ -2,12 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::{
-    Fence,
-    client::{Client, ClientConfig},
-    ids::Volume,
-    map::MapError,
-};
+use blockstore::{client::Client, ids::Volume, map::MapError};
 use fs::{Fs, follow::Follower};
 use world::{Time, watch};
 
@@ -94,13 +89,13 @@ impl Connector {
     /// failed or timed out.
     pub async fn follow(&self, max_lag: Duration) -> Result<ReadReplica, Error> {
         self.volume.require_file_system()?;
-        let (volume, near) = (self.volume.handle, self.config.local_host.clone());
-        let disk =
-            self.open_client(ClientConfig { volume, near, ..ClientConfig::new(Fence(0)) }).await?;
-        // During a restore, a replica reads the last snapshot that was published before it.
-        if !restore_mark::is_set(&self.volume, &*disk).await?
-            && volume::is_blank(&(disk.clone() as _)).await?
-        {
+        let disk = self.open_reader(self.volume.handle).await?;
+        let is_unformatted = async {
+            // During a restore, a replica reads the last snapshot that was published before it.
+            Ok(!restore_mark::is_set(&self.volume, &*disk).await?
+                && volume::is_blank(&(disk.clone() as _)).await?)
+        };
+        if self.start_reader(is_unformatted).await? {
             let remedy = "first mount it without the option follow";
             return Err(Error::Refused(format!("the volume has no file system yet: {remedy}")));
         }
@@ -108,7 +103,11 @@ impl Connector {
         let (current, expiry) = source.first_snapshot().await?;
         let first = (disk.view_snapshot(current), expiry);
         let follower = Follower::start(self.world.clone(), first, self.config.fs.clone(), max_lag);
-        let mut follower = follower.await.or_failed("cannot open the published snapshot")?;
+        let start = async { follower.await.or_failed("cannot open the published snapshot") };
+        let mut follower = self.start_reader(start).await?;
+        if let Some(policy) = self.outage_policy {
+            follower.fs().set_outage_timeout(policy.timeout);
+        }
         follower.set_handle(current);
         follower.fs().show_snapshots(Arc::new(self.clone()));
         Ok(ReadReplica { source, follower, disk, current: watch::Sender::new(current) })

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, error::Error as _, fmt, time::Duration};
 
 use blockstore::{Fence, client::ClientConfig, ids::ServerId, map::MapServer};
-use lockservice::{SessionId, message::SessionRow};
+use lockservice::{Namespace, SessionId, message::SessionRow};
 
 use crate::{
     connect::Connector,
@@ -23,13 +23,15 @@ pub struct ActiveJournal {
     pub session: SessionId,
     /// The session's owner and host.
     pub client: String,
-    /// Whether the session's lease is still running. Its process may be dead already.
+    /// Whether the session has not expired. Its process may be dead already.
     pub is_live: bool,
+    /// The session's namespace, if it is live although its lease has ended.
+    silent_in: Option<Namespace>,
 }
 
 impl fmt::Display for ActiveJournal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { session: SessionId(session), client, is_live } = self;
+        let Self { session: SessionId(session), client, is_live, .. } = self;
         let until = match is_live {
             true => "until that client moves it or is recovered",
             false => "until that dead client is recovered",
@@ -68,8 +70,28 @@ impl Connector {
             let on_server = sets.iter().filter(|set| set.servers.contains(&server.0));
             journals.extend(on_server.filter_map(|set| sessions.get(&set.session)).map(|row| {
                 let client = format!("{:?} on {:?}", row.client.owner, row.client.host);
-                ActiveJournal { session: row.session, client, is_live: row.live }
+                let silent_in = row.is_silent().then_some(volume.namespace);
+                ActiveJournal { session: row.session, client, is_live: row.live, silent_in }
             }));
+        }
+        Ok(journals)
+    }
+
+    /// As [`Self::journals_on`], for a server that is to be removed. Expires the silent sessions
+    /// among them, which would not move their journals.
+    ///
+    /// # Errors
+    /// As [`Self::journals_on`].
+    pub async fn evict_journals_from(&self, server: ServerId) -> Result<Vec<ActiveJournal>, Error> {
+        let journals = self.journals_on(server).await?;
+        let deadline = self.world.clock.now() + self.config.timeout;
+        for journal in &journals {
+            let Some(namespace) = journal.silent_in else { continue };
+            let session = Some(journal.session);
+            if let Err(error) = self.cluster.locks.expire_silent(namespace, session, deadline).await
+            {
+                tracing::debug!(%error, "cannot expire a silent session; will retry");
+            }
         }
         Ok(journals)
     }
@@ -81,7 +103,7 @@ pub fn guard_journals(map: &MapServer, connect: impl Fn() -> Connector + Send + 
     map.set_journal_search(move |server| {
         let connector = connect();
         Box::pin(async move {
-            match connector.journals_on(server).await {
+            match connector.evict_journals_from(server).await {
                 Ok(journals) => journals.first().map(ToString::to_string),
                 Err(error) => {
                     let cause = error.source().map(|it| format!(": {it}")).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Reconnects a mount that has lost its lease but no data, for example after a long network outage.
-//! The mount continues under a new session, with a new file system.
+//! Reconnects a mount that has lost its session, for example because it was cut off while another
+//! mount needed its locks. The mount continues under a new session, with a new file system.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,10 @@ use async_trait::async_trait;
 use fs::Fs;
 use lockservice::Locks as _;
 
-use crate::connect::{Connection, Connector};
+use crate::{
+    connect::{Connection, Connector},
+    error::Error,
+};
 
 /// The pause between two reconnection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,16 +32,31 @@ pub trait Frontend: Send + Sync {
     /// Stores the connection whose file system was just switched to, and returns the previous one,
     /// which the caller abandons.
     fn replace_connection(&self, next: Connection) -> Option<Connection>;
+
+    /// Whether [`Self::switch_to`] makes the descriptors fail that are affected by the [`Fs::loss`].
+    /// Only then is a file system replaced that has lost more than its lease.
+    fn reports_losses(&self) -> bool {
+        false
+    }
+
+    /// Called after each attempt to connect, with the reason if the cluster has refused it.
+    fn set_refusal(&self, _reason: Option<&str>) {}
 }
 
-/// Reconnects `frontend` whenever its file system has lost its lease and nothing else.
+/// Reconnects `frontend` whenever its file system has lost its session.
 ///
-/// Returns when the file system is closed, has lost data, or had a file open that no longer exists.
-/// In the last two cases every call fails until the user mounts again.
+/// Returns when the file system is closed or has failed for another reason. Unless the frontend
+/// [reports losses](Frontend::reports_losses), it also returns if changes, locks or open files were
+/// lost. Every call then fails until the user mounts again.
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
-    while frontend.fs().wait_until_failed().await {
-        let next = match connector.connect().await {
+    while wait_until_replaceable(frontend).await {
+        let connected = connector.connect().await;
+        frontend.set_refusal(match &connected {
+            Err(Error::Refused(reason)) => Some(reason.as_str()),
+            _ => None,
+        });
+        let next = match connected {
             Ok(next) => next,
             Err(error) => {
                 tracing::info!(?error, "mount cannot reconnect yet; retrying");
@@ -66,4 +84,11 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
             previous.abandon();
         }
     }
+}
+
+/// Waits until the file system has stopped, and returns whether a new one may take over.
+async fn wait_until_replaceable(frontend: &dyn Frontend) -> bool {
+    let fs = frontend.fs();
+    fs.wait_until_failed().await
+        || (frontend.reports_losses() && fs.failure() == Some(fs::Error::Expired))
 }

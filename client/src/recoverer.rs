@@ -170,7 +170,8 @@ impl RecoverySession {
                 break;
             }
             let can_recover = |row: &SessionRow| {
-                row.live && row.client.able && row.client.profile().namespace() == namespace
+                let is_running = row.live && !row.is_silent();
+                is_running && row.client.able && row.client.profile().namespace() == namespace
             };
             if self.recoverer.has_failed.swap(false, Ordering::Relaxed)
                 && (rows.iter().any(can_recover) || self.has_volume_changed().await)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use blockstore::{
     Fence, VirtualDisk,
-    client::ClientConfig,
+    client::{Client, ClientConfig},
     ids::Volume,
     snapshot::{Catalog, Snapshot},
 };
@@ -26,9 +26,29 @@ impl Connector {
         &self,
         snapshot: &Snapshot,
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
-        let (volume, near) = (snapshot.handle, self.config.local_host.clone());
+        Ok(self.open_reader(snapshot.handle).await?)
+    }
+
+    /// Opens a disk without a session. Its reads wait for as long as the outage policy says.
+    pub(crate) async fn open_reader(&self, volume: Volume) -> Result<Arc<Client>, Error> {
+        let near = self.config.local_host.clone();
         let config = ClientConfig { volume, near, ..ClientConfig::new(Fence(0)) };
-        Ok(self.open_client(config).await?)
+        let Some(policy) = self.outage_policy else { return self.open_client(config).await };
+        let deadline = self.world.clock.now() + config.deadline;
+        let open = self.open_client(ClientConfig { deadline: policy.timeout, ..config });
+        self.world.until(deadline, open).await.or_unreachable("cannot open the virtual disk")?
+    }
+
+    /// Runs `start`, which starts a file system on a disk of [`Self::open_reader`].
+    pub(crate) async fn start_reader<T>(
+        &self,
+        start: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        if self.outage_policy.is_none() {
+            return start.await;
+        }
+        let deadline = self.world.clock.now() + self.config.timeout;
+        self.world.until(deadline, start).await.or_unreachable("cannot read the volume")?
     }
 
     /// Starts a read-only file system on the snapshot `name`.
@@ -39,8 +59,13 @@ impl Connector {
         self.volume.require_file_system()?;
         let catalog = self.catalog().await?;
         let disk = self.open_snapshot_disk(find(&catalog, self.volume.handle, name)?).await?;
-        let opened = Fs::open_snapshot(self.world.clone(), disk, self.config.fs.clone()).await;
-        opened.or_failed("cannot open the snapshot")
+        let open = Fs::open_snapshot(self.world.clone(), disk, self.config.fs.clone());
+        let open = async { open.await.or_failed("cannot open the snapshot") };
+        let fs = self.start_reader(open).await?;
+        if let Some(policy) = self.outage_policy {
+            fs.set_outage_timeout(policy.timeout);
+        }
+        Ok(fs)
     }
 }
 

@@ -211,6 +211,11 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        LossOmitsRecordInFlight(
+            "loss-omits-record-in-flight",
+            "a lost session does not report the changes whose commit had begun",
+            Test("loss_includes_the_record_in_flight")
+        ),
         WriteUnannounced(
             "write-unannounced",
             "data is written to a free extent that the write intents do not list",

@@ -58,6 +58,12 @@ pub(crate) async fn users(
             let since = *first_seen.entry(row.session).or_insert(now);
             row.client.kind != Kind::Tool || now.since(since) >= CLOSE_GRACE
         };
+        // Only a client that is running is a reason to refuse.
+        let are_silent = !users.is_empty() && users.iter().all(SessionRow::is_silent);
+        if are_silent && locks.expire_silent_sessions().await.is_ok() {
+            world.clock.sleep(RETRY_INTERVAL).await;
+            continue;
+        }
         if users.is_empty() || users.iter().any(is_certain) {
             return Ok(users);
         }

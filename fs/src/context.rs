@@ -2,10 +2,11 @@
 //!
 //! A [`Context`] calls no owner. Its methods are the rules that every owner follows: how a mount
 //! fails, takes a lock (`locks`), balances its memory (`memory`), repeats a disk request (`retry`)
-//! and waits (`wait`).
+//! and waits (`wait`, `outage`).
 
 mod locks;
 mod memory;
+mod outage;
 pub(crate) mod owner;
 mod retry;
 pub(crate) mod signals;
@@ -25,7 +26,7 @@ use metrics::{Histogram, waits::Cause};
 use parking_lot::{Mutex, RwLock};
 use world::World;
 
-use self::signals::Signals;
+use self::{outage::Outage, signals::Signals};
 use crate::{
     config::Config, error::Error, kernel::KernelCache, layout::features::Features, state::State,
 };
@@ -53,6 +54,7 @@ pub(crate) struct Context {
     pub is_snapshot: AtomicBool,
     /// Set in a read replica.
     pub max_lag: OnceLock<Duration>,
+    pub outage: Outage,
     pub latencies: Latencies,
     /// The file system, which holds all owners.
     root: Weak<dyn Send + Sync>,
@@ -89,6 +91,7 @@ impl Context {
             may_upgrade: AtomicBool::new(false),
             is_snapshot: AtomicBool::new(false),
             max_lag: OnceLock::new(),
+            outage: Outage::default(),
             latencies: Latencies::default(),
             root,
         })
@@ -117,7 +120,7 @@ impl Context {
                 return;
             }
             let lost_bytes = state.cache.dirty_bytes() + state.journal.uncommitted_bytes();
-            let reason = error.to_string();
+            let (reason, is_expired) = (error.to_string(), error == Error::Expired);
             state.fail(error);
             if self.is_follower() {
                 tracing::debug!(error = reason, "read replica stopped");
@@ -126,6 +129,8 @@ impl Context {
                     error = reason,
                     "file system is unavailable until the mount reconnects"
                 );
+            } else if is_expired {
+                tracing::error!(lost_bytes, "the session ended with unsaved changes or held locks");
             } else {
                 tracing::error!(
                     error = reason,
@@ -135,6 +140,11 @@ impl Context {
             }
         }
         self.signals.state_changed.notify_waiters();
+        self.drop_kernel_cache();
+    }
+
+    /// Starts to invalidate everything that the kernel has cached.
+    pub(crate) fn drop_kernel_cache(&self) {
         let kernel = self.kernel.read().clone();
         if let Some(kernel) = kernel {
             self.world.spawn("invalidate kernel cache", async move { kernel.drop_all().await });

@@ -10,7 +10,7 @@ use crate::{ExtentInfo, FileLayout};
 pub const PREFIX: &[u8] = b"system.plumeria.";
 
 /// Reading this attribute writes back everything the mount has changed. The value is empty.
-/// `ESHUTDOWN` means that the mount has failed and its unwritten changes are lost; after any other
+/// `ESHUTDOWN` means that unwritten changes were lost since the last such read; after any other
 /// error the changes are still in the daemon's cache.
 pub const SYNC: &str = "system.plumeria.sync";
 

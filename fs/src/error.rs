@@ -164,4 +164,15 @@ impl Error {
             | Self::Lock(_) => 5,
         }
     }
+
+    /// Whether the call failed because its session has ended. It may succeed in a new one.
+    #[must_use]
+    pub const fn is_session_lost(&self) -> bool {
+        matches!(
+            self,
+            Self::Expired
+                | Self::Lock(lockservice::Error::Expired)
+                | Self::Disk(blockstore::Error::Fenced(_))
+        )
+    }
 }

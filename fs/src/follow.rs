@@ -129,7 +129,7 @@ impl Follower {
         let token = cache_token::read(&*snapshot).await?;
         // With an unreadable token, the replica cannot know what has changed.
         let may_keep = token.is_some() && token == self.token;
-        let early = if may_keep { self.locks.granted() } else { Vec::new() };
+        let early = if may_keep { self.locks.granted_names() } else { Vec::new() };
         let mut kept = self.unchanged(&early, &*snapshot).await?;
         let mut is_gone = BTreeMap::new();
         self.find_deleted(&kept, &*snapshot, &mut is_gone).await?;

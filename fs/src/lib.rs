@@ -154,6 +154,7 @@ pub use lockservice::{
 };
 pub use monitoring::{ExtentInfo, FileLayout, LockActivity};
 pub use snapshots::open::SnapshotSource;
+pub use state::loss::Loss;
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, InodeFlags, InodeNo, Kind, Lookup, Node,
     RenameMode, SetAttributes, SetTime, Statfs, Statx, XattrMode,

@@ -2,6 +2,7 @@
 
 use std::{future::Future, sync::Arc};
 
+use futures_util::FutureExt as _;
 use lockservice::{Mode, Name, Span};
 use world::Time;
 
@@ -55,7 +56,14 @@ impl NeedProvider {
         retry: &mut RetryState<'a>,
     ) -> Result<(), Error> {
         let ctx = &self.ctx;
-        let deadline = *retry.deadline.get_or_insert_with(|| ctx.new_deadline());
+        let deadline = *retry.deadline.get_or_insert_with(|| match access {
+            Access::Operation | Access::Io => ctx.new_deadline(),
+            Access::Plan | Access::Finish => ctx.new_write_back_deadline(),
+        });
+        if ctx.wait_for_lease(deadline).await? {
+            // The attempt saw no lock as held, so it may have lacked nothing else.
+            return Ok(());
+        }
         match need {
             Need::Lock(name, mode) => {
                 self.prefetch_open_file_locks(name, mode, access, retry, deadline).await;
@@ -139,11 +147,8 @@ impl NeedProvider {
         if !std::mem::replace(&mut retry.has_prefetched, true) {
             // Waiting for many locks while holding some could deadlock.
             retry.pins.clear();
-            let _ = self
-                .ctx
-                .world
-                .until(deadline, self.prefetcher.prefetch_entry_locks(found, mode))
-                .await;
+            let prefetch = self.prefetcher.prefetch_entry_locks(found, mode).map(Ok);
+            let _ = self.ctx.with_deadline(deadline, LOCK_HOLDER, prefetch).await;
         }
         self.ctx
             .with_deadline(deadline, LOCK_HOLDER, self.lock(retry, found.ino.lock(), mode))
@@ -165,8 +170,8 @@ impl NeedProvider {
             retry.has_prefetched = true;
             // Waiting for many locks while holding some could deadlock.
             retry.pins.clear();
-            let _ =
-                self.ctx.world.until(deadline, self.prefetcher.lock_together(&files, mode)).await;
+            let prefetch = self.prefetcher.lock_together(&files, mode).map(Ok);
+            let _ = self.ctx.with_deadline(deadline, LOCK_HOLDER, prefetch).await;
         }
     }
 

@@ -12,6 +12,7 @@ mod handle;
 mod lifecycle;
 mod lookup;
 mod open_files;
+mod outage;
 mod readdir;
 mod reconnect;
 mod remove;

@@ -26,6 +26,8 @@ use crate::{
 const RETURN_GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each wait can be followed by another write-back, so one retry is not always enough.
 const MAX_RETRIES: u32 = 4;
+/// How often a mount that lacks space asks for the expiry of silent sessions.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Bounds all waits of one call. Freeing may need a lock that the waiting write has pinned.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -37,6 +39,8 @@ pub(crate) struct SpaceGrant {
     weak_self: WeakOwner<Self>,
     /// Held during a request to the volume map.
     space_grant_mutex: Mutex<()>,
+    /// When silent sessions may next be expired for lack of space.
+    next_expiry: parking_lot::Mutex<world::Time>,
 }
 
 impl SpaceGrant {
@@ -51,6 +55,7 @@ impl SpaceGrant {
             reclaim: Arc::clone(reclaim),
             weak_self,
             space_grant_mutex: Mutex::default(),
+            next_expiry: parking_lot::Mutex::default(),
         })
     }
 
@@ -78,7 +83,25 @@ impl SpaceGrant {
             self.ctx.state.lock().credit.set_has_snapshots(false);
             return Ok(());
         }
+        if result == Err(Error::NoSpace) {
+            self.expire_silent_sessions();
+        }
         result
+    }
+
+    /// Starts to end the silent sessions, whose recovery frees the files that they have deleted.
+    fn expire_silent_sessions(&self) {
+        let now = self.ctx.world.clock.now();
+        let mut next = self.next_expiry.lock();
+        if now >= *next {
+            *next = now + EXPIRY_INTERVAL;
+            let locks = Arc::clone(&self.ctx.locks);
+            self.ctx.world.spawn("expire silent sessions", async move {
+                if let Err(error) = locks.expire_silent_sessions().await {
+                    tracing::debug!(%error, "cannot expire the silent sessions of a full volume");
+                }
+            });
+        }
     }
 
     /// Raises the space credit to at least `bytes` for new metadata. A full disk still allows a

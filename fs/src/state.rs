@@ -9,6 +9,7 @@
 
 pub(crate) mod contention;
 pub(crate) mod gates;
+pub(crate) mod loss;
 mod memory;
 pub(crate) mod revocation;
 pub(crate) mod status;
@@ -16,7 +17,7 @@ pub(crate) mod status;
 use bytes::Bytes;
 use world::Time;
 
-use self::{contention::Contention, gates::Gates, status::Status};
+use self::{contention::Contention, gates::Gates, loss::Loss, status::Status};
 use crate::{
     barrier::state::BarrierState,
     cache::state::{Cache, file_pages::FilePages},
@@ -201,22 +202,40 @@ impl State {
 
     /// Marks the mount as failed and drops all state, except the record of what the kernel holds.
     pub(crate) fn fail(&mut self, error: Error) {
-        let can_reconnect = error == Error::Expired && self.has_nothing_to_lose();
+        let can_reconnect =
+            error == Error::Expired && !self.has_unsaved_changes() && self.advisory.is_empty();
+        let loss = self.loss();
         let old = std::mem::replace(self, Self::new());
-        self.status = Status::failed(error, can_reconnect);
+        self.status = Status::failed(error, can_reconnect, loss);
         self.open_files = old.open_files.without_errors();
         for ino in old.lent.unanswered() {
             self.open_files.close(ino);
         }
     }
 
-    /// Whether dropping the state loses no change, no advisory lock and no unreported error.
-    fn has_nothing_to_lose(&self) -> bool {
-        self.journal.is_committed()
-            && self.writeback.is_empty()
-            && self.cache.dirty_bytes() == 0
-            && self.advisory.is_empty()
-            && !self.open_files.has_errors()
-            && self.cache.inodes_in(..).all(|(_, cached)| cached.error.is_none())
+    /// Whether dropping the state would lose a change or an unreported error.
+    pub(crate) fn has_unsaved_changes(&self) -> bool {
+        !self.journal.is_committed()
+            || !self.writeback.is_empty()
+            || self.cache.dirty_bytes() > 0
+            || self.open_files.with_errors().next().is_some()
+            || self.cache.inodes_in(..).any(|(_, cached)| cached.error.is_some())
+    }
+
+    /// The files that dropping the state affects.
+    fn loss(&self) -> Loss {
+        let unwritten = self.cache.inodes_in(..).filter_map(|(ino, cached)| {
+            (cached.busy || cached.needs_write_back() || cached.error.is_some()).then_some(ino)
+        });
+        let uncommitted = self.journal.uncommitted_locks(&self.cache).filter_map(InodeNo::of_lock);
+        let with_generation = |ino| {
+            let cached = self.cache.inode(ino).map(|cached| cached.inode.generation);
+            (ino, cached.or_else(|| self.open_files.generation(ino)).map(u64::from))
+        };
+        let changed = unwritten.chain(uncommitted).chain(self.open_files.with_errors());
+        Loss {
+            changes: changed.map(with_generation).collect(),
+            locks: self.advisory.files().collect(),
+        }
     }
 }

@@ -15,6 +15,7 @@ use crate::{
     failure::Outcome,
     hooks::{Hooks, NoHooks},
     identity,
+    outage::OutagePolicy,
     remote::{Access, Remote},
     tls,
 };
@@ -38,6 +39,7 @@ pub struct ClientOptions {
     local_host: Option<String>,
     hooks: Arc<dyn Hooks>,
     closes_on_drop: bool,
+    outage_policy: Option<OutagePolicy>,
 }
 
 impl Default for ClientOptions {
@@ -62,6 +64,7 @@ impl ClientOptions {
             local_host: None,
             hooks: Arc::new(NoHooks),
             closes_on_drop: true,
+            outage_policy: None,
         }
     }
 
@@ -99,6 +102,13 @@ impl ClientOptions {
     /// lasts until the runtime ends, and the cluster then sees a crash.
     pub const fn close_on_drop(&mut self, closes_on_drop: bool) -> &mut Self {
         self.closes_on_drop = closes_on_drop;
+        self
+    }
+
+    /// Makes calls wait while the cluster is unreachable. By default they fail after a minute, and
+    /// the client fails for good when its lease ends.
+    pub const fn outage_policy(&mut self, policy: OutagePolicy) -> &mut Self {
+        self.outage_policy = Some(policy);
         self
     }
 
@@ -147,6 +157,7 @@ impl ClientOptions {
         Connector::new(world.clone(), access.services.clone(), config)
             .with_loans(access.cache.loans)
             .with_journal_quorum(access.cache.journal.quorum())
+            .with_outage_policy(self.outage_policy)
             .with_hooks(Arc::clone(&self.hooks))
     }
 }

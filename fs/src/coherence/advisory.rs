@@ -9,10 +9,12 @@
 
 use std::{
     future::{Future, pending},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
+use futures_util::future::{Either, select};
 use lockservice::{
     Mode, Span,
     advisory::{LockOutcome, LockRequest, WaitMode},
@@ -23,7 +25,7 @@ use crate::{
         open_files::OpenLocks,
         state::advisory::{Control, Step},
     },
-    context::{Context, owner::WeakOwner},
+    context::{Context, owner::WeakOwner, wait::COORDINATORS},
     disk::RETRY_INTERVAL,
     error::Error,
     layout::geometry::InodeNo,
@@ -90,8 +92,24 @@ impl Advisory {
             // Nothing changes the file, so a lock has nothing to protect.
             return Ok(LockOutcome::Done);
         }
+        let (mut cancel, deadline) = (pin!(cancel), self.ctx.new_deadline());
+        if request.mode.is_some() {
+            // In jeopardy, another mount may have been granted what the local state shows as held.
+            match select(pin!(self.ctx.wait_for_lease(deadline)), cancel.as_mut()).await {
+                Either::Left((renewed, _)) => renewed?,
+                Either::Right(_) => return Ok(LockOutcome::Cancelled),
+            };
+        }
         let is_shared = self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
-        let mut outcome = self.try_lock(request, wait_mode, cancel).await?;
+        let attempt = self.try_lock(request, wait_mode, cancel);
+        // A clerk that outlasts outages has no timeout. An unlock must not be given up.
+        let has_deadline = self.ctx.outage.timeout().is_some()
+            && wait_mode != WaitMode::Wait
+            && request.mode.is_some();
+        let mut outcome = match has_deadline {
+            true => self.ctx.with_deadline(deadline, COORDINATORS, attempt).await?,
+            false => attempt.await?,
+        };
         if !is_shared
             && wait_mode != WaitMode::Wait
             && let LockOutcome::Busy(held) = outcome

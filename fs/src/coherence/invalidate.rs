@@ -135,6 +135,6 @@ impl Invalidator {
         let state = self.ctx.state.lock();
         state.open_files.is_mapped(ino)
             && !state.gates.blocks_io(ino.lock(), Mode::Exclusive)
-            && self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_some()
+            && self.ctx.locks.granted(ino.lock(), Mode::Exclusive).is_some()
     }
 }

@@ -62,7 +62,7 @@ impl OpenLocks {
     /// Releases the open lock of `ino` unless the file is open. An exclusive one is released only
     /// with `even_exclusive`.
     pub(crate) fn give_up(&self, ino: InodeNo, even_exclusive: bool) {
-        let open_lock = self.ctx.locks.held(ino.open_lock(), Mode::Shared);
+        let open_lock = self.ctx.locks.granted(ino.open_lock(), Mode::Shared);
         if open_lock.is_some_and(|held| held.mode == Mode::Shared || even_exclusive)
             && let Some(this) = self.weak_self.upgrade()
         {

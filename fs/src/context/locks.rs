@@ -8,7 +8,7 @@ use crate::{context::Context, error::Error, layout::geometry::InodeNo, state::St
 impl Context {
     /// Whether it is certain that no other mount has `ino` open.
     pub(crate) fn is_sole_user(&self, ino: InodeNo) -> bool {
-        self.locks.held(ino.open_lock(), Mode::Exclusive).is_some()
+        self.locks.granted(ino.open_lock(), Mode::Exclusive).is_some()
     }
 
     /// Whether `ino` is held exclusively, and is not being revoked.

@@ -1,12 +1,22 @@
 //! The ways in which a call waits: for a condition on the state, under a fixed deadline, or under a
 //! deadline that progress extends.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::{Pin, pin},
+    time::Duration,
+};
 
 use metrics::waits::Cause;
 use world::Time;
 
 use crate::{context::Context, error::Error, layout::geometry::InodeNo, state::State};
+
+/// What a mount in jeopardy waits for.
+pub(crate) const COORDINATORS: &str = "the coordinators";
+/// How often a long wait checks whether the mount has failed or is being unmounted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A wait without progress for this long is reported by [`crate::Fs::waiting`].
+const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// While this guard lives, background write-back starts no new job for its files. Otherwise a file
 /// that is written continuously would be in another job before the waiter could run.
@@ -85,20 +95,40 @@ impl Context {
 
     /// The deadline of a call that starts to wait now.
     pub(crate) fn new_deadline(&self) -> Time {
-        self.world.clock.now() + self.config.patience
+        self.world.clock.now() + self.outage.timeout().unwrap_or(self.config.patience)
+    }
+
+    /// As [`Self::new_deadline`], for a step of write-back. In an outage that has no limit, because
+    /// its failure would lose data.
+    pub(crate) fn new_write_back_deadline(&self) -> Time {
+        if self.outage.timeout().is_some() { Time::NEVER } else { self.new_deadline() }
+    }
+
+    /// The end of the lease, if that has passed while the session may still be live.
+    pub(crate) fn jeopardy_since(&self) -> Option<Time> {
+        let until = self.locks.valid_until();
+        (until != Time::ZERO && until <= self.world.clock.now()).then_some(until)
+    }
+
+    /// In a mount that waits through outages, waits while the lease has lapsed. Returns whether it
+    /// had to.
+    pub(crate) async fn wait_for_lease(&self, deadline: Time) -> Result<bool, Error> {
+        if self.outage.timeout().is_none() || self.is_follower() || self.jeopardy_since().is_none()
+        {
+            return Ok(false);
+        }
+        let renewed = async { Ok(self.locks.wait_for_lease().await?) };
+        Box::pin(self.with_deadline(deadline, COORDINATORS, renewed)).await.map(|()| true)
     }
 
     /// Runs `work` until `deadline`. `waiting_for` goes into the timeout error.
     pub(crate) async fn with_deadline<T>(
         &self,
-        deadline: Time,
+        mut deadline: Time,
         waiting_for: &'static str,
         work: impl Future<Output = Result<T, Error>> + Send,
     ) -> Result<T, Error> {
-        match self.world.until(deadline, work).await {
-            Ok(result) => result,
-            Err(world::Elapsed) => Err(Error::Late(waiting_for)),
-        }
+        self.wait(&mut deadline, waiting_for, || None, pin!(work)).await
     }
 
     /// As [`Self::with_deadline`], for `work` that may wait for write-back: every advance of
@@ -112,18 +142,57 @@ impl Context {
         waiting_for: &'static str,
         work: impl Future<Output = Result<T, Error>> + Send,
     ) -> Result<T, Error> {
-        let mut work = pin!(work);
+        self.wait(deadline, waiting_for, || self.last_write_back_progress(), pin!(work)).await
+    }
+
+    /// Runs `work` until `deadline`, or until a full timeout after `last_progress`.
+    async fn wait<T>(
+        &self,
+        deadline: &mut Time,
+        waiting_for: &'static str,
+        last_progress: impl Fn() -> Option<Time> + Send,
+        mut work: Pin<&mut (impl Future<Output = Result<T, Error>> + Send)>,
+    ) -> Result<T, Error> {
+        let (clock, outage_timeout) = (&self.world.clock, self.outage.timeout());
+        let timeout = outage_timeout.unwrap_or(self.config.patience);
+        let (started, mut stall) = (clock.now(), None);
         loop {
-            let result = self.world.until(*deadline, &mut work).await;
-            let extended = self.last_write_back_progress().map(|at| at + self.config.patience);
-            let extended = extended.filter(|extended| *extended > *deadline);
+            let wake = match outage_timeout {
+                Some(_) => {
+                    self.limit_in_outage(*deadline, timeout).min(clock.now() + CHECK_INTERVAL)
+                }
+                None => *deadline,
+            };
+            let result = self.world.until(wake, work.as_mut()).await;
+            let progress = last_progress();
+            let extended = progress.map(|at| at + timeout).filter(|extended| *extended > *deadline);
             *deadline = extended.unwrap_or(*deadline);
-            match result {
-                Ok(result) => return result,
-                Err(world::Elapsed) if extended.is_none() => return Err(Error::Late(waiting_for)),
-                Err(world::Elapsed) => {}
+            if let Ok(result) = result {
+                return result;
+            }
+            if outage_timeout.is_none() {
+                extended.ok_or(Error::Late(waiting_for))?;
+                continue;
+            }
+            self.state.lock().status.check()?;
+            let since = progress.map_or(started, |at| at.max(started));
+            let is_stalled = clock.now().since(since) >= STALL_THRESHOLD;
+            let is_given_up = self.outage.is_stopping()
+                && *deadline != Time::NEVER
+                && (is_stalled || self.jeopardy_since().is_some());
+            if is_given_up || clock.now() >= self.limit_in_outage(*deadline, timeout) {
+                return Err(Error::Late(waiting_for));
+            }
+            if is_stalled != stall.is_some() {
+                stall = is_stalled.then(|| self.outage.begin_stall(since, waiting_for));
             }
         }
+    }
+
+    /// The limit applies to the outage too, so that later calls do not each wait for all of it.
+    fn limit_in_outage(&self, deadline: Time, timeout: Duration) -> Time {
+        let since = self.jeopardy_since().filter(|_| deadline != Time::NEVER);
+        since.map_or(deadline, |since| deadline.min(since + timeout))
     }
 
     /// Records that a checkpoint or reclaim has completed a step. See [`Self::until_stalled`].

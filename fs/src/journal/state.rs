@@ -49,6 +49,8 @@ const PAGE_RECORD_BYTES: u64 = 4096 + 64;
 pub(crate) struct JournalState {
     changed_inodes: Vec<InodeNo>,
     changed_pages: Vec<Offset>,
+    /// The locks of the changes in the record that is not durable yet.
+    committing: Vec<Name>,
     /// Changed pages that count at their full size, although their delta may be smaller.
     overestimated_pages: Vec<Offset>,
     uncommitted_bytes: u64,
@@ -152,6 +154,7 @@ impl JournalState {
 
     pub(crate) fn mark_committed(&mut self, change: u64) {
         self.committed = self.committed.max(change);
+        self.committing.clear();
     }
 
     /// Whether a change under `span` may not be durable yet. The answer is conservative: any

@@ -31,6 +31,12 @@ impl Fs {
     /// error is [`Error::Late`] and the session keeps its locks. The caller must then abandon the
     /// session or exit, so that another mount replays the journal.
     pub async fn close(&self) -> Result<(), Error> {
+        self.stop_waiting();
+        let closed = self.flush_and_close().await;
+        if self.ctx.outage.is_abandoned() { Ok(()) } else { closed }
+    }
+
+    async fn flush_and_close(&self) -> Result<(), Error> {
         {
             let mut state = self.ctx.state.lock();
             if let Err(error) = state.status.check() {

@@ -1,8 +1,10 @@
 //! Hands a mount over to a new session after its lease was lost.
 //!
-//! A failed file system still knows the kernel's references and open files. If nothing but the
-//! lease was lost, a new [`Fs`] on the same volume takes them over and serves the kernel from then
-//! on. The caller creates the new file system and redirects the kernel's requests.
+//! A failed file system still knows the kernel's references and open files. A new [`Fs`] on the
+//! same volume takes them over and serves the kernel from then on. The caller creates the new file
+//! system, redirects the kernel's requests, and reports what was lost.
+
+use std::collections::BTreeSet;
 
 use lockservice::Mode;
 
@@ -10,12 +12,13 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
+    state::loss::Loss,
     txn::{Effect, Stop},
 };
 
 impl Fs {
     /// Waits until this file system has failed or is closed. Returns whether only its lease was
-    /// lost, so that another one can take over.
+    /// lost, so that another one can take over unnoticed.
     pub async fn wait_until_failed(&self) -> bool {
         loop {
             let state_changed = self.ctx.signals.state_changed.notified();
@@ -29,11 +32,18 @@ impl Fs {
         }
     }
 
+    /// What was lost when this file system failed. If its [`Fs::failure`] is [`Error::Expired`], a
+    /// caller that reports this can let another one take over.
+    #[must_use]
+    pub fn loss(&self) -> Loss {
+        self.ctx.state.lock().status.loss().clone()
+    }
+
     /// Records that a write from a shared mapping failed. No process receives that error, so a
-    /// failed file system has now lost data and must not be taken over.
+    /// failed file system has now lost more than its lease.
     pub fn note_lost_mmap_write(&self) {
         if self.ctx.state.lock().status.forbid_reconnect() {
-            tracing::error!("data written through a mapping was lost: unmount and mount again");
+            tracing::error!("data written through a mapping was lost");
         }
     }
 
@@ -42,26 +52,38 @@ impl Fs {
     /// # Errors
     /// [`Error::Stale`] if one of them was deleted. Its inode number may have been reused.
     pub async fn reopen(&self, previous: &Self) -> Result<(), Error> {
+        if self.reopen_existing(previous).await?.is_empty() { Ok(()) } else { Err(Error::Stale) }
+    }
+
+    /// As [`Fs::reopen`], but returns the files that no longer exist. They are not open here, so
+    /// their handles must not be passed to [`Fs::release`] or [`Fs::unmap`].
+    ///
+    /// # Errors
+    /// The general errors.
+    pub async fn reopen_existing(&self, previous: &Self) -> Result<BTreeSet<InodeNo>, Error> {
         let files: Vec<(InodeNo, u32, bool)> = {
             let open_files = &previous.ctx.state.lock().open_files;
             let describe = |(ino, generation)| (ino, generation, open_files.is_mapped(ino));
             open_files.generations().map(describe).collect()
         };
+        let mut deleted = BTreeSet::new();
         for (ino, generation, is_mapped) in files {
-            self.driver
-                .run(|tx| {
-                    if is_mapped {
-                        tx.hold(ino.lock(), Mode::Exclusive)?;
-                    }
-                    if tx.live(ino)?.generation != generation {
-                        return Err(Stop::Fail(Error::Stale));
-                    }
-                    tx.effects.push(Effect::Opened(ino));
-                    Ok(())
-                })
-                .await?;
+            let reopened = self.driver.run(|tx| {
+                if is_mapped {
+                    tx.hold(ino.lock(), Mode::Exclusive)?;
+                }
+                if tx.live(ino)?.generation != generation {
+                    return Err(Stop::Fail(Error::Stale));
+                }
+                tx.effects.push(Effect::Opened(ino));
+                Ok(())
+            });
+            match reopened.await {
+                Err(Error::Stale) => _ = deleted.insert(ino),
+                reopened => reopened?,
+            }
         }
-        Ok(())
+        Ok(deleted)
     }
 
     /// Takes over the kernel's current references from `previous`, after [`Fs::reopen`]. The kernel

@@ -64,6 +64,10 @@ impl Fs {
     ) -> Result<Arc<Self>, Error> {
         let cache_bytes = (self.ctx.config.cache_bytes / CACHE_DIVISOR).max(MIN_CACHE_BYTES);
         let config = Config { cache_bytes, ..self.ctx.config.clone() };
-        Self::open_snapshot(self.ctx.world.clone(), disk, config).await
+        let fs = Self::open_snapshot(self.ctx.world.clone(), disk, config).await?;
+        if let Some(timeout) = self.outage_timeout() {
+            fs.set_outage_timeout(timeout);
+        }
+        Ok(fs)
     }
 }

@@ -7,6 +7,7 @@
 use blockstore::PAGE;
 
 use crate::{
+    context::wait::COORDINATORS,
     error::Error,
     fs::Fs,
     layout::{
@@ -23,7 +24,11 @@ impl Fs {
     /// # Errors
     /// If the volume map does not respond.
     pub async fn statfs(&self) -> Result<Statfs, Error> {
-        let space = self.ctx.disk.space().await?;
+        let space = async { Ok(self.ctx.disk.space().await?) };
+        let space = match self.outage_timeout() {
+            Some(_) => self.ctx.with_deadline(self.ctx.new_deadline(), COORDINATORS, space).await?,
+            None => space.await?,
+        };
         let inodes = u64::from(BITMAP_BITS - 1) * u64::from(SEGMENTS);
         Ok(Statfs {
             block_size: PAGE as u32,

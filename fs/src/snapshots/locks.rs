@@ -68,14 +68,14 @@ impl SnapshotLocks {
     }
 
     /// The granted locks, sorted.
-    pub(crate) fn granted(&self) -> Vec<Name> {
+    pub(crate) fn granted_names(&self) -> Vec<Name> {
         self.table.lock().granted.iter().copied().collect()
     }
 
     /// Makes requests for further locks wait, and returns the granted ones.
     pub(crate) fn stop_granting(&self) -> Vec<Name> {
         self.table.lock().revoking = Some(BTreeSet::new());
-        self.granted()
+        self.granted_names()
     }
 
     /// Makes requests for `names` wait. The locks count as held until [`Self::release`].
@@ -126,6 +126,19 @@ impl Locks for SnapshotLocks {
             self.world.clock.now() < table.valid_until && table.granted.contains(&name)
         };
         is_held.then(|| Held { span: Span::one(name), mode, grant: Grant(0) })
+    }
+
+    fn granted(&self, name: Name, mode: Mode) -> Option<Held> {
+        self.held(name, mode)
+    }
+
+    /// Requests for locks wait for the next step themselves.
+    async fn wait_for_lease(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn expire_silent_sessions(&self) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Lists only the locks that are being revoked. The caller looks for gates to remove, and the

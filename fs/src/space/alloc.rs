@@ -346,7 +346,7 @@ impl SegmentAllocator {
         self.ctx.settling_writes(self.ctx.discard_all(&free)).await?;
         let state = &mut *self.ctx.state.lock();
         if let Some(page) = state.cache.page_mut(head)
-            && self.ctx.locks.held(lock, Mode::Exclusive).is_some()
+            && self.ctx.locks.granted(lock, Mode::Exclusive).is_some()
         {
             let base = page.content.clone();
             if let Content::Bitmap(bitmap) = &mut page.content {

@@ -2,15 +2,16 @@
 
 use world::Time;
 
-use crate::error::Error;
+use crate::{error::Error, state::loss::Loss};
 
 /// The life cycle of a mount. The first error is final.
 #[derive(Default)]
 pub(crate) struct Status {
     /// The error that every call returns from now on.
     error: Option<Error>,
-    /// The failure lost only the lease, so a new session can take over.
+    /// The failure lost only the lease.
     can_reconnect: bool,
+    loss: Loss,
     /// New operations are refused, while flushing continues.
     closing: bool,
     /// When a checkpoint or reclaim last completed a step. Extends the deadline of a close.
@@ -18,8 +19,8 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(super) const fn failed(error: Error, can_reconnect: bool) -> Self {
-        Self { error: Some(error), can_reconnect, closing: false, last_progress: None }
+    pub(super) const fn failed(error: Error, can_reconnect: bool, loss: Loss) -> Self {
+        Self { error: Some(error), can_reconnect, loss, closing: false, last_progress: None }
     }
 
     /// Returns the mount's error if it has failed or is closed.
@@ -38,6 +39,10 @@ impl Status {
 
     pub(crate) const fn can_reconnect(&self) -> bool {
         self.can_reconnect
+    }
+
+    pub(crate) const fn loss(&self) -> &Loss {
+        &self.loss
     }
 
     pub(crate) const fn last_progress(&self) -> Option<Time> {

@@ -52,6 +52,7 @@ async fn lost_state_prevents_a_reconnect() {
     a.fs.sync().await.unwrap();
     a.fs.write(ino, 0, Bytes::from_static(b"2")).await.unwrap();
     assert!(!expire(&volume, &a).await, "a write was lost");
+    assert_eq!(Vec::from_iter(a.fs.loss().changes.into_keys()), [ino]);
 
     b.fs.open(ino, false).await.unwrap();
     let (by, stretch) = (LockOwner(1), ByteRange::WHOLE);
@@ -60,6 +61,7 @@ async fn lost_state_prevents_a_reconnect() {
     assert_eq!(outcome, Ok(LockOutcome::Done));
     b.fs.sync().await.unwrap();
     assert!(!expire(&volume, &b).await, "an advisory lock was lost");
+    assert_eq!((b.fs.loss().changes.len(), b.fs.loss().locks), (0, [ino].into()));
 
     let c = volume.mount().await;
     let set = SetAttributes { size: Some(9), ..SetAttributes::default() };
@@ -71,18 +73,19 @@ async fn lost_state_prevents_a_reconnect() {
 }
 
 #[tokio::test]
-async fn commit_in_flight_prevents_a_reconnect() {
+async fn loss_includes_the_record_in_flight() {
     let volume = Volume::new().await;
     let (mount, disk) = volume.mount_faulty(0, 0).await;
     let before = mount.fs.stats().pushes;
     disk.writes.forget_permits(usize::MAX);
-    mount.dir(ROOT, "new").await;
+    let new = mount.dir(ROOT, "new").await;
     let fs = Arc::clone(&mount.fs);
     let commit = tokio::spawn(async move { fs.fsyncdir(ROOT).await });
     while mount.fs.stats().pushes == before {
         volume.world.clock.sleep(Duration::from_millis(1)).await;
     }
     assert!(!expire(&volume, &mount).await, "the new directory was never committed");
+    assert_eq!(Vec::from_iter(mount.fs.loss().changes.into_keys()), [ROOT, new]);
     commit.abort();
 }
 
@@ -112,5 +115,6 @@ async fn reused_inode_number_fails_the_reopen() {
     }
     assert!(numbers.contains(&ino), "{ino:?} was not reused: {numbers:?}");
     assert_eq!(next.fs.reopen(&a.fs).await, Err(Error::Stale));
+    assert_eq!(next.fs.reopen_existing(&a.fs).await, Ok([ino].into()));
     close(volume, next, other).await;
 }

@@ -147,8 +147,9 @@ impl OpenFiles {
         self.errors.remove(&ino)
     }
 
-    pub(crate) fn has_errors(&self) -> bool {
-        !self.errors.is_empty()
+    /// The files with an unreported error.
+    pub(crate) fn with_errors(&self) -> impl Iterator<Item = InodeNo> {
+        self.errors.keys().copied()
     }
 
     pub(crate) fn without_errors(self) -> Self {
@@ -159,7 +160,8 @@ impl OpenFiles {
     /// one. Returns the files that were closed in the meantime; the caller must close them here.
     pub(crate) fn inherit(&mut self, previous: &Self) -> Vec<InodeNo> {
         self.lookups.clone_from(&previous.lookups);
-        let mapped = previous.mapped.iter().filter(|(ino, _)| previous.is_open(**ino));
+        let is_kept = |ino: InodeNo| previous.is_open(ino) && self.is_open(ino);
+        let mapped = previous.mapped.iter().filter(|(ino, _)| is_kept(**ino));
         self.mapped = mapped.map(|(ino, count)| (*ino, *count)).collect();
         let mut closed = Vec::new();
         for (ino, file) in &mut self.open {

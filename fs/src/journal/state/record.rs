@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lockservice::{Grant, Name};
 
 use crate::{
+    bug::InternalBug,
     cache::state::Cache,
     journal::state::{JournalState, blocks::JournaledBlock},
     layout::{
@@ -38,9 +39,17 @@ impl JournalState {
         blocks.chain(self.inline.locks()).chain(self.ledger.changed_lock())
     }
 
+    /// As [`Self::changed_locks`], and those of the record in flight.
+    pub(crate) fn uncommitted_locks(&self, cache: &Cache) -> impl Iterator<Item = Name> {
+        self.changed_locks(cache).chain(self.committing.iter().copied())
+    }
+
     /// Turns all uncommitted changes into the record that will start at `lsn`.
     pub(crate) fn take_record(&mut self, cache: &mut Cache, lsn: Lsn, grants: &Grants) -> Record {
         assert!(self.renamed.is_empty(), "a record would expose a renamed file without its data");
+        if !InternalBug::LossOmitsRecordInFlight.is_enabled() {
+            self.committing.extend(grants.by_lock.keys());
+        }
         let inodes = std::mem::take(&mut self.changed_inodes);
         let pages = std::mem::take(&mut self.changed_pages);
         self.overestimated_pages.clear();

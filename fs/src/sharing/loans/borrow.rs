@@ -103,7 +103,7 @@ impl Sharing {
         {
             let mut state = self.ctx.state.lock();
             for (ino, loan) in loans {
-                let is_locked = self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
+                let is_locked = self.ctx.locks.granted(ino.lock(), Mode::Shared).is_some();
                 if !is_locked && state.borrowed.insert(request, ino, loan) {
                     begun.push(ino);
                 }

@@ -1,0 +1,81 @@
+//! How a mount waits through an outage: its time limit, and which calls are stalled.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use world::Time;
+
+/// The longest timeout. It keeps the deadline of a call below [`Time::NEVER`], which marks the
+/// waits of write-back.
+const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// The outage settings of a mount, and its stalled waits.
+#[derive(Default)]
+pub(crate) struct Outage {
+    timeout: OnceLock<Duration>,
+    /// The mount is being unmounted, so it no longer waits through outages.
+    is_stopping: AtomicBool,
+    /// The mount was stopped during an outage, and had no unsaved changes.
+    is_abandoned: AtomicBool,
+    /// What each stalled wait is for, by its start and a serial number.
+    stalls: Mutex<BTreeMap<(Time, u64), &'static str>>,
+    next_stall: AtomicU64,
+}
+
+/// Lists a wait as stalled until it is dropped.
+pub(super) struct Stall<'a> {
+    outage: &'a Outage,
+    key: (Time, u64),
+}
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        self.outage.stalls.lock().remove(&self.key);
+    }
+}
+
+impl Outage {
+    /// Sets the timeout. Returns `false` if it was set before.
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> bool {
+        self.timeout.set(timeout.min(MAX_TIMEOUT)).is_ok()
+    }
+
+    /// How long calls wait; `None` if they only have [`crate::Config::patience`].
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        self.timeout.get().copied().filter(|_| !self.is_stopping())
+    }
+
+    pub(crate) fn stop_waiting(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn mark_abandoned(&self) {
+        self.is_abandoned.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Acquire)
+    }
+
+    pub(super) fn begin_stall(&self, since: Time, waiting_for: &'static str) -> Stall<'_> {
+        let key = (since, self.next_stall.fetch_add(1, Ordering::Relaxed));
+        self.stalls.lock().insert(key, waiting_for);
+        Stall { outage: self, key }
+    }
+
+    /// The start and the cause of the longest stalled wait.
+    pub(crate) fn oldest_stall(&self) -> Option<(Time, &'static str)> {
+        self.stalls.lock().first_key_value().map(|((since, _), cause)| (*since, *cause))
+    }
+}

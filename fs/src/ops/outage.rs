@@ -1,0 +1,75 @@
+//! Waiting through outages (`docs/decisions/0055-waiting-through-outages.md`).
+
+use std::{sync::Weak, time::Duration};
+
+use world::{Time, World};
+
+use crate::{context::wait::COORDINATORS, error::Error, fs::Fs};
+
+/// How often a mount in jeopardy checks whether it has resumed or is being unmounted.
+const JEOPARDY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Fs {
+    /// Makes calls wait for up to `timeout` instead of [`crate::Config::patience`], and write-back
+    /// without a limit. The clerk should [outlast outages](lockservice::Clerk::outlast_outages), and
+    /// the disk should have no deadline. Only the first call has an effect.
+    pub fn set_outage_timeout(&self, timeout: Duration) {
+        if self.ctx.outage.set_timeout(timeout) && !self.is_snapshot() {
+            let world = &self.ctx.world;
+            world.spawn("lease watch", watch_lease(world.clone(), self.weak_self.clone()));
+        }
+    }
+
+    /// The value of [`Fs::set_outage_timeout`], until [`Fs::stop_waiting`].
+    #[must_use]
+    pub fn outage_timeout(&self) -> Option<Duration> {
+        self.ctx.outage.timeout()
+    }
+
+    /// Makes the calls fail that wait through an outage, because the mount is about to be closed.
+    pub fn stop_waiting(&self) {
+        self.ctx.outage.stop_waiting();
+    }
+
+    /// Since when and for what the file system waits: its lease has lapsed, or a call has made no
+    /// progress for ten seconds. Always `None` without an outage timeout.
+    #[must_use]
+    pub fn waiting(&self) -> Option<(Time, &'static str)> {
+        let has_lease = self.outage_timeout().is_some() && !self.is_snapshot();
+        let jeopardy = self.ctx.jeopardy_since().filter(|_| has_lease);
+        jeopardy.map(|since| (since, COORDINATORS)).or_else(|| self.ctx.outage.oldest_stall())
+    }
+
+    /// Ends a mount that is being closed in jeopardy, unless it has changes that are worth the wait.
+    fn abandon_if_saved(&self) {
+        if self.ctx.outage.is_stopping() && !self.ctx.state.lock().has_unsaved_changes() {
+            self.ctx.outage.mark_abandoned();
+            self.ctx.locks.abandon();
+            self.ctx.fail(Error::Expired);
+        }
+    }
+}
+
+/// Invalidates the kernel's caches whenever the lease lapses. Cached attributes time out by
+/// themselves, but mapped pages would stay readable.
+async fn watch_lease(world: World, weak: Weak<Fs>) {
+    let mut last_lapse = None;
+    loop {
+        let pause = {
+            let Some(fs) = weak.upgrade() else { return };
+            if fs.ctx.state.lock().status.is_stopped() {
+                return;
+            }
+            let lapse = fs.ctx.jeopardy_since();
+            if lapse.is_some() {
+                if std::mem::replace(&mut last_lapse, lapse) != lapse {
+                    fs.ctx.drop_kernel_cache();
+                }
+                fs.abandon_if_saved();
+            }
+            let left = fs.ctx.locks.valid_until().since(world.clock.now());
+            if left.is_zero() { JEOPARDY_POLL_INTERVAL } else { left }
+        };
+        world.clock.sleep(pause).await;
+    }
+}
