@@ -105,7 +105,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn setattr(
         &self, request: &Request, ino: INodeNo, mode: Option<u32>, uid: Option<u32>,
         gid: Option<u32>, size: Option<u64>, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>, _: Option<FileHandle>, _crtime: Option<SystemTime>,
+        _ctime: Option<SystemTime>, handle: Option<FileHandle>, _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>,
         _: Option<fuser::BsdFileFlags>, kill_suid_gid: bool, reply: ReplyAttr,
     ) {
@@ -115,6 +115,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let set = SetAttributes { mode, uid, gid, size, atime, mtime };
         let process = process(request);
         self.run(Op::Setattr, ino.0, request, reply, |fs| async move {
+            handle.map_or(Ok(()), |handle| fs.check_handle(Ino(ino.0), handle.0))?;
             fs.setattr_by(Ino(ino.0), process, set, kill_suid_gid).await
         });
     }
@@ -315,10 +316,13 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn fsync(
-        &self, request: &Request, ino: INodeNo, _: FileHandle, datasync: bool, reply: ReplyEmpty,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, datasync: bool,
+        reply: ReplyEmpty,
     ) {
         self.run(Op::Fsync, ino.0, request, reply, |fs| async move {
-            fs.fsync(Ino(ino.0), datasync).await
+            fs.check_handle(Ino(ino.0), handle.0)?;
+            fs.fsync(Ino(ino.0), datasync).await?;
+            fs.check_handle(Ino(ino.0), handle.0)
         });
     }
 
@@ -334,21 +338,24 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn readdir(
-        &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64,
+        reply: ReplyDirectory,
     ) {
         let ino = self.root.resolve(ino);
         self.run(Op::Readdir, ino.0, request, reply, |fs| async move {
+            fs.check_handle(Ino(ino.0), handle.0)?;
             fs.readdir(Ino(ino.0), offset, READDIR_BATCH, false).await
         });
     }
 
     fn readdirplus(
-        &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
         let ino = self.root.resolve(ino);
         let (raw, id) = (self.raw.clone(), request.request_id().0);
         self.run(Op::Readdir, ino.0, request, reply, |fs| async move {
+            fs.check_handle(Ino(ino.0), handle.0)?;
             let entries = fs.readdir(Ino(ino.0), offset, READDIRPLUS_BATCH, true).await?;
             Ok(Listing { entries, raw, request: id })
         });
@@ -417,12 +424,13 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn lseek(
-        &self, request: &Request, ino: INodeNo, _: FileHandle, offset: i64, whence: i32,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: i64, whence: i32,
         reply: fuser::ReplyLseek,
     ) {
         let Some(whence) = whence_in(whence) else { return reply.fail(Errno::INVAL) };
         let Ok(offset) = u64::try_from(offset) else { return reply.fail(Errno::NXIO) };
         self.run(Op::Lseek, ino.0, request, reply, |fs| async move {
+            fs.check_handle(Ino(ino.0), handle.0)?;
             fs.seek(Ino(ino.0), offset, whence).await.map(Offset)
         });
     }
@@ -433,12 +441,13 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn fallocate(
-        &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64, length: u64, mode: i32,
-        reply: ReplyEmpty,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64, length: u64,
+        mode: i32, reply: ReplyEmpty,
     ) {
         let Some(operation) = allocate_in(mode) else { return reply.fail(Errno::OPNOTSUPP) };
         let process = process(request);
         self.run(Op::Fallocate, ino.0, request, reply, |fs| async move {
+            fs.check_handle(Ino(ino.0), handle.0)?;
             fs.allocate_by(Ino(ino.0), offset, length, operation, process).await
         });
     }

@@ -252,6 +252,13 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Called when a descriptor of the file is closed. `close` returns the error.
     fn flush(&self, ino: Ino, handle: u64) -> impl Future<Output = Result<()>> + Send;
 
+    /// Fails if the open file `handle` may no longer be used. Called for the requests whose methods
+    /// do not take the handle: before `setattr`, `seek`, `allocate`, `readdir` and `fsync`, and after
+    /// `fsync`.
+    fn check_handle(&self, _ino: Ino, _handle: u64) -> Result<()> {
+        Ok(())
+    }
+
     /// Makes a file durable.
     fn fsync(&self, ino: Ino, data_only: bool) -> impl Future<Output = Result<()>> + Send;
 

@@ -5,6 +5,7 @@ mod locks;
 mod names;
 mod open;
 mod read;
+mod retry;
 mod size;
 mod sync;
 mod write;
@@ -20,19 +21,21 @@ use std::{
 use bytes::Bytes;
 use fs::{Fs, LockOwner};
 use fuse::{
-    Allocate, Attributes, Caller, DirEntry, Entry, FileLock, FileSystem, Found, Ino, Interrupted,
-    NewNode, Notifier, OpenFlags, Opened, Process, RenameFlags, Result, SetAttributes, Space,
-    Whence, WriteOptions, XattrMode,
+    Allocate, Attributes, Caller, DirEntry, Entry, Errno, FileLock, FileSystem, Found, Ino,
+    Interrupted, NewNode, Notifier, OpenFlags, Opened, Process, RenameFlags, Result, SetAttributes,
+    Space, Whence, WriteOptions, XattrMode,
 };
 use parking_lot::{Mutex, RwLock};
 use world::{Time, Wall, World};
 
+pub(crate) use self::retry::Reconnection;
 use crate::{
     control,
     convert::{
         attributes_out, caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out,
         rename_mode_in,
     },
+    descriptors::Descriptors,
     in_flight::InFlightIo,
     lock_owners::LockOwners,
     lookups::{CachedInode, LookupCounts},
@@ -51,6 +54,10 @@ pub(crate) struct MountedFs {
     pub(crate) in_flight: Arc<InFlightIo>,
     pub(crate) size_hints: Arc<SizeHints>,
     pub(crate) lock_owners: LockOwners,
+    pub(crate) descriptors: Descriptors,
+    pub(crate) reconnection: Reconnection,
+    /// The timeout of one invalidation.
+    pub(crate) invalidate_timeout: Duration,
     /// Until this time, a lookup may be the kernel's retry of a call that got `ESTALE`.
     pub(crate) estale_retry_until: Mutex<Time>,
     /// Set once revocations reach the kernel. Before that, the kernel may cache nothing.
@@ -115,13 +122,12 @@ impl MountedFs {
         Ok(self.attributes(entry))
     }
 
-    /// Converts the result of a change. On a synchronous mount, makes the change durable first.
-    async fn commit_if_sync<T>(&self, result: std::result::Result<T, fs::Error>) -> Result<T> {
-        let result = self.check_stale(result)?;
+    /// On a synchronous mount, makes the changes on `fs` durable.
+    async fn commit_if_sync(&self, fs: &Fs) -> Result<()> {
         if self.synchronous {
-            self.fs().sync_metadata().await.map_err(error_out)?;
+            fs.sync_metadata().await.map_err(error_out)?;
         }
-        Ok(result)
+        Ok(())
     }
 }
 
@@ -154,13 +160,15 @@ impl FileSystem for MountedFs {
 
     async fn lookup_inode(&self, ino: Ino) -> Result<Entry> {
         // The kernel compares the generation with that in the file handle.
-        let mut found = self.fs().lookup_inode(ino_in(ino), None).await.map_err(error_out)?;
+        let lookup = |fs: Arc<Fs>| async move { fs.lookup_inode(ino_in(ino), None).await };
+        let mut found = self.retry(&[], lookup).await.map_err(error_out)?;
         self.announce(&mut found).await;
         Ok(self.entry(&found))
     }
 
     async fn lookup_parent(&self, ino: Ino) -> Result<Entry> {
-        let found = self.fs().lookup_parent(ino_in(ino)).await;
+        let found =
+            self.retry(&[ino], |fs| async move { fs.lookup_parent(ino_in(ino)).await }).await;
         Ok(self.entry(&found.map_err(error_out)?))
     }
 
@@ -191,7 +199,8 @@ impl FileSystem for MountedFs {
     }
 
     async fn inode_flags(&self, ino: Ino) -> Result<u32> {
-        Ok(self.check_stale(self.fs().statx(ino_in(ino)).await)?.flags.bits())
+        let found = self.retry(&[ino], |fs| async move { fs.statx(ino_in(ino)).await }).await;
+        Ok(self.check_stale(found)?.flags.bits())
     }
 
     async fn set_inode_flags(&self, ino: Ino, flags: u32) -> Result<()> {
@@ -218,7 +227,8 @@ impl FileSystem for MountedFs {
     }
 
     async fn readlink(&self, ino: Ino) -> Result<Bytes> {
-        self.check_stale(self.fs().readlink(ino_in(ino)).await)
+        let read = |fs: Arc<Fs>| async move { fs.readlink(ino_in(ino)).await };
+        self.check_stale(self.retry(&[ino], read).await)
     }
 
     async fn make(&self, parent: Ino, name: &[u8], new: NewNode) -> Result<Entry> {
@@ -229,8 +239,11 @@ impl FileSystem for MountedFs {
             target: Bytes::new(),
         };
         let request = self.name_request(parent, name);
-        let made = self.fs().make(ino_in(parent), name, node, creator_in(&new)).await;
-        self.commit_if_sync(made).await.map(|entry| self.created_entry(request, &entry))
+        let (node, new) = (&node, &new);
+        let make = |fs: Arc<Fs>| async move {
+            fs.make(ino_in(parent), name, node.clone(), creator_in(new)).await
+        };
+        self.change(&[parent], make).await.map(|entry| self.created_entry(request, &entry))
     }
 
     async fn create(
@@ -259,16 +272,18 @@ impl FileSystem for MountedFs {
         target: &[u8],
         caller: Caller,
     ) -> Result<Entry> {
-        let node = fs::Node::symlink(Bytes::copy_from_slice(target));
         let request = self.name_request(parent, name);
-        let made = self.fs().make(ino_in(parent), name, node, caller_in(caller)).await;
-        self.commit_if_sync(made).await.map(|entry| self.created_entry(request, &entry))
+        let make = |fs: Arc<Fs>| async move {
+            let node = fs::Node::symlink(Bytes::copy_from_slice(target));
+            fs.make(ino_in(parent), name, node, caller_in(caller)).await
+        };
+        self.change(&[parent], make).await.map(|entry| self.created_entry(request, &entry))
     }
 
     async fn link(&self, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
         let request = self.name_request(parent, name);
-        let linked = self.fs().link(ino_in(ino), ino_in(parent), name).await;
-        let mut entry = self.commit_if_sync(linked).await?;
+        let link = |fs: Arc<Fs>| async move { fs.link(ino_in(ino), ino_in(parent), name).await };
+        let mut entry = self.change(&[ino, parent], link).await?;
         self.announce_unconditional(&mut entry).await;
         // The kernel would cache these attributes even if a revocation overtook the reply.
         entry.valid_until = self.world.clock.now();
@@ -276,13 +291,13 @@ impl FileSystem for MountedFs {
     }
 
     async fn unlink(&self, parent: Ino, name: &[u8]) -> Result<()> {
-        self.commit_if_sync(self.fs().unlink(ino_in(parent), name).await).await?;
+        self.change(&[parent], |fs| async move { fs.unlink(ino_in(parent), name).await }).await?;
         self.name_removed((parent, name));
         Ok(())
     }
 
     async fn rmdir(&self, parent: Ino, name: &[u8]) -> Result<()> {
-        self.commit_if_sync(self.fs().rmdir(ino_in(parent), name).await).await?;
+        self.change(&[parent], |fs| async move { fs.rmdir(ino_in(parent), name).await }).await?;
         self.name_removed((parent, name));
         Ok(())
     }
@@ -290,8 +305,9 @@ impl FileSystem for MountedFs {
     async fn rename(&self, from: (Ino, &[u8]), to: (Ino, &[u8]), flags: RenameFlags) -> Result<()> {
         let mode = rename_mode_in(flags)?;
         let (old, new) = (ino_in(from.0), ino_in(to.0));
-        let renamed = self.fs().rename_inodes((old, from.1), (new, to.1), mode).await;
-        let inodes = self.commit_if_sync(renamed).await?;
+        let rename =
+            |fs: Arc<Fs>| async move { fs.rename_inodes((old, from.1), (new, to.1), mode).await };
+        let inodes = self.change(&[from.0, to.0], rename).await?;
         self.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
         if let Some((source, target)) = inodes {
             let mut paths = self.monitor.paths.lock();
@@ -310,9 +326,12 @@ impl FileSystem for MountedFs {
         flags: RenameFlags,
         caller: Caller,
     ) -> Result<()> {
-        let (fs, mode, caller) = (self.fs(), rename_mode_in(flags)?, caller_in(caller));
+        let mode = rename_mode_in(flags)?;
         let (old, new) = (ino_in(from.0), ino_in(to.0));
-        self.commit_if_sync(fs.rename_whiteout(old, from.1, new, to.1, mode, caller).await).await?;
+        let rename = |fs: Arc<Fs>| async move {
+            fs.rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
+        };
+        self.change(&[from.0, to.0], rename).await?;
         // The kernel drops its entry for the old name, as after any rename.
         self.names.lock().renamed(from, to, false, self.world.clock.now());
         Ok(())
@@ -322,31 +341,27 @@ impl FileSystem for MountedFs {
         self.open_file(ino, flags).await
     }
 
-    async fn release(&self, ino: Ino, _handle: u64, flags: OpenFlags) -> Result<()> {
+    async fn release(&self, ino: Ino, handle: u64, flags: OpenFlags) -> Result<()> {
         self.lookups.with(ino, CachedInode::note_release);
-        let ino = ino_in(ino);
-        if open::can_map(flags) {
-            self.fs.read().unmap(ino);
-        }
-        self.fs.read().release(ino);
+        self.close_handle(ino, handle, open::can_map(flags));
         Ok(())
     }
 
-    async fn read(&self, ino: Ino, _handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
+    async fn read(&self, ino: Ino, handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let range = (offset, offset.saturating_add(length.into()));
-        self.count_read(self.read_from_fs(ino, range).await)
+        self.count_read(self.read_from_fs((ino, handle), range).await)
     }
 
     async fn read_into_cache(
         &self,
         ino: Ino,
-        _handle: u64,
+        handle: u64,
         offset: u64,
         length: u32,
         process: Process,
     ) -> Result<Vec<Bytes>> {
         let range = (offset, offset.saturating_add(length.into()));
-        self.count_read(self.read_pages(ino, range, process).await)
+        self.count_read(self.read_pages((ino, handle), range, process).await)
     }
 
     async fn write(
@@ -370,7 +385,7 @@ impl FileSystem for MountedFs {
         process: Process,
     ) -> Result<u64> {
         self.monitor.written_bytes.add(bytes.len() as u64);
-        self.write_file(ino, open::is_direct(handle), offset, bytes, options, process).await
+        self.write_file((ino, handle), offset, bytes, options, process).await
     }
 
     async fn flush(&self, ino: Ino, handle: u64) -> Result<()> {
@@ -378,7 +393,15 @@ impl FileSystem for MountedFs {
         if !open::is_writable(handle) {
             return Ok(());
         }
+        self.descriptors.check(ino, handle)?;
         self.fs().take_writeback_error(ino_in(ino)).map_err(error_out)
+    }
+
+    fn check_handle(&self, ino: Ino, handle: u64) -> Result<()> {
+        self.descriptors.check(ino, handle).inspect_err(|_| {
+            // The program knows now, so it may rewrite and sync the file.
+            self.take_unreported(ino);
+        })
     }
 
     async fn getlk(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
@@ -414,12 +437,14 @@ impl FileSystem for MountedFs {
     }
 
     async fn fsync(&self, ino: Ino, _data_only: bool) -> Result<()> {
-        self.fs().fsync(ino_in(ino)).await.map_err(error_out)
+        let synced = self.retry(&[ino], |fs| async move { fs.fsync(ino_in(ino)).await }).await;
+        self.finish_fsync(ino, synced)
     }
 
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
-        self.check_stale(self.fs().open(ino_in(ino), false).await)?;
-        Ok(self.new_handle(false, false))
+        let open = |fs: Arc<Fs>| async move { fs.open(ino_in(ino), false).await };
+        let (fs, _) = self.check_stale(self.retry_on(&[ino], open).await)?;
+        Ok(self.new_handle(&fs, ino, false, false))
     }
 
     async fn readdir(
@@ -430,8 +455,9 @@ impl FileSystem for MountedFs {
         attributes: bool,
     ) -> Result<Vec<DirEntry>> {
         let request = self.name_request(ino, b"");
-        let mut entries =
-            self.fs().readdir(ino_in(ino), cookie, max, attributes).await.map_err(error_out)?;
+        let read =
+            |fs: Arc<Fs>| async move { fs.readdir(ino_in(ino), cookie, max, attributes).await };
+        let mut entries = self.retry(&[ino], read).await.map_err(error_out)?;
         self.announce_listing(&mut entries).await;
         let dirent = |dirent: fs::DirEntry| DirEntry {
             ino: ino_out(dirent.ino),
@@ -445,17 +471,19 @@ impl FileSystem for MountedFs {
         Ok(entries.into_iter().map(dirent).collect())
     }
 
-    async fn releasedir(&self, ino: Ino, _handle: u64) -> Result<()> {
-        self.fs.read().release(ino_in(ino));
+    async fn releasedir(&self, ino: Ino, handle: u64) -> Result<()> {
+        self.close_handle(ino, handle, false);
         Ok(())
     }
 
     async fn fsyncdir(&self, ino: Ino) -> Result<()> {
-        self.fs().fsyncdir(ino_in(ino)).await.map_err(error_out)
+        let synced = self.retry(&[ino], |fs| async move { fs.fsyncdir(ino_in(ino)).await }).await;
+        self.finish_fsync(ino, synced)
     }
 
     async fn syncfs(&self) -> Result<()> {
-        self.sync_mount().await
+        self.sync_mount().await?;
+        if self.descriptors.take_unreported_loss() { Err(Errno::IO) } else { Ok(()) }
     }
 
     async fn destroy(&self) -> Result<()> {
@@ -467,7 +495,8 @@ impl FileSystem for MountedFs {
     }
 
     async fn space_at(&self, ino: Ino) -> Result<Space> {
-        let stat = self.fs().statfs_at(ino_in(ino)).await.map_err(error_out)?;
+        let stat = self.retry(&[], |fs| async move { fs.statfs_at(ino_in(ino)).await }).await;
+        let stat = stat.map_err(error_out)?;
         Ok(Space {
             block_size: stat.block_size,
             blocks: stat.blocks,
@@ -481,11 +510,13 @@ impl FileSystem for MountedFs {
         if name.starts_with(control::PREFIX) {
             return self.read_control_attribute(ino, name).await;
         }
-        self.check_stale(self.fs().getxattr(ino_in(ino), name).await)
+        let get = |fs: Arc<Fs>| async move { fs.getxattr(ino_in(ino), name).await };
+        self.check_stale(self.retry(&[ino], get).await)
     }
 
     async fn listxattr(&self, ino: Ino) -> Result<Vec<Vec<u8>>> {
-        self.fs().listxattr(ino_in(ino)).await.map_err(error_out)
+        let list = |fs: Arc<Fs>| async move { fs.listxattr(ino_in(ino)).await };
+        self.retry(&[ino], list).await.map_err(error_out)
     }
 
     async fn setxattr(
@@ -511,7 +542,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn removexattr(&self, ino: Ino, name: &[u8]) -> Result<()> {
-        self.commit_if_sync(self.fs().removexattr(ino_in(ino), name).await).await
+        self.change(&[ino], |fs| async move { fs.removexattr(ino_in(ino), name).await }).await
     }
 
     async fn allocate(&self, ino: Ino, offset: u64, length: u64, mode: Allocate) -> Result<()> {

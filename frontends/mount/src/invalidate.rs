@@ -21,9 +21,6 @@ use crate::{
     size_hints::SizeHints,
 };
 
-/// The timeout of one invalidation. It can only be blocked by a request, and every request
-/// completes, with `EIO` if necessary, well before this.
-const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(180);
 /// A READ or WRITE that takes longer than this is assumed to be waiting for the lock that is being
 /// revoked.
 const BLOCKED_IO_THRESHOLD: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
@@ -31,6 +28,8 @@ const BLOCKED_IO_THRESHOLD: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
 const INSTANTIATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry interval during that wait.
 const INSTANTIATE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+/// How long the retries continue in the background.
+const BACKGROUND_RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 /// The retry interval after that wait.
 const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The polling interval while waiting for write-back that the kernel began before an invalidation.
@@ -47,6 +46,8 @@ pub(crate) struct Invalidator {
     pub(crate) notifier: Notifier,
     pub(crate) lookups: Arc<LookupCounts>,
     pub(crate) names: Arc<Mutex<Names>>,
+    /// The timeout of one invalidation.
+    pub(crate) timeout: Duration,
 }
 
 impl Invalidator {
@@ -66,7 +67,7 @@ impl Invalidator {
         // remaining requests either wait for the lock or are slow. The file system detects a slow
         // one and invalidates again.
         if let Err(error) =
-            self.notifier.invalidate(ino, Invalidation::attributes(), INVALIDATE_TIMEOUT).await
+            self.notifier.invalidate(ino, Invalidation::attributes(), self.timeout).await
         {
             tracing::error!(%error, "cached attributes may be stale; unmount and mount again");
         }
@@ -90,7 +91,7 @@ impl Invalidator {
         }
         // An open invalidates this range first.
         self.lookups.add_invalid(ino, ALL, RangeState::Cached);
-        let (this, deadline) = (self.clone(), deadline + INVALIDATE_TIMEOUT);
+        let (this, deadline) = (self.clone(), deadline + BACKGROUND_RETRY_TIMEOUT);
         self.world.spawn("invalidate late inode", async move {
             if !this.retry_until(deadline, BACKGROUND_RETRY_INTERVAL, ino, ALL).await {
                 tracing::warn!(
@@ -117,9 +118,9 @@ impl Invalidator {
         let (clock, next) = (&self.world.clock, self.lookups.next_range());
         let invalidation = Invalidation::pages(range.0, range.1);
         let (started, inode_missing) = (invalidation.started(), invalidation.inode_missing());
-        let notifier = self.notifier.clone();
+        let (notifier, timeout) = (self.notifier.clone(), self.timeout);
         let mut invalidated = Box::pin(async move {
-            if let Err(error) = notifier.invalidate(ino, invalidation, INVALIDATE_TIMEOUT).await {
+            if let Err(error) = notifier.invalidate(ino, invalidation, timeout).await {
                 tracing::error!(%error, "cached pages may be stale; unmount and mount again");
             }
         });

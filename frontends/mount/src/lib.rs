@@ -7,6 +7,7 @@
 mod cached_file;
 mod compat;
 mod convert;
+mod descriptors;
 mod error;
 mod filesystem;
 mod in_flight;
@@ -17,8 +18,10 @@ mod lookups;
 mod monitoring;
 mod names;
 mod paths;
+mod reconnect;
 mod sharing;
 mod size_hints;
+mod status;
 mod subdir;
 mod teardown;
 
@@ -29,4 +32,5 @@ pub use fs::control;
 pub use fuse::{Ended, ExtraOptions, Ino, Options, Restriction, abort, mounted, mounts, unmount};
 pub use lifecycle::{Mount, Stats, serve, serve_with};
 pub use monitoring::Monitor;
+pub use status::{LossKind, Losses, LostFile, State, Status};
 pub use subdir::open_subdir;

@@ -14,10 +14,22 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    convert::ino_in, error::Error, filesystem::MountedFs, in_flight::InFlightIo,
-    invalidate::Invalidator, lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor,
-    size_hints::SizeHints, teardown::Teardown,
+    convert::ino_in,
+    descriptors::Descriptors,
+    error::Error,
+    filesystem::{MountedFs, Reconnection},
+    in_flight::InFlightIo,
+    invalidate::Invalidator,
+    lock_owners::LockOwners,
+    lookups::LookupCounts,
+    monitoring::Monitor,
+    size_hints::SizeHints,
+    status::Status,
+    teardown::Teardown,
 };
+
+/// An invalidation can only be blocked by a request, so it gets this much longer than a request.
+const INVALIDATE_MARGIN: Duration = Duration::from_secs(60);
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
 pub struct Mount {
@@ -70,6 +82,9 @@ pub async fn serve_with(
         in_flight: in_flight.clone(),
         size_hints: Arc::new(SizeHints::new(lookups.clone())),
         lock_owners: LockOwners::default(),
+        descriptors: Descriptors::default(),
+        reconnection: Reconnection::default(),
+        invalidate_timeout: options.answer_within.saturating_add(INVALIDATE_MARGIN),
         estale_retry_until: world.clock.now().into(),
         attached: false.into(),
         names: Arc::default(),
@@ -96,6 +111,7 @@ pub async fn serve_with(
         notifier: notifier.clone(),
         lookups,
         names: mounted.names.clone(),
+        timeout: mounted.invalidate_timeout,
     });
     fs.attach_kernel(invalidator.clone());
     // Revocations can reach the kernel only from here on. Earlier replies had a cache lifetime of
@@ -180,6 +196,7 @@ impl Mount {
         }
         teardown.disarm();
         let ended = if force {
+            self.fs().stop_waiting();
             self.session.force_unmount(timeout).await
         } else {
             self.session.unmount(timeout).await
@@ -210,30 +227,31 @@ impl Mount {
         self.mounted.fs()
     }
 
-    /// Replaces the [failed](Fs::over) file system with `next`, a new instance on the same volume.
-    /// Open files stay open.
+    /// Replaces the [failed](Fs::failure) file system with `next`, a new instance on the same volume.
+    /// Open files stay open. A descriptor that has lost changes, advisory locks or its file fails
+    /// with `EIO` until it is closed.
     ///
     /// # Errors
-    /// If an open file no longer exists or cannot be reached. `next` is not installed then.
+    /// If an open file cannot be reached. `next` is not installed then.
     pub async fn replace_fs(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
-        let failed = self.fs();
         apply_flags(&next, *self.session.flags().borrow());
         if self.mounted_read_only {
             next.allow_write_upgrade();
         }
         next.show_snapshots_in(self.mounted.root);
         next.attach_kernel(self.invalidator.clone());
-        next.reopen(&failed).await?;
-        // Drop everything that the kernel cached from the failed file system.
-        fs::KernelCache::drop_all(&*self.invalidator).await;
-        if !failed.wait_until_failed().await {
-            // The invalidation wrote back dirty mapped pages, which the failed file system lost.
-            return Err(fs::Error::Expired);
-        }
-        let mut fs = self.mounted.fs.write();
-        next.inherit(&failed);
-        *fs = next;
-        Ok(())
+        self.mounted.switch_to(next, &self.invalidator).await
+    }
+
+    /// Sets why the cluster refuses a new session. While it does, calls fail instead of waiting.
+    pub fn set_refusal(&self, reason: Option<&str>) {
+        *self.mounted.reconnection.refusal.lock() = reason.map(str::to_owned);
+    }
+
+    /// Whether the mount serves calls, and what it has lost. Never waits for the cluster.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.mounted.status()
     }
 
     /// The metrics and the recent paths of the mount.

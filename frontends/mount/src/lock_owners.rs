@@ -7,7 +7,7 @@
 //! time of RELEASE, so the records that remain belong to the open file.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     pin::pin,
     sync::atomic::{AtomicU64, Ordering},
@@ -65,6 +65,21 @@ impl Records {
         if let Some(record) = self.0.get_mut(&key) {
             record.held = held;
         }
+    }
+
+    /// The open files through which `by` is requesting a lock on `ino`.
+    pub(crate) fn requesters(&self, ino: Ino, by: LockOwner) -> Vec<Key> {
+        let records = self.0.range(of_owner(ino, by));
+        records.filter(|(_, record)| record.in_flight > 0).map(|(key, _)| *key).collect()
+    }
+
+    /// Notes that a session has ended with all its locks. Returns the handles through which they
+    /// were taken, for the files that `had_locks` accepts.
+    pub(crate) fn take_held(&mut self, had_locks: impl Fn(Ino) -> bool) -> BTreeSet<u64> {
+        let take = |(key, record): (&Key, &mut Record)| {
+            (std::mem::take(&mut record.held) && had_locks(key.ino)).then_some(key.handle)
+        };
+        self.0.iter_mut().filter_map(take).collect()
     }
 
     /// The open files of `ino` whose locks may be about to end: those with a close after `since`.

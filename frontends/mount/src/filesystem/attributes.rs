@@ -1,7 +1,8 @@
 //! Reads and changes of attributes, and the rules of Linux for the setuid and setgid bits.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use fs::Fs;
 use fuse::{Attributes, Errno, Ino, Notifier, Process, Result, SetAttributes, XattrMode};
 use world::{Time, Wall};
 
@@ -23,10 +24,12 @@ impl MountedFs {
     ) -> Result<(Attributes, Duration)> {
         // The kernel checks the permissions of a directory before it uses any cached name in it.
         self.verify_names(ino).await?;
-        let mut entry = self.check_stale(match handle {
-            Some(_) => self.fs().getattr_for_read(ino_in(ino)).await,
-            None => self.fs().getattr(ino_in(ino)).await,
-        })?;
+        let get = |fs: Arc<Fs>| async move {
+            let Some(handle) = handle else { return fs.getattr(ino_in(ino)).await };
+            self.check_descriptor(ino, handle)?;
+            fs.getattr_for_read(ino_in(ino)).await
+        };
+        let mut entry = self.check_stale(self.retry(&[], get).await)?;
         let is_lowering = self.lookups.with(ino, |inode| {
             if handle.is_some() {
                 inode.note_size_use();
@@ -45,8 +48,8 @@ impl MountedFs {
         ino: Ino,
     ) -> Result<(Attributes, Option<Wall>, Duration)> {
         self.verify_names(ino).await?;
-        let fs::Statx { mut entry, btime, .. } =
-            self.check_stale(self.fs().statx(ino_in(ino)).await)?;
+        let found = self.retry(&[], |fs| async move { fs.statx(ino_in(ino)).await }).await;
+        let fs::Statx { mut entry, btime, .. } = self.check_stale(found)?;
         self.announce(&mut entry).await;
         let (attributes, lifetime) = self.current_attributes(ino, &entry)?;
         Ok((attributes, Some(btime), lifetime))
@@ -82,16 +85,24 @@ impl MountedFs {
         clear_set_id: bool,
     ) -> Result<(Attributes, Duration)> {
         self.flush_stores_before_setattr(ino, &set).await;
-        let (fs, node, ino) = (self.fs(), ino, ino_in(ino));
+        let (first, node, ino) = (&self.fs(), ino, ino_in(ino));
         let (resized, clears) = (set.size.is_some(), clear_set_id && set.mode.is_none());
-        // Membership in the previous group decides, and root is exempt.
-        let old_gid = match set.gid {
-            Some(_) if clears && process.caller().uid != 0 => {
-                Some(self.check_stale(fs.getattr(ino).await)?.attributes.gid)
-            }
-            _ => None,
+        let change = |fs: Arc<Fs>| async move {
+            self.check_repeated(node, first, &fs)?;
+            // Membership in the previous group decides, and root is exempt.
+            let old_gid = match set.gid {
+                Some(_) if clears && process.caller().uid != 0 => {
+                    Some(fs.getattr(ino).await?.attributes.gid)
+                }
+                _ => None,
+            };
+            Ok((old_gid, fs.setattr(ino, set_in(set, clear_set_id)).await?))
         };
-        let mut entry = self.check_stale(fs.setattr(ino, set_in(set, clear_set_id)).await)?;
+        let (fs, (old_gid, mut entry)) = self.check_stale(self.retry_on(&[node], change).await)?;
+        if set.size == Some(0) {
+            // No later sync is about the lost data.
+            self.take_unreported(node);
+        }
         // A setgid bit without group execute permission remains. Only group members may keep it.
         if clears
             && entry.attributes.mode & SETGID != 0
@@ -101,7 +112,7 @@ impl MountedFs {
             entry.attributes.mode &= !SETGID;
             entry.valid_until = self.world.clock.now();
         }
-        self.commit_if_sync(Ok(())).await?;
+        self.commit_if_sync(&fs).await?;
         if resized && self.synchronous {
             fs.fsync(ino).await.map_err(error_out)?;
         }
@@ -125,8 +136,10 @@ impl MountedFs {
     /// Clears the setuid and setgid bits for a write without `CAP_FSETID`. Returns whether the mode
     /// changed.
     pub(super) async fn clear_set_id(&self, ino: Ino, process: Process) -> Result<bool> {
-        let may_keep_setgid = |gid| process.in_group_or_capable(gid);
-        self.fs().strip_privileges(ino_in(ino), may_keep_setgid).await.map_err(error_out)
+        let may_keep_setgid = move |gid| process.in_group_or_capable(gid);
+        let strip =
+            |fs: Arc<Fs>| async move { fs.strip_privileges(ino_in(ino), may_keep_setgid).await };
+        self.retry(&[ino], strip).await.map_err(error_out)
     }
 
     pub(super) async fn set_xattr(
@@ -137,18 +150,19 @@ impl MountedFs {
         mode: XattrMode,
         process: Process,
     ) -> Result<()> {
-        let (fs, ino) = (self.fs(), ino_in(ino));
-        let clear_setgid = name == ACCESS_ACL && {
-            let file = self.check_stale(fs.getattr(ino).await)?.attributes;
-            file.mode & SETGID != 0 && !process.in_group_or_capable(file.gid)
+        let set = |fs: Arc<Fs>| async move {
+            let clear_setgid = name == ACCESS_ACL && {
+                let file = fs.getattr(ino_in(ino)).await?.attributes;
+                file.mode & SETGID != 0 && !process.in_group_or_capable(file.gid)
+            };
+            fs.setxattr_as(ino_in(ino), name, value, xattr_mode_in(mode), clear_setgid).await
         };
-        let set = fs.setxattr_as(ino, name, value, xattr_mode_in(mode), clear_setgid).await;
-        self.commit_if_sync(set).await
+        self.change(&[ino], set).await
     }
 
     pub(super) async fn set_flags(&self, ino: Ino, flags: u32) -> Result<()> {
         let flags = fs::InodeFlags::from_bits(flags).ok_or(Errno::OPNOTSUPP)?;
-        self.commit_if_sync(self.fs().set_flags(ino_in(ino), flags).await).await?;
+        self.change(&[ino], |fs| async move { fs.set_flags(ino_in(ino), flags).await }).await?;
         // The kernel does not know that the ioctl changed the ctime.
         self.invalidate_attributes(ino).await;
         Ok(())

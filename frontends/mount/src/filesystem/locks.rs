@@ -1,12 +1,12 @@
 //! flock, POSIX and OFD locks as on Linux (`docs/decisions/0018-advisory-locks.md`).
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
-use fs::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode};
+use fs::{ByteRange, Fs, LockOutcome, LockOwner, LockRequest, WaitMode};
 use fuse::{FileLock, Ino, Interrupted, Result};
 use world::Time;
 
-use super::MountedFs;
+use super::{MountedFs, retry::is_session_lost};
 use crate::{
     convert::{LAST_BYTE, error_out, ino_in, lock_kind_out, lock_outcome_out, lock_request_in},
     lock_owners::{Key, Records, RequestGuard},
@@ -18,6 +18,8 @@ const RELEASE_WAIT: Duration = Duration::from_millis(100);
 const REMOTE_RELEASE_WAIT: Duration = Duration::from_millis(10);
 /// How often an OFD lock request that is part of a cycle is repeated.
 const CYCLE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a close that waits for an unlock checks whether an outage has begun.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl MountedFs {
     pub(super) async fn test_lock(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
@@ -103,7 +105,19 @@ impl MountedFs {
         if !self.lock_owners.records.lock().close_by(ino, by) {
             return Ok(());
         }
-        Box::pin(self.fs().release_advisory_locks(ino_in(ino), by)).await.map_err(error_out)
+        let fs = self.fs();
+        let mut unlock = Box::pin(release_locks(Arc::clone(&fs), ino, by));
+        loop {
+            let next_check = self.world.clock.now() + OUTAGE_CHECK_INTERVAL;
+            if let Ok(result) = self.world.until(next_check, &mut unlock).await {
+                return result;
+            }
+            // No signal ends a close, so a killed process could not exit during an outage.
+            if fs.waiting().is_some() {
+                self.world.spawn("unlock after an outage", async move { _ = unlock.await });
+                return Ok(());
+            }
+        }
     }
 
     /// Ends the flock and OFD locks of an open file.
@@ -135,13 +149,44 @@ impl MountedFs {
     }
 
     async fn unlock_all(&self, key: Key) -> Result<()> {
-        self.fs().release_advisory_locks(ino_in(key.ino), key.by).await.map_err(error_out)?;
+        release_locks(self.fs(), key.ino, key.by).await?;
         self.lock_owners.records.lock().set_held(key, false);
         Ok(())
     }
 
     async fn submit(&self, request: LockRequest, wait_mode: WaitMode) -> Result<LockOutcome> {
-        self.fs().advisory_lock(request, wait_mode, pending()).await.map_err(error_out)
+        self.submit_until(request, wait_mode, None).await
+    }
+
+    async fn submit_until(
+        &self,
+        request: LockRequest,
+        wait_mode: WaitMode,
+        interrupted: Option<&Interrupted>,
+    ) -> Result<LockOutcome> {
+        let ino = Ino(request.file);
+        let submit = |fs: Arc<Fs>| async move {
+            let takes_lock = request.mode.is_some() && wait_mode != WaitMode::Test;
+            let mut keys = self.lock_owners.records.lock().requesters(ino, request.by);
+            keys.retain(|_| takes_lock);
+            keys.iter().try_for_each(|key| self.check_descriptor(ino, key.handle))?;
+            let cancel = async {
+                match interrupted {
+                    Some(interrupted) => interrupted.signalled().await,
+                    None => pending().await,
+                }
+            };
+            let outcome = fs.advisory_lock(request, wait_mode, cancel).await?;
+            if takes_lock && outcome == LockOutcome::Done {
+                // In this order, the loss of the lock is noticed here or by the reconnection.
+                for key in keys {
+                    self.lock_owners.records.lock().set_held(key, true);
+                }
+                fs.failure().map_or(Ok(()), Err)?;
+            }
+            Ok(outcome)
+        };
+        self.retry(&[ino], submit).await.map_err(error_out)
     }
 
     async fn wait_for_lock(
@@ -149,8 +194,7 @@ impl MountedFs {
         request: LockRequest,
         interrupted: &Interrupted,
     ) -> Result<LockOutcome> {
-        let signalled = interrupted.signalled();
-        self.fs().advisory_lock(request, WaitMode::Wait, signalled).await.map_err(error_out)
+        self.submit_until(request, WaitMode::Wait, Some(interrupted)).await
     }
 
     /// Linux reports `EDEADLK` for POSIX locks only. An OFD request keeps waiting, because
@@ -205,5 +249,13 @@ impl MountedFs {
     /// A close before this time is assumed not to have been the last one of its open file.
     fn release_cutoff(&self) -> Time {
         Time(self.world.clock.now().0.saturating_sub(RELEASE_WAIT.as_nanos() as u64))
+    }
+}
+
+/// Ends the locks of `by`. Those of a lost session have ended already.
+async fn release_locks(fs: Arc<Fs>, ino: Ino, by: LockOwner) -> Result<()> {
+    match fs.release_advisory_locks(ino_in(ino), by).await {
+        Err(error) if is_session_lost(&fs, &error) => Ok(()),
+        released => released.map_err(error_out),
     }
 }

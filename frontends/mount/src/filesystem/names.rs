@@ -1,8 +1,9 @@
 //! Keeps the kernel's name cache coherent: records the names in replies, and removes changed names
 //! before the kernel resolves a path through a directory whose lock was revoked.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use fs::Fs;
 use fuse::{Entry, Ino, Result, StaleName};
 use metrics::waits::Cause;
 use world::Time;
@@ -79,7 +80,13 @@ impl MountedFs {
     pub(super) fn attribute_lifetime(&self, entry: &fs::Entry) -> Duration {
         let is_unverified = entry.attributes.kind == fs::Kind::Directory
             && self.names.lock().is_unverified(ino_out(entry.attributes.ino));
-        if is_unverified { Duration::ZERO } else { self.cache_lifetime(entry.valid_until) }
+        // The kernel then names the handle before each read, also of cached pages.
+        let has_faults = self.descriptors.has_faults(ino_out(entry.attributes.ino));
+        if is_unverified || has_faults {
+            Duration::ZERO
+        } else {
+            self.cache_lifetime(entry.valid_until)
+        }
     }
 
     /// Returns once the kernel trusts no name in `directory` that changed before this call.
@@ -101,9 +108,11 @@ impl MountedFs {
 
     /// Reduces `snapshot` to the names that now resolve differently.
     async fn keep_changed(&self, directory: Ino, snapshot: &mut Snapshot) -> Result<()> {
-        let fs = self.fs();
         for (name, record) in std::mem::take(&mut snapshot.names) {
-            let found = match fs.resolve_name(ino_in(directory), &name).await {
+            let looked_up = &*name;
+            let resolve =
+                |fs: Arc<Fs>| async move { fs.resolve_name(ino_in(directory), looked_up).await };
+            let found = match self.retry(&[], resolve).await {
                 // The directory was removed. The caller reports that.
                 Err(fs::Error::Stale | fs::Error::NotDirectory) => None,
                 found => self.check_stale(found)?,

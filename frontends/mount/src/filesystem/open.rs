@@ -7,6 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use fs::Fs;
 use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result};
 
 use super::MountedFs;
@@ -18,6 +19,9 @@ use crate::{
 
 /// How long the kernel may take to retry after `ESTALE`.
 const ESTALE_RETRY_WINDOW: Duration = Duration::from_secs(1);
+
+/// An inode and one of its handles.
+pub(super) type OpenFile = (Ino, u64);
 
 pub(super) const fn is_direct(handle: u64) -> bool {
     handle & DIRECT != 0
@@ -36,7 +40,7 @@ pub(super) const fn can_map(flags: OpenFlags) -> bool {
 impl MountedFs {
     /// Allocates a handle and chooses the caching mode. Cached pages are kept, because they stay
     /// valid until they are invalidated.
-    fn opened(&self, ino: Ino, flags: OpenFlags, is_new: bool) -> Opened {
+    fn opened(&self, fs: &Arc<Fs>, ino: Ino, flags: OpenFlags, is_new: bool) -> Opened {
         // The page cache splits a write at page boundaries, so another mount's append could land in
         // between.
         let appends = flags.write && flags.append;
@@ -52,14 +56,33 @@ impl MountedFs {
                 inode.sharing.note_own_change(self.world.clock.now());
             }
         });
-        self.new_handle(direct, flags.write)
+        self.new_handle(fs, ino, direct, flags.write)
     }
 
-    pub(super) fn new_handle(&self, direct: bool, is_writable: bool) -> Opened {
+    /// Allocates a handle for an inode that was opened on `fs`.
+    pub(super) fn new_handle(
+        &self,
+        fs: &Arc<Fs>,
+        ino: Ino,
+        direct: bool,
+        is_writable: bool,
+    ) -> Opened {
         let handle_flags = if direct { DIRECT } else { 0 } | if is_writable { WRITABLE } else { 0 };
         let handle = self.lock_owners.next_handle() | handle_flags;
+        let current = self.fs.read();
+        self.descriptors.add(ino, handle, !Arc::ptr_eq(&current, fs));
         // Every close must be reported, since closing any descriptor ends a process's POSIX locks.
         Opened { handle, keep_cache: true, direct, skip_flush: false }
+    }
+
+    pub(super) fn close_handle(&self, ino: Ino, handle: u64, can_map: bool) {
+        let fs = self.fs.read();
+        if self.descriptors.remove(ino, handle) {
+            if can_map {
+                fs.unmap(ino_in(ino));
+            }
+            fs.release(ino_in(ino));
+        }
     }
 
     /// Whether a file is changing behind the page cache, and the kernel can do without that cache.
@@ -84,9 +107,11 @@ impl MountedFs {
     /// finished.
     pub(super) async fn lookup_name(&self, parent: Ino, name: &[u8]) -> Result<fs::Lookup> {
         if self.world.clock.now() >= *self.estale_retry_until.lock() {
-            return self.check_stale(self.fs().lookup(ino_in(parent), name).await);
+            let lookup = |fs: Arc<Fs>| async move { fs.lookup(ino_in(parent), name).await };
+            return self.check_stale(self.retry(&[parent], lookup).await);
         }
-        let found = self.check_stale(self.fs().lookup_open(ino_in(parent), name).await)?;
+        let lookup = |fs: Arc<Fs>| async move { fs.lookup_open(ino_in(parent), name).await };
+        let found = self.check_stale(self.retry(&[parent], lookup).await)?;
         if let fs::Lookup::Found(entry) = &found {
             let (fs, ino) = (Arc::clone(&self.fs), entry.attributes.ino);
             let expired = self.world.clock.sleep(ESTALE_RETRY_WINDOW);
@@ -103,15 +128,16 @@ impl MountedFs {
         if self.lookups.with(ino, |inode| inode.file.is_all_invalid()) == Some(true) {
             Box::pin(self.invalidate_pages(ino, ALL)).await;
         }
-        let (fs, node, ino) = (self.fs(), ino, ino_in(ino));
-        if flags.write {
-            // The kernel does not know the immutable and append-only flags.
-            self.check_stale(fs.check_open_for_write(ino, flags.append).await)?;
-        }
-        let opened =
-            if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await };
-        self.check_stale(opened)?;
-        Ok(self.opened(node, flags, false))
+        let open = |fs: Arc<Fs>| async move {
+            let ino = ino_in(ino);
+            if flags.write {
+                // The kernel does not know the immutable and append-only flags.
+                fs.check_open_for_write(ino, flags.append).await?;
+            }
+            if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await }
+        };
+        let (fs, ()) = self.check_stale(self.retry_on(&[ino], open).await)?;
+        Ok(self.opened(&fs, ino, flags, false))
     }
 
     pub(super) async fn create_unnamed_file(
@@ -120,13 +146,15 @@ impl MountedFs {
         new: NewNode,
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
-        let fs = self.fs();
-        let made = fs.create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(&new)).await;
-        let made = self.check_stale(made)?;
+        let new = &new;
+        let create = |fs: Arc<Fs>| async move {
+            fs.create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(new)).await
+        };
+        let (fs, made) = self.check_stale(self.retry_on(&[parent], create).await)?;
         if can_map(flags) {
             fs.map(made.attributes.ino);
         }
-        Ok((self.entry(&made), self.opened(ino_out(made.attributes.ino), flags, true)))
+        Ok((self.entry(&made), self.opened(&fs, ino_out(made.attributes.ino), flags, true)))
     }
 
     pub(super) async fn create_file(
@@ -137,18 +165,21 @@ impl MountedFs {
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
         let request = self.name_request(parent, name);
-        let (fs, parent, mode) = (self.fs(), ino_in(parent), u32::from(new.mode));
-        let made = if flags.exclusive {
-            fs.create(parent, name, mode, creator_in(&new)).await
-        } else {
-            match fs.create_or_open(parent, name, mode, creator_in(&new), flags.truncate).await {
+        let (new, mode) = (&new, u32::from(new.mode));
+        let create = |fs: Arc<Fs>| async move {
+            let (parent, creator) = (ino_in(parent), creator_in(new));
+            if flags.exclusive {
+                return fs.create(parent, name, mode, creator).await;
+            }
+            match fs.create_or_open(parent, name, mode, creator, flags.truncate).await {
                 // Another mount created the file first. The kernel must retry, to check that the
                 // caller may open it.
-                Err(fs::Error::Exists) => return self.check_stale(Err(fs::Error::Stale)),
+                Err(fs::Error::Exists) => Err(fs::Error::Stale),
                 made => made,
             }
         };
-        let mut made = self.commit_if_sync(made).await?;
+        let (fs, mut made) = self.check_stale(self.retry_on(&[parent], create).await)?;
+        self.commit_if_sync(&fs).await?;
         if can_map(flags) {
             // The inode's lock is already held exclusively.
             fs.map(made.attributes.ino);
@@ -156,6 +187,6 @@ impl MountedFs {
         // Another mount may have created the file, which the kernel may know by another name.
         self.announce_unconditional(&mut made).await;
         let entry = self.created_entry(request, &made);
-        Ok((entry, self.opened(ino_out(made.attributes.ino), flags, true)))
+        Ok((entry, self.opened(&fs, ino_out(made.attributes.ino), flags, true)))
     }
 }

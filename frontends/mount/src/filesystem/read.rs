@@ -2,13 +2,14 @@
 //! because the kernel would return its padding as data. The kernel lowers its size at a short READ
 //! by itself, but not if an invalidation or a write overlaps that READ.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use fs::Fs;
 use fuse::{Descriptor, Errno, Ino, Process, Result};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::MountedFs;
+use super::{MountedFs, open::OpenFile};
 use crate::{
     convert::{error_out, ino_in},
     in_flight::{IoKind, Range},
@@ -57,23 +58,31 @@ impl MountedFs {
         read.inspect(|buffers| self.monitor.read_bytes.add(total_length(buffers)))
     }
 
-    pub(super) async fn read_from_fs(&self, ino: Ino, (from, to): Range) -> Result<Vec<Bytes>> {
-        self.fs().read(ino_in(ino), from, to - from).await.map_err(error_out)
+    pub(super) async fn read_from_fs(
+        &self,
+        (ino, handle): OpenFile,
+        (from, to): Range,
+    ) -> Result<Vec<Bytes>> {
+        let read = |fs: Arc<Fs>| async move {
+            self.check_descriptor(ino, handle)?;
+            fs.read(ino_in(ino), from, to - from).await
+        };
+        self.retry(&[ino], read).await.map_err(error_out)
     }
 
     /// Serves a READ whose pages the kernel has locked, and will cache.
     pub(super) async fn read_pages(
         &self,
-        ino: Ino,
+        file @ (ino, _): OpenFile,
         range: Range,
         process: Process,
     ) -> Result<Vec<Bytes>> {
         let (now, length) = (self.world.clock.now(), range.1 - range.0);
         let _in_flight = self.in_flight.begin(now, ino, range.0, length, IoKind::Read);
         self.lookups.note_read(ino, range);
-        let mut buffers = self.read_from_fs(ino, range).await?;
+        let mut buffers = self.read_from_fs(file, range).await?;
         if !self.lookups.try_pad(ino, (range.0 + total_length(&buffers), range.1)) {
-            buffers = Box::pin(self.read_after_lowering(ino, range, process)).await?;
+            buffers = Box::pin(self.read_after_lowering(file, range, process)).await?;
         }
         self.fs().drop_behind(ino_in(ino), range.0, length);
         Ok(buffers)
@@ -82,7 +91,7 @@ impl MountedFs {
     /// Repeats a short read until the kernel's size cannot be beyond its end.
     async fn read_after_lowering(
         &self,
-        ino: Ino,
+        file @ (ino, _): OpenFile,
         range: Range,
         process: Process,
     ) -> Result<Vec<Bytes>> {
@@ -92,7 +101,7 @@ impl MountedFs {
             if lowering.is_some() {
                 self.lookups.with(ino, |inode| inode.file.begin_measurement(clock.now()));
             }
-            let buffers = self.read_from_fs(ino, range).await?;
+            let buffers = self.read_from_fs(file, range).await?;
             let end = range.0 + total_length(&buffers);
             if self.lookups.try_pad(ino, (end, range.1)) {
                 return Ok(buffers);

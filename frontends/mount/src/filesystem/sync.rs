@@ -1,10 +1,12 @@
 //! Write-back of the whole mount, for `sync` and for unmounting, and the other requests of tools.
 
-use bytes::Bytes;
-use fuse::{Errno, Ino, Result};
-use futures_util::FutureExt as _;
+use std::sync::Arc;
 
-use super::MountedFs;
+use bytes::Bytes;
+use fs::Fs;
+use fuse::{Errno, Ino, Result};
+
+use super::{MountedFs, retry::FsResult};
 use crate::{
     control,
     convert::{error_out, ino_in},
@@ -12,15 +14,27 @@ use crate::{
 
 impl MountedFs {
     pub(crate) async fn sync_mount(&self) -> Result<()> {
-        let fs = self.fs();
-        if fs.wait_until_failed().now_or_never().is_none() {
-            let synced = fs.sync().await;
-            if fs.wait_until_failed().now_or_never().is_none() {
-                return synced.map_err(error_out);
-            }
-        }
-        // The file system has failed. If it lost nothing but its lease, nothing is left to write.
-        if fs.wait_until_failed().await { Ok(()) } else { Err(Errno::IO) }
+        let sync = |fs: Arc<Fs>| async move {
+            let synced = match fs.failure() {
+                Some(error) => Err(error),
+                None => fs.sync().await,
+            };
+            // If the file system lost nothing but its lease, nothing is left to write.
+            if fs.failure().is_some() && fs.wait_until_failed().await { Ok(()) } else { synced }
+        };
+        self.retry(&[], sync).await.map_err(error_out)
+    }
+
+    /// Fails an `fsync` of a file whose changes an earlier session has lost, once.
+    pub(super) fn finish_fsync(&self, ino: Ino, synced: FsResult<()>) -> Result<()> {
+        let has_lost = self.take_unreported(ino);
+        synced.map_err(error_out)?;
+        if has_lost { Err(Errno::IO) } else { Ok(()) }
+    }
+
+    /// Returns whether `ino` has lost changes that no call has reported, and forgets that.
+    pub(super) fn take_unreported(&self, ino: Ino) -> bool {
+        self.descriptors.take_unreported(ino, || self.lookups.with(ino, |inode| inode.generation))
     }
 
     /// See [`fuse::FileSystem::destroy`]. [`Mount::unmount`](crate::Mount::unmount) does the
@@ -54,10 +68,9 @@ impl MountedFs {
             return Err(Errno::NODATA);
         }
         match self.sync_mount().await {
+            Ok(()) if self.descriptors.take_unreported_loss() => Err(Errno::SHUTDOWN),
             Ok(()) => Ok(Bytes::new()),
-            Err(_) if self.fs().wait_until_failed().now_or_never() == Some(false) => {
-                Err(Errno::SHUTDOWN)
-            }
+            Err(_) if self.fs().failure().is_some() => Err(Errno::SHUTDOWN),
             Err(error) => Err(error),
         }
     }

@@ -3,43 +3,46 @@
 //! A buffered write keeps a page locked, so it cannot wait for an invalidation of that page. A
 //! direct write locks no page, and waits.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use fs::Fs;
 use fuse::{Allocate, Ino, Invalidation, Process, Result, SetAttributes, Whence, WriteOptions};
 
-use super::MountedFs;
+use super::{
+    MountedFs,
+    open::{self, OpenFile},
+    retry::is_session_lost,
+};
 use crate::{
     cached_file::RangeState,
     convert::{allocate_in, error_out, ino_in},
     in_flight::{ALL, IoKind, Range},
 };
 
-/// The timeout for invalidating pages that a write made stale.
-const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(180);
-
 impl MountedFs {
     /// Serves a WRITE. Returns the offset that was written.
     pub(super) async fn write_file(
         &self,
-        ino: Ino,
-        is_direct: bool,
+        file @ (ino, handle): OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
         process: Process,
     ) -> Result<u64> {
         if options.mapped {
-            return self.write_buffered(ino, offset, bytes, options, process).await;
+            return self.write_buffered(file, offset, bytes, options, process).await;
         }
+        self.descriptors.check(ino, handle)?;
+        let is_direct = open::is_direct(handle);
         let range = (offset, offset.saturating_add(bytes.len() as u64));
         let known = self.note_write(ino, options);
         let extends_known_size = range.1 > known
             && self.fs.read().cached_size(ino_in(ino)).is_some_and(|size| size <= known);
         let at = if is_direct {
-            self.write_direct(ino, offset, bytes, options, process).await?
+            self.write_direct(file, offset, bytes, options, process).await?
         } else {
-            self.write_buffered(ino, offset, bytes, options, process).await?
+            self.write_buffered(file, offset, bytes, options, process).await?
         };
         if at == offset && (extends_known_size || !is_direct) {
             self.lookups.with(ino, |inode| {
@@ -74,7 +77,7 @@ impl MountedFs {
     /// A write from the page cache. Returns the offset that was written.
     async fn write_buffered(
         &self,
-        ino: Ino,
+        file @ (ino, _): OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
@@ -89,7 +92,7 @@ impl MountedFs {
             if options.strip && self.clear_set_id(ino, process).await? {
                 self.world.spawn("mode changed", self.invalidate_attributes(ino));
             }
-            self.write_to_fs(ino, offset, bytes, options).await
+            self.write_to_fs(file, offset, bytes, options).await
         };
         let written = written.await;
         // Invalidate if the kernel cached an append at the wrong offset, or if a revocation skipped
@@ -99,9 +102,6 @@ impl MountedFs {
             self.lookups.add_invalid(ino, range, RangeState::Dropping);
             self.world.spawn("deferred invalidation", self.invalidate_pages(ino, range));
         }
-        if options.mapped && written.is_err() {
-            self.fs().note_lost_mmap_write();
-        }
         written
     }
 
@@ -109,7 +109,7 @@ impl MountedFs {
     /// or file capabilities for it. Returns the offset that was written.
     async fn write_direct(
         &self,
-        ino: Ino,
+        file @ (ino, _): OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
@@ -124,13 +124,14 @@ impl MountedFs {
         let mode_changed = if options.strip {
             self.clear_set_id(ino, process).await?
         } else {
-            self.fs().kill_privileges(ino_in(ino), false).await.map_err(error_out)?
+            let kill = |fs: Arc<Fs>| async move { fs.kill_privileges(ino_in(ino), false).await };
+            self.retry(&[ino], kill).await.map_err(error_out)?
         };
         if mode_changed {
             // With its cached mode, the kernel would still execute the new contents as setuid.
             self.invalidate_pages(ino, ALL).await;
         }
-        let at = self.write_to_fs(ino, offset, bytes, options).await?;
+        let at = self.write_to_fs(file, offset, bytes, options).await?;
         // The kernel dropped the pages at `offset` before the request, but a read may have cached
         // them again.
         if self.lookups.take_read(ino) || at != offset || !self.drops_before_writing() {
@@ -148,6 +149,10 @@ impl MountedFs {
         options: WriteOptions,
     ) -> Result<Option<u64>> {
         let fs = self.fs();
+        if fs.failure().is_some() {
+            return Ok(None);
+        }
+        // This is not repeated in the next session, because the holder may have appended the record.
         let at = fs.forward_append(ino_in(ino), bytes).await.map_err(error_out)?;
         if at.is_some() && (options.sync || self.synchronous) {
             // The record is durable, but the file's path may not be.
@@ -169,17 +174,21 @@ impl MountedFs {
             mode,
             Allocate::Reserve { keep_size: false } | Allocate::Zero { keep_size: false }
         );
-        let (fs, mode) = (self.fs(), allocate_in(mode));
+        let (first, mode) = (&self.fs(), allocate_in(mode));
         let has_fsetid = process.can_keep_set_id();
-        let groups = if has_fsetid { Vec::new() } else { process.groups() };
-        let mode_changed =
-            fs.allocate_as(ino_in(ino), offset, length, mode, has_fsetid, &groups).await;
+        let groups = &if has_fsetid { Vec::new() } else { process.groups() };
+        let allocate = |fs: Arc<Fs>| async move {
+            self.check_repeated(ino, first, &fs)?;
+            fs.allocate_as(ino_in(ino), offset, length, mode, has_fsetid, groups).await
+        };
+        let mode_changed = self.retry_on(&[ino], allocate).await;
         // The kernel keeps its cached mode across fallocate, and would still honor the setuid bit.
         // A call that failed may have cleared the bit too.
-        if !matches!(mode_changed, Ok(false)) {
+        if !matches!(mode_changed, Ok((_, false))) {
             self.invalidate_attributes(ino).await;
         }
-        self.commit_if_sync(mode_changed).await?;
+        let (fs, _) = self.check_stale(mode_changed)?;
+        self.commit_if_sync(&fs).await?;
         if self.synchronous {
             fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
@@ -207,11 +216,13 @@ impl MountedFs {
         offset: u64,
         whence: Whence,
     ) -> Result<u64> {
-        let (fs, file, wants_hole) = (self.fs(), ino_in(ino), whence == Whence::Hole);
+        let (file, wants_hole) = (ino_in(ino), whence == Whence::Hole);
         // The kernel has no unwritten stores in the holes between `offset` and this position.
         let mut flushed = offset;
         loop {
-            let found = fs.seek(file, offset, wants_hole).await;
+            let seek = |fs: Arc<Fs>| async move { fs.seek(file, offset, wants_hole).await };
+            let found = self.retry(&[ino], seek).await;
+            let fs = self.fs();
             let size = fs.may_have_dirty_mappings(file).then(|| fs.cached_size(file)).flatten();
             let Some(size) = size else { return found.map_err(error_out) };
             let (start, end) = match found {
@@ -230,24 +241,46 @@ impl MountedFs {
 
     async fn write_to_fs(
         &self,
-        ino: Ino,
+        (ino, handle): OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
     ) -> Result<u64> {
-        let (fs, ino) = (self.fs(), ino_in(ino));
-        let written = if options.append {
-            fs.append(ino, bytes).await
-        } else if options.mapped {
-            fs.write_mapped(ino, offset, bytes).await.map(|()| offset)
+        let (fs, at) = if options.mapped && !options.append {
+            (self.write_mapped((ino, handle), offset, bytes).await?, offset)
         } else {
-            fs.write(ino, offset, bytes).await.map(|()| offset)
+            let bytes = &bytes;
+            let write = |fs: Arc<Fs>| async move {
+                self.check_descriptor(ino, handle)?;
+                if options.append {
+                    return fs.append(ino_in(ino), bytes.clone()).await;
+                }
+                fs.write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
+            };
+            self.retry_on(&[ino], write).await.map_err(error_out)?
         };
-        let at = written.map_err(error_out)?;
         if options.sync || self.synchronous {
-            fs.fsync(ino).await.map_err(error_out)?;
+            fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
         Ok(at)
+    }
+
+    /// Writes pages of a mapping, and returns the file system that has them. That is not repeated in
+    /// the next session, because whole pages would undo what other mounts have written since.
+    async fn write_mapped(
+        &self,
+        (ino, handle): OpenFile,
+        offset: u64,
+        bytes: Bytes,
+    ) -> Result<Arc<Fs>> {
+        let fs = self.fs();
+        self.descriptors.check_mapped_write(ino, handle)?;
+        let Err(error) = fs.write_mapped(ino_in(ino), offset, bytes).await else { return Ok(fs) };
+        fs.note_lost_mmap_write();
+        if is_session_lost(&fs, &error) {
+            self.note_lost_mapped_write(ino);
+        }
+        Err(error_out(error))
     }
 
     pub(super) fn invalidate_attributes(&self, ino: Ino) -> impl Future<Output = ()> + use<> {
@@ -263,12 +296,13 @@ impl MountedFs {
         let (fs, notifier) = (self.fs(), self.notifier.read().clone());
         let (in_flight, size_hints) = (self.in_flight.clone(), self.size_hints.clone());
         let (lookups, next) = (self.lookups.clone(), self.lookups.next_range());
+        let timeout = self.invalidate_timeout;
         async move {
             if let Some(notifier) = notifier {
                 let locked = in_flight.overlapping(ino, ALL);
                 size_hints.send(&notifier, ino, &|| fs.cached_size(ino_in(ino)), &locked).await;
                 let pages = Invalidation::pages(range.0, range.1);
-                if let Err(error) = notifier.invalidate(ino, pages, INVALIDATE_TIMEOUT).await {
+                if let Err(error) = notifier.invalidate(ino, pages, timeout).await {
                     tracing::error!(%error, "cannot invalidate written pages; the page cache may be stale");
                 }
             }

@@ -1,0 +1,358 @@
+//! The open descriptors of a mount, and the errors that a lost session leaves behind.
+//!
+//! A descriptor that has lost changes, advisory locks or its file fails until it is closed. A
+//! program may also sync through a descriptor that it opens later, as PostgreSQL does, so the next
+//! `fsync` of each changed file fails once, and so does the next sync of the whole mount.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use fuse::{Errno, Ino, Result};
+use parking_lot::Mutex;
+use world::Wall;
+
+use crate::{
+    lock_owners::WRITABLE,
+    status::{LossKind, Losses, LostFile},
+};
+
+/// The number of affected files that are remembered for [`Losses::files`].
+const MAX_LISTED_FILES: usize = 1000;
+
+/// What one session has lost.
+#[derive(Default)]
+pub(crate) struct SessionLoss {
+    /// The inodes with lost changes, each with its generation if that is known.
+    pub(crate) changes: BTreeMap<u64, Option<u64>>,
+    /// The handles through which lost advisory locks were taken.
+    pub(crate) lock_handles: BTreeSet<u64>,
+    /// The open inodes that no longer exist.
+    pub(crate) deleted: BTreeSet<u64>,
+}
+
+impl SessionLoss {
+    fn fault_of(&self, handle: u64, ino: u64) -> Option<LossKind> {
+        if self.deleted.contains(&ino) {
+            Some(LossKind::Deleted)
+        } else if handle & WRITABLE != 0 && self.changes.contains_key(&ino) {
+            Some(LossKind::Changes)
+        } else {
+            self.lock_handles.contains(&handle).then_some(LossKind::Locks)
+        }
+    }
+}
+
+#[derive(Default)]
+struct Table {
+    /// The inode of each open handle.
+    open: BTreeMap<u64, u64>,
+    /// The open handles that fail, by inode and handle.
+    faults: BTreeMap<(u64, u64), LossKind>,
+    /// The entries of [`SessionLoss::changes`] that no `fsync` has reported.
+    unreported: BTreeMap<u64, Option<u64>>,
+    /// Changes were lost since the last sync of the whole mount.
+    has_unreported_loss: bool,
+    /// For the handles that were opened in the previous session, and are added late.
+    last_loss: SessionLoss,
+    files: VecDeque<(u64, LostFile)>,
+    total_files: u64,
+    sessions: u64,
+}
+
+impl Table {
+    fn faults_of(&self, ino: u64) -> impl Iterator<Item = (u64, LossKind)> {
+        let faults = self.faults.range((ino, 0)..=(ino, u64::MAX));
+        faults.map(|((_, handle), kind)| (*handle, *kind))
+    }
+
+    fn add_fault(&mut self, ino: u64, handle: u64, kind: LossKind) {
+        let fault = self.faults.entry((ino, handle)).or_insert(kind);
+        *fault = kind.max(*fault);
+    }
+}
+
+/// The open descriptors of a mount.
+#[derive(Default)]
+pub(crate) struct Descriptors {
+    table: Mutex<Table>,
+    /// Set by the first loss. Until then, no check takes the mutex.
+    has_lost: AtomicBool,
+}
+
+impl Descriptors {
+    /// Adds an open handle. `is_late` means that its session has been replaced since the open.
+    pub(crate) fn add(&self, ino: Ino, handle: u64, is_late: bool) {
+        let mut table = self.table.lock();
+        table.open.insert(handle, ino.0);
+        if is_late && let Some(kind) = table.last_loss.fault_of(handle, ino.0) {
+            table.add_fault(ino.0, handle, kind);
+        }
+    }
+
+    /// Removes a handle. Returns whether the file system counts it as open.
+    pub(crate) fn remove(&self, ino: Ino, handle: u64) -> bool {
+        let mut table = self.table.lock();
+        table.open.remove(&handle);
+        table.faults.remove(&(ino.0, handle)) != Some(LossKind::Deleted)
+    }
+
+    fn after_loss<T>(&self, read: impl FnOnce(&mut Table) -> T) -> Option<T> {
+        self.has_lost.load(Ordering::Acquire).then(|| read(&mut self.table.lock()))
+    }
+
+    /// Fails if `handle` has lost something.
+    pub(crate) fn check(&self, ino: Ino, handle: u64) -> Result<()> {
+        let has_fault = self.after_loss(|table| table.faults.contains_key(&(ino.0, handle)));
+        if has_fault == Some(true) { Err(Errno::IO) } else { Ok(()) }
+    }
+
+    /// Whether any handle of `ino` fails.
+    pub(crate) fn has_faults(&self, ino: Ino) -> bool {
+        self.after_loss(|table| table.faults_of(ino.0).next().is_some()) == Some(true)
+    }
+
+    /// Fails unless pages of a mapping may be written. The kernel sends them under any writable
+    /// handle of the inode, so one that is intact suffices.
+    pub(crate) fn check_mapped_write(&self, ino: Ino, handle: u64) -> Result<()> {
+        let is_refused = self.after_loss(|table| match table.faults.get(&(ino.0, handle)) {
+            None => false,
+            Some(LossKind::Deleted) => true,
+            Some(_) => !table.open.iter().any(|(other, of)| {
+                *of == ino.0 && other & WRITABLE != 0 && !table.faults.contains_key(&(*of, *other))
+            }),
+        });
+        if is_refused == Some(true) { Err(Errno::IO) } else { Ok(()) }
+    }
+
+    /// Returns whether the file has lost changes that were not reported, and forgets that.
+    pub(crate) fn take_unreported(
+        &self,
+        ino: Ino,
+        generation: impl FnOnce() -> Option<u64>,
+    ) -> bool {
+        let lost = self.after_loss(|table| table.unreported.remove(&ino.0)).flatten();
+        // Another generation is a new file with the same number.
+        lost.is_some_and(|lost| lost.zip(generation()).is_none_or(|(lost, now)| lost == now))
+    }
+
+    /// As [`Self::take_unreported`], for the whole mount.
+    pub(crate) fn take_unreported_loss(&self) -> bool {
+        self.after_loss(|table| std::mem::take(&mut table.has_unreported_loss)) == Some(true)
+    }
+
+    /// Makes the affected descriptors fail. Returns the affected inodes.
+    pub(crate) fn apply(&self, loss: &SessionLoss) -> BTreeMap<u64, LossKind> {
+        let mut table = self.table.lock();
+        let mut affected: BTreeMap<u64, LossKind> =
+            loss.changes.keys().map(|ino| (*ino, LossKind::Changes)).collect();
+        let fault =
+            |(handle, ino): (&u64, &u64)| Some((*ino, *handle, loss.fault_of(*handle, *ino)?));
+        for (ino, handle, kind) in table.open.iter().filter_map(fault).collect::<Vec<_>>() {
+            table.add_fault(ino, handle, kind);
+            let worst = affected.entry(ino).or_insert(kind);
+            *worst = kind.max(*worst);
+        }
+        table.unreported.extend(&loss.changes);
+        table.has_unreported_loss |= !loss.changes.is_empty();
+        self.has_lost.fetch_or(!affected.is_empty() || !loss.deleted.is_empty(), Ordering::AcqRel);
+        affected
+    }
+
+    /// Completes the replacement of a session, which has affected `count` files.
+    pub(crate) fn end_session(&self, loss: SessionLoss, count: usize) {
+        let mut table = self.table.lock();
+        table.last_loss = loss;
+        table.sessions += u64::from(count > 0);
+    }
+
+    /// Lists an affected file. Returns `false` if it is listed for the same time already.
+    pub(crate) fn list(&self, ino: Ino, path: String, kind: LossKind, at: Wall) -> bool {
+        let mut table = self.table.lock();
+        let is_same = |(listed, file): &(u64, LostFile)| {
+            *listed == ino.0 && file.kind == kind && file.at.seconds == at.seconds
+        };
+        if table.files.back().is_some_and(is_same) {
+            return false;
+        }
+        if table.files.len() == MAX_LISTED_FILES {
+            table.files.pop_front();
+        }
+        table.files.push_back((ino.0, LostFile { path, kind, at, is_open: false }));
+        table.total_files += 1;
+        true
+    }
+
+    pub(crate) fn losses(&self) -> Losses {
+        let table = self.table.lock();
+        let describe = |(ino, file): &(u64, LostFile)| LostFile {
+            is_open: table.faults_of(*ino).next().is_some(),
+            ..file.clone()
+        };
+        Losses {
+            failed_descriptors: table.faults.len() as u64,
+            files: table.files.iter().map(describe).collect(),
+            total_files: table.total_files,
+            sessions: table.sessions,
+        }
+    }
+
+    /// The state to pass to a new daemon.
+    pub(crate) fn export(&self) -> DescriptorTable {
+        let table = self.table.lock();
+        let handle = |(handle, ino): (&u64, &u64)| {
+            let fault = table.faults.get(&(*ino, *handle)).map_or(0, |kind| encode_kind(*kind));
+            OpenHandle { handle: *handle, ino: *ino, fault }
+        };
+        let error = |(ino, generation): (&u64, &Option<u64>)| UnreportedError {
+            ino: *ino,
+            generation: *generation,
+        };
+        let file = |(ino, file): &(u64, LostFile)| ListedFile {
+            ino: *ino,
+            path: file.path.clone(),
+            kind: encode_kind(file.kind),
+            seconds: file.at.seconds,
+        };
+        DescriptorTable {
+            handles: table.open.iter().map(handle).collect(),
+            unreported: table.unreported.iter().map(error).collect(),
+            has_unreported_loss: table.has_unreported_loss,
+            files: table.files.iter().map(file).collect(),
+            total_files: table.total_files,
+            sessions: table.sessions,
+        }
+    }
+
+    /// Replaces the state with that of the previous daemon.
+    pub(crate) fn import(&self, from: DescriptorTable) {
+        let fault = |it: &OpenHandle| Some(((it.ino, it.handle), decode_kind(it.fault)?));
+        let file = |it: ListedFile| {
+            let (kind, at) = (decode_kind(it.kind)?, Wall { seconds: it.seconds, nanos: 0 });
+            Some((it.ino, LostFile { path: it.path, kind, at, is_open: false }))
+        };
+        self.has_lost.store(from.total_files > 0, Ordering::Release);
+        *self.table.lock() = Table {
+            open: from.handles.iter().map(|it| (it.handle, it.ino)).collect(),
+            faults: from.handles.iter().filter_map(fault).collect(),
+            unreported: from.unreported.iter().map(|it| (it.ino, it.generation)).collect(),
+            has_unreported_loss: from.has_unreported_loss,
+            last_loss: SessionLoss::default(),
+            files: from.files.into_iter().filter_map(file).collect(),
+            total_files: from.total_files,
+            sessions: from.sessions,
+        };
+    }
+}
+
+/// The encoded form of [`Descriptors`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct DescriptorTable {
+    #[prost(message, repeated, tag = "1")]
+    handles: Vec<OpenHandle>,
+    #[prost(message, repeated, tag = "2")]
+    unreported: Vec<UnreportedError>,
+    #[prost(bool, tag = "3")]
+    has_unreported_loss: bool,
+    #[prost(message, repeated, tag = "4")]
+    files: Vec<ListedFile>,
+    #[prost(uint64, tag = "5")]
+    total_files: u64,
+    #[prost(uint64, tag = "6")]
+    sessions: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct OpenHandle {
+    #[prost(uint64, tag = "1")]
+    handle: u64,
+    #[prost(uint64, tag = "2")]
+    ino: u64,
+    /// Zero if the handle is intact.
+    #[prost(uint32, tag = "3")]
+    fault: u32,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct UnreportedError {
+    #[prost(uint64, tag = "1")]
+    ino: u64,
+    #[prost(uint64, optional, tag = "2")]
+    generation: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ListedFile {
+    #[prost(uint64, tag = "1")]
+    ino: u64,
+    #[prost(string, tag = "2")]
+    path: String,
+    #[prost(uint32, tag = "3")]
+    kind: u32,
+    #[prost(int64, tag = "4")]
+    seconds: i64,
+}
+
+const fn encode_kind(kind: LossKind) -> u32 {
+    match kind {
+        LossKind::Locks => 1,
+        LossKind::Changes => 2,
+        LossKind::Deleted => 3,
+    }
+}
+
+const fn decode_kind(number: u32) -> Option<LossKind> {
+    match number {
+        0 => None,
+        1 => Some(LossKind::Locks),
+        3 => Some(LossKind::Deleted),
+        _ => Some(LossKind::Changes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: Ino = Ino(7);
+
+    fn after_lost_changes() -> Descriptors {
+        let descriptors = Descriptors::default();
+        descriptors.add(FILE, 1, false);
+        descriptors.add(FILE, 2 | WRITABLE, false);
+        let loss = SessionLoss { changes: [(FILE.0, Some(5))].into(), ..SessionLoss::default() };
+        assert_eq!(descriptors.apply(&loss), BTreeMap::from([(FILE.0, LossKind::Changes)]));
+        descriptors.list(FILE, "/file".into(), LossKind::Changes, Wall { seconds: 9, nanos: 0 });
+        descriptors.end_session(loss, 1);
+        descriptors
+    }
+
+    #[test]
+    fn lost_changes_fail_only_earlier_writers() {
+        let descriptors = after_lost_changes();
+        descriptors.add(FILE, 3 | WRITABLE, true);
+        assert!(descriptors.check_mapped_write(FILE, 2 | WRITABLE).is_err());
+        descriptors.add(FILE, 4 | WRITABLE, false);
+        assert!(descriptors.check_mapped_write(FILE, 2 | WRITABLE).is_ok());
+        let works = [1, 2 | WRITABLE, 3 | WRITABLE, 4 | WRITABLE]
+            .map(|handle| descriptors.check(FILE, handle).is_ok());
+        assert_eq!(works, [true, false, false, true]);
+    }
+
+    #[test]
+    fn loss_is_reported_once_and_not_for_a_new_file() {
+        let descriptors = after_lost_changes();
+        assert!(descriptors.take_unreported(FILE, || Some(5)));
+        assert!(!descriptors.take_unreported(FILE, || Some(5)));
+        assert!(!after_lost_changes().take_unreported(FILE, || Some(6)));
+    }
+
+    #[test]
+    fn import_restores_an_export() {
+        let (old, new) = (after_lost_changes(), Descriptors::default());
+        new.import(old.export());
+        assert_eq!((new.export(), new.losses()), (old.export(), old.losses()));
+        assert!(new.check(FILE, 2 | WRITABLE).is_err());
+    }
+}

@@ -1,0 +1,102 @@
+//! Replaces the file system of a mount after its session was lost, and reports the losses.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use fs::Fs;
+use fuse::Ino;
+
+use crate::{
+    convert::{ino_in, ino_out},
+    descriptors::SessionLoss,
+    filesystem::MountedFs,
+    invalidate::Invalidator,
+    status::{LossKind, State, Status},
+};
+
+/// The number of affected files that the log names for one session.
+const MAX_LOGGED_FILES: usize = 100;
+
+impl MountedFs {
+    /// Implements [`crate::Mount::replace_fs`], for a file system that has the mount's settings.
+    pub(crate) async fn switch_to(
+        &self,
+        next: Arc<Fs>,
+        invalidator: &Invalidator,
+    ) -> Result<(), fs::Error> {
+        let failed = self.fs();
+        let deleted = next.reopen_existing(&failed).await?;
+        // This also writes dirty mapped pages back to the failed file system, which refuses them.
+        fs::KernelCache::drop_all(invalidator).await;
+        let lost = failed.loss();
+        let changes = lost.changes.iter().map(|(ino, generation)| (ino_out(*ino).0, *generation));
+        let mut loss = SessionLoss {
+            changes: changes.collect(),
+            deleted: deleted.into_iter().map(|ino| ino_out(ino).0).collect(),
+            ..SessionLoss::default()
+        };
+        let affected = {
+            let mut fs = self.fs.write();
+            let had_locks = |ino: Ino| lost.locks.contains(&ino_in(ino));
+            loss.lock_handles = self.lock_owners.records.lock().take_held(had_locks);
+            let affected = self.descriptors.apply(&loss);
+            self.descriptors.end_session(loss, affected.len());
+            next.inherit(&failed);
+            *fs = next;
+            *self.reconnection.since.lock() = None;
+            affected
+        };
+        self.reconnection.replaced.notify_waiters();
+        self.report(&affected);
+        Ok(())
+    }
+
+    /// Records that the end of a session has lost a write from a mapping of `ino`.
+    pub(crate) fn note_lost_mapped_write(&self, ino: Ino) {
+        let generation = self.lookups.with(ino, |inode| inode.generation);
+        let loss = SessionLoss { changes: [(ino.0, generation)].into(), ..SessionLoss::default() };
+        self.report(&self.descriptors.apply(&loss));
+    }
+
+    /// Lists and logs the affected files.
+    fn report(&self, affected: &BTreeMap<u64, LossKind>) {
+        let now = self.world.clock.wall();
+        for (index, (ino, kind)) in affected.iter().enumerate() {
+            let path = self.monitor.paths.lock().path(Ino(*ino));
+            let path = path.unwrap_or_else(|| format!("inode {ino}"));
+            if self.descriptors.list(Ino(*ino), path.clone(), *kind, now)
+                && index < MAX_LOGGED_FILES
+            {
+                tracing::error!(path, "the session was lost, and this file {kind}");
+            }
+        }
+        if affected.len() > MAX_LOGGED_FILES {
+            let count = affected.len() - MAX_LOGGED_FILES;
+            tracing::error!(count, "the lost session has affected further files");
+        }
+    }
+
+    /// Implements [`crate::Mount::status`].
+    pub(crate) fn status(&self) -> Status {
+        Status { state: self.state(), losses: self.descriptors.losses() }
+    }
+
+    fn state(&self) -> State {
+        let fs = self.fs.read();
+        match fs.failure() {
+            None => fs
+                .waiting()
+                .map_or(State::Serving, |(since, cause)| State::Waiting { since, cause }),
+            Some(fs::Error::Expired) if fs.is_snapshot() => {
+                State::Failed { reason: "the read replica has stopped".to_owned() }
+            }
+            Some(fs::Error::Expired) => {
+                if let Some(reason) = self.reconnection.refusal.lock().clone() {
+                    return State::Failed { reason };
+                }
+                let since = *self.reconnection.since.lock().get_or_insert(self.world.clock.now());
+                State::Waiting { since, cause: "a new session" }
+            }
+            Some(error) => State::Failed { reason: error.to_string() },
+        }
+    }
+}
