@@ -10,6 +10,8 @@ Mount options (-o):
   volume=NAME            mount this volume instead of main
   subdir=PATH            mount this directory of the volume instead of its root
   sync                   every change is on stable storage when its call returns
+  outage_timeout=D       calls wait this long while the cluster is unreachable (default 15m)
+  hard, soft             calls wait without a limit, or fail as soon as the lease ends
   nosuid, nodev, noexec  as in mount(8); `user` implies all three
   noatime                reads do not update access times
   nodiratime, lazytime   as in mount(8); Plumeria always behaves this way

@@ -26,8 +26,10 @@ pub enum Error {
         "the daemon has died or was disconnected, and changes it had not written back are lost"
     )]
     Dead,
-    /// The file system of the daemon has failed.
-    #[error("the mount has failed (see its log), and changes it had not written back are lost")]
+    /// The file system of the daemon has failed, or has lost changes with its session.
+    #[error(
+        "the mount has failed or lost its session (see its log), and changes it had not written back are lost"
+    )]
     Failed,
     /// The daemon does not know the request.
     #[error("the daemon is from an earlier release, which cannot write back on request")]

@@ -147,7 +147,7 @@ pub async fn wait_for_journals(
 ) -> Outcome<u64> {
     let (deadline, mut shown) = (world.clock.now() + timeout, None);
     loop {
-        let journals = match connector.journals_on(ServerId(server)).await {
+        let journals = match connector.evict_journals_from(ServerId(server)).await {
             // A chain may be stalled until a server's lease ends.
             Err(_) if !no_wait && world.clock.now() < deadline => {
                 world.clock.sleep(RETRY_INTERVAL).await;

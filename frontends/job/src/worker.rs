@@ -6,7 +6,7 @@ mod task_user;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use client::{
-    Client, config,
+    Client, OutagePolicy, config,
     coordinators::members_file::stored_in,
     diagnose,
     failure::{Failure, Kind, OrFail as _, Outcome},
@@ -98,7 +98,9 @@ impl Worker {
         let host = Endpoint::of_worker(config).await?.advertise.host();
         let peers = Peers::new(world, Some(access.me));
         workers::check_not_running(world, access, &peers, config.node, timeout).await?;
-        let options = ClientIdentity::worker(config.node, Some(host)).options(world, timeout);
+        let mut options = ClientIdentity::worker(config.node, Some(host)).options(world, timeout);
+        // Jobs notice a dead worker by the end of its session, so the cluster must not retain that.
+        options.outage_policy(OutagePolicy::default().with_retention(Duration::ZERO));
         let client = options.open_access(world, access).await?;
         let settings = Settings { programs, exposed, has_own_fs: true };
         let fs = client.fs().clone();
@@ -142,7 +144,7 @@ impl Worker {
         })
     }
 
-    /// Waits until the worker has lost its lease. It does not reconnect, because a restart loses
+    /// Waits until the worker has lost its session. It does not reconnect, because a restart loses
     /// only its running tasks.
     async fn failed(&self) -> Failure {
         match &self.client {

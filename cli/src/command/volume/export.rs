@@ -4,7 +4,7 @@ use std::{os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use blockstore::{Fence, client::ClientConfig};
 use client::{
-    VolumeRef,
+    OutagePolicy, VolumeRef,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
@@ -24,6 +24,8 @@ use crate::{
 
 /// The bytes of a socket's path that are escaped in a URI.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+/// How long a stopping export tries to flush.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
     world: &World,
@@ -33,6 +35,8 @@ pub(super) async fn run(
 ) -> Outcome {
     let client = Client::find(&request.cluster)?.on_volume(Some(&request.name));
     let connector = session::tool_connector(world, &client, "export", timeout).await?;
+    let policy = OutagePolicy::default();
+    let connector = connector.with_outage_policy(Some(policy));
     let volume = connector.volume();
     let size = volume.size.filter(|size| *size <= nbd::MAX_SIZE).ok_or_else(|| {
         let message = format!("volume {} is a file system, not a raw disk: mount it", volume.name);
@@ -57,15 +61,19 @@ pub(super) async fn run(
         lock.release(world, timeout).await;
         return Err(error.into());
     }
+    lock.clerk.outlast_outages(policy.retention);
     let device = export.open(Fence(lock.clerk.session().0), Access::ReadWrite).await?;
     let served = export.serve(&device, Some(&lock)).await;
     // After a failed flush the lock stays, so that the session is fenced before the next writer.
-    let closed = device.close().await;
+    let cannot_flush = || "cannot flush the volume; unflushed writes may be lost".to_owned();
+    let closed = world.until(world.clock.now() + CLOSE_TIMEOUT, device.close()).await;
+    let closed = closed.or_fail(Kind::Failed, cannot_flush);
+    let closed = closed.and_then(|closed| closed.or_fail(Kind::Failed, cannot_flush));
     if closed.is_ok() {
         lock.release(world, timeout).await;
     }
     served?;
-    closed.or_fail(Kind::Failed, || "cannot flush the volume; unflushed writes may be lost".into())
+    closed
 }
 
 fn inode(path: &Path) -> Option<(u64, u64)> {
@@ -85,8 +93,11 @@ impl Exporter<'_> {
     async fn open(&self, fence: Fence, access: Access) -> Outcome<Device> {
         let Self { world, services, volume, .. } = self;
         let config = ClientConfig { volume: volume.handle, ..ClientConfig::new(fence) };
-        let disk =
-            client::open_volume(world, &services.map, &services.block_servers, config).await?;
+        let opened_by = world.clock.now() + config.deadline;
+        let config = ClientConfig { deadline: OutagePolicy::DEFAULT_TIMEOUT, ..config };
+        let open = client::open_volume(world, &services.map, &services.block_servers, config);
+        let disk = world.until(opened_by, open).await;
+        let disk = disk.or_fail(Kind::Unreachable, || "cannot open the volume".into())??;
         Ok(Device::new(world, disk, (&volume.name, self.size), access))
     }
 

@@ -47,10 +47,11 @@ impl ClusterState {
         Ok(Self { coordinators, servers, view, sessions })
     }
 
-    /// The live sessions that a node has opened.
+    /// The sessions of a node whose leases are running.
     pub fn sessions_of(&self, node: u64) -> impl Iterator<Item = &SessionRow> {
         let is_own = move |row: &&SessionRow| {
-            row.live && SessionOwner::of_session(row.session).is_some_and(|of| of.node() == node)
+            let is_running = row.live && !row.lease_left.is_zero();
+            is_running && SessionOwner::of_session(row.session).is_some_and(|of| of.node() == node)
         };
         self.sessions.iter().filter(is_own)
     }

@@ -209,9 +209,9 @@ impl SessionRow {
         }
     }
 
-    /// Whether this is a mount that may still have changes to write back.
+    /// Whether this is a mount that may still have changes to write back, and is not silent.
     pub fn is_live_mount(&self) -> bool {
-        self.live && self.kind == Kind::Mount
+        self.live && !self.lease_left.is_zero() && self.kind == Kind::Mount
     }
 
     /// Whether `plumeria dev` manages this client.

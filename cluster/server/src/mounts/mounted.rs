@@ -1,5 +1,5 @@
 //! The mount role: serves a connection's file system to the kernel, runs the watchdog, and
-//! reconnects after a lost lease.
+//! reconnects after a lost session.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -75,6 +75,14 @@ impl Frontend for FuseFrontend {
         let previous = self.session.lock().replace(session);
         previous.map(Session::end)
     }
+
+    fn reports_losses(&self) -> bool {
+        true
+    }
+
+    fn set_refusal(&self, reason: Option<&str>) {
+        self.mount.set_refusal(reason);
+    }
 }
 
 impl Mounted {
@@ -93,6 +101,7 @@ impl Mounted {
     ) -> Outcome<(Self, Shutdown)> {
         let kernel_monitor = Arc::clone(&identity.kernel_monitor);
         let connector = identity.connector(world, access, options.read_only, timeout).await?;
+        let connector = connector.with_outage_policy(options.outage_policy());
         let connection = connector.connect().await?;
         let serve = async {
             let shutdown = Shutdown::listen()?;

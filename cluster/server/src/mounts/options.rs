@@ -3,6 +3,7 @@
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
 use client::{
+    OutagePolicy,
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
@@ -20,6 +21,13 @@ const MAX_LAG_RANGE: RangeInclusive<Duration> =
 /// The range of the option `keep_deleted`.
 const KEEP_DELETED_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
+
+/// The least value of the option `outage_timeout`.
+const MIN_OUTAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How much longer than its file system the kernel interface lets a request wait.
+const REQUEST_MARGIN: Duration = Duration::from_secs(120);
+/// Stands for no limit where a duration is added to a time.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// The parsed options of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +53,8 @@ pub struct MountOptions {
     pub keep_deleted: Option<Duration>,
     /// The directory of the volume to mount instead of its root.
     pub(crate) subdir: Option<String>,
+    /// How long calls wait through an outage; `None` with the option `soft`.
+    outage_timeout: Option<Duration>,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
     without: Vec<Restriction>,
     extra: ExtraOptions,
@@ -66,6 +76,7 @@ impl Default for MountOptions {
             follow: None,
             keep_deleted: None,
             subdir: None,
+            outage_timeout: Some(OutagePolicy::DEFAULT_TIMEOUT),
             without: Vec::new(),
             extra,
         }
@@ -99,9 +110,16 @@ impl MountOptions {
             synchronous: self.synchronous,
             without: self.without.clone(),
             hide: true,
+            answer_within: self.outage_timeout.unwrap_or_default() + REQUEST_MARGIN,
             ..mount::Options::default()
         };
         (options, self.extra)
+    }
+
+    /// How the mount waits through outages; `None` with the option `soft`.
+    #[must_use]
+    pub fn outage_policy(&self) -> Option<OutagePolicy> {
+        self.outage_timeout.map(OutagePolicy::new)
     }
 
     /// Opens the directory that the option `subdir` names.
@@ -130,6 +148,8 @@ impl MountOptions {
             "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
             "allow_other" => self.extra.allow_other = true,
             "follow" => self.follow = Some(MAX_LAG),
+            "hard" => self.outage_timeout = Some(CENTURY),
+            "soft" => self.outage_timeout = None,
             "remount" => self.remount = true,
             "nonempty" => self.nonempty = true,
             "user" | "users" | "owner" | "group" => {
@@ -170,6 +190,13 @@ impl MountOptions {
                     return Err(Failure::usage(format!("{}: use 1s to 365d", invalid())));
                 }
                 self.keep_deleted = Some(keep);
+            }
+            Some(("outage_timeout", limit)) => {
+                let limit = humantime::parse_duration(limit).or_fail(Kind::Usage, invalid)?;
+                if limit < MIN_OUTAGE_TIMEOUT {
+                    return Err(Failure::usage(format!("{}: use at least 1s, or soft", invalid())));
+                }
+                self.outage_timeout = Some(limit.min(CENTURY));
             }
             Some(("subdir", "")) => {
                 return Err(Failure::usage(format!(
@@ -230,6 +257,15 @@ mod tests {
         assert_eq!(read("keep_deleted=0s"), None);
         assert_eq!(read("log_slow=off,log_slow=1s"), Some(MountOptions::default()));
         assert_eq!((read("log_slow=5"), read("http=9100")), (None, None));
+    }
+
+    #[test]
+    fn last_outage_option_wins() {
+        let timeout = |text| read(text).unwrap().outage_policy().map(|policy| policy.timeout);
+        assert_eq!(timeout("rw"), Some(Duration::from_secs(900)));
+        assert_eq!(timeout("soft,outage_timeout=2m"), Some(Duration::from_secs(120)));
+        assert_eq!((timeout("hard,soft"), read("outage_timeout=0s")), (None, None));
+        assert!(timeout("hard") > Some(Duration::from_secs(1 << 30)));
     }
 
     #[test]

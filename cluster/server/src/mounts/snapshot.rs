@@ -24,6 +24,7 @@ pub(crate) async fn serve_snapshot(
     timeout: Duration,
     ready: impl FnOnce(&mount::Mount),
 ) -> Outcome {
+    let connector = connector.clone().with_outage_policy(options.outage_policy());
     let (fs, following) = if let Some(max_lag) = options.follow {
         let replica = connector.follow(max_lag).await?;
         replica.keep_deleted(options.keep_deleted.unwrap_or(fs::follow::DEFAULT_KEEP_DELETED));

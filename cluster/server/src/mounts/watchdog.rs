@@ -47,7 +47,7 @@ async fn send_heartbeats(world: &World, clerk: Option<&Clerk>, sender: &Heartbea
 }
 
 /// The time by which the next heartbeat must arrive: half a lease after the kernel's caches expire.
-/// A live daemon uses that time to invalidate those caches, and then keeps replying, with errors.
+/// A live daemon uses that time to invalidate those caches, and then goes on sending heartbeats.
 fn heartbeat_deadline(world: &World, clerk: Option<&Clerk>) -> Duration {
     let now = clock();
     let Some(clerk) = clerk else { return now + LEASE_WITHOUT_SESSION };

@@ -113,7 +113,7 @@ impl WriterLock {
         result
     }
 
-    /// Waits until the session has lost its lease.
+    /// Waits until the session has ended.
     pub async fn expired(&self) {
         self.lease.0.notified().await;
     }
@@ -148,6 +148,7 @@ impl Contest<'_> {
             let asked = self.world.clock.now();
             match (self.holder().await?, latest_end) {
                 (Some(row), _) if !row.live => return Ok(None),
+                (Some(row), _) if row.is_silent() => self.expire(row.session).await,
                 (Some(row), None) => {
                     latest_end = Some(self.world.clock.now() + row.lease_left + POLL_INTERVAL / 2);
                 }
@@ -161,6 +162,14 @@ impl Contest<'_> {
                 _ => {}
             }
             self.pause().await?;
+        }
+    }
+
+    /// Ends the session of a holder that has stopped renewing its lease.
+    async fn expire(&self, holder: SessionId) {
+        let (locks, namespace) = (&self.services.locks, self.volume.namespace);
+        if let Err(error) = locks.expire_silent(namespace, Some(holder), self.deadline).await {
+            tracing::debug!(%error, "cannot expire the silent writer; will retry");
         }
     }
 
