@@ -7,8 +7,9 @@
 //! that it writes back to a shared store, and a journal that is replayed if it dies.
 //!
 //! Clocks drift. Messages are delayed, lost, duplicated and blocked. Members crash and are
-//! partitioned, clients are frozen and killed, and deposed leaders keep acting for a while. Half of
-//! the schedules have two or three shards and move lock groups between them.
+//! partitioned, clients are frozen and killed, and deposed leaders keep acting for a while. Most
+//! clients outlast their lease, and resume after an outage or a partition. Half of the schedules
+//! have two or three shards and move lock groups between them.
 //!
 //! The lock invariants L1 to L5 and Raft's invariants are checked after every step. After healing,
 //! every waiter must get its lock and every dead session must be recovered. The histories of grants

@@ -54,6 +54,16 @@ fn lock_schedules_pass_with_full_coverage() {
 }
 
 #[test]
+fn lock_schedules_resume_sessions() {
+    let mut total = Report::default();
+    for seed in 40..60 {
+        total.add(&Lockservice::run(seed, &Options::default()).unwrap_or_else(|it| panic!("{it}")));
+    }
+    assert!(total.of("sessions resumed") >= 5, "{:?}", total.counts);
+    assert!(total.faults.contains_key("outage"));
+}
+
+#[test]
 fn lock_schedules_are_deterministic() {
     let options = Options { lines: Some(100_000), ..Options::default() };
     for seed in [1, 77] {

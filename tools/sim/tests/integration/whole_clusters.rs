@@ -43,6 +43,20 @@ fn cluster_schedules_pass_with_full_coverage() {
 }
 
 #[test]
+fn cluster_schedules_outlast_outages() {
+    let (mut total, options) =
+        (Report::default(), Options { strikes: Some(0), ..Options::default() });
+    for seed in 0..8 {
+        total.add(&Cluster::run(seed, &options).unwrap_or_else(|error| panic!("{error}")));
+    }
+    for event in
+        ["outages of all servers", "only clients cut off for five leases", "sessions resumed"]
+    {
+        assert!(total.of(event) > 0, "no {event}");
+    }
+}
+
+#[test]
 fn cluster_schedules_are_deterministic() {
     let run = |seed| Cluster::run(seed, &Options::default()).unwrap();
     let has_disaster = |report: &Report| {

@@ -142,6 +142,24 @@ impl Coordinators {
         !self.is_lost
     }
 
+    /// Turns all coordinators off for `duration`.
+    pub(super) fn power_off(&mut self, duration: Duration) {
+        if !self.is_lost {
+            self.quorum.group.power_off_all(self.quorum.group.now + duration);
+        }
+    }
+
+    /// Returns the live sessions of the mounts of the main volume that some replica lists.
+    pub(super) fn mount_sessions(&self) -> BTreeSet<SessionId> {
+        let rows = self.quorum.replicas.iter().flat_map(|it| it.lock().table.list_sessions());
+        let mounts = rows.filter(|row| {
+            row.live
+                && row.client.kind == lockservice::message::Kind::Mount
+                && row.client.profile().namespace() == Namespace(0)
+        });
+        mounts.map(|row| row.session).collect()
+    }
+
     /// Returns a copy of one coordinator's state.
     pub(super) fn state(&self, servers: &Servers, member_index: usize) -> State {
         let saved = self.quorum.replicas[member_index].lock().table.save();

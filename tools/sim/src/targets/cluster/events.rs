@@ -18,6 +18,10 @@ pub(super) const QUOTA_REFUSALS: &str = "calls refused by a quota";
 pub(super) const DIRECTORY_RENAMES: &str = "directory renames";
 pub(super) const COMMITS_ON_SIX: &str = "commits on 4 of 6 replicas";
 pub(super) const REPLICA_READS: &str = "reads of a read replica";
+pub(super) const OUTAGES: &str = "outages of all servers";
+pub(super) const LONG_PARTITIONS: &str = "only clients cut off for five leases";
+pub(super) const RESUMED_SESSIONS: &str = "sessions resumed";
+pub(super) const REPORTED_LOSSES: &str = "losses reported";
 
 /// The names of the counts of events that are not faults.
 pub const EVENTS: &[&str] = &[
@@ -39,4 +43,8 @@ pub const EVENTS: &[&str] = &[
     DIRECTORY_RENAMES,
     COMMITS_ON_SIX,
     REPLICA_READS,
+    OUTAGES,
+    LONG_PARTITIONS,
+    RESUMED_SESSIONS,
+    REPORTED_LOSSES,
 ];

@@ -21,6 +21,8 @@ pub(super) struct Features {
     /// The servers run in node directories, which record that a disk was formatted.
     pub(super) records_disks: bool,
     pub(super) quorum: Quorum,
+    /// Most mounts wait through outages, and the schedule has some.
+    pub(super) has_outages: bool,
 }
 
 impl Features {
@@ -37,6 +39,7 @@ impl Features {
                 quorum: if rng.chance(15) { Quorum::FourOfSix } else { Quorum::Majority },
                 records_disks: rng.chance(50),
                 has_disasters: rng.chance(30),
+                has_outages: rng.chance(70),
             },
             Scope::Files => Self {
                 takes_snapshots: seed % 4 == 1,
@@ -47,6 +50,7 @@ impl Features {
                 quorum: Quorum::Majority,
                 records_disks: false,
                 has_disasters: false,
+                has_outages: rng.chance(50),
             },
         }
     }

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use client::{Connection, Connector, Frontend};
+use client::{Connection, Connector, Frontend, OutagePolicy};
 use fs::{Fs, mkfs};
 use futures_util::FutureExt as _;
-use lockservice::{Clerk, Router, Service, clerk, message::Kind};
+use lockservice::{Clerk, Locks as _, Router, Service, SessionId, clerk, message::Kind};
 use parking_lot::Mutex;
 use world::{Task, World};
 
@@ -32,6 +32,10 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// One client in this many behaves like those of version 4, which know no loans.
 const CLIENTS_PER_ONE_WITHOUT_LOANS: u64 = 6;
+/// One client in this many is mounted `soft`.
+const CLIENTS_PER_SOFT_ONE: u64 = 4;
+/// How long the cluster keeps a silent session. It exceeds a partition of five leases.
+const RETENTION: Duration = Duration::from_secs(16);
 /// The pause between two attempts to mount.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -53,6 +57,8 @@ pub(super) struct Mount {
     pub(super) machine: MachineId,
     pub(super) world: World,
     pub(super) running: SessionSlot,
+    /// Whether the mount waits through outages.
+    pub(super) waits: bool,
     /// Mounts the file system, and then reconnects whenever the lease is lost.
     connect_task: Task,
 }
@@ -80,6 +86,9 @@ impl Mount {
         let (machine, world) = params.servers.executor.machine(skew);
         let connector = connector(&world, addr, &params);
         let MountParams { client, kernel_caches, features, tree, observers, recorder, .. } = params;
+        let waits = features.has_outages && !client.is_multiple_of(CLIENTS_PER_SOFT_ONE);
+        let policy = waits.then(|| OutagePolicy::new(CONNECT_TIMEOUT).with_retention(RETENTION));
+        let (for_tools, connector) = (connector.clone(), connector.with_outage_policy(policy));
         let running = SessionSlot::default();
         let (slot, task_world) = (Arc::clone(&running), world.clone());
         let connect_task = world.spawn("mount", async move {
@@ -87,7 +96,7 @@ impl Mount {
             if features.takes_snapshots {
                 let take = snapshots::take(
                     task_world.clone(),
-                    connector.clone(),
+                    for_tools,
                     recorder.clone(),
                     observers.clone(),
                 );
@@ -98,11 +107,12 @@ impl Mount {
             let (view, connection) = (Mutex::new(view), Mutex::new(connection));
             let frontend = SimFrontend { client, view, connection, slot, observers, recorder };
             client::keep_connected(&connector, &frontend).await;
+            frontend.record_loss();
             if let Some(running) = &mut *frontend.slot.lock() {
                 running.is_final = true;
             }
         });
-        Self { addr, machine, world, running, connect_task }
+        Self { addr, machine, world, running, waits, connect_task }
     }
 
     /// Returns whether the mount is connecting, or is about to reconnect.
@@ -110,6 +120,11 @@ impl Mount {
         self.running.lock().as_ref().is_none_or(|running| {
             !running.is_final && running.view.fs.wait_until_failed().now_or_never().is_some()
         })
+    }
+
+    /// The current session, once the file system is mounted.
+    pub(super) fn session(&self) -> Option<SessionId> {
+        self.running.lock().as_ref().map(|running| running.clerk.session())
     }
 
     /// Prevents any further reconnection.
@@ -191,6 +206,17 @@ struct SimFrontend {
     slot: SessionSlot,
     observers: Observers,
     recorder: Arc<Mutex<Recorder>>,
+}
+
+impl SimFrontend {
+    /// Records what a lost session says that it has lost. The schedule then replaces the client.
+    fn record_loss(&self) {
+        let fs = self.fs();
+        if fs.failure() == Some(fs::Error::Expired) {
+            let lost = fs.loss().changes.into_keys().map(|ino| ino.0).collect();
+            self.recorder.lock().lost_only(self.client, lost, self.observers.clock.now().0);
+        }
+    }
 }
 
 #[async_trait]

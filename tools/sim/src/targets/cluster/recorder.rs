@@ -7,6 +7,7 @@ use std::{
 
 use super::{
     check::{atomic::Step, foreign::ForeignData},
+    events,
     model::{Access, Accesses, File, Register, RegisterOp},
 };
 use crate::{
@@ -60,6 +61,18 @@ struct Synced {
     client: u64,
     scope: SyncScope,
     when: (u64, u64),
+    /// The files and directories that the sync leaves out, by inode number.
+    except: BTreeSet<u64>,
+}
+
+impl Synced {
+    fn covers(&self, register: Register) -> bool {
+        let ino = match register {
+            Register::Name(directory, _) => directory,
+            Register::Sector(file, _) | Register::Size(file) => file.ino,
+        };
+        self.scope.covers(register) && !self.except.contains(&ino)
+    }
 }
 
 /// A forwarded append that its holder may have shown to readers, and then lost in a crash.
@@ -228,7 +241,7 @@ impl Recorder {
     }
 
     pub(super) fn synced(&mut self, client: u64, scope: SyncScope, when: (u64, u64)) {
-        self.syncs.push(Synced { client, scope, when });
+        self.syncs.push(Synced { client, scope, when, except: BTreeSet::new() });
     }
 
     /// Records that a client reconnected after losing its lease.
@@ -239,6 +252,15 @@ impl Recorder {
         self.reconnections += 1;
         self.synced(client, SyncScope::Reconnection, (now, now));
         self.log(Duration::from_nanos(now), || format!("client {client} reconnected"));
+    }
+
+    /// Records that a client has lost its session, and reports lost changes only for the inodes
+    /// `lost`. The checks fail if any other change of the client is missing.
+    pub(super) fn lost_only(&mut self, client: u64, lost: BTreeSet<u64>, now: u64) {
+        self.count_event(events::REPORTED_LOSSES);
+        self.log(Duration::from_nanos(now), || format!("client {client} lost changes of {lost:?}"));
+        let scope = SyncScope::Reconnection;
+        self.syncs.push(Synced { client, scope, when: (now, now), except: lost });
     }
 
     /// Records that a client has failed for good and must be replaced.
@@ -297,9 +319,9 @@ impl Recorder {
             touched.entry(operation.client).or_default().insert(operation.input.register);
         }
         let none = BTreeSet::new();
-        for Synced { client, scope, when: (called, at) } in &self.syncs {
+        for sync @ Synced { client, scope, when: (called, at), .. } in &self.syncs {
             let own = touched.get(client).unwrap_or(&none).iter();
-            for register in own.filter(|register| scope.covers(**register)) {
+            for register in own.filter(|register| sync.covers(**register)) {
                 let access = scope.access(*register);
                 let input = RegisterOp { client: *client, register: *register, access };
                 let outcome = Outcome::Returned { at: *at, output: () };
@@ -319,7 +341,7 @@ impl Recorder {
     /// Returns the start of the client's last sync that covers `register`.
     fn last_sync(&self, client: u64, register: Register) -> u64 {
         let own = self.syncs.iter().filter(|sync| sync.client == client);
-        own.filter(|sync| sync.scope.covers(register)).map(|sync| sync.when.0).max().unwrap_or(0)
+        own.filter(|sync| sync.covers(register)).map(|sync| sync.when.0).max().unwrap_or(0)
     }
 
     /// Returns the history of namespace operations, including deaths.
@@ -332,7 +354,7 @@ impl Recorder {
         }
         for (client, called) in &self.deaths {
             let Some(names) = touched.get(client) else { continue };
-            let synced = names.first().map_or(0, |name| self.last_sync(*client, *name));
+            let synced = names.iter().map(|name| self.last_sync(*client, *name)).min().unwrap_or(0);
             let accesses = names.iter().map(|name| (*name, Access::Die)).collect();
             steps.push(death(Step { client: *client, accesses }, (*client, synced.max(*called))));
         }

@@ -4,6 +4,7 @@ mod clients;
 mod finish;
 mod nemesis;
 mod operator;
+mod outage;
 mod pressure;
 mod quiet;
 mod read_replica;
@@ -18,7 +19,7 @@ use std::{
 
 use blockstore::quorum::Quorum;
 use fs::{Config, InodeNo};
-use lockservice::{Locks, Mode, Span};
+use lockservice::{Locks, Mode, SessionId, Span};
 use parking_lot::Mutex;
 use world::{Clock, World};
 
@@ -131,6 +132,8 @@ pub(super) struct Schedule {
     is_unrestricted: bool,
     /// Servers that are down and waiting for their restart.
     down: BTreeSet<NodeAddr>,
+    /// Sessions whose lease has lapsed, and was not renewed since.
+    lapsed: BTreeSet<SessionId>,
     deferred: EventQueue<Deferred>,
     /// The number of task polls so far.
     steps: u64,
@@ -197,6 +200,7 @@ impl Schedule {
             faults_left: options.strikes.unwrap_or(u64::MAX),
             is_unrestricted: options.strikes.is_none() && options.without.is_empty(),
             down: BTreeSet::new(),
+            lapsed: BTreeSet::new(),
             deferred: EventQueue::default(),
             steps: 0,
             drift,
@@ -257,8 +261,17 @@ impl Schedule {
             self.fault_counts.insert(Fault::Drift.name(), 1);
         }
         self.set_up()?;
-        for _ in 0..self.rng.between(2, 5) {
+        self.add_client(None);
+        // A snapshot needs the locks of every mount.
+        let starts_with_outages = self.features.has_outages && !self.features.takes_snapshots;
+        if starts_with_outages && self.seed.is_multiple_of(2) {
+            self.run_long_partition()?;
+        }
+        for _ in 1..self.rng.between(2, 5) {
             self.add_client(None);
+        }
+        if starts_with_outages && !self.seed.is_multiple_of(2) {
+            self.run_outage()?;
         }
         if self.features.has_operator {
             self.start_operator();
@@ -457,6 +470,7 @@ impl Schedule {
             Ok(checked) => checked.into_iter().flatten().for_each(|name| self.count_check(name)),
             Err((invariant, what)) => return Err(self.violated(invariant, what)),
         }
+        self.count_resumed_sessions();
         let mut held: Vec<(Span, Mode, u64)> = Vec::new();
         let mut leased = Vec::new();
         for (client, mount) in &self.mounts {

@@ -83,6 +83,8 @@ pub(crate) struct LockChecker {
     leases: BTreeMap<SessionId, Time>,
     /// Sessions that a table ended or whose renewal was refused.
     refused: BTreeSet<SessionId>,
+    /// Sessions whose lease has lapsed, and was not renewed since.
+    lapsed: BTreeSet<SessionId>,
     applied: u64,
 }
 
@@ -108,10 +110,12 @@ impl LockChecker {
         let mut holds: Vec<(SessionId, Held)> = Vec::new();
         for client in &clients {
             let until = client.clerk.valid_until();
+            let session = client.clerk.session();
             if client.world.clock.now() < until {
-                let session = client.clerk.session();
-                checker.lock().leases.insert(session, until);
+                checker.lock().record_lease(session, until);
                 holds.extend(client.clerk.all_held().into_iter().map(|held| (session, held)));
+            } else {
+                checker.lock().lapsed.insert(session);
             }
         }
         holds.sort_by_key(|(_, held)| held.span);
@@ -130,6 +134,13 @@ impl LockChecker {
         checker.lock().expect(L1, conflict.is_none(), || {
             format!("{conflict:?} conflicts with another lock in {holds:?}")
         });
+    }
+
+    fn record_lease(&mut self, session: SessionId, until: Time) {
+        self.leases.insert(session, until);
+        if self.lapsed.remove(&session) {
+            self.count("sessions resumed");
+        }
     }
 
     /// Checks L2 when a session uses a value. `valid` says whether its lease is valid by its own

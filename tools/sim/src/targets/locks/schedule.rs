@@ -83,6 +83,8 @@ pub(super) struct Schedule {
     stage: Arc<SharedStage>,
     /// When all faults were healed.
     healed: Option<Duration>,
+    /// When the remaining silent sessions may next be expired.
+    next_expiry: Duration,
     /// The number of task polls so far.
     polls: u64,
     /// The minimum duration of the fault phase.
@@ -120,6 +122,7 @@ impl Schedule {
             plan,
             stage: Arc::default(),
             healed: None,
+            next_expiry: Duration::ZERO,
             polls: 0,
             length,
             report: Report::default(),
@@ -244,6 +247,11 @@ impl Schedule {
             }
             return Ok(false);
         };
+        let stage = self.stage.get();
+        if now >= self.next_expiry && self.slots.iter().all(|slot| slot.has_completed(stage)) {
+            self.next_expiry = now + Duration::from_secs(1);
+            self.expire_silent_sessions();
+        }
         let unmet = self.unmet_condition();
         if unmet.is_none() {
             let quiescent = self.stage.get() == Stage::Quiescent;
@@ -282,6 +290,10 @@ impl Schedule {
         let rows = self.quorum.replicas[leader].lock().table.list_sessions();
         if let Some(row) = rows.iter().find(|row| !row.live) {
             return Some(format!("{:?} is not recovered by {:?}", row.session, row.recoverer));
+        }
+        let has_client = |session| self.checker.lock().clients.contains_key(session);
+        if let Some(row) = rows.iter().find(|row| !has_client(&row.session)) {
+            return Some(format!("{:?} has no client, and has not expired", row.session));
         }
         let index = |member_index: usize| self.quorum.group.members[member_index].machine.index();
         let reached: Index = index(leader);

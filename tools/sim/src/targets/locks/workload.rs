@@ -106,8 +106,8 @@ impl Worker {
                 }
                 // Stay alive to answer revocations.
                 self.world.clock.sleep(Duration::from_millis(100)).await;
-                if self.world.clock.now() >= self.clerk.valid_until() {
-                    return Error::Expired;
+                if let Err(error) = self.clerk.wait_for_lease().await {
+                    return error;
                 }
                 continue;
             }
@@ -380,8 +380,7 @@ impl Worker {
             let deadline = self.world.clock.now() + Duration::from_secs(1);
             match self.service.locks(deadline).await {
                 Ok(rows) => break rows.claims,
-                Err(_) if self.world.clock.now() < self.clerk.valid_until() => {}
-                Err(error) => return Err(error),
+                Err(_) => self.clerk.wait_for_lease().await?,
             }
         };
         let session = self.clerk.session();

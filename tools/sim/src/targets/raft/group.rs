@@ -369,6 +369,16 @@ impl<A> Group<A> {
         }
     }
 
+    /// Cuts the power of all running members until `until`.
+    pub(crate) fn power_off_all(&mut self, until: Duration) {
+        for member_index in 0..self.members.len() {
+            if self.members[member_index].node.is_some() {
+                self.kill(member_index, Fault::PowerLoss);
+                self.schedule(until, GroupEvent::Restart { member_index });
+            }
+        }
+    }
+
     /// Crashes a member without scheduling a restart.
     pub(crate) fn kill(&mut self, member_index: usize, fault: Fault) {
         self.power_off(member_index, fault);

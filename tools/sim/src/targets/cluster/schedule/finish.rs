@@ -72,8 +72,12 @@ impl Schedule {
     /// An unreplayed journal would look like damage to fsck.
     pub(super) fn wait_for_recoveries(&mut self) -> Result<(), Error> {
         self.until("every dead session is recovered", |schedule| {
-            // Without the services, nobody recovers a clone whose client has died.
-            schedule.coordinators.are_all_recovered(schedule.services.is_none())
+            let has_client =
+                |session| schedule.mounts.iter().any(|it| it.1.session() == Some(session));
+            // A silent session expires at the end of its retention. Without the services, nobody
+            // recovers a clone whose client has died.
+            schedule.coordinators.mount_sessions().into_iter().all(has_client)
+                && schedule.coordinators.are_all_recovered(schedule.services.is_none())
         })
     }
 

@@ -38,6 +38,9 @@ impl Schedule {
             self.log(|| "network healed".to_owned());
             return;
         }
+        if self.inject_outage() {
+            return;
+        }
         if self.arm_commit_trap() {
             return self.log(|| "the next quorum commit will be partitioned".to_owned());
         }

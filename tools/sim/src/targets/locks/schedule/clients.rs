@@ -7,7 +7,7 @@ use lockservice::{Clerk, Error, Locks as _, Router, Service, SessionId, clerk, m
 use parking_lot::Mutex;
 use world::World;
 
-use super::{Actor, Schedule, coordinators::skew};
+use super::{Actor, LEASE, Schedule, coordinators::skew};
 use crate::{
     runtime::executor::MachineId,
     targets::locks::{
@@ -21,6 +21,10 @@ use crate::{
 
 /// The number of concurrent operations per client.
 const WORKERS: usize = 2;
+/// For how long the service keeps a client's silent session; `None` if it ends with its lease. The
+/// longest one outlasts the schedule, so only a demand for its locks can end it.
+const RETENTIONS: [Option<Duration>; 5] =
+    [None, None, Some(Duration::ZERO), Some(LEASE), Some(Duration::from_secs(3600))];
 
 /// The state that a client's task reports to the schedule.
 #[derive(Default)]
@@ -91,6 +95,7 @@ impl Schedule {
         let (mut worker_rng, mount_rng) = (self.rng.fork(), self.rng.fork());
         let (reported, checker, network) =
             (Arc::clone(&status), Arc::clone(&self.checker), self.network.clone());
+        let retention = RETENTIONS[self.rng.pick(RETENTIONS.len())];
         let sharded = !self.extra_shards.is_empty();
         let (stage, stages) = (Arc::clone(&self.stage), completed.clone());
         let tasks = world.clone();
@@ -121,6 +126,9 @@ impl Schedule {
                 rng: Mutex::new(mount_rng),
             });
             clerk.attach(Arc::clone(&mount) as _, Some(Arc::clone(&mount) as _));
+            if let Some(retention) = retention {
+                clerk.outlast_outages(retention);
+            }
             let client = ClientHandle { clerk: Arc::clone(&clerk), world: world.clone(), cache };
             let cache = Arc::clone(&client.cache);
             checker.lock().clients.insert(session, client);

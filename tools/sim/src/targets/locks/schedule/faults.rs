@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lockservice::{
-    LockGroup, Service as _, Shard,
+    LockGroup, Namespace, Service as _, Shard,
     message::{GroupCommand, GroupReply},
 };
 
@@ -83,7 +83,8 @@ impl Schedule {
             return;
         }
         match self.rng.between(0, 100) {
-            0..36 => self.inject_raft_fault(),
+            0..34 => self.inject_raft_fault(),
+            34..36 => self.begin_outage(),
             36..41 => self.stall(),
             41..47 => self.inject_stream_fault(slot),
             47..60 => {
@@ -116,6 +117,24 @@ impl Schedule {
                 }
             }
         }
+    }
+
+    /// Turns all coordinators off for longer than a lease.
+    fn begin_outage(&mut self) {
+        if self.plan.raft_faults.contains(&Fault::PowerLoss) {
+            let until = self.quorum.group.now + LEASE + self.rng.millis(0, LEASE_MILLIS);
+            self.quorum.group.power_off_all(until);
+            self.links.lock().count_fault("outage");
+        }
+    }
+
+    /// Asks for the expiry of the silent sessions whose locks nobody needs.
+    pub(super) fn expire_silent_sessions(&self) {
+        let (network, home) = (self.network.clone(), self.router(OPERATOR, &self.network));
+        network.clone().spawn("expire", async move {
+            // The schedule asks again.
+            let _ = home.expire_silent(Namespace(0), None, network.clock.now() + LEASE).await;
+        });
     }
 
     /// Moves a lock group or changes a shard's leader.

@@ -1,0 +1,119 @@
+//! Outages and long partitions, which the mounts that wait must outlast.
+
+use std::time::Duration;
+
+use lockservice::{Locks as _, SessionId};
+
+use super::Schedule;
+use crate::{
+    Error,
+    targets::{
+        blocks::{
+            faults::Fault as NetFault,
+            net::{COORDINATORS, NodeAddr},
+        },
+        cluster::{coordinators::LEASE, events, faults::Fault},
+    },
+};
+
+/// The invariant's name in reports.
+const SESSIONS_SURVIVE: &str = "an outage alone ends no session";
+/// The length of an outage.
+const OUTAGE: Duration = LEASE.saturating_mul(5);
+/// The time after an outage in which a session would be found expired.
+const SETTLE_TIME: Duration = LEASE.saturating_mul(3);
+
+impl Schedule {
+    /// Cuts the only client off from all servers. Nobody needs its locks, so it must resume.
+    pub(super) fn run_long_partition(&mut self) -> Result<(), Error> {
+        let sessions = self.prepare_outage()?;
+        let servers: Vec<NodeAddr> =
+            self.servers.servers().into_iter().chain(COORDINATORS).collect();
+        for (_, mount) in &self.mounts {
+            let links = servers.iter().flat_map(|it| [(mount.addr, *it), (*it, mount.addr)]);
+            self.servers.net.cut(&Vec::from_iter(links), NetFault::Partition);
+        }
+        self.log(|| "the only client is cut off".to_owned());
+        self.run_for(OUTAGE)?;
+        self.servers.net.heal();
+        self.report.count(events::LONG_PARTITIONS, 1);
+        self.check_sessions(&sessions)
+    }
+
+    /// Turns all servers off. No session of a mount that waits may end.
+    pub(super) fn run_outage(&mut self) -> Result<(), Error> {
+        let sessions = self.prepare_outage()?;
+        self.begin_outage(OUTAGE, true);
+        self.run_for(OUTAGE)?;
+        self.until("the servers are back", |it| it.down.is_empty() && it.servers.is_healthy())?;
+        self.report.count(events::OUTAGES, 1);
+        self.check_sessions(&sessions)
+    }
+
+    /// Sometimes begins an outage among the other faults. Returns whether it did.
+    pub(super) fn inject_outage(&mut self) -> bool {
+        let is_due = self.features.has_outages && self.is_unrestricted && self.rng.chance(3);
+        if is_due {
+            let duration = LEASE + self.rng.millis(0, 8000);
+            self.begin_outage(duration, self.faults.contains(&Fault::AllServersPower));
+        }
+        is_due
+    }
+
+    fn begin_outage(&mut self, duration: Duration, includes_block_servers: bool) {
+        self.log(|| format!("an outage of {duration:?} begins"));
+        self.recorder.lock().faults_end = u64::MAX;
+        self.coordinators.power_off(duration);
+        // The history of the disk allows for a total loss of power only with this fault.
+        let loses_power = self.faults.contains(&Fault::AllServersPower);
+        for id in self.servers.servers() {
+            if includes_block_servers && !self.down.contains(&id) {
+                let power = loses_power.then(|| self.rng.between(0, 101));
+                let downtime = duration + self.rng.millis(0, 500);
+                self.kill_server(id, power, downtime);
+            }
+        }
+    }
+
+    /// Lets the clients start their work. Returns the sessions of those that wait through outages.
+    fn prepare_outage(&mut self) -> Result<Vec<(u64, SessionId)>, Error> {
+        self.until("every client is mounted", |it| {
+            it.mounts.iter().all(|it| !it.1.is_connecting())
+        })?;
+        let warm_up = self.rng.millis(300, 2000);
+        self.run_for(warm_up)?;
+        self.recorder.lock().faults_end = u64::MAX;
+        let waiting = self.mounts.iter().filter(|(_, mount)| mount.waits);
+        Ok(waiting.filter_map(|(client, mount)| Some((*client, mount.session()?))).collect())
+    }
+
+    /// Checks that each client still works under its session.
+    fn check_sessions(&mut self, sessions: &[(u64, SessionId)]) -> Result<(), Error> {
+        self.run_for(SETTLE_TIME)?;
+        for (client, session) in sessions {
+            let survives = self.mounts.iter().any(|(_, mount)| {
+                mount.session() == Some(*session)
+                    && mount.running.lock().as_ref().is_some_and(|running| {
+                        running.view.fs.failure().is_none()
+                            && mount.world.clock.now() < running.clerk.valid_until()
+                    })
+            });
+            let violation = (!survives).then(|| format!("client {client} has lost {session:?}"));
+            self.judge(SESSIONS_SURVIVE, violation)?;
+        }
+        Ok(())
+    }
+
+    /// Counts the sessions that have been renewed after their lease had lapsed.
+    pub(super) fn count_resumed_sessions(&mut self) {
+        for (_, mount) in &self.mounts {
+            let running = mount.running.lock();
+            let Some(clerk) = running.as_ref().map(|running| &running.clerk) else { continue };
+            if mount.world.clock.now() >= clerk.valid_until() {
+                self.lapsed.insert(clerk.session());
+            } else if self.lapsed.remove(&clerk.session()) {
+                self.report.count(events::RESUMED_SESSIONS, 1);
+            }
+        }
+    }
+}
