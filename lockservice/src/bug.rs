@@ -131,6 +131,16 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        TransferServesWaiters(
+            "transfer-serves-waiters",
+            "a transfer releases each lock before it grants it, so a waiter gets it in between",
+            Simulation
+        ),
+        TransferOfHomeOnly(
+            "transfer-of-home-only",
+            "a transfer moves only the locks on the home shard",
+            Simulation
+        ),
         TenDigitSequence(
             "ten-digit-sequence",
             "a queue in the registry compares only the last ten digits of its entries",

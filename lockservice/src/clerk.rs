@@ -23,6 +23,7 @@ mod recovery;
 mod relay;
 mod sessions;
 mod tasks;
+mod transfer;
 
 #[cfg(test)]
 mod tests;
@@ -63,6 +64,8 @@ use crate::{
 use cancel::CancelOnDrop;
 use links::ShardLink;
 use machine::{Completion, Effect, Machine, PinId};
+
+pub use transfer::Predecessor;
 
 #[doc(hidden)]
 pub use crate::compat::clerk::*;

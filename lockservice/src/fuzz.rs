@@ -12,6 +12,7 @@ use crate::{
         name::SessionId,
         proto::{self, ask::Ask, command::Command as Request},
         retention::RetentionCommand,
+        transfer::Transfer,
     },
     table::Table,
 };
@@ -41,7 +42,13 @@ fn converted<M: Message + Default, T>(input: &[u8], convert: fn(M) -> Decoded<T>
 fn requests(input: &[u8]) -> Option<()> {
     let mut table = Table::new();
     for request in split(input) {
-        let command = Command::decode(&with_extremes(request)).ok()?;
+        let request = with_extremes(request);
+        if Transfer::parse(&request).is_some() {
+            replica::StateMachine::apply(&mut table, replica::Index(1), &request);
+            assert_eq!(table.check(), Ok(()));
+            continue;
+        }
+        let command = Command::decode(&request).ok()?;
         // Only coordinators send group commands, and the table trusts the locks in them.
         if !matches!(command, Command::Group(_)) {
             if let Reply::Opened(session) = table.handle(command) {
@@ -55,7 +62,8 @@ fn requests(input: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// Two sessions contend for a lock, an advisory lock and a registry node, and the first expires.
+/// Two sessions contend for a lock, an advisory lock and a registry node, and the first hands
+/// its locks to the second and expires.
 fn sample_requests() -> Vec<Vec<u8>> {
     let mut requests = Vec::new();
     for session in 1..=2 {
@@ -80,6 +88,8 @@ fn sample_requests() -> Vec<Vec<u8>> {
         let ops = vec![proto::NodeOp { op: Some(proto::node_op::Op::Create(create)) }];
         requests.push(Request::Tree(proto::ChangeTree { session, seq: 1, ops }));
     }
+    let transfer = proto::Transfer { from: 1, to: 2, kinds: vec![0], ..Default::default() };
+    requests.push(Request::Transfer(transfer));
     requests.push(Request::Expire(1));
     let encode = |request| proto::Command { command: Some(request) }.encode_to_vec();
     requests.into_iter().map(encode).collect()
@@ -133,6 +143,7 @@ fn reply(input: &[u8]) -> Option<()> {
         converted(input, convert::decode_lock_rows),
         converted(input, groups::decode_assignment),
         converted(input, groups::decode_part),
+        converted(input, |it: proto::Transferred| convert::transfer::decode_transferred(&it)),
         converted(input, registry::decode_query_results),
         converted(input, registry::decode_watch_spec),
         converted(input, registry::decode_watch_batch),

@@ -47,6 +47,7 @@ pub use protocol::{
     router::{Member, Router},
     service::{self, Service},
     shards,
+    transfer::{Transfer, Transferred},
 };
 pub use registry::Registry;
 pub use server::{Server, engine};

@@ -3,7 +3,7 @@
 //! Each group depends only on those before it:
 //!
 //! 1. `name`, `group`, `path`, `advisory`: value types.
-//! 2. `message`, `relay`, `error`: requests, events, log commands and errors.
+//! 2. `message`, `relay`, `transfer`, `error`: requests, events, log commands and errors.
 //!    `namespace`, `profile`, `session_codec`: the properties of a session, and their encoding.
 //! 3. `store`, `service`: the traits of the registry and of the lock service.
 //! 4. `proto`, `convert`, `retention`: generated protobuf code and validating conversions.
@@ -29,3 +29,4 @@ pub mod service;
 pub(crate) mod session_codec;
 pub mod shards;
 pub(crate) mod store;
+pub(crate) mod transfer;

@@ -18,6 +18,7 @@ mod retention;
 mod session_ends;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod watchers;
 
 use std::{
@@ -53,6 +54,7 @@ use crate::{
         relay::Relay,
         service::{Events, Service},
         session_codec,
+        transfer::{Transfer, Transferred},
     },
     server::{engine::Engine, watchers::Watchers},
     table::Table,
@@ -519,6 +521,10 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<(), Error> {
         self.expire_silent_in(namespace, only, deadline).await
+    }
+
+    async fn transfer(&self, transfer: Transfer, deadline: Time) -> Result<Transferred, Error> {
+        self.commit_transfer(&transfer, deadline).await
     }
 
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {

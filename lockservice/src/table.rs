@@ -24,6 +24,7 @@ mod retention;
 mod session_index;
 mod sessions;
 mod slots;
+mod transfer;
 mod visits;
 
 #[cfg(test)]
@@ -52,6 +53,7 @@ use crate::{
         name::{Grant, Held, SessionId, Span},
         profile::Profile,
         retention::RetentionCommand,
+        transfer::Transfer,
     },
     registry::{NodeError, Op, OpResults, Tree},
 };
@@ -314,6 +316,7 @@ impl replica::StateMachine for Table {
     fn apply(&mut self, _: replica::Index, command: &[u8]) -> Bytes {
         let reply = match Command::decode(command) {
             Ok(command) => self.handle(command),
+            Err(_) if let Some(transfer) = Transfer::parse(command) => self.transfer(&transfer),
             Err(error) => match RetentionCommand::decode(command) {
                 Ok(command) => self.handle_retention(command),
                 Err(_) => {

@@ -49,7 +49,7 @@ impl Shared {
 
     /// Sends the close request, and retries while the session is recovering another. A closed
     /// session is not fenced, so its journal replay must finish first.
-    async fn end_session(&self, deadline: Time) -> Result<(), Error> {
+    pub(super) async fn end_session(&self, deadline: Time) -> Result<(), Error> {
         loop {
             self.messages.fetch_add(1, Ordering::Relaxed);
             let now = self.world.clock.now();

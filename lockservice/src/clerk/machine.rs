@@ -7,6 +7,7 @@
 
 mod advisory;
 mod shards;
+mod transfer;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -152,6 +153,8 @@ pub struct Machine {
     pub(crate) end_reason: Option<Error>,
     /// The session is closing and refuses new acquires.
     closing: bool,
+    /// The kinds of locks whose revocations wait, because they pass to or from another session.
+    paused_kinds: Vec<u8>,
     /// The time last set by the caller. Used only to find idle locks.
     pub(crate) now: Time,
     pins: BTreeMap<PinId, Span>,
@@ -411,7 +414,7 @@ impl Machine {
         let waiting: Vec<RevocationId> = self
             .revocations
             .iter()
-            .filter(|(_, r)| r.running.is_none())
+            .filter(|(_, r)| r.running.is_none() && !self.is_paused(r.span))
             .map(|(id, _)| *id)
             .collect();
         for id in waiting {

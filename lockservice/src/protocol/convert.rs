@@ -7,6 +7,7 @@ mod advisory;
 pub(crate) mod groups;
 pub(crate) mod registry;
 pub(crate) mod relay;
+pub(crate) mod transfer;
 
 use std::time::Duration;
 
@@ -395,6 +396,7 @@ impl Command {
                 by: decode_session_id(recovered.by)?,
                 seen: Grant(recovered.seen),
             },
+            P::Transfer(_) => return Err(DecodeError("invalid transfer of locks")),
             P::Group(command) => Self::Group(groups::decode_group_command(command)?),
             P::Close(session) => Self::Close(decode_session_id(session)?),
             P::Tree(change) => Self::Tree {

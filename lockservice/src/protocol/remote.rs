@@ -22,6 +22,7 @@ use crate::protocol::{
             encode_locks_to_recover,
         },
         millis, required,
+        transfer::{decode_transfer, decode_transferred, encode_transfer, encode_transferred},
     },
     error::Error,
     group::{LockGroup, MoveId, Shard},
@@ -38,6 +39,7 @@ use crate::protocol::{
     },
     relay::Relay,
     service::{self, Events, Service},
+    transfer::{Transfer, Transferred},
 };
 
 /// The gRPC metadata key that carries the [`Error`] variant.
@@ -351,6 +353,14 @@ impl Service for Remote {
         decode_loads(loads).map_err(invalid_reply)
     }
 
+    async fn transfer(&self, transfer: Transfer, deadline: Time) -> Result<Transferred, Error> {
+        let call = |mut client: LockServiceClient<_>, request| async move {
+            client.transfer_locks(request).await
+        };
+        let reply = self.call(deadline, encode_transfer(&transfer, self.shard), call).await?;
+        decode_transferred(&reply).map_err(invalid_reply)
+    }
+
     async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.tell_estate(request).await
@@ -571,6 +581,17 @@ impl LockService for Adapter {
         let loads = self.shard(request.into_inner().shard)?.load(self.deadline()).await;
         let loads = loads.map_err(|error| to_status(&error))?;
         Ok(Response::new(proto::Loads { rows: loads.iter().map(Into::into).collect() }))
+    }
+
+    async fn transfer_locks(
+        &self,
+        request: Request<proto::Transfer>,
+    ) -> RpcResult<proto::Transferred> {
+        access::check_session(&request, request.get_ref().from)?;
+        access::check_session(&request, request.get_ref().to)?;
+        let transfer = decode_transfer(request.get_ref()).map_err(invalid_request)?;
+        let reply = self.shard(request.get_ref().shard)?.transfer(transfer, self.deadline()).await;
+        Ok(Response::new(encode_transferred(&reply.map_err(|error| to_status(&error))?)))
     }
 
     async fn tell_estate(&self, request: Request<proto::Session>) -> RpcResult<proto::Estate> {

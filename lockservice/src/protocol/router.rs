@@ -24,6 +24,7 @@ use crate::protocol::{
     relay::Relay,
     service::{self, Events, Service},
     store::{Store, WatchBatches},
+    transfer::{Transfer, Transferred},
 };
 
 /// A coordinator: its node id and its service, local or remote.
@@ -345,6 +346,14 @@ impl Service for Router {
 
     async fn load(&self, deadline: Time) -> Result<Vec<LoadRow>, Error> {
         self.call_leader(deadline, |member, until| async move { member.load(until).await }).await
+    }
+
+    async fn transfer(&self, transfer: Transfer, deadline: Time) -> Result<Transferred, Error> {
+        let transfer = &transfer;
+        self.call_leader(deadline, |member, until| async move {
+            member.transfer(transfer.clone(), until).await
+        })
+        .await
     }
 
     async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {

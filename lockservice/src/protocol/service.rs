@@ -18,6 +18,7 @@ use crate::protocol::{
     namespace::Namespace,
     relay::Relay,
     store::Store,
+    transfer::{Transfer, Transferred},
 };
 
 /// A session's events in log order, starting with a snapshot. The stream ends when the coordinator
@@ -109,8 +110,14 @@ pub trait Service: Store {
         Ok(())
     }
 
+    /// Moves this shard's locks from one session to another, which learns of them from its event
+    /// stream. Fails with [`Error::Expired`] unless both sessions are live afterwards.
+    async fn transfer(&self, _: Transfer, _: Time) -> Result<Transferred, Error> {
+        Err(Error::Protocol("this service transfers no locks".to_owned()))
+    }
+
     // The remaining methods are for services with several shards. Shards other than home serve only
-    // these, `request` and `listen`. A single-shard implementation can keep the defaults.
+    // these, `request`, `listen` and `transfer`. A single-shard implementation can keep the defaults.
 
     /// Returns another shard of the same service, reached the same way, if that shard exists.
     fn shard(&self, _: Shard) -> Option<Arc<dyn Service>> {

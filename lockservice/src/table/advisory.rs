@@ -152,6 +152,26 @@ impl Advisory {
         }
     }
 
+    /// Gives the held locks of `from` to the same owners in the session `to`.
+    fn transfer(&mut self, from: SessionId, to: SessionId, outcomes: &mut Outcomes) {
+        let files: Vec<u64> =
+            self.usage.get(&from).into_iter().flat_map(BTreeMap::keys).copied().collect();
+        for &file_id in &files {
+            let Some(file) = self.files.get_mut(&file_id) else { continue };
+            let locks: Vec<_> = file.held.iter().filter(|((it, _), _)| *it == from).collect();
+            file.held.retain(|(holder, _)| holder != from);
+            for ((_, by), Conflict { stretch, mode, process }) in locks {
+                let claim = LockRequest { file: file_id, by, process, stretch, mode: Some(mode) };
+                file.held.set((to, by), &claim);
+            }
+            self.recount(from, file_id);
+            self.recount(to, file_id);
+        }
+        for file_id in files {
+            self.serve(file_id, outcomes);
+        }
+    }
+
     /// Grants the file's waiters that no longer conflict, then fails those that are deadlocked.
     fn serve(&mut self, file_id: u64, outcomes: &mut Outcomes) {
         let mut again = true;
@@ -345,6 +365,12 @@ impl Table {
     pub(super) fn release_advisory_locks(&mut self, session: SessionId) {
         let mut outcomes = Outcomes::new();
         self.advisory.end(session, &mut outcomes);
+        self.notify_outcomes(outcomes);
+    }
+
+    pub(super) fn transfer_advisory_locks(&mut self, from: SessionId, to: SessionId) {
+        let mut outcomes = Outcomes::new();
+        self.advisory.transfer(from, to, &mut outcomes);
         self.notify_outcomes(outcomes);
     }
 

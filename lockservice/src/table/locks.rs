@@ -207,7 +207,7 @@ impl Table {
     }
 
     /// Returns the number for a new grant. Only an exclusive grant advances the counter.
-    fn grant_number(&mut self, session: SessionId, mode: Mode) -> Grant {
+    pub(super) fn grant_number(&mut self, session: SessionId, mode: Mode) -> Grant {
         if mode == Mode::Exclusive {
             self.newest.0 += 1;
             if let Some(row) = self.sessions.get_mut(&session) {
@@ -218,7 +218,7 @@ impl Table {
     }
 
     /// Notifies the new holder, and immediately revokes the parts that have waiters.
-    fn notify_granted(&mut self, session: SessionId, ticket: Ticket, held: Vec<Held>) {
+    pub(super) fn notify_granted(&mut self, session: SessionId, ticket: Ticket, held: Vec<Held>) {
         if !self.listeners.contains(&session) {
             return;
         }

@@ -109,6 +109,11 @@ impl Machine {
         effects
     }
 
+    /// Whether a request has no reply yet.
+    pub(crate) fn has_advisory_requests(&self) -> bool {
+        !self.advisory.0.is_empty()
+    }
+
     pub(super) fn fail_advisory_requests(&mut self, error: &Error) -> Vec<Effect> {
         let advisory = std::mem::take(&mut self.advisory.0);
         advisory.into_keys().map(|ticket| Effect::Claimed(ticket, Err(error.clone()))).collect()
