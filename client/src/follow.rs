@@ -3,12 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use blockstore::{client::Client, ids::Volume, map::MapError};
-use fs::{Fs, follow::Follower};
+use fs::{Fs, follow::Follower, handover::FsState};
+use tokio::sync::Mutex;
 use world::{Time, watch};
 
 use crate::{
     connect::Connector,
     error::{Context as _, Error},
+    handover::{CurrentSnapshot, Outgoing},
     restore_mark, volume,
     volume_ref::VolumeRef,
 };
@@ -29,6 +31,8 @@ pub struct ReadReplica {
     follower: Follower,
     disk: Arc<Client>,
     current: watch::Sender<Volume>,
+    /// The same snapshot, for a handover, which must not overlap a step.
+    steady: CurrentSnapshot,
 }
 
 /// Asks the volume map for published snapshots.
@@ -110,7 +114,8 @@ impl Connector {
         }
         follower.set_handle(current);
         follower.fs().show_snapshots(Arc::new(self.clone()));
-        Ok(ReadReplica { source, follower, disk, current: watch::Sender::new(current) })
+        let steady = Arc::new(Mutex::new(current));
+        Ok(ReadReplica { source, follower, disk, current: watch::Sender::new(current), steady })
     }
 }
 
@@ -124,6 +129,25 @@ impl ReadReplica {
     /// Sets how long an open file stays readable after the replica has seen its deletion.
     pub fn keep_deleted(&self, keep: Duration) {
         self.follower.keep_deleted(keep);
+    }
+
+    /// This replica as the source of a handover.
+    #[must_use]
+    pub fn outgoing(&self) -> Outgoing {
+        Outgoing::of_replica(Arc::clone(self.fs()), Arc::clone(&self.steady))
+    }
+
+    /// Continues on the snapshot of a replica that is being handed over, with its open files. Call
+    /// this before the first call, and before [`ReadReplica::run`].
+    ///
+    /// # Errors
+    /// If that snapshot cannot be read.
+    pub async fn take_over(&mut self, saved: &FsState) -> Result<(), Error> {
+        let current = self.follower.continue_from(saved, |it| self.disk.view_snapshot(it)).await;
+        let current = current.or_failed("cannot open the snapshot of the running read replica")?;
+        self.current.send_replace(current);
+        *self.steady.lock().await = current;
+        Ok(())
     }
 
     /// Follows the volume, and never returns. Drop the future only after unmounting.
@@ -175,10 +199,12 @@ impl ReadReplica {
         if snapshot <= *self.current.borrow() {
             return self.follower.renew(expiry);
         }
+        let mut steady = self.steady.lock().await;
         match self.follower.step(self.disk.view_snapshot(snapshot), expiry).await {
             Ok(()) => {
                 self.follower.set_handle(snapshot);
                 self.current.send_replace(snapshot);
+                *steady = snapshot;
             }
             Err(error) => self.source.problem = Some(error.to_string()),
         }

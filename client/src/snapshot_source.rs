@@ -56,16 +56,25 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if there is no such snapshot; otherwise the step that failed.
     pub async fn open_snapshot(&self, name: &str) -> Result<Arc<Fs>, Error> {
+        Ok(self.open_snapshot_with_id(name).await?.0)
+    }
+
+    /// As [`Self::open_snapshot`]. Also returns the snapshot's id, which is never reused.
+    ///
+    /// # Errors
+    /// As for [`Self::open_snapshot`].
+    pub async fn open_snapshot_with_id(&self, name: &str) -> Result<(Arc<Fs>, u32), Error> {
         self.volume.require_file_system()?;
         let catalog = self.catalog().await?;
-        let disk = self.open_snapshot_disk(find(&catalog, self.volume.handle, name)?).await?;
+        let snapshot = find(&catalog, self.volume.handle, name)?;
+        let disk = self.open_snapshot_disk(snapshot).await?;
         let open = Fs::open_snapshot(self.world.clone(), disk, self.config.fs.clone());
         let open = async { open.await.or_failed("cannot open the snapshot") };
         let fs = self.start_reader(open).await?;
         if let Some(policy) = self.outage_policy {
             fs.set_outage_timeout(policy.timeout);
         }
-        Ok(fs)
+        Ok((fs, snapshot.id))
     }
 }
 

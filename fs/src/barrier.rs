@@ -19,6 +19,7 @@ use crate::{
     context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
     error::Error,
+    handover::state::Phase,
     journal::{JournalWriter, Trim},
     layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE, LOCK_UNCHANGED},
     state::State,
@@ -85,11 +86,18 @@ impl Barrier {
             self.ctx.disk.has_snapshots(),
         )
         .await;
-        let mut state = self.ctx.state.lock();
         // Without an answer, overwrites are charged as if there were snapshots.
-        state.credit.set_has_snapshots(has_snapshots.unwrap_or(true));
-        state.barrier.hold = BarrierHold::Held;
-        Ok(())
+        let has_snapshots = has_snapshots.unwrap_or(true);
+        self.ctx
+            .wait_until(|state| {
+                let may_change = state.handover != Phase::Frozen;
+                if may_change {
+                    state.credit.set_has_snapshots(has_snapshots);
+                    state.barrier.hold = BarrierHold::Held;
+                }
+                may_change
+            })
+            .await
     }
 
     /// Takes [`LOCK_UNCHANGED`] from the publisher, if there is one, without waiting for it.
@@ -167,7 +175,7 @@ impl Barrier {
     }
 
     /// Ends a drain early. The mount still holds the barrier, because the revocation has not returned.
-    fn resume_writers(&self) {
+    pub(crate) fn resume_writers(&self) {
         let mut state = self.ctx.state.lock();
         if state.barrier.hold == BarrierHold::Draining {
             state.barrier.hold = BarrierHold::Held;
@@ -175,7 +183,8 @@ impl Barrier {
         self.ctx.signals.state_changed.notify_waiters();
     }
 
-    async fn drain(&self) -> Result<(), Error> {
+    /// Stops all changes, and flushes those that were made.
+    pub(crate) async fn drain(&self) -> Result<(), Error> {
         {
             let mut state = self.ctx.state.lock();
             if state.barrier.hold == BarrierHold::Released || state.status.is_stopped() {
@@ -207,6 +216,10 @@ impl Barrier {
                     state.writeback.require_new_versions(&mut state.cache);
                     state.barrier.hold = BarrierHold::Released;
                     return Ok(());
+                }
+                // A snapshot and a handover can drain at once, and the other one may have given up.
+                if state.barrier.hold == BarrierHold::Held {
+                    state.barrier.hold = BarrierHold::Draining;
                 }
             }
             self.ctx.world.clock.sleep(RETRY_INTERVAL / 20).await;

@@ -30,6 +30,7 @@ use crate::{
     error::Error,
     features,
     fs::Fs,
+    handover::FsState,
     layout::{
         geometry::{INODE_BYTES, InodeNo},
         inode::Inode,
@@ -98,6 +99,38 @@ impl Follower {
     /// Names the current snapshot, for [`Fs::snapshots_of_deleted_files`].
     pub const fn set_handle(&mut self, handle: Volume) {
         self.handle = Some(handle);
+    }
+
+    /// Like [`Fs::restore_references`]. Also moves to the snapshot that the predecessor was on, so that the
+    /// kernel's caches stay valid, and returns its handle. `open` gives the disk of a snapshot.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if `saved` is not the state of a replica, or as for [`Self::step`].
+    pub async fn continue_from(
+        &mut self,
+        saved: &FsState,
+        open: impl Fn(Volume) -> Arc<dyn VirtualDisk>,
+    ) -> Result<Volume, Error> {
+        let replica = saved.0.replica.as_ref().ok_or(Error::Invalid)?;
+        let handle = Volume(replica.snapshot);
+        if self.handle != Some(handle) {
+            let snapshot = open(handle);
+            let features = features::read(&snapshot).await?;
+            features::check_supported(features, false)?;
+            self.token = cache_token::read(&*snapshot).await?;
+            *self.fs.ctx.features.lock() = features;
+            self.disk.switch(snapshot);
+            self.handle = Some(handle);
+        }
+        let retain = |(step, handle): (&u64, &u64)| {
+            (*step, Snapshot { disk: open(Volume(*handle)), handle: Some(Volume(*handle)) })
+        };
+        // In this order, because the maintenance task drops the snapshots that no file needs.
+        self.fs.restore_references(saved);
+        self.fs.retained.lock().snapshots = replica.retained.iter().map(retain).collect();
+        let inodes = saved.0.files.iter().map(|file| InodeNo(file.ino)).chain([InodeNo::ROOT]);
+        self.locks.restore(inodes.map(InodeNo::lock), Time(saved.0.valid_until));
+        Ok(handle)
     }
 
     /// Makes every call fail from now on, because no snapshot will follow. Logs the `reason`.

@@ -54,7 +54,7 @@ pub struct Fs {
     pub(crate) prefetcher: Arc<Prefetcher>,
     pub(crate) journal: Arc<JournalWriter>,
     pub(crate) writeback: Arc<Writeback>,
-    barrier: Arc<Barrier>,
+    pub(crate) barrier: Arc<Barrier>,
     pub(crate) invalidator: Arc<Invalidator>,
     pub(crate) open_locks: Arc<OpenLocks>,
     pub(crate) advisory: Arc<Advisory>,

@@ -7,6 +7,7 @@ use world::fuzz::{Decoder, resized};
 
 use crate::{
     cache::state::allocation_map::AllocationMap,
+    handover::FsState,
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,
@@ -32,10 +33,12 @@ use crate::{
         },
         state::loans::Want,
     },
+    state::State,
 };
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
+    Decoder { name: "handover", decode: handover, samples: || vec![FsState::sample().encode()] },
     Decoder { name: "superblock", decode: superblock, samples: superblocks },
     Decoder { name: "journal header", decode: journal_header, samples: journal_headers },
     Decoder {
@@ -81,6 +84,17 @@ pub const DECODERS: &[Decoder] = &[
         samples: || vec![[0, 3, 8, 9].map(u32::to_le_bytes).concat()],
     },
 ];
+
+fn handover(input: &[u8]) -> Option<()> {
+    let (saved, mut state) = (FsState::decode(input)?, State::new());
+    saved.restore(&mut state);
+    saved.restore_reclaim(&mut state);
+    for file in &saved.0.files {
+        state.open_files.remove_mapping(InodeNo(file.ino));
+        state.open_files.close(InodeNo(file.ino));
+    }
+    Some(())
+}
 
 const PAGE: usize = blockstore::PAGE as usize;
 const SECTOR: usize = blockstore::SECTOR as usize;

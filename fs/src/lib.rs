@@ -37,6 +37,7 @@
 //! | `fs` | | Creates and connects the owners |
 //! | `background` | | The periodic tasks |
 //! | `ops`, `admin`, `monitoring` | | The methods of [`Fs`] |
+//! | [`handover`] | | Passing the open files to a file system in another process |
 //! | [`permissions`] | | The access check for a program that uses [`Fs`] without the kernel |
 //! | [`follow`] | | A read replica, which steps from snapshot to snapshot |
 //!
@@ -113,6 +114,7 @@ mod fs;
 mod fsck;
 #[doc(hidden)]
 pub mod fuzz;
+pub mod handover;
 pub mod journal;
 mod journal_slot;
 mod kernel;

@@ -23,6 +23,7 @@ use crate::{
     cache::state::{Cache, file_pages::FilePages},
     coherence::state::{advisory::AdvisoryLocks, open_files::OpenFiles},
     error::Error,
+    handover::state::Phase,
     journal::state::JournalState,
     layout::{
         geometry::{Extent, InodeNo},
@@ -66,6 +67,7 @@ pub(crate) struct State {
     pub hash_key: HashKey,
     pub status: Status,
     pub barrier: BarrierState,
+    pub handover: Phase,
     pub cache: Cache,
     pub journal: JournalState,
     pub writeback: WritebackQueue,
@@ -96,6 +98,7 @@ impl State {
             hash_key: HashKey([0, 0]),
             status: Status::default(),
             barrier: BarrierState::default(),
+            handover: Phase::default(),
             cache: Cache::default(),
             journal: JournalState::default(),
             writeback: WritebackQueue::default(),

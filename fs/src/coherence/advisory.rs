@@ -225,6 +225,14 @@ impl Advisory {
             .unwrap_or(Ok(()))
     }
 
+    /// Ends all turns, so that the lock service knows of every unlock.
+    pub(crate) async fn end_turns(&self) {
+        let files = self.ctx.state.lock().advisory.end_turns();
+        for ino in files {
+            self.publish_in(Span::one(ino.lock())).await;
+        }
+    }
+
     /// Publishes the local advisory locks of the inodes under `span`. Retries until that succeeds
     /// or the mount stops.
     pub(crate) async fn publish_in(&self, span: Span) {

@@ -5,6 +5,7 @@ pub(crate) mod ledger;
 
 use self::ledger::UsageByQuota;
 use crate::{
+    handover::state::Phase,
     layout::quota::{LedgerEntry, QuotaId, UsageBySlot},
     state::State,
 };
@@ -29,7 +30,8 @@ impl State {
 
     fn deleted_usage(&self) -> UsageByQuota {
         let mut usage = UsageByQuota::new();
-        if !self.journal.ledger().is_used() || self.status.is_closing() {
+        let is_leaving = self.status.is_closing() || self.handover != Phase::Serving;
+        if !self.journal.ledger().is_used() || is_leaving {
             return usage;
         }
         let queued = self.reclaim.batch(MAX_DELETED_FILES).into_iter();

@@ -98,6 +98,15 @@ impl ReclaimQueue {
         self.is_orphan(ino) || self.open_unlinked.contains(&ino) || self.deferred.contains_key(&ino)
     }
 
+    /// All inodes for which [`Self::has`] is true.
+    pub(crate) fn unlinked(&self) -> impl Iterator<Item = InodeNo> {
+        self.orphans.iter().chain(&self.open_unlinked).chain(self.deferred.keys()).copied()
+    }
+
+    pub(crate) fn truncated(&self) -> impl Iterator<Item = InodeNo> {
+        self.truncated.iter().copied()
+    }
+
     pub(crate) fn has_orphans(&self) -> bool {
         !self.orphans.is_empty()
     }

@@ -23,6 +23,7 @@ use lockservice::{Mode, Span};
 use crate::{
     cache::state::entry::CachedInode,
     context::Context,
+    handover::state::Phase,
     journal::ring::Journal,
     layout::geometry::{InodeNo, journal_lock},
     sharing::{message::append::Append, state::loans::hints::Hint},
@@ -62,7 +63,7 @@ impl Policy {
     pub(super) fn may_append_for_peer(state: &State, ino: InodeNo) -> bool {
         let cached = state.cache.inode(ino);
         let is_writable = cached.is_some_and(|it| it.error.is_none() && !it.hit_enospc);
-        is_writable && !state.needs_own_lock(ino)
+        is_writable && !state.needs_own_lock(ino) && state.handover == Phase::Serving
     }
 
     /// How long this mount may delay a revocation of `ino`. `None` if it gets no turn.
@@ -104,6 +105,7 @@ impl Policy {
             || state.journal.image(ino.address()).is_some()
             || state.lent.contains(ino);
         is_fresh
+            && state.handover == Phase::Serving
             && !state.needs_own_lock(ino)
             && !state.served_appends.is_invalidating(Span::one(ino.lock()))
             && cached.inode.links > 0
@@ -119,6 +121,9 @@ impl LoanPolicy for Policy {
     }
 
     fn should_borrow(&self, state: &State, ino: InodeNo) -> bool {
+        if state.handover != Phase::Serving {
+            return false;
+        }
         // Asking for a lock that is being revoked would take it from the writer again.
         match state.loan_hints.get(ino, self.ctx.world.clock.now()) {
             Some(hint) => hint == Hint::WriterComing,

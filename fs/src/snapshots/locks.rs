@@ -67,6 +67,13 @@ impl SnapshotLocks {
         self.changed.notify_waiters();
     }
 
+    /// Continues the locks and the lease of another process.
+    pub(crate) fn restore(&self, granted: impl Iterator<Item = Name>, valid_until: Time) {
+        let mut table = self.table.lock();
+        table.granted.extend(granted);
+        table.valid_until = valid_until;
+    }
+
     /// The granted locks, sorted.
     pub(crate) fn granted_names(&self) -> Vec<Name> {
         self.table.lock().granted.iter().copied().collect()

@@ -18,6 +18,7 @@ use crate::{
     bug::InternalBug,
     coherence::state::open_files::OpenFiles,
     error::Error,
+    handover::state::{SavedDeletion, SavedIdentity, SavedReplica},
     layout::{
         geometry::InodeNo,
         inode::{FileType, Inode, Timestamp},
@@ -187,6 +188,51 @@ impl ReplicaFiles {
             }
         }
         open
+    }
+
+    /// Describes the tables for a successor, between two steps.
+    pub(crate) fn save(&self) -> SavedReplica {
+        let identity = |(ino, it): (&InodeNo, &Identity)| SavedIdentity {
+            ino: ino.0,
+            generation: it.generation,
+            birth_seconds: it.btime.seconds,
+            birth_nanos: it.btime.nanos,
+            is_directory: it.is_directory,
+        };
+        let deletion = |(number, it): (&InodeNo, &Deleted)| SavedDeletion {
+            number: number.0,
+            lookups: it.lookups,
+            handles: it.handles,
+            step: it.step,
+            since: it.since.0,
+        };
+        SavedReplica {
+            step: self.step,
+            known: self.known.iter().map(identity).collect(),
+            deleted: self.deleted.iter().map(deletion).collect(),
+            aliases: self.aliases.iter().map(|(ino, number)| (ino.0, number.0)).collect(),
+            ..SavedReplica::default()
+        }
+    }
+
+    /// The inverse of [`Self::save`].
+    pub(crate) fn restore(saved: &SavedReplica) -> Self {
+        let identity = |it: &SavedIdentity| {
+            let btime = Timestamp { seconds: it.birth_seconds, nanos: it.birth_nanos };
+            let (generation, is_directory) = (it.generation, it.is_directory);
+            (InodeNo(it.ino), Identity { generation, btime, is_directory })
+        };
+        let deletion = |it: &SavedDeletion| {
+            let SavedDeletion { number, lookups, handles, step, since } = *it;
+            (InodeNo(number), Deleted { lookups, handles, step, since: Time(since) })
+        };
+        Self {
+            known: saved.known.iter().map(identity).collect(),
+            deleted: saved.deleted.iter().map(deletion).collect(),
+            aliases: saved.aliases.iter().map(|(ino, it)| (InodeNo(*ino), InodeNo(*it))).collect(),
+            step: saved.step,
+            is_stepping: false,
+        }
     }
 
     /// The steps that deleted files are read from; with `only_open`, those of the open files.

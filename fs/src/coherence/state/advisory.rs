@@ -9,13 +9,17 @@ use std::{
     time::Duration,
 };
 
-use lockservice::advisory::{
-    ByteRange, Conflict, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode,
+use lockservice::{
+    Mode,
+    advisory::{ByteRange, Conflict, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
 use world::Time;
 
 use self::turns::Turns;
-use crate::layout::geometry::InodeNo;
+use crate::{
+    handover::state::{SavedLock, SavedOwner},
+    layout::geometry::InodeNo,
+};
 
 /// The most ranges of one file that are held locally. The service has a limit of its own for all
 /// files.
@@ -267,6 +271,42 @@ impl AdvisoryLocks {
         self.files.values().all(File::is_idle)
     }
 
+    /// Ends all turns. Returns the files that have something to publish because of that, or that are
+    /// being published.
+    pub(crate) fn end_turns(&mut self) -> Vec<InodeNo> {
+        let is_due = |(ino, file): &(&InodeNo, &File)| self.turns.end(**ino).is_some() || file.publishing;
+        self.files.iter().filter(is_due).map(|(ino, _)| *ino).collect()
+    }
+
+    /// Lists the local locks and the remote owners for a successor. No request may be in flight.
+    pub(crate) fn save(&self) -> (Vec<SavedLock>, Vec<SavedOwner>) {
+        let (mut locks, mut owners) = (Vec::new(), Vec::new());
+        for (&InodeNo(ino), file) in &self.files {
+            locks.extend(file.local.iter().map(|(by, held)| SavedLock {
+                ino,
+                owner: by.0,
+                process: held.process,
+                first: held.stretch.first(),
+                last: held.stretch.last(),
+                is_exclusive: held.mode == Mode::Exclusive,
+            }));
+            owners.extend(file.remote.keys().map(|by| SavedOwner { ino, owner: by.0 }));
+        }
+        (locks, owners)
+    }
+
+    /// The inverse of [`Self::save`].
+    pub(crate) fn restore(locks: &[SavedLock], owners: &[SavedOwner]) -> Self {
+        let mut files: BTreeMap<InodeNo, File> = BTreeMap::new();
+        for request in locks.iter().filter_map(SavedLock::request) {
+            files.entry(InodeNo(request.file)).or_default().local.set(request.by, &request);
+        }
+        for SavedOwner { ino, owner } in owners {
+            files.entry(InodeNo(*ino)).or_default().remote.entry(LockOwner(*owner)).or_default();
+        }
+        Self { files, ..Self::default() }
+    }
+
     fn remove_if_idle(&mut self, ino: InodeNo) {
         if self.files.get(&ino).is_some_and(File::is_idle) {
             self.files.remove(&ino);
@@ -276,8 +316,6 @@ impl AdvisoryLocks {
 
 #[cfg(test)]
 mod tests {
-    use lockservice::Mode;
-
     use super::*;
 
     const INO: InodeNo = InodeNo(7);

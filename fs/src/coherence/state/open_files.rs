@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::RangeBounds};
 
 use lockservice::Span;
 
-use crate::{error::Error, layout::geometry::InodeNo, span::inodes_in};
+use crate::{error::Error, handover::state::SavedFile, layout::geometry::InodeNo, span::inodes_in};
 
 /// An inode that is open on this mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -154,6 +154,39 @@ impl OpenFiles {
 
     pub(crate) fn without_errors(self) -> Self {
         Self { errors: BTreeMap::new(), ..self }
+    }
+
+    /// Lists all references for a successor. `cached_error` gives the unreported error of a file
+    /// that is still in the cache.
+    pub(crate) fn save<'a>(
+        &'a self,
+        cached_error: impl Fn(InodeNo) -> Option<&'a Error>,
+    ) -> Vec<SavedFile> {
+        let only_open = self.open.keys().filter(|ino| !self.lookups.contains_key(ino));
+        let all = self.lookups.iter().chain(only_open.map(|ino| (ino, &0)));
+        let save = |(&ino, &lookups): (&InodeNo, &u64)| {
+            let saved = SavedFile { ino: ino.0, lookups, ..SavedFile::default() };
+            let Some(&OpenFile { handles, generation }) = self.open.get(&ino) else { return saved };
+            let mappings = self.mapped.get(&ino).copied().unwrap_or(0);
+            let errno = cached_error(ino).or(self.errors.get(&ino)).map_or(0, Error::errno);
+            SavedFile { handles, generation, mappings, errno, ..saved }
+        };
+        all.map(save).collect()
+    }
+
+    /// The inverse of [`Self::save`].
+    pub(crate) fn restore(files: &[SavedFile]) -> Self {
+        let looked_up = files.iter().filter(|file| file.lookups > 0);
+        let lookups = looked_up.map(|file| (InodeNo(file.ino), file.lookups)).collect();
+        let mut restored = Self { lookups, ..Self::default() };
+        for file in files.iter().filter(|file| file.handles > 0) {
+            let SavedFile { handles, generation, mappings, .. } = *file;
+            let ino = InodeNo(file.ino);
+            restored.open.insert(ino, OpenFile { handles, generation });
+            restored.mapped.extend((mappings > 0).then_some((ino, mappings)));
+            restored.errors.extend(file.error().map(|error| (ino, error)));
+        }
+        restored
     }
 
     /// Copies the counts of the `previous` session, whose files were each reopened once in this

@@ -10,6 +10,7 @@ use crate::{
     bug::{self, Bug},
     context::Context,
     error::Error,
+    handover::state::Phase as HandoverPhase,
     layout::geometry::InodeNo,
     sharing::{
         Sharing,
@@ -67,7 +68,13 @@ impl Sharing {
 
     async fn request_loan(&self, ino: InodeNo, want: Want) -> Option<Answer> {
         let asked = self.ctx.world.clock.now();
-        let (request, batch) = self.ctx.state.lock().borrowed.begin_request(asked)?;
+        let (request, batch) = {
+            let mut state = self.ctx.state.lock();
+            if state.handover != HandoverPhase::Serving {
+                return None;
+            }
+            state.borrowed.begin_request(asked)?
+        };
         let _in_flight = InFlight(&self.ctx, request);
         let want = match want {
             Want::Entries { from, count, inodes: inodes @ 1.. } => {
@@ -125,6 +132,20 @@ impl Sharing {
             });
         }
         Some(if is_lent { Answer::Lent } else { Answer::Refused })
+    }
+
+    /// Ends the loans in both directions, after a handover has ruled out new ones. Afterwards no
+    /// other mount relies on this session, and no sync depends on another one.
+    pub(crate) async fn end_all_loans(&self) -> Result<(), Error> {
+        let lent = self.ctx.state.lock().lent.inodes_in(..);
+        self.recall(&lent).await?;
+        while self.ctx.state.lock().borrowed.has_requests() {
+            self.ctx.world.clock.sleep(RETRY_PAUSE).await;
+        }
+        let borrowed = self.ctx.state.lock().borrowed.inodes();
+        self.end_loans(&borrowed).await?;
+        self.commit_lenders().await?;
+        self.ctx.wait_until(|state| !state.lent.has_unanswered()).await
     }
 
     /// Waits until the current loans of `inodes` have ended.

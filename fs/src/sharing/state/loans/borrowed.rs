@@ -114,6 +114,14 @@ impl Borrowed {
         Some((self.sequence, batch))
     }
 
+    pub(crate) fn inodes(&self) -> Vec<InodeNo> {
+        self.loans.keys().copied().collect()
+    }
+
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
     pub(crate) fn end_request(&mut self, request: RequestId) {
         self.requests.remove(&request);
     }
