@@ -3,7 +3,14 @@
 
 mod dispatch;
 
-use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::SystemTime};
+use std::{
+    ffi::OsStr,
+    io,
+    os::unix::ffi::OsStrExt,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::SystemTime,
+};
 
 use fuser::{
     FileHandle, INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, ReplyAttr, ReplyCreate,
@@ -19,9 +26,12 @@ use crate::{
         write_options_in, xattr_mode_in,
     },
     filesystem::FileSystem,
+    init::{Negotiated, negotiate},
     ioctl::Command,
+    lock_waits::LockWaits,
     operation::Operation as Op,
     readdir::RawDevice,
+    reader_pause::WAKE_ATTRIBUTE,
     response::{
         Created, IoctlOutput, Listing, Offset, OpenDirectory, OpenFile, Reply as _, Written, Xattr,
     },
@@ -41,6 +51,9 @@ pub(crate) struct Adapter<F> {
     pub(crate) runner: Runner,
     pub(crate) raw: Arc<RawDevice>,
     pub(crate) root: Root,
+    pub(crate) lock_waits: Arc<LockWaits>,
+    /// Already set if another process has made the mount.
+    pub(crate) negotiated: Arc<OnceLock<Negotiated>>,
 }
 
 // Skipped because rustfmt would put each of fuser's many parameters on its own line, and a trait
@@ -48,7 +61,8 @@ pub(crate) struct Adapter<F> {
 #[rustfmt::skip]
 impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        crate::init::negotiate(config);
+        let negotiated = negotiate(config);
+        self.negotiated.get_or_init(|| negotiated);
         Ok(())
     }
 
@@ -387,6 +401,10 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn getxattr(
         &self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr,
     ) {
+        if name == WAKE_ATTRIBUTE {
+            reply.fail(Errno::NODATA);
+            return self.runner.readers().after_request();
+        }
         let ino = self.root.resolve(ino);
         let name = name.as_bytes().to_vec();
         self.run(Op::Getxattr, ino.0, request, reply, |fs| async move {

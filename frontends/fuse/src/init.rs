@@ -5,7 +5,7 @@ use fuser::{InitFlags, KernelConfig};
 use crate::kernel_version::KernelVersion;
 
 /// Maximum size of a read or write. This is the kernel's limit unless a sysctl raises it.
-const MAX_WRITE: u32 = 1 << 20;
+pub(crate) const MAX_WRITE: u32 = 1 << 20;
 /// Maximum number of background requests in flight, such as read-ahead and releases.
 const MAX_BACKGROUND: u16 = 64;
 /// From this number of background requests on, the kernel omits optional read-ahead and write-back.
@@ -28,32 +28,62 @@ pub(crate) fn background_limit(kernel: KernelVersion) -> u16 {
     }
 }
 
-pub(crate) fn negotiate(config: &mut KernelConfig) {
-    let wanted = [
-        InitFlags::FUSE_PARALLEL_DIROPS,
-        InitFlags::FUSE_DO_READDIRPLUS,
-        InitFlags::FUSE_READDIRPLUS_AUTO,
-        // Cached reads check the attributes first, so cached data also expires with the lease.
-        InitFlags::FUSE_AUTO_INVAL_DATA,
-        InitFlags::FUSE_CACHE_SYMLINKS,
-        InitFlags::FUSE_ASYNC_DIO,
-        // Files opened for appending use direct I/O, and must still support mmap.
-        InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
-        // Advisory locks are cluster-wide.
-        InitFlags::FUSE_POSIX_LOCKS,
-        InitFlags::FUSE_FLOCK_LOCKS,
-        // The kernel enforces ACLs. The file system applies default ACLs, so it needs the umask.
-        InitFlags::FUSE_POSIX_ACL,
-        InitFlags::FUSE_DONT_MASK,
-        // Without this flag, the kernel would send a GETXATTR before each write.
-        InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-        // A file handle must open after the kernel has evicted its inode.
-        InitFlags::FUSE_EXPORT_SUPPORT,
-        // FUSE_SETXATTR_EXT is left out: fuser would refuse every ACL change by an owner who is not
-        // in the file's group.
-    ];
-    for flag in wanted {
-        if config.add_capabilities(flag).is_err() {
+/// The capabilities that a mount requests, besides those that fuser always does.
+const WANTED: &[InitFlags] = &[
+    InitFlags::FUSE_PARALLEL_DIROPS,
+    InitFlags::FUSE_DO_READDIRPLUS,
+    InitFlags::FUSE_READDIRPLUS_AUTO,
+    // Cached reads check the attributes first, so cached data also expires with the lease.
+    InitFlags::FUSE_AUTO_INVAL_DATA,
+    InitFlags::FUSE_CACHE_SYMLINKS,
+    InitFlags::FUSE_ASYNC_DIO,
+    // Files opened for appending use direct I/O, and must still support mmap.
+    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+    // Advisory locks are cluster-wide.
+    InitFlags::FUSE_POSIX_LOCKS,
+    InitFlags::FUSE_FLOCK_LOCKS,
+    // The kernel enforces ACLs. The file system applies default ACLs, so it needs the umask.
+    InitFlags::FUSE_POSIX_ACL,
+    InitFlags::FUSE_DONT_MASK,
+    // Without this flag, the kernel would send a GETXATTR before each write.
+    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+    // A file handle must open after the kernel has evicted its inode.
+    InitFlags::FUSE_EXPORT_SUPPORT,
+    // FUSE_SETXATTR_EXT is left out: fuser would refuse every ACL change by an owner who is not
+    // in the file's group.
+];
+
+/// The outcome of FUSE_INIT, which holds for the life of the connection. Later releases read this
+/// message.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Negotiated {
+    /// The minor version of the kernel's protocol.
+    #[prost(uint32, tag = "1")]
+    pub minor: u32,
+    /// The capabilities of the kernel.
+    #[prost(uint64, tag = "2")]
+    pub offered: u64,
+    /// Those of them that the mount has requested.
+    #[prost(uint64, tag = "3")]
+    pub requested: u64,
+}
+
+impl Negotiated {
+    /// The capabilities to offer so that [`negotiate`] has this outcome again. `None` if the connection
+    /// has one that this release does not handle.
+    pub(crate) fn offer_to_repeat(&self) -> Option<u64> {
+        let wanted = WANTED.iter().fold(0, |all, flag| all | flag.bits());
+        (self.requested & !wanted == 0).then_some(self.offered & !wanted | self.requested)
+    }
+}
+
+pub(crate) fn negotiate(config: &mut KernelConfig) -> Negotiated {
+    let (minor, offered) = (config.kernel_abi().1, config.capabilities().bits());
+    let mut requested = 0;
+    for &flag in WANTED {
+        if config.add_capabilities(flag).is_ok() {
+            requested |= flag.bits();
+        } else {
             tracing::info!(?flag, "the kernel lacks a FUSE capability; continuing without it");
         }
     }
@@ -63,4 +93,5 @@ pub(crate) fn negotiate(config: &mut KernelConfig) {
     if let Err(limit) = config.set_max_readahead(MAX_WRITE) {
         let _ = config.set_max_readahead(limit);
     }
+    Negotiated { minor, offered, requested }
 }

@@ -3,8 +3,9 @@
 //! The kernel sends one interrupt per request, when the calling thread gets its first signal of any
 //! kind. Only requests that have to wait are registered here.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, pin::pin, sync::Arc};
 
+use futures_util::{FutureExt as _, future::select};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -19,7 +20,7 @@ impl Interrupts {
     /// early interrupt until then, and no longer.
     pub(crate) fn register(self: &Arc<Self>, id: u64, process: Process) -> Interrupted {
         let received = self.0.lock().entry(id).or_default().subscribe();
-        Interrupted { received, process, _registration: Registration(self.clone(), id) }
+        Interrupted { received, pause: None, process, _registration: Registration(self.clone(), id) }
     }
 
     /// Marks a request as interrupted, if it is still waiting.
@@ -42,10 +43,13 @@ impl Drop for Registration {
     }
 }
 
-/// Reports a signal to the thread that waits for a request.
+/// Reports a signal to the thread that waits for a request. It also fires when the daemon is about to
+/// be replaced. The operation must then end with `EINTR` too, and is started again later.
 pub struct Interrupted {
     // Declared before the registration, which counts the receivers that remain.
     received: watch::Receiver<bool>,
+    /// Changes when lock waits are suspended.
+    pause: Option<watch::Receiver<bool>>,
     process: Process,
     _registration: Registration,
 }
@@ -59,7 +63,22 @@ impl Interrupted {
     /// As [`Interrupted::wait`], for an operation that waits more than once.
     pub async fn signalled(&self) {
         // The sender lives as long as `self`.
-        let _ = self.received.clone().wait_for(|received| *received).await;
+        let mut received = self.received.clone();
+        let signalled = pin!(received.wait_for(|received| *received).map(drop));
+        match self.pause.clone() {
+            Some(mut pause) => select(signalled, pin!(pause.changed())).map(drop).await,
+            None => signalled.await,
+        }
+    }
+
+    /// Makes a change of `pause` count as a signal.
+    pub(crate) fn or_paused(self, pause: watch::Receiver<bool>) -> Self {
+        Self { pause: Some(pause), ..self }
+    }
+
+    /// Whether the kernel has reported a signal.
+    pub(crate) fn has_signal(&self) -> bool {
+        *self.received.borrow()
     }
 
     /// The thread that waits.

@@ -20,6 +20,7 @@ mod intake;
 mod interrupt;
 mod ioctl;
 mod kernel_version;
+mod lock_waits;
 mod loop_device;
 mod mount_point;
 mod mount_table;
@@ -30,7 +31,9 @@ mod own_mount;
 mod page;
 mod process;
 mod readdir;
+mod reader_pause;
 mod readers;
+mod replay;
 mod reply_barrier;
 mod response;
 mod root;
@@ -55,7 +58,11 @@ pub use options::{ExtraOptions, Options, Restriction};
 pub use page::page_size;
 pub use process::Process;
 pub use rustix::io::Errno;
-pub use session::{Ended, Session, serve, serve_with};
+pub use session::{
+    Ended, Session,
+    handover::{ConnectionState, take_over},
+    serve, serve_with,
+};
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, Found, Ino, Kind, LockKind, NewNode,
     OpenFlags, Opened, RenameFlags, SetAttributes, SetTime, Space, Whence, WriteOptions, XattrMode,

@@ -340,7 +340,17 @@ impl Notifier {
         self.shared.names.pause(STOP_TIMEOUT);
     }
 
-    /// Resumes notifications after an unmount that left the connection alive.
+    /// Pauses notifications if none is queued or in progress. Returns whether it did.
+    pub(crate) fn pause_if_idle(&self) -> bool {
+        let Shared { pages, sizes, names, .. } = &*self.shared;
+        let is_idle = pages.pause_if_idle() && sizes.pause_if_idle() && names.pause_if_idle();
+        if !is_idle {
+            self.resume();
+        }
+        is_idle
+    }
+
+    /// Resumes notifications after a pause that left the connection alive.
     pub(crate) fn resume(&self) {
         self.shared.pages.resume();
         self.shared.sizes.resume();

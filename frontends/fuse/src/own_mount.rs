@@ -5,8 +5,11 @@ use std::{
     fs::{File, OpenOptions},
     io::{self, PipeReader, PipeWriter, Write as _},
     os::fd::OwnedFd,
-    path::Path,
-    sync::Arc,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use rustix::{
@@ -30,6 +33,8 @@ pub(crate) struct OwnMount {
     /// The connection's `abort` file in fusectl. An ordinary user has none unless fusectl is
     /// mounted.
     abort_file: Option<File>,
+    /// Unset while another process is responsible for the mount.
+    is_served: AtomicBool,
 }
 
 impl OwnMount {
@@ -39,13 +44,32 @@ impl OwnMount {
         let row =
             mount_table::topmost(&rows, path).filter(|row| row.mounted.kind.starts_with("fuse"));
         let abort_file = row.and_then(|row| watchdog::open_abort_file(row.mounted.connection).ok());
-        let own = Self { row: row.cloned(), device, abort_file };
+        let own = Self { row: row.cloned(), device, abort_file, is_served: true.into() };
         Ok(if own.is_connected() { own } else { Self { row: None, abort_file: None, ..own } })
     }
 
     /// The mount as it was when it was made.
     pub(crate) fn mounted(&self) -> Option<&Mounted> {
         self.row.as_ref().map(|row| &row.mounted)
+    }
+
+    pub(crate) const fn device(&self) -> &OwnedFd {
+        &self.device
+    }
+
+    pub(crate) fn is_served(&self) -> bool {
+        self.is_served.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_served(&self, is_served: bool) {
+        self.is_served.store(is_served, Ordering::SeqCst);
+    }
+
+    /// The path that leads to this mount, unless it is detached or covered by another.
+    pub(crate) fn visible_path(&self) -> Result<Option<PathBuf>, Error> {
+        let rows = mount_table::rows()?;
+        let is_topmost = |row: &&Row| mount_table::topmost(&rows, &row.mounted.path) == Some(*row);
+        Ok(self.current(&rows).filter(is_topmost).map(|row| row.mounted.path.clone()))
     }
 
     /// Whether the kernel's connection is alive. Its number cannot be reused while it is.
@@ -66,7 +90,7 @@ impl OwnMount {
     /// so that programs get errors instead of writing to the directory underneath.
     pub(crate) fn unmount(&self, detach: bool) -> Result<(), Error> {
         let rows = mount_table::rows()?;
-        let Some(row) = self.current(&rows) else { return Ok(()) };
+        let Some(row) = self.current(&rows).filter(|_| self.is_served()) else { return Ok(()) };
         let path = &row.mounted.path;
         if mount_table::topmost(&rows, path) != Some(row) {
             return Err(Error::Busy(path.clone()));
@@ -86,12 +110,9 @@ impl OwnMount {
         if let Some(mut file) = self.abort_file.as_ref() {
             return file.write_all(b"1").map_err(failed);
         }
-        let rows = mount_table::rows()?;
-        match self.current(&rows) {
-            Some(row) if mount_table::topmost(&rows, &row.mounted.path) == Some(row) => {
-                mount_point::abort(&row.mounted.path)
-            }
-            _ => Err(failed(io::Error::other("fusectl is not mounted"))),
+        match self.visible_path()? {
+            Some(path) => mount_point::abort(&path),
+            None => Err(failed(io::Error::other("fusectl is not mounted"))),
         }
     }
 }

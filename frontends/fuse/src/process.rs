@@ -6,6 +6,7 @@
 use std::{
     fs::{read_link, read_to_string},
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use crate::types::Caller;
@@ -24,6 +25,20 @@ const NOT_FATAL: [i32; 8] = [
     libc::SIGTTIN,
     libc::SIGTTOU,
 ];
+
+/// Set if this process serves a mount that was made in another PID namespace. The kernel goes on
+/// sending the thread ids of that one, which name unrelated threads here.
+static HAS_FOREIGN_IDS: AtomicBool = AtomicBool::new(false);
+
+/// Identifies the PID namespace of this process.
+pub(crate) fn pid_namespace() -> String {
+    read_link("/proc/self/ns/pid").unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Treats all callers as outside this process's PID namespace from now on.
+pub(crate) fn ignore_thread_ids() {
+    HAS_FOREIGN_IDS.store(true, Ordering::Relaxed);
+}
 
 /// The thread that made a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +60,11 @@ impl Process {
 
     pub(crate) const fn new(caller: Caller, thread: u32) -> Self {
         Self { caller, thread }
+    }
+
+    /// The caller of a request that names `thread`.
+    pub(crate) fn of_request(caller: Caller, thread: u32) -> Self {
+        Self::new(caller, if HAS_FOREIGN_IDS.load(Ordering::Relaxed) { 0 } else { thread })
     }
 
     /// The user and group of the request.

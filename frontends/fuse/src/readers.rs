@@ -23,7 +23,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use world::{Time, World};
 
-use crate::intake::Intake;
+use crate::{intake::Intake, reader_pause::ReaderPause};
 
 /// How long to busy-poll. Programs that work through files send their next request after 5 to 30
 /// microseconds.
@@ -56,6 +56,7 @@ pub(crate) struct Readers {
     /// The ID of the last request that needs no reply.
     last_forget: AtomicU64,
     intake: Intake,
+    pub(crate) pause: ReaderPause,
 }
 
 /// The state of the threads that have handled at least one request. At least one is active, unless
@@ -117,6 +118,7 @@ impl Readers {
             last_miss: AtomicU64::new(0),
             last_forget: AtomicU64::new(0),
             intake: Intake::default(),
+            pause: ReaderPause::default(),
         })
     }
 
@@ -183,10 +185,22 @@ impl Readers {
         });
     }
 
-    /// Called after a request. Polls for the next one, and parks if there is none and another
-    /// thread is active.
+    /// Begins a [pause](ReaderPause), which the parked threads join at once.
+    pub(crate) fn begin_pause(&self) {
+        self.pause.set(true);
+        let _threads = self.threads.lock();
+        self.unparked.notify_all();
+    }
+
+    /// Called after a request.
     pub(crate) fn after_request(self: &Arc<Self>) {
         self.intake.request_started();
+        self.poll_or_park();
+        self.pause.wait_if_requested();
+    }
+
+    /// Polls for the next request, and parks if there is none and another thread is active.
+    fn poll_or_park(self: &Arc<Self>) {
         let Some(device) = self.device.get() else { return };
         THREAD.with_borrow_mut(|thread| {
             let thread = thread.get_or_insert_with(|| {
@@ -275,12 +289,17 @@ impl Readers {
         threads.parked += 1;
         while threads.wakeups == 0 && !threads.exiting {
             let handled = threads.handled;
-            if !threads.expects_destroy {
+            let must_leave = if self.pause.is_requested() {
+                true
+            } else if threads.expects_destroy {
+                self.unparked.wait_for(&mut threads, IDLE_PARK_TIMEOUT).timed_out()
+                    && threads.handled == handled
+                    && threads.wakeups == 0
+            } else {
                 self.unparked.wait(&mut threads);
-            } else if self.unparked.wait_for(&mut threads, IDLE_PARK_TIMEOUT).timed_out()
-                && threads.handled == handled
-                && threads.wakeups == 0
-            {
+                false
+            };
+            if must_leave {
                 threads.parked -= 1;
                 threads.active += 1;
                 return;

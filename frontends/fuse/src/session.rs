@@ -1,10 +1,12 @@
 //! The life cycle of a FUSE session: checking the mount point, mounting, running the event-loop
 //! threads, and unmounting or aborting.
 
+pub(crate) mod handover;
+
 use std::{
     fs::{File, OpenOptions},
     io::Write as _,
-    os::fd::{AsFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd as _, OwnedFd, RawFd},
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
@@ -17,9 +19,12 @@ use crate::{
     Error, ExtraOptions, FileSystem, MountFlags, Mounted, Options,
     adapter::Adapter,
     attach::MountRequest,
+    init::Negotiated,
+    lock_waits::LockWaits,
     mount_point,
     notify::Notifier,
     own_mount::{FlagWatcher, OwnMount},
+    process,
     readdir::RawDevice,
     readers::Readers,
     reply_barrier::ReplyBarrier,
@@ -48,8 +53,9 @@ pub struct Session {
     watcher: FlagWatcher,
     notifier: Notifier,
     ended: watch::Receiver<Option<Ended>>,
-    pending: Arc<PendingOperations>,
-    raw: Arc<RawDevice>,
+    parts: Parts,
+    /// The descriptor on which fuser reads and replies. It is open while the event loop runs.
+    channel: RawFd,
 }
 
 /// Mounts `fs` on `path`.
@@ -77,59 +83,72 @@ pub async fn serve_with<F: FileSystem>(
     extra: ExtraOptions,
 ) -> Result<Session, Error> {
     let path = check_mount_point(world, path, options.hide).await?;
-    let barrier = Arc::new(ReplyBarrier::default());
-    let pending = Arc::new(PendingOperations::default());
-    let raw = Arc::new(RawDevice::default());
-    let readers = Readers::new(world);
-    if extra.fuseblk {
-        pin_mount_namespace();
-        readers.expect_destroy();
-    }
-    let runner = Runner::new(
-        world,
-        barrier.clone(),
-        pending.clone(),
-        readers.clone(),
-        options.answer_within,
-    );
-    let root = Root(extra.root.unwrap_or(crate::Ino::ROOT));
-    let adapter = Adapter { fs, runner, raw: raw.clone(), root };
+    let (parts, adapter) = Parts::new(world, fs, options, extra);
     let request = MountRequest { options: options.clone(), extra };
     let (at, for_attach) = (path.clone(), world.clone());
     let session = world.blocking(move || request.attach(&for_attach, adapter, &at)).await?;
-    let device = duplicate(session.as_fd())?;
-    let own = Arc::new(OwnMount::find(&path, duplicate(&device)?)?);
-    let watcher = FlagWatcher::start(world, own.clone())
-        .map_err(|error| Error::io("watching the mount table", error))?;
-    let notifier = Notifier::start(world, &device, barrier, readers.clone(), pending.clone(), root)
-        .map_err(|error| Error::io("duplicating the FUSE descriptor", error))?;
-    readers.set_device(duplicate(&device)?);
-    raw.set(Some(device));
-    let (sender, ended) = watch::channel(None);
-    let for_session = own.clone();
-    world.tasks.thread(
-        "fuse-session",
-        Box::new(move || {
-            let end = match session.run() {
-                Ok(()) => Ended::Unmounted,
-                Err(error) => {
-                    // No thread reads requests any more, so callers must get errors, not block.
-                    let _ = for_session.abort();
-                    Ended::Failed(error.to_string())
-                }
-            };
-            tracing::debug!(?end, "FUSE session ended");
-            sender.send_replace(Some(end));
-        }),
-    );
+    let own = OwnMount::find(&path, duplicate(session.as_fd())?)?;
     if let Some(mounted) = own.mounted() {
         set_read_ahead(mounted, options.read_ahead);
-        if let Ok(file) = mount_point::open_waiting_file(mounted.connection) {
-            readers.set_waiting_file(file);
-        }
     }
-    let (world, connection) = (world.clone(), own.mounted().map(|mounted| mounted.connection));
-    Ok(Session { world, path, connection, own, watcher, notifier, ended, pending, raw })
+    Session::start(world, path, parts, session, own)
+}
+
+/// What a session shares with its event-loop threads.
+struct Parts {
+    barrier: Arc<ReplyBarrier>,
+    pending: Arc<PendingOperations>,
+    raw: Arc<RawDevice>,
+    readers: Arc<Readers>,
+    lock_waits: Arc<LockWaits>,
+    negotiated: Arc<OnceLock<Negotiated>>,
+    root: Root,
+    expects_destroy: bool,
+    threads: usize,
+    /// The PID namespace in which the mount was made.
+    pid_namespace: String,
+}
+
+impl Parts {
+    fn new<F: FileSystem>(
+        world: &World,
+        fs: Arc<F>,
+        options: &Options,
+        extra: ExtraOptions,
+    ) -> (Self, Adapter<F>) {
+        let parts = Self {
+            barrier: Arc::default(),
+            pending: Arc::default(),
+            raw: Arc::default(),
+            readers: Readers::new(world),
+            lock_waits: Arc::default(),
+            negotiated: Arc::default(),
+            root: Root(extra.root.unwrap_or(crate::Ino::ROOT)),
+            expects_destroy: extra.fuseblk,
+            threads: options.threads.max(1),
+            pid_namespace: process::pid_namespace(),
+        };
+        if extra.fuseblk {
+            pin_mount_namespace();
+            parts.readers.expect_destroy();
+        }
+        let runner = Runner::new(
+            world,
+            parts.barrier.clone(),
+            parts.pending.clone(),
+            parts.readers.clone(),
+            options.answer_within,
+        );
+        let adapter = Adapter {
+            fs,
+            runner,
+            raw: parts.raw.clone(),
+            root: parts.root,
+            lock_waits: parts.lock_waits.clone(),
+            negotiated: parts.negotiated.clone(),
+        };
+        (parts, adapter)
+    }
 }
 
 /// Keeps this process's mount namespace open until the process exits.
@@ -182,6 +201,51 @@ fn set_read_ahead(mounted: &Mounted, bytes: u32) {
 }
 
 impl Session {
+    /// Starts the event loop of `session`, and the threads around it.
+    fn start<F: FileSystem>(
+        world: &World,
+        path: PathBuf,
+        parts: Parts,
+        session: fuser::Session<Adapter<F>>,
+        own: OwnMount,
+    ) -> Result<Self, Error> {
+        let (own, channel) = (Arc::new(own), session.as_fd().as_raw_fd());
+        let Parts { barrier, pending, raw, readers, root, .. } = &parts;
+        let watcher = FlagWatcher::start(world, own.clone())
+            .map_err(|error| Error::io("watching the mount table", error))?;
+        let device = own.device();
+        let notifier =
+            Notifier::start(world, device, barrier.clone(), readers.clone(), pending.clone(), *root)
+                .map_err(|error| Error::io("duplicating the FUSE descriptor", error))?;
+        readers.set_device(duplicate(device)?);
+        raw.set(Some(duplicate(device)?));
+        let (sender, ended) = watch::channel(None);
+        let for_session = own.clone();
+        world.tasks.thread(
+            "fuse-session",
+            Box::new(move || {
+                let end = match session.run() {
+                    Ok(()) => Ended::Unmounted,
+                    Err(error) => {
+                        // No thread reads requests any more, so callers must get errors, not block.
+                        if for_session.is_served() {
+                            let _ = for_session.abort();
+                        }
+                        Ended::Failed(error.to_string())
+                    }
+                };
+                tracing::debug!(?end, "FUSE session ended");
+                sender.send_replace(Some(end));
+            }),
+        );
+        let connection = own.mounted().map(|mounted| mounted.connection);
+        if let Some(Ok(file)) = connection.map(mount_point::open_waiting_file) {
+            readers.set_waiting_file(file);
+        }
+        let world = world.clone();
+        Ok(Self { world, path, connection, own, watcher, notifier, ended, parts, channel })
+    }
+
     /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
@@ -216,7 +280,7 @@ impl Session {
     /// The number of operations that did not complete at their first poll.
     #[must_use]
     pub fn waited(&self) -> u64 {
-        self.pending.total()
+        self.parts.pending.total()
     }
 
     /// Completes when the session has ended, including by another process's `umount`.
@@ -286,11 +350,11 @@ impl Session {
         let timeout = deadline.since(self.world.clock.now());
         let ended = self.world.until(deadline, self.ended()).await;
         self.stop_notifications().await;
-        self.raw.set(None);
+        self.parts.raw.set(None);
         if ended.is_err() {
             return Err(self.timeout_error("the end of the FUSE session", timeout));
         }
-        match self.world.until(deadline, self.pending.wait_until_idle()).await {
+        match self.world.until(deadline, self.parts.pending.wait_until_idle()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(self.timeout_error("an operation", timeout)),
         }

@@ -6,8 +6,9 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyEntry, Request};
 
 use super::Adapter;
 use crate::{
-    Errno, FileLock, FileSystem, Ino, Kind, NewNode, Operation, Process, Result,
-    convert::caller,
+    Errno, FileLock, FileSystem, Ino, Interrupted, Kind, NewNode, Operation, Process, Result,
+    convert::{caller, lock_kind_out},
+    lock_waits::LockWait,
     response::{Destroyed, Reply as _, Response},
     runner::Call,
 };
@@ -20,7 +21,7 @@ pub(super) enum LockApi {
 }
 
 pub(super) fn process(request: &Request) -> Process {
-    Process::new(caller(request), request.pid())
+    Process::of_request(caller(request), request.pid())
 }
 
 impl<F: FileSystem> Adapter<F> {
@@ -64,14 +65,41 @@ impl<F: FileSystem> Adapter<F> {
         reply: ReplyEmpty,
     ) {
         let Some(lock) = lock else { return reply.fail(Errno::INVAL) };
-        let ino = self.root.resolve(ino);
-        let id = request.request_id().0;
-        let wait = sleep.then(|| self.runner.interrupts().register(id, process(request)));
-        let operation = if sleep { Operation::LockWait } else { Operation::Lock };
-        self.run(operation, ino.0, request, reply, |fs| async move {
+        let file = Ino(self.root.resolve(ino).0);
+        let attempt = move |fs: Arc<F>, wait: Option<Interrupted>| async move {
             match api {
-                LockApi::Fcntl => fs.setlk(Ino(ino.0), handle.0, lock, wait).await,
-                LockApi::Flock => fs.flock(Ino(ino.0), handle.0, lock, wait).await,
+                LockApi::Fcntl => fs.setlk(file, handle.0, lock, wait).await,
+                LockApi::Flock => fs.flock(file, handle.0, lock, wait).await,
+            }
+        };
+        if !sleep {
+            return self.run(Operation::Lock, file.0, request, reply, |fs| attempt(fs, None));
+        }
+        let wait = LockWait {
+            id: request.request_id().0,
+            node: ino.0,
+            uid: request.uid().unwrap_or(u32::MAX),
+            gid: request.gid().unwrap_or(u32::MAX),
+            thread: request.pid(),
+            handle: handle.0,
+            owner: lock.owner,
+            first: lock.first,
+            last: lock.last,
+            kind: lock_kind_out(lock.kind),
+            process: lock.process,
+            is_flock: matches!(api, LockApi::Flock),
+        };
+        let (waits, interrupts) = (self.lock_waits.clone(), self.runner.interrupts().clone());
+        let caller = interrupts.register(wait.id, process(request));
+        self.run(Operation::LockWait, file.0, request, reply, |fs| async move {
+            loop {
+                let pause = waits.admit(wait).await;
+                let interrupted = interrupts.register(wait.id, caller.process());
+                let result = attempt(fs.clone(), Some(interrupted.or_paused(pause.clone()))).await;
+                let was_suspended = pause.has_changed().unwrap_or(false) && !caller.has_signal();
+                if result != Err(Errno::INTR) || !was_suspended {
+                    return result;
+                }
             }
         });
     }

@@ -125,6 +125,13 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         }
     }
 
+    /// Pauses if nothing is queued or in progress. Returns whether it did.
+    pub(crate) fn pause_if_idle(&self) -> bool {
+        let mut state = self.state.lock();
+        state.paused |= state.busy == 0 && state.items.is_empty();
+        state.paused
+    }
+
     /// Undoes [`Queue::pause`].
     pub(crate) fn resume(&self) {
         self.state.lock().paused = false;
