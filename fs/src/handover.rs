@@ -153,7 +153,8 @@ impl Fs {
         }
         let cached_error = |ino| state.cache.inode(ino)?.error.as_ref();
         let (local_locks, remote_owners) = state.advisory.save();
-        let handles = retained.snapshots.iter().filter_map(|(step, it)| Some((*step, it.handle?.0)));
+        let handles =
+            retained.snapshots.iter().filter_map(|(step, it)| Some((*step, it.handle?.0)));
         let replica = current.map(|current| SavedReplica {
             snapshot: current.0,
             retained: handles.collect(),
@@ -208,7 +209,8 @@ impl Fs {
             self.journal.close_replicas().await;
             self.space_grant.give_back().await;
         };
-        let finished = self.ctx.world.until(self.ctx.new_deadline(), finish).await;
+        let deadline = self.ctx.world.clock.now() + self.ctx.config.patience;
+        let finished = self.ctx.world.until(deadline, finish).await;
         {
             let mut state = self.ctx.state.lock();
             *state = State::new();

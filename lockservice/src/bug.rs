@@ -134,12 +134,12 @@ world::seeded_bugs! {
         TransferServesWaiters(
             "transfer-serves-waiters",
             "a transfer releases each lock before it grants it, so a waiter gets it in between",
-            Simulation
+            Test("lock_schedules_transfer_locks")
         ),
         TransferOfHomeOnly(
             "transfer-of-home-only",
             "a transfer moves only the locks on the home shard",
-            Simulation
+            Test("lock_schedules_transfer_locks")
         ),
         TenDigitSequence(
             "ten-digit-sequence",

@@ -20,7 +20,12 @@ impl Interrupts {
     /// early interrupt until then, and no longer.
     pub(crate) fn register(self: &Arc<Self>, id: u64, process: Process) -> Interrupted {
         let received = self.0.lock().entry(id).or_default().subscribe();
-        Interrupted { received, pause: None, process, _registration: Registration(self.clone(), id) }
+        Interrupted {
+            received,
+            pause: None,
+            process,
+            _registration: Registration(self.clone(), id),
+        }
     }
 
     /// Marks a request as interrupted, if it is still waiting.

@@ -214,9 +214,15 @@ impl Session {
         let watcher = FlagWatcher::start(world, own.clone())
             .map_err(|error| Error::io("watching the mount table", error))?;
         let device = own.device();
-        let notifier =
-            Notifier::start(world, device, barrier.clone(), readers.clone(), pending.clone(), *root)
-                .map_err(|error| Error::io("duplicating the FUSE descriptor", error))?;
+        let notifier = Notifier::start(
+            world,
+            device,
+            barrier.clone(),
+            readers.clone(),
+            pending.clone(),
+            *root,
+        )
+        .map_err(|error| Error::io("duplicating the FUSE descriptor", error))?;
         readers.set_device(duplicate(device)?);
         raw.set(Some(duplicate(device)?));
         let (sender, ended) = watch::channel(None);

@@ -11,6 +11,7 @@ use world::Time;
 use crate::{
     in_flight::{ALL, Range},
     names::REPLY_DELAY,
+    saved::{SavedInode, SavedRange},
 };
 
 /// Identifies an invalid range. Later ones have larger numbers.
@@ -56,6 +57,36 @@ pub(crate) struct CachedFile {
 }
 
 impl CachedFile {
+    /// The file's fields of a saved inode. No request may be in flight.
+    pub(crate) fn save(&self) -> SavedInode {
+        let save = |it: &InvalidRange| SavedRange {
+            from: it.range.0,
+            to: it.range.1,
+            is_dropping: it.state == RangeState::Dropping,
+            is_zeroing: it.state == RangeState::Zeroing,
+        };
+        SavedInode {
+            min_size: self.min_size,
+            max_size: self.max_size,
+            unapplied_size: self.unapplied.0,
+            unapplied_until: self.unapplied.1.0,
+            blocks_write_back_until: self.blocks_write_back_until.0,
+            invalid: self.invalid.iter().map(save).collect(),
+            ..SavedInode::default()
+        }
+    }
+
+    /// The inverse of [`Self::save`], without the invalid ranges.
+    pub(crate) fn restore(saved: &SavedInode) -> Self {
+        Self {
+            min_size: saved.min_size,
+            max_size: saved.max_size,
+            unapplied: (saved.unapplied_size, Time(saved.unapplied_until)),
+            blocks_write_back_until: Time(saved.blocks_write_back_until),
+            ..Self::default()
+        }
+    }
+
     /// Forgets the lower bound, because the kernel replaces its inode.
     pub(crate) fn reset_min_size(&mut self) {
         self.min_size = None;

@@ -41,6 +41,7 @@ use crate::{
     lookups::{CachedInode, LookupCounts},
     monitoring::Monitor,
     names::{Names, Target},
+    retry_handles::RetryHandles,
     size_hints::SizeHints,
     teardown::Teardown,
 };
@@ -60,6 +61,7 @@ pub(crate) struct MountedFs {
     pub(crate) invalidate_timeout: Duration,
     /// Until this time, a lookup may be the kernel's retry of a call that got `ESTALE`.
     pub(crate) estale_retry_until: Mutex<Time>,
+    pub(crate) retry_handles: RetryHandles,
     /// Set once revocations reach the kernel. Before that, the kernel may cache nothing.
     pub(crate) attached: AtomicBool,
     /// The names that the kernel caches.

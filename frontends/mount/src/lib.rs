@@ -10,6 +10,9 @@ mod convert;
 mod descriptors;
 mod error;
 mod filesystem;
+#[doc(hidden)]
+pub mod fuzz;
+pub mod handover;
 mod in_flight;
 mod invalidate;
 mod lifecycle;
@@ -19,6 +22,8 @@ mod monitoring;
 mod names;
 mod paths;
 mod reconnect;
+mod retry_handles;
+mod saved;
 mod sharing;
 mod size_hints;
 mod status;

@@ -23,6 +23,7 @@ use crate::{
     lock_owners::LockOwners,
     lookups::LookupCounts,
     monitoring::Monitor,
+    retry_handles::RetryHandles,
     size_hints::SizeHints,
     status::Status,
     teardown::Teardown,
@@ -33,9 +34,9 @@ const INVALIDATE_MARGIN: Duration = Duration::from_secs(60);
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
 pub struct Mount {
-    session: Session,
-    mounted: Arc<MountedFs>,
-    invalidator: Arc<Invalidator>,
+    pub(crate) session: Session,
+    pub(crate) mounted: Arc<MountedFs>,
+    pub(crate) invalidator: Arc<Invalidator>,
     /// The kernel enforces `ro`, so the file system may accept changes after a remount.
     mounted_read_only: bool,
 }
@@ -69,19 +70,33 @@ pub async fn serve_with(
     extra: ExtraOptions,
     description: String,
 ) -> Result<Mount, Error> {
+    let mounted = new_mounted_fs(world, &fs, options, extra, description);
+    mounted.reference_root().await?;
+    let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;
+    Ok(Mount::attach(session, mounted, options))
+}
+
+/// Configures `fs` for a mount, and returns the state of a mount whose kernel knows nothing yet.
+pub(crate) fn new_mounted_fs(
+    world: &World,
+    fs: &Arc<Fs>,
+    options: &Options,
+    extra: ExtraOptions,
+    description: String,
+) -> Arc<MountedFs> {
     fs.set_atime_updates(!extra.no_atime && !options.read_only);
     if options.read_only {
         fs.allow_write_upgrade();
     }
     let lookups = Arc::new(LookupCounts::default());
-    let in_flight = Arc::new(InFlightIo::new(fuse::page_size()));
     let mounted = Arc::new(MountedFs {
         world: world.clone(),
         fs: Arc::new(RwLock::new(fs.clone())),
         lookups: lookups.clone(),
-        in_flight: in_flight.clone(),
-        size_hints: Arc::new(SizeHints::new(lookups.clone())),
+        in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
+        size_hints: Arc::new(SizeHints::new(lookups)),
         lock_owners: LockOwners::default(),
+        retry_handles: RetryHandles::default(),
         descriptors: Descriptors::default(),
         reconnection: Reconnection::default(),
         invalidate_timeout: options.answer_within.saturating_add(INVALIDATE_MARGIN),
@@ -97,28 +112,7 @@ pub async fn serve_with(
         root: extra.root.map_or(fs::InodeNo::ROOT, ino_in),
     });
     fs.show_snapshots_in(mounted.root);
-    mounted.reference_root().await?;
-    let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;
-    world.spawn("mount flags", follow_flags(mounted.clone(), session.flags()));
-    if let Some(connection) = session.connection() {
-        mounted.connection.get_or_init(|| connection);
-    }
-    let notifier = session.notifier();
-    let invalidator = Arc::new(Invalidator {
-        world: world.clone(),
-        in_flight,
-        size_hints: mounted.size_hints.clone(),
-        notifier: notifier.clone(),
-        lookups,
-        names: mounted.names.clone(),
-        timeout: mounted.invalidate_timeout,
-    });
-    fs.attach_kernel(invalidator.clone());
-    // Revocations can reach the kernel only from here on. Earlier replies had a cache lifetime of
-    // zero.
-    *mounted.notifier.write() = Some(notifier);
-    mounted.attached.store(true, std::sync::atomic::Ordering::SeqCst);
-    Ok(Mount { session, mounted, invalidator, mounted_read_only: options.read_only })
+    mounted
 }
 
 /// Applies each remount to the file system. Ends with the session.
@@ -152,6 +146,32 @@ impl Drop for Mount {
 }
 
 impl Mount {
+    /// Connects the file system of `mounted` to the kernel's caches.
+    pub(crate) fn attach(session: Session, mounted: Arc<MountedFs>, options: &Options) -> Self {
+        let (world, fs) = (&mounted.world, mounted.fs());
+        apply_flags(&fs, *session.flags().borrow());
+        world.spawn("mount flags", follow_flags(mounted.clone(), session.flags()));
+        if let Some(connection) = session.connection() {
+            mounted.connection.get_or_init(|| connection);
+        }
+        let notifier = session.notifier();
+        let invalidator = Arc::new(Invalidator {
+            world: world.clone(),
+            in_flight: mounted.in_flight.clone(),
+            size_hints: mounted.size_hints.clone(),
+            notifier: notifier.clone(),
+            lookups: mounted.lookups.clone(),
+            names: mounted.names.clone(),
+            timeout: mounted.invalidate_timeout,
+        });
+        fs.attach_kernel(invalidator.clone());
+        // Revocations can reach the kernel only from here on. Earlier replies had a cache lifetime of
+        // zero.
+        *mounted.notifier.write() = Some(notifier);
+        mounted.attached.store(true, std::sync::atomic::Ordering::SeqCst);
+        Self { session, mounted, invalidator, mounted_read_only: options.read_only }
+    }
+
     /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {

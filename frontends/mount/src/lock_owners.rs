@@ -19,6 +19,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::Time;
 
+use crate::saved::SavedLockRecord;
+
 /// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
 /// because `fcntl` can change them.
 pub(crate) const DIRECT: u64 = 1 << 63;
@@ -161,6 +163,28 @@ impl LockOwners {
     /// Allocates an unused file handle.
     pub(crate) fn next_handle(&self) -> u64 {
         self.handles.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// The last handle that was allocated, and the records. No request may be in flight.
+    pub(crate) fn save(&self) -> (u64, Vec<SavedLockRecord>) {
+        let save = |(key, record): (&Key, &Record)| SavedLockRecord {
+            ino: key.ino.0,
+            owner: key.by.0,
+            handle: key.handle,
+            held: record.held,
+            closed: record.closed.map(|time| time.0),
+        };
+        (self.handles.load(Ordering::Relaxed), self.records.lock().0.iter().map(save).collect())
+    }
+
+    /// The inverse of [`Self::save`].
+    pub(crate) fn restore(&self, last_handle: u64, records: &[SavedLockRecord]) {
+        let restore = |saved: &SavedLockRecord| {
+            let key = Key { ino: Ino(saved.ino), by: LockOwner(saved.owner), handle: saved.handle };
+            (key, Record { held: saved.held, closed: saved.closed.map(Time), ..Record::default() })
+        };
+        self.handles.store(last_handle, Ordering::Relaxed);
+        *self.records.lock() = Records(records.iter().map(restore).collect());
     }
 
     pub(crate) fn begin_request(&self, key: Key) -> RequestGuard<'_> {

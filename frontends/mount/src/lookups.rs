@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use crate::{
     cached_file::{CachedFile, RangeId, RangeState},
     in_flight::{Range, whole_pages},
+    saved::SavedInode,
     sharing::Sharing,
 };
 
@@ -158,6 +159,34 @@ impl LookupCounts {
         let mut all = vec![Ino::ROOT];
         all.extend(self.inodes.lock().keys().map(|ino| Ino(*ino)));
         all
+    }
+
+    pub(crate) fn save(&self) -> Vec<SavedInode> {
+        let save = |(&ino, inode): (&u64, &CachedInode)| {
+            let CachedInode { lookups, generation, read, handles, uses_size, .. } = *inode;
+            let mut saved = SavedInode {
+                ino,
+                lookups,
+                generation,
+                read,
+                handles,
+                uses_size,
+                ..inode.file.save()
+            };
+            inode.sharing.save_in(&mut saved);
+            saved
+        };
+        self.inodes.lock().iter().map(save).collect()
+    }
+
+    /// The inverse of [`Self::save`], without the invalid ranges.
+    pub(crate) fn restore(&self, inodes: &[SavedInode]) {
+        let restore = |saved: &SavedInode| {
+            let SavedInode { ino, lookups, generation, read, handles, uses_size, .. } = *saved;
+            let (file, sharing) = (CachedFile::restore(saved), Sharing::restore(saved));
+            (ino, CachedInode { lookups, generation, read, handles, uses_size, file, sharing })
+        };
+        *self.inodes.lock() = inodes.iter().map(restore).collect();
     }
 
     pub(crate) fn count(&self) -> usize {

@@ -16,6 +16,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use fuse::{Ino, Kind};
 use world::Time;
 
+use crate::saved::{SavedDirectory, SavedName};
+
 /// The longest lifetime of a name. Also the longest wait of a call that blocks the removal of a
 /// changed name, because that call waits for the name to time out.
 const MAX_LIFETIME: Duration = Duration::from_secs(3);
@@ -33,6 +35,17 @@ const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the memory of the records. Names of directories may use as many again.
 const MAX_RECORDS: usize = 100_000;
+
+/// The numbers of the file types in a saved name.
+const FILE_TYPES: [(u32, Kind); 7] = [
+    (1, Kind::Pipe),
+    (2, Kind::CharDevice),
+    (4, Kind::Directory),
+    (6, Kind::BlockDevice),
+    (8, Kind::File),
+    (10, Kind::Symlink),
+    (12, Kind::Socket),
+];
 
 /// What a name resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +68,25 @@ pub(crate) struct Record {
     pub(crate) replied: Time,
     /// When the kernel stops trusting the name.
     pub(crate) deadline: Time,
+}
+
+impl Record {
+    fn save(&self, name: &[u8]) -> SavedName {
+        let (ino, file_type) = match self.target {
+            Target::Absent => (0, 0),
+            Target::Inode(ino, kind) => {
+                (ino.0, FILE_TYPES.iter().find(|it| it.1 == kind).map_or(0, |it| it.0))
+            }
+        };
+        let (replied, deadline) = (self.replied.0, self.deadline.0);
+        SavedName { name: name.to_vec(), ino, file_type, replied, deadline }
+    }
+
+    fn restore(saved: &SavedName) -> Self {
+        let kind = FILE_TYPES.iter().find(|it| it.0 == saved.file_type);
+        let target = kind.map_or(Target::Absent, |it| Target::Inode(Ino(saved.ino), it.1));
+        Self { target, replied: Time(saved.replied), deadline: Time(saved.deadline) }
+    }
 }
 
 /// A reply that resolves one name.
@@ -230,6 +262,36 @@ impl Names {
             }
         }
         directory.unverified.take_if(|revision| *revision == changed.revision);
+    }
+
+    /// Lists the records that still matter. No request may be in flight.
+    pub(crate) fn save(&mut self, now: Time) -> Vec<SavedDirectory> {
+        self.sweep(now);
+        let save = |(&ino, directory): (&u64, &Directory)| SavedDirectory {
+            ino,
+            names: directory.names.iter().map(|(name, record)| record.save(name)).collect(),
+            is_unverified: directory.unverified.is_some(),
+            modified: directory.modified.map(|time| time.0),
+            contended_until: directory.contended_until.0,
+        };
+        self.directories.iter().map(save).collect()
+    }
+
+    /// The inverse of [`Self::save`].
+    pub(crate) fn restore(directories: &[SavedDirectory]) -> Self {
+        let restore = |saved: &SavedDirectory| {
+            let names = saved.names.iter().map(|it| (it.name[..].into(), Record::restore(it)));
+            let directory = Directory {
+                names: names.collect(),
+                unverified: saved.is_unverified.then_some(0),
+                modified: saved.modified.map(Time),
+                contended_until: Time(saved.contended_until),
+                ..Directory::default()
+            };
+            (saved.ino, directory)
+        };
+        let records = directories.iter().map(|directory| directory.names.len()).sum();
+        Self { directories: directories.iter().map(restore).collect(), records, ..Self::default() }
     }
 
     /// Drops the records that have timed out and the directories that need no state.

@@ -11,6 +11,8 @@ use std::{
 
 use fuse::Ino;
 
+use crate::saved::SavedPath;
+
 /// The number of names in each of the two generations of a table.
 const GENERATION_SIZE: usize = 16_384;
 /// The number of names that [`Paths::recent`] returns.
@@ -96,6 +98,30 @@ impl Paths {
     /// Notes that this mount removed a name.
     pub(crate) fn removed(&mut self, (directory, name): (Ino, &[u8])) {
         self.recent.retain(|link| link.directory != directory || *link.name != *name);
+    }
+
+    /// Lists the names, the older generation first.
+    pub(crate) fn save(&self) -> Vec<SavedPath> {
+        let mut saved = Vec::new();
+        for (table, is_directory) in [(&self.directories, true), (&self.files, false)] {
+            saved.extend(table.previous.values().chain(table.current.values()).map(|link| {
+                let (ino, directory) = (link.ino.0, link.directory.0);
+                SavedPath { ino, directory, name: link.name.to_vec(), is_directory }
+            }));
+        }
+        saved
+    }
+
+    /// The inverse of [`Self::save`].
+    pub(crate) fn restore(paths: &[SavedPath]) -> Self {
+        let mut restored = Self::default();
+        for path in paths {
+            let table =
+                if path.is_directory { &mut restored.directories } else { &mut restored.files };
+            let (ino, directory) = (Ino(path.ino), Ino(path.directory));
+            table.insert(Arc::new(Link { ino, directory, name: path.name[..].into() }));
+        }
+        restored
     }
 
     /// The inodes that were looked up or created last.

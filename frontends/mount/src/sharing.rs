@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use world::{Time, Wall};
 
+use crate::saved::SavedInode;
+
 /// A file counts as changing for this long after a change.
 const PERIOD: Duration = Duration::from_secs(10);
 
@@ -19,6 +21,17 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
+    pub(crate) const fn save_in(&self, saved: &mut SavedInode) {
+        saved.modified_seconds = self.modified.seconds;
+        saved.is_private = self.is_private;
+        saved.shared_until = self.shared_until.0;
+    }
+
+    pub(crate) const fn restore(saved: &SavedInode) -> Self {
+        let modified = Wall { seconds: saved.modified_seconds, nanos: 0 };
+        Self { modified, is_private: saved.is_private, shared_until: Time(saved.shared_until) }
+    }
+
     pub(crate) const fn note_mtime(&mut self, mtime: Wall) {
         self.modified = mtime;
     }

@@ -33,7 +33,8 @@ impl Table {
         let old = self.held_of_kinds(from, &transfer.kinds);
         let spans: Vec<Span> = old.iter().map(|held| held.span).collect();
         let is_exclusive = old.iter().any(|held| held.mode == Mode::Exclusive);
-        let grant = self.grant_number(to, if is_exclusive { Mode::Exclusive } else { Mode::Shared });
+        let grant =
+            self.grant_number(to, if is_exclusive { Mode::Exclusive } else { Mode::Shared });
         let mut new = Vec::new();
         for held in old {
             self.pieces.release(&held, from);
@@ -143,7 +144,11 @@ mod tests {
         let ops = [(1, MOVED, exclusive), (2, SHARED, shared), (3, KEPT, exclusive)];
         let ops = ops.map(|(ticket, need, mode)| acquire(ticket, need, mode));
         send(&mut table, old, ops.into_iter().chain([lock()]).collect());
-        send(&mut table, other, vec![acquire(1, SHARED, shared), acquire(2, MOVED, shared), lock()]);
+        send(
+            &mut table,
+            other,
+            vec![acquire(1, SHARED, shared), acquire(2, MOVED, shared), lock()],
+        );
         table.drain();
 
         let held = [(MOVED, exclusive), (SHARED, shared)]

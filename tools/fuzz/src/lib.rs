@@ -16,6 +16,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "lockservice", decoders: lockservice::fuzz::DECODERS },
     Target { name: "blockstore", decoders: blockstore::fuzz::DECODERS },
     Target { name: "fs", decoders: fs::fuzz::DECODERS },
+    Target { name: "mount", decoders: mount::fuzz::DECODERS },
     Target { name: "nbd", decoders: nbd::fuzz::DECODERS },
     Target { name: "mapreduce", decoders: mapreduce::fuzz::DECODERS },
     Target { name: "nodes", decoders: nodes::fuzz::DECODERS },

@@ -35,6 +35,7 @@ fn lock_rows(own: u64, foreign: u64) -> Vec<Row> {
     let session = |id| Message::number(1, id);
     let start_relay = |id| Message::number(1, 1).and(Message::number(3, id));
     let recovered_by = |id| session(5).and(Message::number(2, id));
+    let transfer = |from, to| session(from).and(Message::number(2, to));
     let group_command = |field| Message::nested(1, Message::nested(field, empty()));
     let (move_group, end_sessions) = (group_command(2), group_command(4));
     vec![
@@ -55,6 +56,9 @@ fn lock_rows(own: u64, foreign: u64) -> Vec<Row> {
         (LOCKS, "RetainSession", session(own), READERS),
         (LOCKS, "RetainSession foreign", session(foreign), NOBODY),
         (LOCKS, "ExpireSilent", session(foreign), WRITERS),
+        (LOCKS, "TransferLocks", transfer(own, own), READERS),
+        (LOCKS, "TransferLocks from", transfer(foreign, own), NOBODY),
+        (LOCKS, "TransferLocks to", transfer(own, foreign), NOBODY),
         (LOCKS, "TellRecovered", recovered_by(own), WRITERS),
         (LOCKS, "TellRecovered foreign", recovered_by(foreign), NOBODY),
         (LOCKS, "CloseSession", session(own), SESSION_HOLDERS),

@@ -97,7 +97,8 @@ pub async fn take_over<F: FileSystem>(
 
     let waits = state.lock_waits.clone();
     let repeat = async {
-        let send = move || waits.iter().try_for_each(|it| replay.send_lock_wait(it)).map(|()| replay);
+        let send =
+            move || waits.iter().try_for_each(|it| replay.send_lock_wait(it)).map(|()| replay);
         let replay = world.blocking(send).await.map_err(failed)?;
         let lock_waits = &session.parts.lock_waits;
         session.poll_until(|| lock_waits.count_suspended() >= state.lock_waits.len()).await;
@@ -118,8 +119,10 @@ impl Session {
     /// [`Error::NotMounted`] if the mount is detached, or covered by another.
     pub async fn pause_requests(&self) -> Result<(), Error> {
         let path = self.own.visible_path()?.ok_or_else(|| Error::NotMounted(self.path.clone()))?;
-        self.pause_readers(move || _ = rustix::fs::getxattr(&path, WAKE_ATTRIBUTE, &mut [0_u8; 1][..]))
-            .await;
+        self.pause_readers(move || {
+            _ = rustix::fs::getxattr(&path, WAKE_ATTRIBUTE, &mut [0_u8; 1][..])
+        })
+        .await;
         let Parts { lock_waits, pending, .. } = &self.parts;
         lock_waits.set_paused(true);
         self.poll_until(|| pending.count() == lock_waits.count_suspended() as u64).await;
@@ -247,10 +250,14 @@ mod tests {
 
     #[test]
     fn only_the_negotiated_capabilities_are_offered_again() {
-        let [used, unused, unknown] =
-            [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_POSIX_ACL, InitFlags::FUSE_WRITEBACK_CACHE]
-                .map(|flag| flag.bits());
-        let negotiated = Negotiated { minor: 41, offered: used | unused | unknown, requested: used };
+        let [used, unused, unknown] = [
+            InitFlags::FUSE_POSIX_LOCKS,
+            InitFlags::FUSE_POSIX_ACL,
+            InitFlags::FUSE_WRITEBACK_CACHE,
+        ]
+        .map(|flag| flag.bits());
+        let negotiated =
+            Negotiated { minor: 41, offered: used | unused | unknown, requested: used };
         assert_eq!(negotiated.offer_to_repeat(), Some(used | unknown));
         assert_eq!(Negotiated { requested: used | unknown, ..negotiated }.offer_to_repeat(), None);
     }

@@ -5,7 +5,7 @@
 //! remove or create the file in between. On `ESTALE` the kernel starts over, but only once, so the
 //! retry must not lose the same race.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use fs::Fs;
 use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result};
@@ -15,10 +15,8 @@ use crate::{
     convert::{creator_in, error_out, ino_in, ino_out},
     in_flight::ALL,
     lock_owners::{DIRECT, WRITABLE},
+    retry_handles::ESTALE_RETRY_WINDOW,
 };
-
-/// How long the kernel may take to retry after `ESTALE`.
-const ESTALE_RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// An inode and one of its handles.
 pub(super) type OpenFile = (Ino, u64);
@@ -113,14 +111,14 @@ impl MountedFs {
         let lookup = |fs: Arc<Fs>| async move { fs.lookup_open(ino_in(parent), name).await };
         let found = self.check_stale(self.retry(&[parent], lookup).await)?;
         if let fs::Lookup::Found(entry) = &found {
-            let (fs, ino) = (Arc::clone(&self.fs), entry.attributes.ino);
-            let expired = self.world.clock.sleep(ESTALE_RETRY_WINDOW);
-            self.world.spawn("ESTALE retry", async move {
-                expired.await;
-                fs.read().release(ino);
-            });
+            self.release_after_retry(entry.attributes.ino);
         }
         Ok(found)
+    }
+
+    /// Closes one handle of `ino` at the end of the retry window.
+    pub(crate) fn release_after_retry(&self, ino: fs::InodeNo) {
+        self.retry_handles.release_later(&self.world, &self.fs, ino);
     }
 
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {

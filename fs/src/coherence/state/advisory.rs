@@ -274,7 +274,8 @@ impl AdvisoryLocks {
     /// Ends all turns. Returns the files that have something to publish because of that, or that are
     /// being published.
     pub(crate) fn end_turns(&mut self) -> Vec<InodeNo> {
-        let is_due = |(ino, file): &(&InodeNo, &File)| self.turns.end(**ino).is_some() || file.publishing;
+        let is_due =
+            |(ino, file): &(&InodeNo, &File)| self.turns.end(**ino).is_some() || file.publishing;
         self.files.iter().filter(is_due).map(|(ino, _)| *ino).collect()
     }
 

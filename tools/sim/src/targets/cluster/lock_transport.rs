@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use lockservice::{
-    Error, Grant, Namespace, SessionId,
+    Error, Grant, Namespace, SessionId, Transfer, Transferred,
     message::{Assignment, Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     relay::Relay,
@@ -211,6 +211,13 @@ impl Service for LockConnection {
     ) -> Result<(), Error> {
         self.call(deadline, move |service_slot, until| async move {
             service_slot.expire_silent(namespace, only, until).await
+        })
+        .await
+    }
+
+    async fn transfer(&self, transfer: Transfer, deadline: Time) -> Result<Transferred, Error> {
+        self.call(deadline, move |service_slot, until| async move {
+            service_slot.transfer(transfer, until).await
         })
         .await
     }

@@ -9,7 +9,8 @@ use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use lockservice::{
-    Error, Grant, LockGroup, MoveId, Name, Namespace, Server, Service, SessionId, Shard,
+    Error, Grant, LockGroup, MoveId, Name, Namespace, Server, Service, SessionId, Shard, Transfer,
+    Transferred,
     message::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LockOp, LockRows, LocksToRecover,
         Opened, Renewal, Seq, SessionRow,
@@ -412,6 +413,14 @@ impl Service for Connection {
     ) -> Result<(), Error> {
         let call = handler(move |server, until| async move {
             server.expire_silent(namespace, only, until).await
+        });
+        self.call(deadline, call).await
+    }
+
+    async fn transfer(&self, transfer: Transfer, deadline: Time) -> Result<Transferred, Error> {
+        let call = handler(move |server, until| {
+            let transfer = transfer.clone();
+            async move { server.transfer(transfer, until).await }
         });
         self.call(deadline, call).await
     }
