@@ -164,6 +164,20 @@ groups:
         annotations:
           summary: "Scheduled snapshots are not taken"
           description: "`plumeria health` names the volume and the cause."
+      - alert: PlumeriaBackupOverdue
+        expr: plumeria_health_problems{code="backup_overdue"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup is older than its --max-age"
+          description: "`plumeria health` names the volume and the repository."
+      - alert: PlumeriaBackupTooOld
+        expr: plumeria_backup_age_seconds > 26 * 3600 unless plumeria_backup_max_age_seconds
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volume {{ $labels.volume }} has had no good backup for more than a day"
+          description: "See the log of the backup. `plumeria backup create --max-age` sets another limit."
       - alert: PlumeriaQuotaFilling
         expr: plumeria_quota_used_bytes > 0.9 * plumeria_quota_max_bytes or plumeria_quota_used_inodes > 0.9 * plumeria_quota_max_inodes
         for: 15m

@@ -195,6 +195,32 @@ tests:
               description: "`plumeria health` names the volume and the cause."
   - interval: 1m
     input_series:
+      - {series: 'plumeria_health_problems{code="backup_overdue"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaBackupOverdue}
+      - eval_time: 90m
+        alertname: PlumeriaBackupOverdue
+        exp_alerts:
+          - exp_labels: {"code": "backup_overdue", "severity": "warning"}
+            exp_annotations:
+              summary: "A backup is older than its --max-age"
+              description: "`plumeria health` names the volume and the repository."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_backup_age_seconds{volume="main"}', values: 93000+60x130}
+      - {series: 'plumeria_backup_age_seconds{volume="weekly"}', values: 93000+60x130}
+      - {series: 'plumeria_backup_max_age_seconds{volume="weekly"}', values: 700000x130}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaBackupTooOld}
+      - eval_time: 90m
+        alertname: PlumeriaBackupTooOld
+        exp_alerts:
+          - exp_labels: {"volume": "main", "severity": "warning"}
+            exp_annotations:
+              summary: "Volume main has had no good backup for more than a day"
+              description: "See the log of the backup. `plumeria backup create --max-age` sets another limit."
+  - interval: 1m
+    input_series:
       - {series: 'plumeria_quota_used_bytes{directory="/team"}', values: 90x10 91x120}
       - {series: 'plumeria_quota_max_bytes{directory="/team"}', values: 100x130}
     alert_rule_test:

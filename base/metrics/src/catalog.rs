@@ -188,6 +188,10 @@ define! {
         "The number of the volume's snapshots.";
     NEWEST_SNAPSHOT: Gauge "plumeria_volume_newest_snapshot_timestamp_seconds" {volume}
         "When the volume's newest snapshot was taken.";
+    BACKUP_AGE: Gauge "plumeria_backup_age_seconds" {volume}
+        "The age of the volume's last good backup, in the repository where that is oldest.";
+    BACKUP_MAX_AGE: Gauge "plumeria_backup_max_age_seconds" {volume}
+        "The limit on that age, if the backups have one.";
     QUOTA_USED_BYTES: Gauge "plumeria_quota_used_bytes" {directory}
         "The sum of the sizes of the files under the quota.";
     QUOTA_MAX_BYTES: Gauge "plumeria_quota_max_bytes" {directory}

@@ -40,6 +40,7 @@ pub(crate) fn shell(command: &str, cluster: &str) -> (Option<i32>, String) {
     let script = format!("plumeria() {{ \"$PROGRAM\" \"$@\"; }}; {command}");
     let mut shell = Command::new("sh");
     shell.args(["-c", &script]).env("PROGRAM", program()).env("PLUMERIA_CLUSTER", cluster);
+    shell.env("PLUMERIA_BACKUP_KEY_FILE", format!("{cluster}.backup-key"));
     let output = shell.output().unwrap();
     (output.status.code(), describe(&output))
 }

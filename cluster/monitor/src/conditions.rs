@@ -28,8 +28,25 @@ pub struct Conditions {
     pub machines: Vec<Machine>,
     /// Whether weights that follow the disks' sizes would make more space usable.
     pub reweighting_helps: bool,
+    /// The last good backup of each volume that has ever had one attempted.
+    pub backups: BTreeMap<String, BackupAge>,
     /// All other faults, the worst first.
     pub findings: Vec<Finding>,
+}
+
+/// The age of a volume's last good backup.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupAge {
+    seconds: u64,
+    max_seconds: Option<u64>,
+}
+
+impl BackupAge {
+    /// `max_seconds` is the age from which the operator wants the backup reported.
+    #[must_use]
+    pub const fn new(seconds: u64, max_seconds: Option<u64>) -> Self {
+        Self { seconds, max_seconds }
+    }
 }
 
 /// A node of a secured cluster.
@@ -132,6 +149,12 @@ impl Conditions {
         }
         if cluster.is_leaderless {
             return;
+        }
+        for (volume, age) in &self.backups {
+            into.set_labeled(&catalog::BACKUP_AGE, volume, age.seconds);
+            if let Some(limit) = age.max_seconds {
+                into.set_labeled(&catalog::BACKUP_MAX_AGE, volume, limit);
+            }
         }
         for (state, is_accepted) in [("blocked", false), ("accepted", true)] {
             let losses =

@@ -98,6 +98,17 @@ pub enum Finding {
         /// Why the last attempt has failed; `None` if no client has tried.
         failure: Option<String>,
     },
+    /// The last good backup in a repository is older than the operator has allowed.
+    BackupOverdue {
+        /// The name of the volume.
+        volume: String,
+        /// The repository's path or URL.
+        repository: String,
+        /// The name of its record in the registry.
+        repository_id: String,
+        /// The age of the backup, or of the first attempt if none has finished.
+        age_seconds: u64,
+    },
     /// A mount's calls fail until it is replaced.
     MountFailed {
         /// The host and the mount point.

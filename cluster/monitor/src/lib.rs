@@ -29,7 +29,7 @@ mod usage_cache;
 pub use cluster::{
     ClusterState, ContendedFile, Job, Repair, Server, Session, SessionState, Storage, Volume,
 };
-pub use conditions::{Conditions, JournalLoss, Machine, MissingDisk};
+pub use conditions::{BackupAge, Conditions, JournalLoss, Machine, MissingDisk};
 pub use dashboard::{Access, Dashboard, Identity};
 pub use finding::{Finding, Lag};
 pub use health::{Health, Problem, Verdict};

@@ -71,6 +71,14 @@ impl Catalog {
         Ok(self.children(BACKUP_NODES).await?.iter().filter_map(|it| it.parse().ok()).collect())
     }
 
+    /// Lists the names of the volumes that have records of backups. Some may have been deleted.
+    ///
+    /// # Errors
+    /// If the registry is unreachable or refuses.
+    pub async fn backed_up_volumes(&self) -> Result<BTreeSet<String>, Error> {
+        Ok(self.children(RECORDS).await?.into_iter().collect())
+    }
+
     /// Lists the records of the backups of `volume`, each with its repository.
     ///
     /// # Errors

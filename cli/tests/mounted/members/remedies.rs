@@ -219,6 +219,15 @@ const DATA: &[Row<Processes>] = &[
         ],
     },
     Row {
+        cause: |it| {
+            sh(
+                it,
+                "plumeria backup init repo && plumeria backup create client.toml repo --max-age 1s",
+            );
+        },
+        problems: &[("backup_overdue", &[Run("backup create", 0), Run("registry delete", 0)])],
+    },
+    Row {
         cause: block_the_schedule,
         problems: &[(
             "schedule_stopped",

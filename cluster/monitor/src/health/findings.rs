@@ -144,6 +144,21 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
         Finding::ScheduleStopped { volume, period, failure } => {
             stopped_schedule(volume, period, failure.as_deref(), cluster)
         }
+        Finding::BackupOverdue { volume, repository, repository_id, age_seconds } => degraded(
+            "backup_overdue",
+            format!(
+                "volume {volume} has had no good backup in {repository} for {}",
+                format::time_span(*age_seconds)
+            ),
+            format!(
+                "see the log of the backup's unit, or run `plumeria backup create {cluster} {} \
+                 --volume {}` where PLUMERIA_BACKUP_KEY_FILE is set; if the repository is no longer \
+                 used, run `plumeria registry delete {cluster} {}`",
+                format::shell_word(repository),
+                format::shell_word(volume),
+                format::shell_word(&format!("/backups/{volume}/{repository_id}"))
+            ),
+        ),
         Finding::MountFailed { name, reason } => degraded(
             "mount_failed",
             format!("the mount {name} has failed: {reason}"),

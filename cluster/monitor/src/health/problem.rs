@@ -76,6 +76,7 @@ impl Problem {
         "ca_expiring",
         "ca_replacement_stalled",
         "schedule_stopped",
+        "backup_overdue",
     ];
 }
 

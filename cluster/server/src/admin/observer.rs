@@ -1,5 +1,6 @@
 //! Reads the state of a whole cluster, for `status`, `health`, `top`, `doctor` and the dashboard.
 
+mod backups;
 mod jobs;
 mod model;
 mod reports;
@@ -20,6 +21,7 @@ use blockstore::{
     snapshot,
 };
 use client::{
+    VolumeRef,
     config::Client,
     coordinators::survey::Survey,
     failure::{Failure, Kind, OrFail as _, Outcome},
@@ -77,6 +79,7 @@ pub struct Contents {
     ca_replacement: Option<CaProgress>,
     /// The volumes and their snapshots; empty while the map is suspended.
     volumes: Arc<snapshot::Catalog>,
+    backups: Vec<backups::Record>,
 }
 
 /// A cluster at one moment.
@@ -166,6 +169,7 @@ impl Observer {
             coordinators.iter().filter(is_empty).map(|it| it.node).collect();
         match &contents {
             Ok(contents) => {
+                conditions.backups = backups::ages(&contents.backups);
                 conditions.findings = self.findings(&state, &survey, contents, &conditions).await;
             }
             Err(_) => {
@@ -206,6 +210,7 @@ impl Observer {
             model::stalled_ca_replacement(contents, state, &conditions.machines, lease, now),
             reports::of_mounts(sessions),
             schedules::findings(&contents.volumes, sessions, now),
+            backups::findings(&contents.backups),
         ]
         .concat()
     }
@@ -232,6 +237,10 @@ impl Observer {
         let sessions = sessions.or_fail(Kind::Unreachable, unreachable)?;
         let registered = registered.or_fail(Kind::Unreachable, unreachable)?;
         let (nodes, ca_replacement) = nodes.unwrap_or_default();
+        let volumes = volumes.unwrap_or_default();
+        let records = Catalog::new(&self.world, locks.clone(), SERVER_TIMEOUT);
+        let now = self.world.clock.wall().seconds;
+        let backups = backups::read(&records, VolumeRef::all(&volumes), now).await;
         Ok(Contents {
             servers: servers.into_iter().map(ServerRow).collect(),
             map: status.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?,
@@ -241,7 +250,8 @@ impl Observer {
             registered,
             nodes,
             ca_replacement,
-            volumes: volumes.unwrap_or_default(),
+            volumes,
+            backups,
         })
     }
 
