@@ -1,5 +1,6 @@
 //! Tests of three block servers in one process: replication, retries, restarts and fences.
 
+mod changes;
 #[cfg(feature = "engine")]
 mod damage;
 #[cfg(feature = "engine")]

@@ -82,10 +82,18 @@ impl MemStore {
         })
     }
 
-    /// Makes the next read wait at `gate` twice before it looks at the data.
+    /// Makes the next read or fetch wait at `gate` twice before it looks at the data.
     #[cfg(test)]
     pub(crate) fn pause_next_read(&self, gate: Arc<Barrier>) {
         self.state.lock().read_gate = Some(gate);
+    }
+
+    fn pass_read_gate(&self) {
+        let gate = self.state.lock().read_gate.take();
+        if let Some(gate) = gate {
+            gate.wait();
+            gate.wait();
+        }
     }
 
     /// The hashes of the chunks that were listed on their own since the last call.
@@ -206,11 +214,7 @@ impl Store for MemStore {
     }
 
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError> {
-        let gate = self.state.lock().read_gate.take();
-        if let Some(gate) = gate {
-            gate.wait();
-            gate.wait();
-        }
+        self.pass_read_gate();
         let state = self.state.lock();
         state.check_open()?;
         let mut gather = Gather::new(volume, offset, length);
@@ -263,6 +267,7 @@ impl Store for MemStore {
     }
 
     fn fetch(&self, block: BlockId) -> Result<BlockContent, StoreError> {
+        self.pass_read_gate();
         let state = self.state.lock();
         state.check_open()?;
         let key = Key::of(block);

@@ -171,6 +171,12 @@ impl MemoryDisk {
         self.shared.lock().fenced.insert(session);
     }
 
+    /// The offsets of the pages that may hold data, ascending.
+    #[must_use]
+    pub fn stored_pages(&self) -> Vec<Offset> {
+        self.shared.lock().pages.keys().map(|page| Offset(page * PAGE)).collect()
+    }
+
     /// The used space in bytes, counted in whole pages.
     #[must_use]
     pub fn used(&self) -> u64 {
