@@ -80,6 +80,10 @@ pub const READ_REPLICA_INVARIANT: &str = check::replica_reads::LAG;
 /// The names of the invariants on the steps of read replicas, a quiet cluster and absent disks.
 pub const FEATURE_INVARIANTS: &[&str] = &[
     check::replica_reads::STEP,
+    check::backups::COMPLETE,
+    check::backups::RESTORED,
+    check::backups::CONSENT,
+    check::backups::SYNCED,
     check::space::NAME,
     check::quota::NAME,
     check::session_state::NAME,

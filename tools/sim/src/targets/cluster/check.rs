@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 pub(super) mod atomic;
+pub(super) mod backups;
 pub(super) mod clean;
 pub(super) mod disk_history;
 pub(super) mod disk_read;

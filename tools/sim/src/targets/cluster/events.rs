@@ -8,6 +8,9 @@ pub(super) const REMOVED_DEAD_SERVERS: &str = "servers removed while down";
 pub(super) const REPLACED_DISKS: &str = "disks replaced";
 pub(super) const ABSENT_DISKS: &str = "disks absent at boot";
 pub(super) const REPLACEMENTS_WITHOUT_CLIENTS: &str = "all servers replaced without clients";
+pub(super) const INCREMENTAL_BACKUPS: &str = "incremental backups";
+pub(super) const RESTORES: &str = "restores";
+pub(super) const INTERRUPTED_RESTORES: &str = "restores killed";
 pub(super) const REVERTS: &str = "reverts";
 pub(super) const RECOVERIES_FROM_BLOCKS: &str = "disaster recoveries from the block servers";
 pub(super) const RECOVERIES_FROM_SURVIVOR: &str = "disaster recoveries from a survivor";
@@ -33,6 +36,9 @@ pub const EVENTS: &[&str] = &[
     REPLACED_DISKS,
     ABSENT_DISKS,
     REPLACEMENTS_WITHOUT_CLIENTS,
+    INCREMENTAL_BACKUPS,
+    RESTORES,
+    INTERRUPTED_RESTORES,
     REVERTS,
     RECOVERIES_FROM_BLOCKS,
     RECOVERIES_FROM_SURVIVOR,

@@ -11,6 +11,8 @@ pub(super) struct Features {
     /// The clients take, clone and delete snapshots.
     pub(super) takes_snapshots: bool,
     pub(super) has_read_replica: bool,
+    /// A client backs the volume up, and restores the backups into another volume.
+    pub(super) has_backups: bool,
     /// The clients set, change and remove a quota on the workload's tree.
     pub(super) has_quota: bool,
     pub(super) renames_directories: bool,
@@ -33,6 +35,7 @@ impl Features {
             Scope::Cluster => Self {
                 takes_snapshots: rng.chance(30),
                 has_read_replica: rng.chance(35),
+                has_backups: Rng::new(seed ^ 0xbac1).chance(30),
                 has_quota: rng.chance(50),
                 renames_directories: rng.chance(60),
                 has_operator: rng.chance(70),
@@ -44,6 +47,7 @@ impl Features {
             Scope::Files => Self {
                 takes_snapshots: seed % 4 == 1,
                 has_read_replica: seed % 4 == 3,
+                has_backups: false,
                 has_quota: false,
                 renames_directories: false,
                 has_operator: false,

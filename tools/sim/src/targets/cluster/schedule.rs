@@ -1,5 +1,6 @@
 //! One cluster schedule: set up the cluster, run the workload under faults, heal, and check.
 
+mod backups;
 mod clients;
 mod finish;
 mod nemesis;
@@ -281,6 +282,7 @@ impl Schedule {
             let max_lag = [3, 12, 36][self.rng.pick(3)];
             self.start_read_replica(Duration::from_secs(max_lag));
         }
+        let backups = self.features.has_backups.then(|| self.start_backups());
         let (rounds_factor, max_gap) = if self.has_one_writer { (3, 1200) } else { (1, 5000) };
         let min_rounds = self.rng.between(8, 24) * rounds_factor;
         let mut rounds = 0;
@@ -290,6 +292,9 @@ impl Schedule {
             let gap = self.rng.millis(50, max_gap);
             self.run_for(gap)?;
             self.inject_next_fault();
+        }
+        if let Some(machine) = backups {
+            self.servers.executor.kill(machine);
         }
         self.heal()?;
         self.finish()?;
