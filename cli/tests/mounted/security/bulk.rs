@@ -85,7 +85,7 @@ fn rows(
     ]
 }
 
-/// The same for the requests that version 5 added.
+/// The same for the requests that later versions added.
 fn extended_rows(
     (group, chain): (Group, ChainVersion),
     own: u64,
@@ -103,6 +103,7 @@ fn extended_rows(
     let rows = [
         ("digests", of_chain(1), "block"),
         ("list chunks", of_chain(2), "block"),
+        ("list changes", Proto::nested(70, Proto::number(4, VOLUME.0)), READERS),
         ("ping", Proto::number(3, 1), "block other-block"),
         ("open journal", journal(own, open()), WRITERS),
         ("open foreign journal", journal(foreign, open()), NOBODY),

@@ -48,6 +48,7 @@ pub(super) async fn check_paths(callers: &Callers) {
         let rows = [
             (create("/cluster", false, false), OPERATORS),
             (set("/cluster/nodes/1"), OPERATORS),
+            (set("/backups/main/1"), OPERATORS),
             (delete("/cluster/revoked/1"), OPERATORS),
             (create("/mounts", false, false), SESSION_HOLDERS),
             (create("/mounts", true, false), OPERATORS),

@@ -135,6 +135,7 @@ fn rows(own: u64, foreign: u64) -> Vec<Row> {
         (ENROLLMENT, "Renew", ANY_NODE_OR_ANONYMOUS),
         (ENROLLMENT, "Poll", ANY_NODE_OR_ANONYMOUS),
         (ENROLLMENT, "Admit", "coordinator block other-block"),
+        (ENROLLMENT, "Backup", NOBODY),
         (WORKERS, "Hello", "admin worker jobs monitor"),
         (WORKERS, "Jobs", "admin worker jobs monitor"),
         (WORKERS, "Map", JOB_RUNNERS),

@@ -10,12 +10,16 @@ use lockservice::{
     Mode, Name, Namespace, Service as _, Span,
     message::{self, Acquire, Kind, LockOp},
 };
-use wire::{auth::Grant, bulk::Client};
+use wire::{
+    auth::Grant,
+    bulk::{Client, Message},
+};
 
 use super::{
     bulk::send,
-    callers::{Caller, Callers, Mismatches, NOBODY, Outcome},
+    callers::{Caller, Callers, Mismatches, NOBODY, Outcome, classify},
     cluster::SecuredCluster,
+    grpc::Message as Proto,
 };
 
 /// The nodes, by their grants beside `mount`.
@@ -47,6 +51,16 @@ async fn access(callers: &Callers, caller: &Caller, volume: Volume, writes: bool
     };
     let client = Client::new(&caller.world, caller.identities[0], found.members[0].address.clone());
     send(caller, &client, &request).await
+}
+
+/// Asks a block server for the changes between two views.
+async fn list_changes(callers: &Callers, caller: &Caller, from: Volume, to: Volume) -> Outcome {
+    let request = Proto::nested(70, Proto::number(3, from.0).and(Proto::number(4, to.0)));
+    let message = Message::new(11, 30_000_u32.to_le_bytes().to_vec(), request.0);
+    let server = callers.view.chains[0].members[0].address.clone();
+    let client = Client::new(&caller.world, caller.identities[0], server);
+    let reply = client.call(message, caller.deadline()).await;
+    reply.map(drop).or_else(|error| classify(caller, &error))
 }
 
 async fn lock(caller: &Caller, need: Span, mode: Mode) -> Outcome {
@@ -91,6 +105,8 @@ pub(super) async fn check_table(cluster: &SecuredCluster, callers: &Callers) {
         for (row, allowed, outcome) in [
             ("read", "writer reader", access(volume, false).await),
             ("read a snapshot", "writer reader", access(snapshot, false).await),
+            ("changes", "writer reader", list_changes(callers, &caller, snapshot, volume).await),
+            ("changes from it", "reader", list_changes(callers, &caller, snapshot, MAIN).await),
             ("write", "writer", access(volume, true).await),
             ("write to the empty base", NOBODY, access(volume.base(), true).await),
             ("read main", "default reader", access(MAIN, false).await),
