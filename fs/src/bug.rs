@@ -211,6 +211,11 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        HandoverWithoutFlush(
+            "handover-without-flush",
+            "a file system passes its locks to its successor without the last flush",
+            Test("cluster_schedules_reload_mounts")
+        ),
         LossOmitsRecordInFlight(
             "loss-omits-record-in-flight",
             "a lost session does not report the changes whose commit had begun",

@@ -20,6 +20,7 @@ use prost::Message as _;
 
 use self::state::{Phase, SavedFile, SavedLock, SavedOwner, SavedReplica, SavedState};
 use crate::{
+    bug::InternalBug,
     coherence::state::{advisory::AdvisoryLocks, open_files::OpenFiles},
     error::Error,
     fs::Fs,
@@ -140,17 +141,12 @@ impl Fs {
     pub async fn freeze_for_handover(&self, current: Option<Volume>) -> Result<FsState, Error> {
         self.advisory.end_turns().await;
         self.ctx.state.lock().handover = Phase::Frozen;
-        self.barrier.drain().await?;
+        if !InternalBug::HandoverWithoutFlush.is_enabled() {
+            self.flush_for_handover().await?;
+        }
         let retained = self.retained.lock();
         let state = self.ctx.state.lock();
         state.status.check()?;
-        if let Some(ino) = state.writeback.files().next() {
-            let error = state.cache.inode(ino).and_then(|cached| cached.error.clone());
-            return Err(error.unwrap_or(Error::NoSpace));
-        }
-        if !state.journal.is_committed() {
-            return Err(Error::Late("the journal"));
-        }
         let cached_error = |ino| state.cache.inode(ino)?.error.as_ref();
         let (local_locks, remote_owners) = state.advisory.save();
         let handles =
@@ -171,6 +167,16 @@ impl Fs {
             remote_owners,
             replica,
         }))
+    }
+
+    async fn flush_for_handover(&self) -> Result<(), Error> {
+        self.barrier.drain().await?;
+        let state = self.ctx.state.lock();
+        if let Some(ino) = state.writeback.files().next() {
+            let error = state.cache.inode(ino).and_then(|cached| cached.error.clone());
+            return Err(error.unwrap_or(Error::NoSpace));
+        }
+        if state.journal.is_committed() { Ok(()) } else { Err(Error::Late("the journal")) }
     }
 
     /// Undoes [`Fs::prepare_handover`] and [`Fs::freeze_for_handover`].

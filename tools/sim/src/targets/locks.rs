@@ -8,7 +8,8 @@
 //!
 //! Clocks drift. Messages are delayed, lost, duplicated and blocked. Members crash and are
 //! partitioned, clients are frozen and killed, and deposed leaders keep acting for a while. Most
-//! clients outlast their lease, and resume after an outage or a partition. Half of the schedules
+//! clients outlast their lease, and resume after an outage or a partition. Some are replaced by
+//! a new process, which inherits their locks and their cache. Half of the schedules
 //! have two or three shards and move lock groups between them.
 //!
 //! The lock invariants L1 to L5 and Raft's invariants are checked after every step. After healing,
@@ -23,6 +24,7 @@ mod engine;
 mod history;
 mod names;
 mod net;
+mod process;
 pub(crate) mod quorum;
 mod schedule;
 mod shards;

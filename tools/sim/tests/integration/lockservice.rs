@@ -64,6 +64,22 @@ fn lock_schedules_resume_sessions() {
 }
 
 #[test]
+fn lock_schedules_transfer_locks() {
+    let mut total = Report::default();
+    for seed in 60..76 {
+        total.add(&Lockservice::run(seed, &Options::default()).unwrap_or_else(|it| panic!("{it}")));
+    }
+    assert!(total.judged["a transfer moves every lock"] >= 50, "{:?}", total.judged);
+    for event in [
+        "transfers given up before the switch",
+        "senders killed during a transfer",
+        "receivers killed during a transfer",
+    ] {
+        assert!(total.of(event) > 0, "no {event}");
+    }
+}
+
+#[test]
 fn lock_schedules_are_deterministic() {
     let options = Options { lines: Some(100_000), ..Options::default() };
     for seed in [1, 77] {

@@ -57,6 +57,16 @@ fn cluster_schedules_outlast_outages() {
 }
 
 #[test]
+fn cluster_schedules_reload_mounts() {
+    let (mut total, options) =
+        (Report::default(), Options { strikes: Some(2), ..Options::default() });
+    for seed in 0..6 {
+        total.add(&Cluster::run(seed, &options).unwrap_or_else(|error| panic!("{error}")));
+    }
+    assert!(total.of("reloads") >= 5, "{:?}", total.counts);
+}
+
+#[test]
 fn cluster_schedules_are_deterministic() {
     let run = |seed| Cluster::run(seed, &Options::default()).unwrap();
     let has_disaster = |report: &Report| {

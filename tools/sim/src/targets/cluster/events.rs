@@ -25,6 +25,10 @@ pub(super) const OUTAGES: &str = "outages of all servers";
 pub(super) const LONG_PARTITIONS: &str = "only clients cut off for five leases";
 pub(super) const RESUMED_SESSIONS: &str = "sessions resumed";
 pub(super) const REPORTED_LOSSES: &str = "losses reported";
+pub(super) const RELOADS: &str = "reloads";
+pub(super) const CANCELLED_RELOADS: &str = "reloads given up before the switch";
+pub(super) const OLD_DAEMON_CRASHES: &str = "old daemons killed after the switch";
+pub(super) const NEW_DAEMON_CRASHES: &str = "new daemons killed after the switch";
 
 /// The names of the counts of events that are not faults.
 pub const EVENTS: &[&str] = &[
@@ -53,4 +57,8 @@ pub const EVENTS: &[&str] = &[
     LONG_PARTITIONS,
     RESUMED_SESSIONS,
     REPORTED_LOSSES,
+    RELOADS,
+    CANCELLED_RELOADS,
+    OLD_DAEMON_CRASHES,
+    NEW_DAEMON_CRASHES,
 ];

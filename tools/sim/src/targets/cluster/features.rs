@@ -25,6 +25,8 @@ pub(super) struct Features {
     pub(super) quorum: Quorum,
     /// Most mounts wait through outages, and the schedule has some.
     pub(super) has_outages: bool,
+    /// The daemons of mounts are replaced.
+    pub(super) has_reloads: bool,
 }
 
 impl Features {
@@ -43,6 +45,7 @@ impl Features {
                 records_disks: rng.chance(50),
                 has_disasters: rng.chance(30),
                 has_outages: rng.chance(70),
+                has_reloads: rng.chance(50),
             },
             Scope::Files => Self {
                 takes_snapshots: seed % 4 == 1,
@@ -55,6 +58,7 @@ impl Features {
                 records_disks: false,
                 has_disasters: false,
                 has_outages: rng.chance(50),
+                has_reloads: rng.chance(50),
             },
         }
     }

@@ -1,5 +1,7 @@
 //! A simulated mount process. It connects and reconnects through the production `client` crate.
 
+mod reload;
+
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -8,8 +10,10 @@ use fs::{Fs, mkfs};
 use futures_util::FutureExt as _;
 use lockservice::{Clerk, Locks as _, Router, Service, SessionId, clerk, message::Kind};
 use parking_lot::Mutex;
+use tokio::sync::{RwLock, mpsc};
 use world::{Task, World};
 
+use self::reload::Reloader;
 use super::{
     coordinators::Coordinators,
     features::Features,
@@ -21,7 +25,10 @@ use super::{
     view::View,
 };
 use crate::{
-    runtime::executor::{ClockSkew, MachineId},
+    runtime::{
+        executor::{ClockSkew, MachineId},
+        rng::Rng,
+    },
     targets::blocks::{
         cluster::Cluster as Servers,
         net::{Dialer, NodeAddr},
@@ -51,12 +58,17 @@ pub(super) struct Running {
 /// Holds a mount's current session; `None` before it is mounted and after it is unmounted.
 pub(super) type SessionSlot = Arc<Mutex<Option<Running>>>;
 
+/// Each operation holds this lock in shared mode. A reload takes it to pause the mount.
+pub(super) type Calls = Arc<RwLock<()>>;
+
 /// A mount process on its own machine.
 pub(super) struct Mount {
     pub(super) addr: NodeAddr,
     pub(super) machine: MachineId,
     pub(super) world: World,
     pub(super) running: SessionSlot,
+    pub(super) calls: Calls,
+    reloads: mpsc::Sender<Rng>,
     /// Whether the mount waits through outages.
     pub(super) waits: bool,
     /// Mounts the file system, and then reconnects whenever the lease is lost.
@@ -85,11 +97,17 @@ impl Mount {
     pub(super) fn start(addr: NodeAddr, skew: ClockSkew, params: MountParams<'_>) -> Self {
         let (machine, world) = params.servers.executor.machine(skew);
         let connector = connector(&world, addr, &params);
+        let successor = connector_with(&world, addr, &params, false);
         let MountParams { client, kernel_caches, features, tree, observers, recorder, .. } = params;
         let waits = features.has_outages && !client.is_multiple_of(CLIENTS_PER_SOFT_ONE);
         let policy = waits.then(|| OutagePolicy::new(CONNECT_TIMEOUT).with_retention(RETENTION));
         let (for_tools, connector) = (connector.clone(), connector.with_outage_policy(policy));
         let running = SessionSlot::default();
+        let (calls, (reloads, requests)) = (Calls::default(), mpsc::channel(1));
+        let successor = successor.with_outage_policy(policy);
+        let reloader =
+            Reloader { world: world.clone(), connector: successor, requests, tree: tree.clone() };
+        let for_frontend = Arc::clone(&calls);
         let (slot, task_world) = (Arc::clone(&running), world.clone());
         let connect_task = world.spawn("mount", async move {
             let (connection, view) = mount(&task_world, &connector, kernel_caches, &tree).await;
@@ -105,14 +123,27 @@ impl Mount {
             let clerk = Arc::clone(connection.clerk());
             *slot.lock() = Some(Running { view: view.clone(), clerk, is_final: false });
             let (view, connection) = (Mutex::new(view), Mutex::new(connection));
-            let frontend = SimFrontend { client, view, connection, slot, observers, recorder };
-            client::keep_connected(&connector, &frontend).await;
+            let frontend = SimFrontend {
+                client,
+                view,
+                connection,
+                slot,
+                calls: for_frontend,
+                observers,
+                recorder,
+            };
+            reloader.run(&connector, &frontend).await;
             frontend.record_loss();
             if let Some(running) = &mut *frontend.slot.lock() {
                 running.is_final = true;
             }
         });
-        Self { addr, machine, world, running, waits, connect_task }
+        Self { addr, machine, world, running, calls, reloads, waits, connect_task }
+    }
+
+    /// Requests the replacement of the daemon, unless a request is waiting.
+    pub(super) fn reload(&self, rng: Rng) {
+        drop(self.reloads.try_send(rng));
     }
 
     /// Returns whether the mount is connecting, or is about to reconnect.
@@ -135,6 +166,16 @@ impl Mount {
 
 /// Returns a connector that reaches the cluster over the simulated network from `addr`.
 pub(super) fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connector {
+    connector_with(world, addr, params, params.replaces.is_some())
+}
+
+/// As [`connector`]. With `replace`, each new session ends the earlier ones of its owner.
+fn connector_with(
+    world: &World,
+    addr: NodeAddr,
+    params: &MountParams<'_>,
+    replace: bool,
+) -> Connector {
     let net = &params.servers.net;
     let members = params.coordinators.members().iter().map(|(number, remote, service_slot)| {
         let connection = LockConnection {
@@ -156,7 +197,7 @@ pub(super) fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>)
             owner: format!("mount {}", params.replaces.unwrap_or(params.client)),
             host: "simulated".to_owned(),
             kind: Kind::Mount,
-            replace: params.replaces.is_some(),
+            replace,
             patience: None,
         },
         local_host: None,
@@ -204,11 +245,19 @@ struct SimFrontend {
     connection: Mutex<Connection>,
     /// The workers' copy of the current session.
     slot: SessionSlot,
+    calls: Calls,
     observers: Observers,
     recorder: Arc<Mutex<Recorder>>,
 }
 
 impl SimFrontend {
+    /// Gives the workers the current view and the session of `next`. Returns the previous connection.
+    fn install(&self, next: Connection) -> Connection {
+        let (view, clerk) = (self.view.lock().clone(), Arc::clone(next.clerk()));
+        *self.slot.lock() = Some(Running { view, clerk, is_final: false });
+        std::mem::replace(&mut self.connection.lock(), next)
+    }
+
     /// Records what a lost session says that it has lost. The schedule then replaces the client.
     fn record_loss(&self) {
         let fs = self.fs();
@@ -232,9 +281,7 @@ impl Frontend for SimFrontend {
     }
 
     fn replace_connection(&self, next: Connection) -> Option<Connection> {
-        let (view, clerk) = (self.view.lock().clone(), Arc::clone(next.clerk()));
-        *self.slot.lock() = Some(Running { view, clerk, is_final: false });
         self.recorder.lock().reconnected(self.client, self.observers.clock.now().0);
-        Some(std::mem::replace(&mut self.connection.lock(), next))
+        Some(self.install(next))
     }
 }

@@ -291,6 +291,10 @@ impl Schedule {
             rounds += 1;
             let gap = self.rng.millis(50, max_gap);
             self.run_for(gap)?;
+            if self.features.has_reloads && self.rng.chance(40) {
+                let time = clients::start_reload(&self.mounts, &mut self.rng);
+                self.run_for(time)?;
+            }
             self.inject_next_fault();
         }
         if let Some(machine) = backups {

@@ -87,18 +87,24 @@ impl View {
         Self { fs, kernel }
     }
 
+    /// Puts `fs` under the same kernel, whose caches stay.
+    pub(super) fn with_fs(&self, fs: Arc<Fs>) -> Self {
+        if let Some(kernel) = &self.kernel {
+            fs.attach_kernel(Arc::clone(kernel) as _);
+        }
+        Self { fs, kernel: self.kernel.clone() }
+    }
+
     /// Moves the kernel's references and open files from this failed file system to `next`, in the
     /// same steps as a real mount.
     pub(super) async fn switch_to(&self, next: Arc<Fs>) -> Result<Self, Error> {
-        if let Some(kernel) = &self.kernel {
-            next.attach_kernel(Arc::clone(kernel) as _);
-        }
-        next.reopen(&self.fs).await?;
+        let next = self.with_fs(next);
+        next.fs.reopen(&self.fs).await?;
         if let Some(kernel) = &self.kernel {
             kernel.drop_all().await;
         }
-        next.inherit(&self.fs);
-        Ok(Self { fs: next, kernel: self.kernel.clone() })
+        next.fs.inherit(&self.fs);
+        Ok(next)
     }
 
     /// Looks up the workload's directories. A kernel gets no invalidations for inodes that it never

@@ -16,7 +16,7 @@ use super::{
     events,
     features::Features,
     model::{Access, Accesses, File, Register, Value},
-    mount::{Running, SessionSlot},
+    mount::{Calls, Running, SessionSlot},
     observers::Observers,
     recorder::{Recorder, SyncScope},
     tree::{Dirent, NAMES, Tree},
@@ -43,6 +43,7 @@ pub(super) struct Worker {
     /// A clock that shows the true time.
     pub(super) clock: Arc<dyn Clock>,
     pub(super) running: SessionSlot,
+    pub(super) calls: Calls,
     pub(super) recorder: Arc<Mutex<Recorder>>,
     pub(super) observers: Observers,
     pub(super) rng: Rng,
@@ -86,6 +87,7 @@ impl Worker {
         loop {
             let pause = self.rng.millis(0, self.max_pause_millis);
             self.world.clock.sleep(pause).await;
+            let _call = Arc::clone(&self.calls).read_owned().await;
             if self.recorder.lock().stop {
                 return;
             }

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use lockservice::{
     Mode, SessionId,
-    advisory::{LockOwner, LockRequest},
+    advisory::{ByteRange, LockOwner, LockRequest},
 };
 
 type Owner = (SessionId, LockOwner);
 
 /// The bytes and modes that an owner held in a range before a request.
 pub(super) type PreviousLocks = Vec<(u64, Mode)>;
+
+/// All locks of one session, as requests for single bytes.
+pub(super) type SessionLocks = Vec<LockRequest>;
 
 /// The holders of each byte, keyed by file and offset.
 #[derive(Default)]
@@ -74,6 +77,17 @@ impl AdvisoryLocks {
             let holders = self.0.get(&(claim.file, byte));
             holders.and_then(|holders| holders.get(&owner).copied()) == claim.mode
         })
+    }
+
+    pub(super) fn of(&self, session: SessionId) -> SessionLocks {
+        let mut locks = Vec::new();
+        for (&(file, byte), holders) in &self.0 {
+            let stretch = ByteRange::new(byte, byte).expect("the range is not empty");
+            for (&(_, by), &mode) in holders.iter().filter(|((holder, _), _)| *holder == session) {
+                locks.push(LockRequest { file, by, process: 1, stretch, mode: Some(mode) });
+            }
+        }
+        locks
     }
 
     /// Drops all locks of a session.

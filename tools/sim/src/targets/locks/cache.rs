@@ -89,6 +89,11 @@ impl Cache {
         }
     }
 
+    /// Keeps the values of a flushed cache, as a kernel does when its daemon is replaced.
+    pub(super) fn inherit(&mut self, old: &Self) {
+        self.values.clone_from(&old.values);
+    }
+
     pub(super) fn expire(&mut self) {
         let next = self.next;
         *self = Self { expired: true, next, ..Self::default() };

@@ -15,8 +15,9 @@ use std::{
 };
 
 use lockservice::{
-    Clerk, Grant, Held, Locks as _, Mode, SessionId, Shard, Span, Table,
+    Clerk, Grant, Held, Locks as _, Mode, Name, SessionId, Shard, Span, Table,
     advisory::{LockOutcome, LockRequest},
+    clerk::Predecessor,
     message::{Acquire, LockOp, LockRows, Seq},
 };
 use parking_lot::Mutex;
@@ -24,7 +25,7 @@ use replaying::Replaying;
 use world::{Time, World};
 
 use super::{
-    advisory_locks::{AdvisoryLocks, PreviousLocks},
+    advisory_locks::{AdvisoryLocks, PreviousLocks, SessionLocks},
     cache::Cache,
     history::Histories,
     store::Store,
@@ -49,6 +50,8 @@ const NO_ADVISORY_LEAK: &str = "advisory locks: nothing is left";
 const SESSION_EXPIRY: &str = "sessions end in the table or with their lease";
 /// When a lock group moves, each of its waiters is still waiting or holds the lock.
 const WAITERS: &str = "waiters move with their group";
+/// After a transfer, the new session has every lock of the old one, with a newer grant if exclusive.
+const TRANSFER: &str = "a transfer moves every lock";
 /// The table passes [`Table::check`].
 pub(crate) const TABLE_CONSISTENT: &str = "the table's own rules";
 
@@ -203,6 +206,40 @@ impl LockChecker {
         let Some(client) = self.clients.get(&session) else { return };
         let left = client.cache.lock().unwritten(super::names::everything(), Grant(u64::MAX));
         self.expect(L3, left.is_empty(), || format!("{session:?} closes with {left:?}"));
+    }
+
+    /// Records that `from` has stopped using its locks. Returns its advisory locks, which end with
+    /// either session until the transfer is complete.
+    pub(super) fn begin_transfer(&mut self, from: SessionId) -> SessionLocks {
+        self.histories.released(from, super::names::everything(), None);
+        let locks = self.claims.of(from);
+        self.claims.end(from);
+        locks
+    }
+
+    /// Checks that `to` has inherited the locks that `from` held.
+    pub(super) fn check_transfer<'a>(
+        &mut self,
+        (from, held): (Predecessor, impl Iterator<Item = &'a Held>),
+        to: &Clerk,
+        advisory_locks: SessionLocks,
+    ) {
+        self.count("transfers completed");
+        for old in held {
+            let has_moved = |name| {
+                let new = to.granted(name, old.mode);
+                new.is_some_and(|new| old.mode == Mode::Shared || new.grant > from.newest)
+            };
+            let is_whole = has_moved(old.span.start()) && has_moved(Name(old.span.end().0 - 1));
+            self.expect(TRANSFER, is_whole, || format!("{old:?} of {from:?} has not arrived"));
+        }
+        let is_live = !self.died.contains(&to.session());
+        for claim in advisory_locks.into_iter().filter(|_| is_live) {
+            let conflict = self.claims.take(to.session(), &claim);
+            self.expect(ADVISORY, conflict.is_none(), || {
+                format!("{claim:?} of {from:?} was transferred, but conflicts with {conflict:?}")
+            });
+        }
     }
 
     /// Checks L4 when a shard removes a session, which frees its locks there.

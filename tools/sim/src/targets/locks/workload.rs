@@ -92,27 +92,30 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Runs until the session ends, and returns the reason.
-    pub(super) async fn run(mut self) -> Error {
+    /// Runs until the session ends, and returns the reason. Returns `None` at the time `pause_at`.
+    pub(super) async fn run(&mut self, pause_at: Time) -> Option<Error> {
         loop {
             let pause = self.rng.millis(1, 60);
             self.world.clock.sleep(pause).await;
+            if self.world.clock.now() >= pause_at {
+                return None;
+            }
             let stage = self.stage.get();
             if stage > Stage::Faults {
                 if self.completed.get() < stage
                     && let Err(error) = self.acquire_all(stage).await
                 {
-                    return error;
+                    return Some(error);
                 }
                 // Stay alive to answer revocations.
                 self.world.clock.sleep(Duration::from_millis(100)).await;
                 if let Err(error) = self.clerk.wait_for_lease().await {
-                    return error;
+                    return Some(error);
                 }
                 continue;
             }
             if let Err(error @ (Error::Expired | Error::Closed)) = self.random_operation().await {
-                return error;
+                return Some(error);
             }
         }
     }

@@ -6,12 +6,15 @@ use client::Connector;
 use world::World;
 
 use super::{Deferred, NumberedMount, Schedule, skew};
-use crate::targets::{
-    blocks::net::NodeAddr,
-    cluster::{
-        mount::{self, Mount, MountParams},
-        observers::CLIENTS,
-        workload::Worker,
+use crate::{
+    runtime::rng::Rng,
+    targets::{
+        blocks::net::NodeAddr,
+        cluster::{
+            mount::{self, Mount, MountParams},
+            observers::CLIENTS,
+            workload::Worker,
+        },
     },
 };
 
@@ -77,6 +80,7 @@ impl Schedule {
             world: mount.world.clone(),
             clock: Arc::clone(&self.clock),
             running: Arc::clone(&mount.running),
+            calls: Arc::clone(&mount.calls),
             recorder: Arc::clone(&self.recorder),
             observers: self.observers.clone(),
             rng: self.rng.fork(),
@@ -121,4 +125,13 @@ impl Schedule {
             self.add_client(replaces);
         }
     }
+}
+
+/// Replaces the daemon of a random client. Returns for how long to run before the next fault, which
+/// may then hit the reload.
+pub(super) fn start_reload(mounts: &[NumberedMount], rng: &mut Rng) -> Duration {
+    if !mounts.is_empty() {
+        mounts[rng.pick(mounts.len())].1.reload(rng.fork());
+    }
+    rng.millis(0, 800)
 }

@@ -1,20 +1,18 @@
 //! The clients of a schedule. Each client slot runs one session after another.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use lockservice::{Clerk, Error, Locks as _, Router, Service, SessionId, clerk, message::Kind};
+use lockservice::{Error, Router, Service, SessionId, clerk, message::Kind};
 use parking_lot::Mutex;
-use world::World;
+use world::{Time, World};
 
 use super::{Actor, LEASE, Schedule, coordinators::skew};
 use crate::{
     runtime::executor::MachineId,
     targets::locks::{
-        cache::Cache,
-        check::ClientHandle,
-        client::Mount,
         net::Connection,
+        process::Launcher,
         workload::{SharedStage, Stage, Worker},
     },
 };
@@ -29,7 +27,7 @@ const RETENTIONS: [Option<Duration>; 5] =
 /// The state that a client's task reports to the schedule.
 #[derive(Default)]
 struct ClientStatus {
-    session: Option<SessionId>,
+    sessions: Arc<Mutex<Vec<SessionId>>>,
     ended: Option<Error>,
 }
 
@@ -87,71 +85,24 @@ impl Schedule {
     fn start_client(&mut self, slot: usize) -> ClientSlot {
         let skew = skew(&mut self.rng);
         let (machine, world) = self.executor.machine(skew);
-        let router = self.router(slot, &world);
-        let (renewals, service) = (Arc::clone(&router), Arc::clone(&router));
-        let config = clerk_config(slot);
         let status = Arc::new(Mutex::new(ClientStatus::default()));
         let completed: Vec<Arc<SharedStage>> = (0..WORKERS).map(|_| Arc::default()).collect();
-        let (mut worker_rng, mount_rng) = (self.rng.fork(), self.rng.fork());
-        let (reported, checker, network) =
-            (Arc::clone(&status), Arc::clone(&self.checker), self.network.clone());
-        let retention = RETENTIONS[self.rng.pick(RETENTIONS.len())];
+        let launcher = Launcher {
+            world: world.clone(),
+            network: self.network.clone(),
+            router: self.router(slot, &world),
+            config: clerk_config(slot),
+            retention: RETENTIONS[self.rng.pick(RETENTIONS.len())],
+            checker: Arc::clone(&self.checker),
+            rng: self.rng.fork(),
+            sessions: Arc::clone(&status.lock().sessions),
+        };
         let sharded = !self.extra_shards.is_empty();
-        let (stage, stages) = (Arc::clone(&self.stage), completed.clone());
-        let tasks = world.clone();
-        tasks.spawn("client", async move {
-            let renewal_service = move |_: &World| -> Arc<dyn Service> { renewals };
-            let clerk = match Clerk::open_with_renewal_service(
-                world.clone(),
-                router,
-                config,
-                renewal_service,
-            )
-            .await
-            {
-                Ok(clerk) => clerk,
-                Err(error) => {
-                    reported.lock().ended = Some(error);
-                    return;
-                }
-            };
-            let session = clerk.session();
-            let cache = Arc::new(Mutex::new(Cache::default()));
-            let mount = Arc::new(Mount {
-                world: world.clone(),
-                network,
-                session,
-                checker: Arc::clone(&checker),
-                cache: Arc::clone(&cache),
-                rng: Mutex::new(mount_rng),
-            });
-            clerk.attach(Arc::clone(&mount) as _, Some(Arc::clone(&mount) as _));
-            if let Some(retention) = retention {
-                clerk.outlast_outages(retention);
-            }
-            let client = ClientHandle { clerk: Arc::clone(&clerk), world: world.clone(), cache };
-            let cache = Arc::clone(&client.cache);
-            checker.lock().clients.insert(session, client);
-            reported.lock().session = Some(session);
-            let workers = stages.into_iter().zip(0..).map(|(completed, number)| {
-                let worker = Worker {
-                    number,
-                    private_offset: 0,
-                    sharded,
-                    world: world.clone(),
-                    clerk: Arc::clone(&clerk),
-                    service: Arc::clone(&service) as _,
-                    mount: Arc::clone(&mount),
-                    checker: Arc::clone(&checker),
-                    cache: Arc::clone(&cache),
-                    rng: worker_rng.fork(),
-                    stage: Arc::clone(&stage),
-                    completed,
-                };
-                worker.run()
-            });
-            let ended = join_all(workers).await.into_iter().next();
-            reported.lock().ended = Some(ended.unwrap_or(Error::Closed));
+        let client = run_client(launcher, sharded, Arc::clone(&self.stage), completed.clone());
+        let reported = Arc::clone(&status);
+        world.spawn("client", async move {
+            let Err(error) = client.await;
+            reported.lock().ended = Some(error);
         });
         ClientSlot { machine, status, completed, alive: true, frozen: false }
     }
@@ -175,10 +126,11 @@ impl Schedule {
     /// Kills a slot's client and schedules its replacement.
     pub(super) fn kill_client(&mut self, slot: usize) {
         self.slots[slot].alive = false;
-        let session = self.slots[slot].status.lock().session;
-        let client = session.and_then(|session| self.checker.lock().clients.remove(&session));
+        let sessions = self.slots[slot].status.lock().sessions.lock().clone();
+        let remove = |session| self.checker.lock().clients.remove(session);
+        let processes: Vec<_> = sessions.iter().filter_map(remove).collect();
         self.executor.kill(self.slots[slot].machine);
-        drop(client);
+        drop(processes);
         let max_millis = if self.healed.is_some() { 20 } else { 3_000 };
         let at = self.quorum.group.now + self.rng.millis(1, max_millis);
         self.quorum.group.at(at, Actor::ReplaceClient(slot));
@@ -200,6 +152,48 @@ impl Schedule {
             self.executor.freeze(machine);
             self.links.lock().count_fault("client frozen");
             self.quorum.group.at(self.quorum.group.now + duration, Actor::Thaw(slot, machine));
+        }
+    }
+}
+
+/// Runs the workload until a session ends. Half of the clients replace their process now and then.
+async fn run_client(
+    mut launcher: Launcher,
+    sharded: bool,
+    stage: Arc<SharedStage>,
+    completed: Vec<Arc<SharedStage>>,
+) -> Result<Infallible, Error> {
+    let mut process = launcher.start().await?;
+    let worker = |(completed, number)| Worker {
+        number,
+        private_offset: 0,
+        sharded,
+        world: launcher.world.clone(),
+        clerk: Arc::clone(&process.clerk),
+        service: Arc::clone(&launcher.router) as _,
+        mount: Arc::clone(&process.mount),
+        checker: Arc::clone(&launcher.checker),
+        cache: Arc::clone(&process.mount.cache),
+        rng: launcher.rng.fork(),
+        stage: Arc::clone(&stage),
+        completed,
+    };
+    let mut workers: Vec<Worker> = completed.into_iter().zip(0..).map(worker).collect();
+    let mut is_replaced = launcher.rng.chance(50);
+    loop {
+        let lifetime = launcher.rng.millis(100, 4_000);
+        let pause_at =
+            if is_replaced { launcher.world.clock.now() + lifetime } else { Time::NEVER };
+        let ended = join_all(workers.iter_mut().map(|worker| worker.run(pause_at))).await;
+        ended.into_iter().flatten().next().map_or(Ok(()), Err)?;
+        is_replaced = stage.get() == Stage::Faults;
+        if is_replaced {
+            process = launcher.replace(process).await?;
+        }
+        for worker in &mut workers {
+            worker.clerk = Arc::clone(&process.clerk);
+            worker.mount = Arc::clone(&process.mount);
+            worker.cache = Arc::clone(&process.mount.cache);
         }
     }
 }
