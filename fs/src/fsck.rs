@@ -9,3 +9,4 @@
 pub mod check;
 pub mod repair;
 pub mod salvage;
+mod tolerant_disk;

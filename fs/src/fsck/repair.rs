@@ -21,7 +21,6 @@ mod planner;
 mod quotas;
 mod recovery;
 mod stages;
-mod tolerant_disk;
 mod tree;
 
 use std::sync::Arc;
@@ -30,12 +29,15 @@ use blockstore::VirtualDisk;
 use world::World;
 
 pub use self::{action::Action, exclusion::Exclusion, recovery::TolerantRecovery};
-use self::{apply::Stage, planner::Planner, tolerant_disk::TolerantDisk};
+use self::{apply::Stage, planner::Planner};
 use crate::{
     bug::{self, Bug},
     cache_token,
     error::Error,
-    fsck::check::{Finding, Report, check},
+    fsck::{
+        check::{Finding, Report, check},
+        tolerant_disk::TolerantDisk,
+    },
     layout::inode::Timestamp,
     mkfs::{Root, superblock},
 };

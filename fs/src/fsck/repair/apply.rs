@@ -7,9 +7,10 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use lockservice::Name;
 
-use super::{exclusion::Exclusion, planner::MAX_CONCURRENT_REQUESTS, tolerant_disk::TolerantDisk};
+use super::{exclusion::Exclusion, planner::MAX_CONCURRENT_REQUESTS};
 use crate::{
     error::Error,
+    fsck::tolerant_disk::TolerantDisk,
     layout::{
         Damaged,
         features::Features,

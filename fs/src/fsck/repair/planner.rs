@@ -8,10 +8,11 @@ use std::{
 
 use blockstore::{Offset, VirtualDisk};
 
-use super::{action::Action, tolerant_disk::TolerantDisk};
+use super::action::Action;
 use crate::{
     cache::state::allocation::map_entries,
     error::Error,
+    fsck::tolerant_disk::TolerantDisk,
     layout::{
         Damaged,
         bitmap::Bitmap,

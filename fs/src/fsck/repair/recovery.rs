@@ -8,11 +8,11 @@ use blockstore::{Fence, Offset, VirtualDisk};
 use lockservice::{Held, RecoverError, Recoverer, SessionId};
 use world::World;
 
-use super::tolerant_disk::TolerantDisk;
 use crate::{
     dirty_segments,
     error::Error,
     features,
+    fsck::tolerant_disk::TolerantDisk,
     journal::recover::{Recovery, is_held, journal_slots, replay, scan, space_segments},
     layout::{
         geometry::{Block, JOURNAL_SLOT_BYTES, journal_start},
