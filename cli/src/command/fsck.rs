@@ -27,10 +27,14 @@ use crate::{
 
 /// The most abandoned orphans that are named.
 const MAX_LISTED_ORPHANS: usize = 100;
+/// The most damaged paths that the terminal shows. The JSON has all.
+const MAX_LISTED_PATHS: usize = 100;
 
 /// The results of all steps of a check.
 struct Checked {
     report: Report,
+    /// The files and directories whose metadata is damaged.
+    damaged_paths: Vec<String>,
     /// The orphans that no mount has open or is freeing. Known only for a live volume.
     abandoned: Option<Vec<InodeNo>>,
     contents: Option<Contents>,
@@ -87,7 +91,7 @@ async fn repair_and_check(
         let read = async |disk: &_, _: &dyn Locks| read_contents(disk, &mut report, output).await;
         contents = Some(reader::read_volume(world, &client, "fsck", timeout, read).await?);
     }
-    let checked = Checked { report, abandoned: None, contents };
+    let checked = Checked { report, damaged_paths: Vec::new(), abandoned: None, contents };
     print_report(&checked, Some(&json), output);
     verdict(&checked.report, "the repair cannot fix that")
 }
@@ -110,15 +114,20 @@ async fn check(
     output: Output,
 ) -> Result<Checked, fs::Error> {
     let mut report = fs::check::check(disk.clone(), locks).await?;
+    let damaged_paths = fs::salvage::find_damaged_paths(disk, &report).await?;
     let abandoned = match locks {
         Some(_) if report.counts.orphans == 0 => Some(Vec::new()),
-        Some(locks) => Some(fs::orphans::abandoned(world, &**disk, locks).await?),
+        Some(locks) => match fs::orphans::abandoned(world, &**disk, locks).await {
+            // The report has the unreadable bitmap.
+            Err(fs::Error::Disk(blockstore::Error::Damaged { .. })) => None,
+            abandoned => Some(abandoned?),
+        },
         None => None,
     };
     report.notes += abandoned.as_ref().map_or(0, Vec::len) as u64;
     let contents =
         if fsck.data { Some(read_contents(disk, &mut report, output).await?) } else { None };
-    Ok(Checked { report, abandoned, contents })
+    Ok(Checked { report, damaged_paths, abandoned, contents })
 }
 
 /// Reads all files, and counts the unreadable ones as damage in `report`.
@@ -153,6 +162,7 @@ fn print_report(checked: &Checked, repair: Option<&serde_json::Value>, output: O
         "damage": report.damage,
         "notes": report.notes,
         "findings": findings.collect::<Vec<_>>(),
+        "damaged_paths": checked.damaged_paths,
         "files": files,
         "directories": directories,
         "symlinks": symlinks,
@@ -169,6 +179,12 @@ fn print_report(checked: &Checked, repair: Option<&serde_json::Value>, output: O
     for finding in &report.findings {
         let severity = if finding.is_damage() { "damage" } else { "note" };
         output.line(&format!("{severity}: {finding}"));
+    }
+    for path in checked.damaged_paths.iter().take(MAX_LISTED_PATHS) {
+        output.line(&format!("damaged: {}", output::printable(path)));
+    }
+    if let Some(more @ 1..) = checked.damaged_paths.len().checked_sub(MAX_LISTED_PATHS) {
+        output.line(&format!("and {more} more; --json lists all"));
     }
     for note in abandoned {
         output.line(&format!("note: {note}"));

@@ -34,6 +34,8 @@ fn repair_moves_the_files_of_a_lost_directory_page_to_lost_and_found() {
     damage_all_copies(&cluster, |page| page.ends_with(NAME.as_bytes()));
     assert!(fs::read(cluster.path("mnt/dir").join(NAME)).is_err());
 
+    assert_rejected(&["fsck", &data], 4, "\ndamaged: /dir\n");
+    assert_rejected(&["fsck", &data, "--data", "--json"], 4, r#""damaged_paths":["/dir"]"#);
     assert_rejected(&["fsck", &data, "--repair"], 1, "in use by \"dev mount\"");
     cluster.stop();
     let report = cluster.json(&["fsck", &data, "--repair"]).remove(0);

@@ -23,6 +23,7 @@ use lockservice::Locks;
 
 use self::quiesce::QuiesceLocks;
 pub use self::quiesce::write_back_all;
+use super::tolerant_disk::TolerantDisk;
 use crate::{
     error::Error,
     features,
@@ -242,8 +243,18 @@ struct Check<'a> {
 ///
 /// # Errors
 /// If the volume is not formatted or has unknown features, a mount does not release its locks, or
-/// the disk fails. Damage is not an error.
+/// the disk fails. Damage is an error only in the superblock. Any other page that no replica has
+/// intact is a finding.
 pub async fn check(disk: Arc<dyn VirtualDisk>, locks: Option<&dyn Locks>) -> Result<Report, Error> {
+    check_through(&TolerantDisk::new(disk), locks).await
+}
+
+/// As [`check`]. Afterwards `tolerant` knows the unreadable pages.
+pub(super) async fn check_through(
+    tolerant: &Arc<TolerantDisk>,
+    locks: Option<&dyn Locks>,
+) -> Result<Report, Error> {
+    let disk: Arc<dyn VirtualDisk> = Arc::clone(tolerant) as _;
     let key = superblock(&disk).await?.hash_key;
     let mut check = Check {
         disk,
@@ -258,7 +269,11 @@ pub async fn check(disk: Arc<dyn VirtualDisk>, locks: Option<&dyn Locks>) -> Res
     };
     let result = check.run_passes().await;
     check.locks.release().await?;
-    result.map(|()| check.report)
+    result?;
+    for at in tolerant.unreadable_pages() {
+        check.report.add(Finding::BadBlock { at, what: "page: no replica has an intact copy" });
+    }
+    Ok(check.report)
 }
 
 impl Check<'_> {

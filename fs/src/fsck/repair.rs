@@ -1,6 +1,6 @@
 //! Repairs a volume that no client uses.
 //!
-//! 1. [`Exclusion::acquire`] refuses connected clients and keeps new ones out. Meanwhile
+//! 1. [`Exclusion::acquire`] refuses mounts, ends the workers and keeps new clients out. Meanwhile
 //!    [`TolerantRecovery`] recovers dead sessions, also those with a damaged journal.
 //! 2. [`Plan::new`] reads all metadata and computes the repaired state. Nothing is written yet, so
 //!    the caller can take a snapshot.
@@ -35,7 +35,7 @@ use crate::{
     cache_token,
     error::Error,
     fsck::{
-        check::{Finding, Report, check},
+        check::{Report, check, check_through},
         tolerant_disk::TolerantDisk,
     },
     layout::inode::Timestamp,
@@ -65,7 +65,7 @@ impl<'a> Plan<'a> {
         root: Root,
     ) -> Result<Self, Error> {
         let disk = TolerantDisk::new(Arc::clone(disk));
-        let found = check_tolerantly(&disk).await?;
+        let found = check_through(&disk, None).await?;
         let key = superblock(&(Arc::clone(&disk) as _)).await?.hash_key;
         let wall = world.clock.wall();
         let now = Timestamp { seconds: wall.seconds, nanos: wall.nanos };
@@ -111,19 +111,10 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Checks a volume that no client uses. Unlike in [`check`], a page that no replica has intact is
-/// a finding and not an error.
+/// Checks a volume that no client uses.
 ///
 /// # Errors
 /// If the superblock is damaged or has unknown features, or the disk fails.
 pub async fn verify(disk: &Arc<dyn VirtualDisk>) -> Result<Report, Error> {
-    check_tolerantly(&TolerantDisk::new(Arc::clone(disk))).await
-}
-
-async fn check_tolerantly(disk: &Arc<TolerantDisk>) -> Result<Report, Error> {
-    let mut report = check(Arc::clone(disk) as _, None).await?;
-    for at in disk.unreadable_pages() {
-        report.add(Finding::BadBlock { at, what: "page: no replica has an intact copy" });
-    }
-    Ok(report)
+    check(Arc::clone(disk), None).await
 }

@@ -10,4 +10,4 @@ mod walk;
 
 pub use contents::find_unreadable_files;
 pub use journals::{Journals, ReplayedJournal, replay_all_journals, replay_all_journals_without};
-pub use names::{damaged_inodes, find_files, find_files_with_pages};
+pub use names::{damaged_inodes, find_damaged_paths, find_files, find_files_with_pages};

@@ -243,10 +243,6 @@ impl Restore<'_> {
                     );
                 }
             }
-            // Repeating the recovery would not help, and the other files are usable.
-            Err(error @ fs::Error::Disk(blockstore::Error::Damaged { .. })) => {
-                findings.damage.push(error.to_string());
-            }
             Err(error) => return Err(error).or_fail(Kind::Failed, cannot),
         }
         if !inodes.is_empty() || !findings.damage.is_empty() || record.worst_doubt().is_some() {

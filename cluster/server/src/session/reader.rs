@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use blockstore::VirtualDisk;
+use blockstore::{Error::Damaged, VirtualDisk};
 use bytes::Bytes;
 use client::{
     config::Client,
@@ -60,6 +60,12 @@ pub async fn read_volume<T>(
                  is unresponsive"
                     .into()
             }),
+            Err(error @ (fs::Error::Damaged(_) | fs::Error::Disk(Damaged { .. }))) => Err(error)
+                .or_fail(Kind::Damage, || {
+                    "the volume's superblock is damaged: start any block server that is down and \
+                     run `plumeria server scrub`, or else restore the volume from a backup"
+                        .into()
+                }),
             result => result.or_fail(Kind::Failed, || "cannot check the volume".into()),
         }
     };

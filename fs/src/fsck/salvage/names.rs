@@ -8,7 +8,11 @@ use std::{
 use blockstore::{Offset, PAGE, VirtualDisk};
 
 use super::walk::{Visit, label_paths};
-use crate::{error::Error, fsck::check::Finding, layout::geometry::InodeNo};
+use crate::{
+    error::Error,
+    fsck::check::{Finding, Report},
+    layout::geometry::InodeNo,
+};
 
 /// The inodes that a finding of damage concerns.
 #[must_use]
@@ -63,10 +67,41 @@ pub async fn find_files_with_pages(
     disk: &Arc<dyn VirtualDisk>,
     pages: &BTreeSet<Offset>,
 ) -> Result<Vec<String>, Error> {
-    let label = async |_: InodeNo, visit: &Visit| {
+    find_paths(disk, &BTreeSet::new(), pages).await
+}
+
+/// Returns the paths of the files and directories that the damage in `report` concerns.
+///
+/// Takes no locks, so on a mounted volume it may miss files that are moved meanwhile.
+///
+/// # Errors
+/// If the volume has no file system, or the disk fails.
+pub async fn find_damaged_paths(
+    disk: &Arc<dyn VirtualDisk>,
+    report: &Report,
+) -> Result<Vec<String>, Error> {
+    if report.is_clean() {
+        return Ok(Vec::new());
+    }
+    let page = |finding: &Finding| match finding {
+        Finding::BadBlock { at, .. } => Some(*at),
+        _ => None,
+    };
+    let pages = report.findings.iter().filter_map(page).collect();
+    let inodes = report.findings.iter().flat_map(damaged_inodes).collect();
+    find_paths(disk, &inodes, &pages).await
+}
+
+/// The paths of `inodes`, of the users of `pages`, and of the files with unreadable metadata.
+async fn find_paths(
+    disk: &Arc<dyn VirtualDisk>,
+    inodes: &BTreeSet<InodeNo>,
+    pages: &BTreeSet<Offset>,
+) -> Result<Vec<String>, Error> {
+    let label = async |ino: InodeNo, visit: &Visit| {
         let mut ranges = visit.ranges().map(|it| Offset(it.start / PAGE * PAGE)..Offset(it.end));
         let has_page = ranges.any(|range| pages.range(range).next().is_some());
-        Ok((has_page || visit.is_unreadable).then_some(()))
+        Ok((has_page || visit.is_unreadable || inodes.contains(&ino)).then_some(()))
     };
     Ok(label_paths(disk, label).await?.into_keys().collect())
 }

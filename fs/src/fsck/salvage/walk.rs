@@ -13,7 +13,10 @@ use super::journals::describe_damage;
 use crate::{
     cache::state::allocation::MAP_WRITTEN,
     error::Error,
-    fsck::check::tree::{FoundEntry, scan_directory},
+    fsck::{
+        check::tree::{FoundEntry, scan_directory},
+        tolerant_disk::TolerantDisk,
+    },
     layout::{
         geometry::{ALLOCATION_MAP_BYTES, EXTENTS_PER_INODE, INODE_BYTES, InodeNo, extent_start},
         hash::HashKey,
@@ -83,11 +86,14 @@ pub(super) async fn label_paths<L>(
 
 async fn visit(disk: &Arc<dyn VirtualDisk>, key: HashKey, ino: InodeNo) -> Result<Visit, Error> {
     let mut visit = Visit::default();
-    if let Err(error) = read_inode(disk, key, ino, &mut visit).await {
-        visit.is_unreadable = matches!(error, Error::Disk(_));
+    // The other pages of a directory are listed although one is unreadable.
+    let tolerant = TolerantDisk::new(Arc::clone(disk));
+    let reader: Arc<dyn VirtualDisk> = Arc::clone(&tolerant) as _;
+    if let Err(error) = read_inode(&reader, key, ino, &mut visit).await {
         describe_damage(error)?;
         visit.is_damaged = true;
     }
+    visit.is_unreadable = !tolerant.unreadable_pages().is_empty();
     Ok(visit)
 }
 

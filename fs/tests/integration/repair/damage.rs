@@ -10,6 +10,7 @@ use fs::{
         inode::FileType,
     },
 };
+use lockservice::Locks as _;
 
 use super::fixture::{Files, Fixture};
 use crate::common::ROOT;
@@ -208,6 +209,13 @@ async fn unreadable_pages() {
     for at in [map, unused_bitmap, InodeNo(100).address(), journal_start(7)] {
         fixture.make_unreadable(at).await;
     }
+    let (clerk, disk) = fixture.session().await;
+    let report = fs::check::check(disk.clone(), Some(&*clerk)).await.unwrap();
+    let named = fs::salvage::find_damaged_paths(&disk, &report).await.unwrap();
+    clerk.close().await.unwrap();
+    let is_named = |path: &&str| named.iter().any(|it| it == path);
+    assert!(lost.iter().all(is_named) && is_named(&"/dir/sub") && !is_named(&"/a"), "{named:?}");
+
     let after = repair!(fixture, Finding::BadBlock { .. });
     assert_eq!(after, fixture.expected(&after, &lost, &["/dir/sub/deep"]));
     assert!(fixture.unreadable.lock().is_empty());
