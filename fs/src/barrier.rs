@@ -245,7 +245,9 @@ impl Barrier {
                 return;
             }
         }
-        tracing::warn!("the volume is being reverted or deleted; dropping all cached state");
+        tracing::warn!(
+            "the volume is being reverted, repaired or deleted; dropping all cached state"
+        );
         self.release().await;
         let is_checkpointed = self.ctx.state.lock().status.check().is_ok();
         self.ctx.fail(Error::Expired);

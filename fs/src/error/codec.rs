@@ -50,8 +50,8 @@ fn encode(refusal: Refusal) -> String {
             format!("{IN_USE}{}; unmount it first", clients.join(", "))
         }
         Refusal::InUseDuringRepair(clients) => format!(
-            "{IN_USE}{}: unmount it everywhere and stop the workers first; a client that was \
-             killed counts until its lease ends",
+            "{IN_USE}{}: unmount it everywhere first; a client that was killed counts until its \
+             lease ends",
             clients.join(", ")
         ),
         Refusal::Version4Clients(clients) => format!(
@@ -153,8 +153,8 @@ mod tests {
             Refusal::InUseDuringRepair(clients()),
             RefusalKind::VolumeInUse,
             5,
-            "the volume is in use by a, b: unmount it everywhere and stop the workers first; a \
-             client that was killed counts until its lease ends",
+            "the volume is in use by a, b: unmount it everywhere first; a client that was killed \
+             counts until its lease ends",
         );
         check(
             Refusal::Version4Clients(clients()),

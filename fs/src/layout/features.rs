@@ -17,7 +17,8 @@ const INCOMPATIBLE_LOCKS: u32 = READ_ONLY_LOCKS + u64::BITS;
 pub(crate) const LOCK_EVERY_WRITER: Name = Name::new(LOCK_VOLUME, 0, INCOMPATIBLE_LOCKS - 1);
 /// Held shared by every client that knows feature bits. Version 4 clients never hold this lock.
 pub const LOCK_KNOWS_FEATURES: Name = Name::new(LOCK_VOLUME, 0, INCOMPATIBLE_LOCKS + u64::BITS);
-/// Held shared by the same clients. A revert revokes it, which makes them drop all cached state.
+/// Held shared by the same clients. A revert or a repair revokes it, which makes them drop all
+/// cached state.
 pub const LOCK_IN_USE: Name = Name(LOCK_KNOWS_FEATURES.0 + 1);
 
 /// A set of features. The class of a bit says what a program that does not know the bit must do.

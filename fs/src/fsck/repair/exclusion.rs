@@ -3,6 +3,8 @@
 //! The repair holds two locks exclusively: the one that every client holds shared while it is
 //! connected, and the journal slots, without which no client can write. Neither is ever
 //! requested with waiting, because that would revoke it from a running mount.
+//!
+//! Workers are ended first, as by a revert. One that restarts finds no journal slot and exits again.
 
 use std::{
     collections::BTreeSet,
@@ -10,19 +12,26 @@ use std::{
     time::Duration,
 };
 
-use lockservice::{Grant, Locks, Mode, Name, Pin, Span, message::SessionRow};
-use world::World;
+use lockservice::{
+    Grant, Locks, Mode, Name, Pin, Span,
+    message::{Kind, SessionRow},
+};
+use world::{Time, World};
 
 use crate::{
     clients,
     error::{Error, Refusal},
     layout::{
-        features::LOCK_KNOWS_FEATURES,
+        features::{LOCK_IN_USE, LOCK_KNOWS_FEATURES},
         geometry::{LOCK_JOURNALS, MAX_JOURNAL_SLOTS, SegmentNo},
     },
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long evicted workers get to close their sessions, and how often that is checked. The locks
+/// must be taken before a supervisor has restarted the first of them.
+const WORKER_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const JOURNALS: Span = Span::segment(LOCK_JOURNALS, 0, MAX_JOURNAL_SLOTS);
 
 /// Proof that no other client uses the volume. No client can start until this is released.
@@ -34,12 +43,13 @@ pub struct Exclusion<'a> {
 }
 
 impl<'a> Exclusion<'a> {
-    /// Takes the locks. Waits up to `timeout` for the cluster's own sessions and for the recovery of
-    /// dead ones, so the session needs a recoverer: see [`super::TolerantRecovery`].
+    /// Ends the workers and takes the locks. Waits up to `timeout` for the cluster's own sessions and
+    /// for the recovery of dead ones, so the session needs a recoverer: see
+    /// [`super::TolerantRecovery`].
     ///
     /// # Errors
-    /// [`Error::Format`], which names the clients, if any are connected; [`Error::Late`] if a dead
-    /// session is not recovered in time.
+    /// [`Error::Format`], which names the clients, if any but workers are connected or a worker does
+    /// not leave; [`Error::Late`] if a dead session is not recovered in time.
     pub async fn acquire(
         world: &World,
         locks: &'a dyn Locks,
@@ -48,18 +58,57 @@ impl<'a> Exclusion<'a> {
         let deadline = world.clock.now() + timeout;
         loop {
             refuse_clients(world, locks).await?;
-            let connection = Span::one(LOCK_KNOWS_FEATURES);
-            if let Some(connection) = locks.try_acquire(connection, Mode::Exclusive).await?
-                && let Some(journals) = locks.try_acquire(JOURNALS, Mode::Exclusive).await?
-            {
+            let mut workers = clients::unmarked_sessions(locks).await?;
+            workers.retain(is_worker);
+            let locked = if workers.is_empty() {
+                Self::try_lock(locks).await?
+            } else {
+                Self::evict_workers_and_lock(world, locks, deadline).await?
+            };
+            if let Some(exclusion) = locked {
                 // A read-only version 4 client needs neither lock, and may have started meanwhile.
                 refuse_clients(world, locks).await?;
-                return Ok(Self { locks, connection, journals, is_abandoned: false.into() });
+                return Ok(exclusion);
             }
             if world.clock.now() >= deadline {
+                refuse(&workers)?;
                 return Err(Error::Late("the recovery of a dead client"));
             }
             world.clock.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn try_lock(locks: &'a dyn Locks) -> Result<Option<Self>, Error> {
+        let connection = Span::one(LOCK_KNOWS_FEATURES);
+        let Some(connection) = locks.try_acquire(connection, Mode::Exclusive).await? else {
+            return Ok(None);
+        };
+        let journals = locks.try_acquire(JOURNALS, Mode::Exclusive).await?;
+        Ok(journals.map(|journals| Self {
+            locks,
+            connection,
+            journals,
+            is_abandoned: false.into(),
+        }))
+    }
+
+    /// Returns `None` if a client is still there, or is back already.
+    async fn evict_workers_and_lock(
+        world: &World,
+        locks: &'a dyn Locks,
+        deadline: Time,
+    ) -> Result<Option<Self>, Error> {
+        let in_use = Span::one(LOCK_IN_USE);
+        let evict = locks.acquire(in_use, in_use, Mode::Exclusive);
+        let Ok(evicted) = world.until(deadline, evict).await else { return Ok(None) };
+        drop(evicted?);
+        let closed_by = world.clock.now() + WORKER_CLOSE_TIMEOUT;
+        loop {
+            let locked = Self::try_lock(locks).await?;
+            if locked.is_some() || world.clock.now() >= closed_by {
+                return Ok(locked);
+            }
+            world.clock.sleep(WORKER_POLL_INTERVAL).await;
         }
     }
 
@@ -107,14 +156,22 @@ impl<'a> Exclusion<'a> {
     }
 }
 
+fn is_worker(row: &SessionRow) -> bool {
+    row.client.kind == Kind::Worker
+}
+
+/// Fails if any client but a worker uses the volume.
 async fn refuse_clients(world: &World, locks: &dyn Locks) -> Result<(), Error> {
+    refuse(&clients::users(world, locks, |row| !is_worker(row)).await?)
+}
+
+/// Fails, and names `users`, unless there are none.
+fn refuse(users: &[SessionRow]) -> Result<(), Error> {
     let describe = |row: &SessionRow| {
         format!("{:?} on {:?} (session {})", row.client.owner, row.client.host, row.session.0)
     };
-    let users = clients::users(world, locks, |_| true).await?;
-    let clients: Vec<String> = users.iter().map(describe).collect();
-    if clients.is_empty() {
+    if users.is_empty() {
         return Ok(());
     }
-    Err(Refusal::InUseDuringRepair(clients).into())
+    Err(Refusal::InUseDuringRepair(users.iter().map(describe).collect()).into())
 }
