@@ -192,3 +192,25 @@ fn one_writer_at_a_time() {
     assert_eq!(first.exit_code(), Some(1));
     assert!(second.contents()[..8192] == [[1; 4096], [2; 4096]].concat());
 }
+
+#[test]
+fn stopped_clients_do_not_block_another() {
+    let cluster = cluster_with_disk(&[]);
+    let _export = Export::start(&cluster, &[]);
+    let read = |length: usize| {
+        [&b"\x25\x60\x95\x13"[..], &[0; 20], &(length as u32).to_be_bytes()].concat()
+    };
+    // Together they ask for 160 MiB, and receive only the start of the first reply.
+    let mut stopped = [(); 4].map(|()| connect(&cluster.path("disk.sock")));
+    for client in &mut stopped {
+        client.write_all(&read(8 * MIB).repeat(5)).unwrap();
+        client.read_exact(&mut [0; 16]).unwrap();
+    }
+    let mut other = connect(&cluster.path("disk.sock"));
+    other.write_all(&read(4096)).unwrap();
+    other.read_exact(&mut [0; 16 + 4096]).unwrap();
+    // The export has not made room by closing a connection.
+    for client in &mut stopped {
+        client.read_exact(&mut vec![0; 8 * MIB + 16]).unwrap();
+    }
+}

@@ -25,8 +25,9 @@ use crate::{
 const MAX_CONNECTIONS: usize = 64;
 /// The most requests of one connection that run at a time.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
-/// The most bytes of requests and replies that all connections hold.
-const MAX_BUFFERED_BYTES: usize = 4 * MAX_PAYLOAD as usize;
+/// The most bytes of requests and replies that one connection holds. Connections share no buffers,
+/// because a client that stops reading keeps its own until the transfer times out.
+const MAX_BUFFERED_BYTES: usize = MAX_PAYLOAD as usize;
 /// How long a client may take for the handshake, to send a payload, or to receive a reply. An idle
 /// connection stays open.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,7 +36,7 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Serves `device` to the clients of `listener`, until the future is dropped. Call
 /// [`Device::close`] afterwards.
 pub async fn serve(listener: &dyn Listener, device: &Device) {
-    let server = Server { device, buffers: Semaphore::new(MAX_BUFFERED_BYTES) };
+    let server = Server { device };
     let accept = async |()| loop {
         match listener.accept().await {
             Ok(stream) => return Some((stream, ())),
@@ -52,10 +53,9 @@ pub async fn serve(listener: &dyn Listener, device: &Device) {
 
 pub(crate) struct Server<'a> {
     pub device: &'a Device,
-    pub buffers: Semaphore,
 }
 
-/// A request with its payload, and its share of [`Server::buffers`].
+/// A request with its payload, and its share of the connection's buffers.
 struct Received<'a> {
     request: Request,
     data: Bytes,
@@ -72,8 +72,9 @@ impl Server<'_> {
         let (reader, writer) = tokio::io::split(stream);
         let (writer, is_broken) = (&Mutex::new(writer), &AtomicBool::new(false));
         let failure = &parking_lot::Mutex::new(None);
+        let buffers = &Semaphore::new(MAX_BUFFERED_BYTES);
         let requests = stream::unfold(reader, |mut reader| async move {
-            let received = self.receive(&mut reader).await;
+            let received = self.receive(&mut reader, buffers).await;
             let received = received.map_err(|error| *failure.lock() = Some(error)).ok()??;
             (!is_broken.load(Ordering::Relaxed)).then_some((received, reader))
         });
@@ -96,10 +97,11 @@ impl Server<'_> {
     }
 
     /// Reads the next request; `None` if the client disconnects.
-    async fn receive(
+    async fn receive<'b>(
         &self,
         reader: &mut (impl AsyncRead + Unpin),
-    ) -> io::Result<Option<Received<'_>>> {
+        buffers: &'b Semaphore,
+    ) -> io::Result<Option<Received<'b>>> {
         let mut header = [0; REQUEST_BYTES];
         reader.read_exact(&mut header).await?;
         let request = Request::decode(&header)
@@ -111,7 +113,7 @@ impl Server<'_> {
             }
             _ => 0,
         };
-        let buffer = self.buffers.acquire_many(buffered).await.map_err(io::Error::other)?;
+        let buffer = buffers.acquire_many(buffered).await.map_err(io::Error::other)?;
         let mut data = Vec::new();
         if request.command == Command::Write {
             data = vec![0; request.length as usize];

@@ -2,10 +2,7 @@
 //! use real NBD clients.
 
 use blockstore::{Fence, testing::MemoryDisk};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
-    sync::Semaphore,
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use world::World;
 
 use crate::{
@@ -53,7 +50,7 @@ impl Client {
 /// protocol violation.
 async fn connect(disk: &MemoryDisk, access: Access, test: impl AsyncFnOnce(&mut Client)) -> bool {
     let device = Device::new(&World::real(), disk.open(Fence(1)), ("disk", SIZE), access);
-    let server = Server { device: &device, buffers: Semaphore::new(64 << 20) };
+    let server = Server { device: &device };
     let (mut near, far) = tokio::io::duplex(4096);
     let client = async {
         near.read_exact(&mut [0; 18]).await.unwrap();

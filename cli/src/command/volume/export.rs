@@ -12,7 +12,7 @@ use client::{
 use lockservice::Locks as _;
 use nbd::{Access, Device};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use runtime::{session, signals::Shutdown};
+use runtime::{parent, session, signals::Shutdown};
 use rustix::{fs::Mode, process::umask};
 use server::session::writer_lock::WriterLock;
 use world::{Address, Listener, World};
@@ -110,6 +110,7 @@ impl Exporter<'_> {
             _ => None,
         };
         self.announce(&listener.address(), lock.is_none());
+        parent::report_ready();
         let expired = async {
             match lock {
                 Some(lock) => lock.expired().await,
