@@ -1,6 +1,7 @@
 //! Sets up this process's log: the level, the format, the destination and the rate limit.
 
 mod escaped;
+pub(crate) mod journal;
 mod rate_limit;
 
 use std::{
@@ -21,6 +22,7 @@ use tracing_subscriber::{
 
 use self::{
     escaped::{Escaped, Style},
+    journal::Prioritized,
     rate_limit::RateLimited,
 };
 use crate::compat;
@@ -60,13 +62,16 @@ pub(crate) fn init(is_daemon: bool, owns_file: bool) -> Outcome {
         .with_ansi(false)
         // Reporting a failed write would panic once the terminal is closed, and end the shutdown.
         .log_internal_errors(false);
+    let is_journal = path.is_none() && journal::is_stderr();
     if is_json {
         let format = format().json().flatten_event(true);
-        logger.json().event_format(RateLimited::new(Escaped(format, Style::Json), true)).init();
+        let format = RateLimited::new(Escaped(format, Style::Json), true);
+        logger.json().event_format(Prioritized { format, is_journal }).init();
     } else {
         let is_colored = is_terminal && variable("NO_COLOR").is_none();
         let style = if is_colored { Style::Colored } else { Style::Plain };
-        logger.event_format(RateLimited::new(Escaped(format(), style), false)).init();
+        let format = RateLimited::new(Escaped(format(), style), false);
+        logger.event_format(Prioritized { format, is_journal }).init();
     }
     if let Some(file) = foreign {
         tracing::warn!(?file, "the file is not a Plumeria log, so this log is not rotated");

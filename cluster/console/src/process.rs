@@ -5,9 +5,11 @@ use std::{ffi::OsString, process::ExitCode};
 use client::failure::{Kind, OrFail as _, Outcome};
 use runtime::parent;
 use tokio::runtime::Builder;
+use tracing::Level;
 
 use crate::{
-    args, exit, logging,
+    args, exit,
+    logging::{self, journal},
     output::{self, Output},
 };
 
@@ -43,8 +45,10 @@ pub fn finish(result: Outcome, output: Output) -> ExitCode {
     }
     if output.json && !parent::is_background() {
         output.json(&exit::json(&failure));
-    } else if logging::is_json() && tracing::enabled!(target: LOG_TARGET, tracing::Level::ERROR) {
+    } else if logging::is_json() && tracing::enabled!(target: LOG_TARGET, Level::ERROR) {
         tracing::error!(target: LOG_TARGET, "{failure:#}");
+    } else if journal::is_stderr() {
+        output::notice(&journal::with_priority(&format!("error: {failure:#}"), Level::ERROR));
     } else {
         output::notice(&format!("error: {failure:#}"));
     }

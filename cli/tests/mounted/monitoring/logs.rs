@@ -4,7 +4,10 @@ use std::{fs, process::Command};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, describe, program};
+use crate::{
+    harness::{Cluster, describe, program},
+    shell::sh,
+};
 
 #[test]
 fn json_log_is_rate_limited_and_rotated() {
@@ -51,4 +54,21 @@ fn json_log_is_rate_limited_and_rotated() {
     cluster.run(&["umount", &cluster.text("mnt2")]);
     assert!(messages("mount-mnt2.log.1").len() + messages("mount-mnt2.log").len() > 40);
     assert!(!cluster.path("data/run/mount-mnt2.log.2").exists());
+}
+
+#[test]
+fn only_the_journal_gets_priorities() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let script = r#"
+        touch journal mnt2/hidden; export JOURNAL_STREAM=$(stat -c %d:%i journal)
+        for log in journal file; do
+            $P mount data mnt2 2>>$log & until mountpoint -q mnt2; do sleep 0.05; done
+            $P umount mnt2; wait $!
+            if $P mount data missing 2>>$log; then false; fi
+        done
+        grep '^<4>.* WARN .*not empty' journal; grep '^<6>.* INFO .*mount stopped' journal
+        grep '^<3>error: .*does not exist' journal
+        if grep -v '^<' journal || grep '^<' file; then false; fi"#;
+    sh(&cluster, script);
 }

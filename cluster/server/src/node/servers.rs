@@ -14,8 +14,7 @@ use client::{
     tls::{self, renewal},
 };
 use nodes::{Agent, EnrollmentClient, Machine, NodeDir, NodeSettings};
-use runtime::signals::Shutdown;
-use sd_notify::NotifyState;
+use runtime::{parent, signals::Shutdown};
 use tokio::sync::oneshot;
 use wire::{
     ClusterId,
@@ -72,15 +71,8 @@ pub async fn run(
         () = shutdown.requested() => Ok(()),
         result = node.supervise(timeout, on_running) => result,
     };
-    notify(&[NotifyState::Stopping]);
+    parent::notify("STOPPING=1");
     result.and(node.stop().await)
-}
-
-/// Sends a notification to systemd, if it started this process.
-fn notify(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "cannot notify systemd");
-    }
 }
 
 /// A running node.
@@ -123,13 +115,13 @@ impl Node {
                 on_running(&self.settings, &status, &grants);
             }
             if status != last_status {
-                notify(&[NotifyState::Status(&status)]);
+                parent::notify_status(&status);
             }
             // A wait for a disk or for other machines must not make systemd give up on this one.
             let lacks_disk = waiting.iter().any(|child| child.waits_for_disk());
             if !notified && (announced || lacks_disk || self.world.clock.now() >= ready_by) {
                 notified = true;
-                notify(&[NotifyState::Ready]);
+                parent::notify("READY=1");
                 if !announced && !lacks_disk {
                     tracing::warn!("node {node} is still {status}; are the other machines up?");
                 }
@@ -146,7 +138,7 @@ impl Node {
                 Err(failure) if failure.kind == Kind::Unreachable => {
                     tracing::warn!("{failure:#}; retrying");
                     let status = "waiting for the renewal of the certificate";
-                    notify(&[NotifyState::Status(status), NotifyState::Ready]);
+                    parent::notify(&format!("STATUS={status}\nREADY=1"));
                     self.world.clock.sleep(MIN_RETRY_INTERVAL).await;
                 }
                 result => return result,
