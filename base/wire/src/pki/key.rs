@@ -4,6 +4,7 @@ use std::{fmt, str::FromStr};
 
 use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair, PublicKeyData as _};
 use ring::digest;
+use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
 
 use super::Error;
 
@@ -57,15 +58,21 @@ impl NodeKey {
         key.map(Self).map_err(Error::context("cannot generate a key"))
     }
 
-    /// Parses an unencrypted PKCS #8 key: ECDSA, Ed25519 or RSA.
+    /// Parses an unencrypted PKCS #8 key: ECDSA, Ed25519 or RSA. The text may also hold certificates.
     ///
     /// # Errors
     /// If the text holds no such key.
     pub fn from_pem(pem: &str) -> Result<Self, Error> {
-        KeyPair::from_pem(pem).map(Self).map_err(|_| {
+        let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
             Error::new(
-                "the private key is not an unencrypted PKCS #8 key (ECDSA P-256 or P-384, \
-                 Ed25519 or RSA); `openssl pkcs8 -topk8 -nocrypt` converts other formats",
+                "the private key is not an unencrypted PKCS #8 key; `openssl pkcs8 -topk8 \
+                 -nocrypt` converts other formats",
+            )
+        })?;
+        KeyPair::try_from(&der).map(Self).map_err(|_| {
+            Error::new(
+                "the private key is damaged or of an unsupported type: use ECDSA P-256 or P-384, \
+                 Ed25519, or RSA with 2048 to 4096 bits, but not P-521 or RSA-PSS",
             )
         })
     }
@@ -124,5 +131,15 @@ mod tests {
     fn generated_key_is_p256() {
         let key = super::NodeKey::generate().unwrap();
         assert_eq!(key.0.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+
+    #[test]
+    fn key_may_follow_a_certificate() {
+        let section = |label| format!("-----BEGIN {label}-----\nMAA=\n-----END {label}-----\n");
+        let key = super::NodeKey::generate().unwrap();
+        let parsed = super::NodeKey::from_pem(&(section("CERTIFICATE") + &key.to_pem())).unwrap();
+        assert_eq!(parsed.fingerprint(), key.fingerprint());
+        let refused = super::NodeKey::from_pem(&section("PRIVATE KEY")).err().unwrap();
+        assert!(refused.to_string().contains("unsupported type"), "{refused}");
     }
 }
