@@ -63,7 +63,12 @@ impl Connector {
 
 /// Waits until all chains have `catalog`.
 pub(crate) async fn sync(disk: &Client, catalog: &Catalog) -> Result<(), Error> {
-    disk.sync_catalog(catalog).await.or_unreachable("cannot reach all of the volume")
+    match disk.sync_catalog(catalog).await {
+        refused @ Err(blockstore::Error::Invalid(_)) => {
+            refused.or_failed("this node may not change the volume's snapshots")
+        }
+        synced => synced.or_unreachable("cannot reach all of the volume"),
+    }
 }
 
 /// The complete snapshot `name` of `volume`.

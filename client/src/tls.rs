@@ -23,11 +23,28 @@ pub fn enable(world: &World, client: &Client) -> Outcome {
     let cannot = || format!("cannot load the TLS credentials in {}", config.dir.display());
     // A daemon may change its working directory before it reloads the files.
     let dir = std::path::absolute(&config.dir).or_fail(Kind::Usage, cannot)?;
+    if lacks_key_access(client) {
+        return Err(Failure::usage(format!(
+            "this command needs the node's key in {}, which this user may not read: run it as \
+             root. Other users can run `mr`, `quota get` and `info` on a mount of this machine",
+            dir.display()
+        )));
+    }
     let credentials = Credentials::load(world, &dir, config.mode).or_fail(Kind::Usage, cannot)?;
     check_cluster(&credentials, config, client)?;
     renewal::start(world, client, &credentials, &dir)?;
     credentials.watch_files(world);
     Ok(())
+}
+
+/// Whether `client` has a key that this user may not read.
+pub fn lacks_key_access(client: &Client) -> bool {
+    let is_denied = |tls: &Tls| {
+        let key = tls.dir.join(wire::tls::KEY_FILE);
+        let opened = std::fs::OpenOptions::new().read(true).open(key);
+        opened.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+    };
+    client.tls.as_ref().is_some_and(is_denied)
 }
 
 /// Calls [`enable`], and checks that the certificate allows this process to be `node` of `role`.

@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
-use client::failure::Outcome;
+use client::{config::Client, failure::Outcome};
 use nodes::{NodeSettings, Token};
 use serde_json::json;
 use server::{
     node::setup::{self, MachineOptions, SERVER_ROLES, Setup},
     shell::quoted,
 };
-use wire::auth::GrantKind;
+use wire::{auth::GrantKind, rights::Access};
 use world::World;
 
 use super::cert::read_input;
@@ -61,9 +61,11 @@ fn machine(flags: &MachineFlags) -> MachineOptions {
 /// Prints what the directory is, and the next command.
 fn report(node: &Setup, output: Output) -> Outcome {
     let Setup { dir, settings, changed, .. } = node;
-    let cluster = dir.tls().certificate()?.1.principal.cluster;
+    let principal = dir.tls().certificate()?.1.principal;
+    let cluster = principal.cluster;
     let grants: Vec<String> = settings.grants.iter().map(ToString::to_string).collect();
-    let next = next_command(dir.path(), settings);
+    let volume = Client::find(dir.client_file())?.volume().to_owned();
+    let next = next_command(dir.path(), settings, Access::on_volume(&principal, &volume));
     output.json(&json!({
         "cluster": cluster.to_string(),
         "node": settings.node,
@@ -90,9 +92,10 @@ fn report(node: &Setup, output: Output) -> Outcome {
     Ok(())
 }
 
-fn next_command(dir: &Path, settings: &NodeSettings) -> String {
+/// `access` is the node's right to its default volume.
+fn next_command(dir: &Path, settings: &NodeSettings, access: Option<Access>) -> String {
     let has = |roles: &[GrantKind]| settings.grants.iter().any(|g| roles.contains(&g.kind()));
-    let has_unit = ["/etc", "/usr/lib", "/lib"]
+    let has_unit = ["/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"]
         .iter()
         .any(|base| PathBuf::from(base).join("systemd/system/plumeria.service").is_file());
     let is_unit_dir = dir == Path::new(UNIT_DIR);
@@ -101,10 +104,9 @@ fn next_command(dir: &Path, settings: &NodeSettings) -> String {
         "systemctl enable --now plumeria".to_owned()
     } else if has(&SERVER_ROLES) {
         format!("plumeria run {dir}")
-    } else if has(&[GrantKind::Mount, GrantKind::Admin]) {
-        format!("plumeria mount {dir} MOUNTPOINT --detach")
-    } else if has(&[GrantKind::MountReadOnly]) {
-        format!("plumeria mount {dir} MOUNTPOINT --detach -o ro")
+    } else if has(&[GrantKind::Mount, GrantKind::MountReadOnly, GrantKind::Admin]) {
+        let options = if access == Some(Access::ReadOnly) { " -o ro" } else { "" };
+        format!("plumeria mount {dir} MOUNTPOINT --detach{options}")
     } else {
         format!("plumeria status {dir}")
     }

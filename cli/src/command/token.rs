@@ -2,11 +2,16 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use client::failure::{Failure, Kind, Outcome};
+use client::{
+    VolumeRef,
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
 use nodes::{Token, TokenRecord};
+use runtime::session;
 use serde_json::{Value, json};
 use server::admin;
-use wire::{ClusterId, auth::GrantKind, pki};
+use wire::{ClusterId, auth::GrantKind, pki, rights::MAIN_VOLUME};
 use world::World;
 
 use super::{
@@ -96,6 +101,8 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
     record.backup = create.roles.contains(&TokenRole::Backup);
     admin::catalog(world, &client, timeout)?.add_token(&record).await?;
 
+    warn_of_missing_volumes(world, client, &record, timeout).await;
+
     let mut value = to_json(&record);
     value["token"] = token.to_string().into();
     output.json(&value);
@@ -120,6 +127,30 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
         ));
     }
     Ok(())
+}
+
+/// A token may name a volume that is created later, so a missing one is no error.
+async fn warn_of_missing_volumes(
+    world: &World,
+    client: Client,
+    token: &TokenRecord,
+    timeout: Duration,
+) {
+    if token.volumes.is_empty() {
+        return;
+    }
+    let client = client.on_volume(Some(MAIN_VOLUME));
+    let Ok(connector) = session::tool_connector(world, &client, "token", timeout).await else {
+        return;
+    };
+    let Ok(catalog) = connector.catalog().await else { return };
+    for right in token.volumes.iter().filter(|it| VolumeRef::find(&catalog, &it.name).is_err()) {
+        crate::output::notice(&format!(
+            "warning: there is no volume {0}; check the name, or run `plumeria volume create \
+             CLUSTER {0}`",
+            right.name
+        ));
+    }
 }
 
 fn roles(token: &TokenRecord) -> Vec<String> {

@@ -64,7 +64,7 @@ fn token_limits_a_node_to_its_volumes() {
     );
     let (client, mnt) = (cluster.text("client"), cluster.text("mnt"));
     assert_rejected(&["mount", &client, &mnt, "--volume", "shared"], 1, "does not allow changing");
-    assert_rejected(&["mount", &client, &mnt, "--volume", "main"], 1, "for the volume");
+    assert_rejected(&["mount", &client, &mnt, "--volume", "main"], 1, "may not use volume main");
     assert_rejected(&["volume", "clone", &client, "own", "more"], 1, "may not manage");
 }
 

@@ -44,14 +44,15 @@ pub(super) fn write(
     Ok(dir.store(&file, &table)?)
 }
 
-/// The first volume of a node that may not use the main one.
+/// The volume of a node that may not use the main one: the first that it may change, if there is one.
 fn default_volume(grants: &BTreeSet<Grant>) -> Option<&str> {
-    let mut names = grants.iter().filter_map(|grant| match grant {
-        Grant::Volume(right) => Some(right.name.as_str()),
+    let rights = grants.iter().filter_map(|grant| match grant {
+        Grant::Volume(right) => Some(right),
         _ => None,
     });
-    let may_use_main = names.clone().any(|name| name == wire::rights::MAIN_VOLUME);
-    names.next().filter(|_| !may_use_main)
+    let may_use_main = rights.clone().any(|right| right.name == wire::rights::MAIN_VOLUME);
+    let first = rights.min_by_key(|right| right.read_only);
+    first.filter(|_| !may_use_main).map(|right| right.name.as_str())
 }
 
 fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {
