@@ -2,10 +2,12 @@
 //! within the volume, and symbolic links are not followed. A name that is not UTF-8 is written with
 //! [`escape()`].
 
+mod ancestry;
 mod escape;
 
 use bytes::Bytes;
 
+use self::ancestry::Ancestry;
 pub use self::escape::{display, escape, unescape};
 use crate::{
     error::Error,
@@ -16,10 +18,6 @@ use crate::{
 
 /// The most bytes in one read or write call.
 const MAX_IO_BYTES: usize = 1 << 20;
-/// The most components in the result of [`of_directory`]. A damaged tree may have a cycle.
-const MAX_DEPTH: usize = 4096;
-/// The entries that [`of_directory`] lists at a time.
-const SEARCH_BATCH: usize = 1024;
 
 /// The components of `path`.
 fn components(path: &str) -> impl Iterator<Item = &str> {
@@ -80,27 +78,28 @@ pub async fn resolve(fs: &Fs, path: &str) -> Result<InodeNo, Error> {
 ///
 /// # Errors
 /// [`Error::Stale`] if the directory was removed; [`Error::NotFound`] if it was moved meanwhile.
-pub async fn of_directory(fs: &Fs, mut dir: InodeNo) -> Result<String, Error> {
-    let mut names = Vec::new();
-    while dir != InodeNo::ROOT {
-        if names.len() == MAX_DEPTH {
-            return Err(Error::NameTooLong);
+pub async fn of_directory(fs: &Fs, dir: InodeNo) -> Result<String, Error> {
+    let mut ancestry = Ancestry::default();
+    ancestry.add(fs, dir).await?;
+    ancestry.find_names(fs).await?;
+    ancestry.path(dir).ok_or(Error::NotFound)
+}
+
+/// The paths of `dirs`. This searches each directory above them once. A path is `None` if its
+/// directory was removed or moved meanwhile.
+///
+/// # Errors
+/// If the cluster fails.
+pub async fn of_directories(fs: &Fs, dirs: &[InodeNo]) -> Result<Vec<Option<String>>, Error> {
+    let mut ancestry = Ancestry::default();
+    for dir in dirs {
+        match ancestry.add(fs, *dir).await {
+            Ok(()) | Err(Error::NotFound | Error::Stale) => {}
+            Err(error) => return Err(error),
         }
-        let parent = fs.lookup_parent(dir).await?.attributes.ino;
-        fs.forget(parent, 1);
-        let mut cookie = 0;
-        let name = loop {
-            let entries = fs.readdir(parent, cookie, SEARCH_BATCH, false).await?;
-            cookie = entries.last().ok_or(Error::NotFound)?.cookie;
-            if let Some(entry) = entries.into_iter().find(|entry| entry.ino == dir) {
-                break entry.name;
-            }
-        };
-        names.push(escape(&name).to_string());
-        dir = parent;
     }
-    names.reverse();
-    Ok(format!("/{}", names.join("/")))
+    ancestry.find_names(fs).await?;
+    Ok(dirs.iter().map(|dir| ancestry.path(*dir)).collect())
 }
 
 /// Creates the directory `path` and its missing ancestors.

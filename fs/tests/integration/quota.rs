@@ -164,6 +164,8 @@ async fn names_do_not_cross_a_boundary() {
     rename(&b, (ROOT, "1"), (free, "moved")).await.unwrap();
     assert_eq!(usage(&a, one).await, (1, 2));
     assert_eq!(fs::path::of_directory(&a.fs, one).await.unwrap(), "/free/moved");
+    let paths = fs::path::of_directories(&a.fs, &[one, ROOT, free]).await.unwrap();
+    assert_eq!(paths, ["/free/moved", "/", "/free"].map(|path| Some(path.to_owned())));
     close(volume, a, b).await;
 }
 
