@@ -35,7 +35,11 @@ pub use clock::{Clock, Elapsed, Time, Wall};
 pub use disk::{Disk, File, FileKind, Metadata, OpenMode};
 pub use net::{Address, AddressError, Listener, Net, Stream};
 pub use process::{Command, Exit, Process, Spawn, UserIds};
-pub use real::{descriptors::raise_descriptor_limit, resolve::resolve, user::find_user};
+pub use real::{
+    descriptors::raise_descriptor_limit,
+    resolve::resolve,
+    user::{find_user, peer_groups},
+};
 pub use rng::Rng;
 pub use task::{Task, Tasks};
 pub use until::Until;

@@ -4,10 +4,17 @@
 //! `plumeria` binary uses the hidden modules for its own jobs and workers.
 
 #[doc(hidden)]
+pub mod fuzz;
+#[doc(hidden)]
 pub mod options;
 #[doc(hidden)]
 pub mod paths;
 mod program;
+mod proxy;
+#[doc(hidden)]
+pub mod proxy_server;
+#[doc(hidden)]
+pub mod query;
 #[doc(hidden)]
 pub mod report;
 #[doc(hidden)]

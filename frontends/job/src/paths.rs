@@ -43,19 +43,19 @@ impl JobPaths {
     /// Resolves paths inside mounts of one volume.
     fn mounted(inputs: &[PathBuf], output: &Path, place: Place<'_>) -> Outcome<Self> {
         let output_location = locate(output)?;
-        let source = &output_location.mount.source;
-        // The mount's configuration file may have been moved, if --cluster replaces it.
-        let mounted = Client::find(source);
-        let volume = Client::volume_of_source(source).to_owned();
-        if let Some(given) = place.volume.filter(|given| *given != volume) {
+        let origin = output_location.mount.origin()?;
+        let volume = &origin.volume;
+        if let Some(given) = place.volume.filter(|given| given != volume) {
             let message = format!("{} is in volume {volume}, not in {given}", output.display());
             return Err(Failure::usage(message));
         }
-        let client = place.cluster.map_or(mounted, Client::find)?.on_volume(Some(&volume));
+        // The mount's configuration file may have been moved, if --cluster replaces it.
+        let client = place.cluster.map_or_else(|| origin.client(), Client::find)?;
+        let client = client.on_volume(Some(volume));
         let mut found = Vec::new();
         for input in inputs {
             let location = locate(input)?;
-            if location.mount.source != *source {
+            if location.mount != output_location.mount && location.mount.origin()? != origin {
                 return Err(Failure::usage(format!(
                     "{} and {} are in different clusters or volumes",
                     input.display(),

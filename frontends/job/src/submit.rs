@@ -16,7 +16,7 @@ use runtime::{session::ClientIdentity, signals};
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
-use crate::workers;
+use crate::{proxy, workers};
 
 /// The default number of workers of a local job.
 const DEFAULT_LOCAL_WORKERS: u32 = 2;
@@ -60,7 +60,7 @@ impl Target {
 pub(crate) async fn run(
     world: &World,
     target: Target,
-    submission: Submission,
+    mut submission: Submission,
     timeout: Duration,
     watch: &Watch,
 ) -> Outcome<Summary> {
@@ -70,6 +70,11 @@ pub(crate) async fn run(
             kill_on_interrupt(world, watch, job).await
         }
         Target::Cluster { client, mut local_workers } => {
+            submission.spec.user = user::current();
+            let is_portable = local_workers.is_none() && !is_custom(&submission);
+            if is_portable && client::tls::lacks_key_access(&client) {
+                return proxy::submit(&client, submission, timeout, watch).await;
+            }
             if local_workers.is_none() {
                 local_workers = substitute_workers(world, &client, timeout).await?;
             }
@@ -147,7 +152,14 @@ async fn kill_on_interrupt(
     }
 }
 
-async fn on_cluster(
+/// Whether the job's functions are those of a user's job binary.
+fn is_custom(submission: &Submission) -> bool {
+    matches!(&submission.spec.program, Program::Native { name, arguments }
+        if JobRegistry::builtin().build(name, arguments).is_err())
+}
+
+/// Coordinates a job of the user in its spec, with the node's key.
+pub(crate) async fn on_cluster(
     world: &World,
     config: &Client,
     local_workers: Option<u32>,
@@ -166,15 +178,13 @@ async fn on_cluster(
         .map(|peer| WorkerAddress::from(&peer.address))
         .collect();
     // Only the listed workers are known to contain the functions of a user's job binary.
-    let is_custom = matches!(&submission.spec.program, Program::Native { name, arguments }
-        if JobRegistry::builtin().build(name, arguments).is_err());
-    let discovers = local_workers.is_none() && (!is_custom || addresses.is_empty());
+    let discovers = local_workers.is_none() && (!is_custom(&submission) || addresses.is_empty());
     if discovers {
         addresses = workers::worker_addresses(world, config, timeout).await?;
     }
     let options = ClientIdentity::tool("mr").options(world, timeout);
     let client = options.open_config(world, config).await?;
-    submission.spec.user = user::submitter(world);
+    user::limit_to_certificate(world, &mut submission.spec.user);
     let peers = Peers::new(world, Some(client.access().me));
     let job_cluster = workers::job_cluster(client.fs().clone(), client.registry(), peers, volume);
     let scratch = Scratch::new(world);

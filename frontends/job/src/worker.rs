@@ -252,7 +252,9 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
     let mut options = WorkerOptions::default().with_volume(&volume).with_mounts(move || {
         let mounts = mount_table::all().unwrap_or_default().into_iter();
         let own = mounts.filter(|mount| {
-            config::Client::of_source(&mount.source)
+            mount
+                .origin()
+                .and_then(|origin| origin.client())
                 .is_ok_and(|it| it.cluster == cluster && it.volume() == volume)
                 && shows_whole_volume(&mount.mountpoint)
         });

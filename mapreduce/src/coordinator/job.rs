@@ -16,6 +16,7 @@ mod status;
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use world::World;
 
@@ -83,7 +84,7 @@ pub fn upload_path(output: &str, name: &str) -> String {
 }
 
 /// The result of a successful job.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     /// The final counters.
     pub counters: Counters,

@@ -17,7 +17,7 @@ use crate::error::Error;
 const MAX_CLIENTS: usize = 8192;
 
 /// The address of a worker: `unix:/path`, `host:port`, or a name for an in-process worker.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct WorkerAddress(pub String);
 
 impl fmt::Display for WorkerAddress {

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     peers::{Peers, WorkerAddress},
     progress::JobStatus,
@@ -13,7 +15,7 @@ use super::{
 use crate::{error::Error, proto::JobRow};
 
 /// A running or finished job, as reported by the workers.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobInfo {
     /// The job ID.
     pub id: u64,
@@ -26,7 +28,7 @@ pub struct JobInfo {
 }
 
 /// The standard error output of one attempt.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
     /// Address of the worker that ran the attempt.
     pub place: WorkerAddress,

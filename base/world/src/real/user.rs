@@ -4,9 +4,12 @@ use std::{
     ffi::CString,
     fs, io,
     mem::MaybeUninit,
-    os::unix::{
-        fs::{MetadataExt as _, OpenOptionsExt as _},
-        process::CommandExt as _,
+    os::{
+        fd::{AsRawFd as _, BorrowedFd},
+        unix::{
+            fs::{MetadataExt as _, OpenOptionsExt as _},
+            process::CommandExt as _,
+        },
     },
     path::Path,
     process::Command,
@@ -23,6 +26,8 @@ use crate::process::UserIds;
 
 /// Buffer size for the strings of one entry of the user database.
 const PASSWD_BYTES: usize = 16 << 10;
+/// The kernel's limit on the supplementary groups of a process.
+const MAX_GROUPS: usize = 65_536;
 /// The variables that a program of another user inherits, besides `LC_*`. The rest may hold
 /// secrets, or paths that the user cannot open.
 const INHERITED_VARIABLES: [&str; 5] = ["PATH", "LANG", "LANGUAGE", "TZ", "JAVA_HOME"];
@@ -52,6 +57,31 @@ pub fn find_user(name: &str) -> io::Result<Option<UserIds>> {
     }
     // SAFETY: `found` is null, or points to `entry`, which the call has initialized.
     Ok(unsafe { found.as_ref() }.map(|entry| UserIds { uid: entry.pw_uid, gid: entry.pw_gid }))
+}
+
+/// The supplementary groups that the process at the other end of a Unix socket had when it connected.
+///
+/// # Errors
+/// If `socket` is not a connected Unix socket.
+#[expect(unsafe_code, reason = "rustix has no SO_PEERGROUPS")]
+pub fn peer_groups(socket: BorrowedFd<'_>) -> io::Result<Vec<u32>> {
+    let mut groups = vec![0_u32; MAX_GROUPS];
+    let mut length = size_of_val(groups.as_slice()) as libc::socklen_t;
+    // SAFETY: the kernel writes at most `length` bytes, which `groups` has.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_PEERGROUPS,
+            groups.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    };
+    if result != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    groups.truncate(length as usize / size_of::<u32>());
+    Ok(groups)
 }
 
 /// Makes `command` run as `user`; see [`crate::Spawn::user`].

@@ -2,96 +2,40 @@
 
 use std::time::Duration;
 
-use client::{
-    config::Client,
-    failure::{Failure, Outcome},
-    remote::Remote,
-};
-use job::{submit::error_kind, workers};
-use mapreduce::{JobInfo, Peers, WorkerAddress};
+use client::{config::Client, failure::Outcome};
+use job::query::{self, Answer, Query};
+use mapreduce::{JobInfo, Log};
 use serde_json::json;
 use world::World;
 
 use crate::{
-    args::{JobName, Mr},
+    args::Mr,
     output::{self, Output},
 };
 
-/// How long the registry is waited for if the client's file lists workers too.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The workers of a cluster.
-struct Workers {
-    peers: Peers,
-    addresses: Vec<WorkerAddress>,
-}
-
-impl Workers {
-    async fn connect(
-        world: &World,
-        cluster: impl AsRef<std::path::Path>,
-        timeout: Duration,
-    ) -> Outcome<Self> {
-        let client = Client::find(cluster)?;
-        let timeout =
-            if client.workers.is_empty() { timeout } else { REGISTRY_TIMEOUT.min(timeout / 2) };
-        let addresses = match workers::worker_addresses(world, &client, timeout).await {
-            // Workers answer for their jobs without the coordinators.
-            Err(_)
-                if !client.workers.is_empty() && client.volume() == wire::rights::MAIN_VOLUME =>
-            {
-                client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect()
-            }
-            found => found?,
-        };
-        let peers = Peers::new(world, Some(Remote::new(world, &client, wire::Role::Tool, 0)?.me));
-        Ok(Self { peers, addresses })
-    }
-
-    async fn find(&self, name: &JobName) -> Outcome<JobInfo> {
-        mapreduce::find(&self.peers, &self.addresses, &name.job).await.map_err(failure)
-    }
-}
-
-fn failure(error: mapreduce::Error) -> Failure {
-    Failure::from_error(error_kind(&error), error)
-}
-
 pub(super) async fn run(world: &World, command: &Mr, timeout: Duration, output: Output) -> Outcome {
-    match command {
-        Mr::Ls(cluster) => {
-            list(&Workers::connect(world, &cluster.cluster, timeout).await?, false, output).await
-        }
-        Mr::History(cluster) => {
-            list(&Workers::connect(world, &cluster.cluster, timeout).await?, true, output).await
-        }
-        Mr::Status(name) => {
-            let job = Workers::connect(world, &name.cluster, timeout).await?.find(name).await?;
-            status(&job, output);
-            Ok(())
-        }
-        Mr::Kill(name) => {
-            let workers = Workers::connect(world, &name.cluster, timeout).await?;
-            let job = workers.find(name).await?;
-            mapreduce::kill(&workers.peers, &workers.addresses, job.id).await.map_err(failure)?;
+    let (client, query) = match command {
+        Mr::Ls(at) => (Client::find(&at.cluster)?, Query::Running),
+        Mr::History(at) => (Client::find(&at.cluster)?, Query::History),
+        Mr::Status(name) => (Client::find(&name.cluster)?, Query::Status(name.job.clone())),
+        Mr::Kill(name) => (Client::find(&name.cluster)?, Query::Kill(name.job.clone())),
+        Mr::Logs(name) => (Client::find(&name.cluster)?, Query::Logs(name.job.clone())),
+        Mr::Run(_) | Mr::Streaming(_) => return Ok(()),
+    };
+    let Answer { jobs, logs, .. } = query::run(world, &client, query, timeout).await?;
+    match (command, jobs.first()) {
+        (Mr::Status(_), Some(job)) => status(job, output),
+        (Mr::Kill(_), Some(job)) => {
             output.line(&format!("killing job {:016x}", job.id));
             output.json(&json!({ "job": format!("{:016x}", job.id), "killed": true }));
-            Ok(())
         }
-        Mr::Logs(name) => {
-            logs(&Workers::connect(world, &name.cluster, timeout).await?, name, output).await
-        }
-        Mr::Run(_) | Mr::Streaming(_) => Ok(()),
+        (Mr::Logs(_), _) => print_logs(&logs, output),
+        _ => list(jobs, matches!(command, Mr::History(_)), output),
     }
+    Ok(())
 }
 
-async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
-    let Workers { peers, addresses } = workers;
-    let jobs = match finished {
-        true => mapreduce::history(peers, addresses).await,
-        false => mapreduce::jobs(peers, addresses).await,
-    };
-    let mut jobs = jobs.map_err(failure)?;
+fn list(mut jobs: Vec<JobInfo>, finished: bool, output: Output) {
     // Newest first.
     jobs.sort_by_key(|job| job.age);
     let row = |job: &JobInfo| {
@@ -123,7 +67,6 @@ async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
         })
     };
     output.json(&jobs.iter().map(value).collect());
-    Ok(())
 }
 
 fn status(job: &JobInfo, output: Output) {
@@ -182,15 +125,12 @@ fn status(job: &JobInfo, output: Output) {
     }));
 }
 
-async fn logs(workers: &Workers, name: &JobName, output: Output) -> Outcome {
-    let job = workers.find(name).await?;
-    let logs =
-        mapreduce::logs(&workers.peers, &workers.addresses, job.id).await.map_err(failure)?;
-    for log in &logs {
+fn print_logs(logs: &[Log], output: Output) {
+    for log in logs {
         output.heading(&format!("{} on {}", log.label, log.place));
         output.data(String::from_utf8_lossy(&log.text).trim_end());
     }
-    let value = |log: &mapreduce::Log| {
+    let value = |log: &Log| {
         json!({
             "task": log.label,
             "worker": log.place.0,
@@ -198,5 +138,4 @@ async fn logs(workers: &Workers, name: &JobName, output: Output) -> Outcome {
         })
     };
     output.json(&logs.iter().map(value).collect());
-    Ok(())
 }

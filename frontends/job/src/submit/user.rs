@@ -4,10 +4,9 @@ use mapreduce::User;
 use wire::auth::Grant;
 use world::World;
 
-/// The credentials and umask of this process. If this node's certificate is limited to this user,
-/// the result has only the certificate's groups, because workers refuse any other.
-pub(super) fn submitter(world: &World) -> User {
-    let mut user = current_user();
+/// If this node's certificate is limited to `user`, keeps only the certificate's groups, because
+/// workers refuse any other.
+pub(super) fn limit_to_certificate(world: &World, user: &mut User) {
     let grants = wire::tls::credentials(world).map(|credentials| credentials.principal().grants);
     let limit = grants.into_iter().flatten().find_map(|grant| match grant {
         Grant::Jobs(Some(limit)) if limit.uid == user.uid => Some(limit),
@@ -19,9 +18,10 @@ pub(super) fn submitter(world: &World) -> User {
             user.gid = limit.gids.first().copied().unwrap_or(user.gid);
         }
     }
-    user
 }
-fn current_user() -> User {
+
+/// The credentials and the umask of this process.
+pub(super) fn current() -> User {
     use rustix::{fs::Mode, process};
     // The umask can only be read by setting it. The temporary value is restrictive, in case another
     // thread creates a file meanwhile.

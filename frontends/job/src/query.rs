@@ -1,0 +1,81 @@
+//! Lists, inspects and kills jobs through the cluster's workers.
+
+use std::time::Duration;
+
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+    remote::Remote,
+};
+use mapreduce::{JobInfo, Peers, WorkerAddress};
+use wire::rights::MAIN_VOLUME;
+use world::World;
+
+pub use crate::proxy::protocol::{Answer, Query};
+use crate::{proxy, submit::error_kind, workers};
+
+/// How long the registry is waited for if the client's file lists workers too.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs `query` for this process's user.
+pub async fn run(
+    world: &World,
+    client: &Client,
+    query: Query,
+    timeout: Duration,
+) -> Outcome<Answer> {
+    if client::tls::lacks_key_access(client) {
+        return proxy::query(client, query, timeout).await;
+    }
+    ask_workers(world, client, query, timeout, |_| true).await
+}
+
+/// Runs `query` with the node's key. A running job is killed, and its logs are read, only if it
+/// `is_own`.
+pub(crate) async fn ask_workers(
+    world: &World,
+    client: &Client,
+    query: Query,
+    timeout: Duration,
+    is_own: impl Fn(&JobInfo) -> bool,
+) -> Outcome<Answer> {
+    let workers = &addresses(world, client, timeout).await?;
+    let peers = &Peers::new(world, Some(Remote::new(world, client, wire::Role::Tool, 0)?.me));
+    let failure = |error| Failure::from_error(error_kind(&error), error);
+    let jobs = match &query {
+        Query::Running => mapreduce::jobs(peers, workers).await,
+        Query::History => mapreduce::history(peers, workers).await,
+        Query::Status(name) | Query::Kill(name) | Query::Logs(name) => {
+            mapreduce::find(peers, workers, name).await.map(|job| vec![job])
+        }
+    };
+    let mut answer = Answer { jobs: jobs.map_err(failure)?, logs: Vec::new() };
+    let (Query::Kill(_) | Query::Logs(_), [job]) = (&query, answer.jobs.as_slice()) else {
+        return Ok(answer);
+    };
+    if !job.over && !is_own(job) {
+        let message = format!("job {:016x} belongs to another user", job.id);
+        return Err(Failure::new(Kind::Failed, message));
+    }
+    match query {
+        Query::Kill(_) => mapreduce::kill(peers, workers, job.id).await.map_err(failure)?,
+        _ => answer.logs = mapreduce::logs(peers, workers, job.id).await.map_err(failure)?,
+    }
+    Ok(answer)
+}
+
+async fn addresses(
+    world: &World,
+    client: &Client,
+    timeout: Duration,
+) -> Outcome<Vec<WorkerAddress>> {
+    let timeout =
+        if client.workers.is_empty() { timeout } else { REGISTRY_TIMEOUT.min(timeout / 2) };
+    match workers::worker_addresses(world, client, timeout).await {
+        // Workers answer for their jobs without the coordinators.
+        Err(_) if !client.workers.is_empty() && client.volume() == MAIN_VOLUME => {
+            Ok(client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect())
+        }
+        found => found,
+    }
+}
