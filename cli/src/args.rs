@@ -24,7 +24,7 @@ use console::args::{GlobalFlags, Role};
 
 pub(crate) use self::manual::{Completions, Manpages};
 use self::mount::MOUNT_OPTIONS;
-pub(crate) use self::mount::{Mount, SyncMounts, Umount, UmountCall};
+pub(crate) use self::mount::{JobProxy, Mount, Placeholder, SyncMounts, Umount, UmountCall};
 pub(crate) use self::mr::{Job, JobName, Mr};
 pub(crate) use self::parse::{Invocation, command, parse};
 pub(crate) use self::recover::{LossTarget, Recover};
@@ -95,6 +95,13 @@ pub(crate) enum Command {
     /// input. Started by the daemon.
     #[command(hide = true)]
     Watchdog(Watchdog),
+    /// Cover a mount point, so that its directory is not used while the mount restarts. Run by the
+    /// systemd unit.
+    #[command(hide = true)]
+    Placeholder(Placeholder),
+    /// Run one job command for the user at the other end of standard input. Started by a mount.
+    #[command(hide = true)]
+    JobProxy(JobProxy),
     /// Report a block server as gone when standard input ends. Started by the server.
     #[command(hide = true)]
     ExitWatcher(Role),
@@ -259,6 +266,8 @@ pub(crate) struct Stop {
 pub(crate) struct Watchdog {
     /// ID of the kernel connection, as listed in /sys/fs/fuse/connections.
     pub(crate) connection: u32,
+    /// Client configuration file of the cluster to which a crash of the daemon is reported.
+    pub(crate) config: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

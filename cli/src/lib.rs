@@ -113,7 +113,12 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Umount(umount) => command::umount::run(&umount, timeout, output),
         Command::UmountCall(call) => command::umount::call(&call),
         Command::Sync(sync) => command::sync::run(&sync, timeout, output),
-        Command::Watchdog(watchdog) => command::watchdog::run(&watchdog),
+        Command::Watchdog(watchdog) => command::watchdog::run(&world, &watchdog).await,
+        Command::Placeholder(placeholder) => command::mount::placeholder(&world, &placeholder),
+        Command::JobProxy(proxy) => {
+            let origin = client::mount_table::Origin::new(&proxy.config, &proxy.volume);
+            job::proxy_server::serve(&world, &origin, proxy.connection, timeout).await
+        }
         Command::ExitWatcher(server) => role::exit_watcher::run(&world, &server.config).await,
         Command::Status(cluster) => {
             command::status::status(&world, &cluster, timeout, output).await

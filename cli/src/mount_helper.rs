@@ -1,5 +1,5 @@
-//! Support for `mount(8)`. When invoked as `mount.plumeria` or `mount.fuse.plumeria`, the program
-//! accepts the arguments of a mount helper, so that an `/etc/fstab` entry of type `plumeria` or
+//! Support for `mount(8)`. When invoked as `mount.plumeria` or under another name of a helper, the
+//! program accepts the arguments of a mount helper, so that an `/etc/fstab` entry of type `plumeria` or
 //! `fuse.plumeria` works:
 //!
 //! `/etc/plumeria/client.toml  /data  plumeria  defaults,_netdev  0 0`
@@ -32,7 +32,7 @@ pub(crate) fn arguments(given: Vec<OsString>) -> Vec<OsString> {
 /// which is never written. `-N` is passed on, and clap refuses it.
 fn translate(given: &[OsString]) -> Vec<OsString> {
     let mut all: Vec<OsString> = vec!["plumeria".into(), "mount".into(), "--detach".into()];
-    let mut verbose = false;
+    let (mut verbose, mut source) = (false, None);
     let mut rest = given.iter().skip(1);
     while let Some(argument) = rest.next() {
         if argument == "-o" {
@@ -45,9 +45,11 @@ fn translate(given: &[OsString]) -> Vec<OsString> {
             all.extend(letters.contains(&b's').then(|| "--sloppy".into()));
             all.extend(letters.contains(&b'f').then(|| "--fake".into()));
         } else {
+            source = source.or(Some(argument));
             all.push(argument.clone());
         }
     }
+    all.extend(source.into_iter().flat_map(|source| ["--source".into(), source.clone()]));
     all.extend((!verbose).then(|| "--quiet".into()));
     all
 }
@@ -71,7 +73,7 @@ mod tests {
 
     #[test]
     fn translates_helper_arguments() {
-        let same = ["plumeria", "mount", "--detach", "/c.toml", "/mnt", "-o", "rw,_netdev"];
+        let same = given("plumeria mount --detach /c.toml /mnt -o rw,_netdev --source /c.toml");
         let helper = "/sbin/mount.fuse.plumeria /c.toml /mnt -n -v -o rw,_netdev -t fuse.plumeria";
         assert_eq!(given(helper), same);
         assert_eq!(given("plumeria status -v"), ["plumeria", "status", "-v"]);
@@ -79,9 +81,10 @@ mod tests {
 
     #[test]
     fn translates_switches_and_mount_fuse() {
-        let expected = given("plumeria mount --detach /c.toml /mnt --sloppy --fake --quiet");
+        let expected =
+            given("plumeria mount --detach /c.toml /mnt --sloppy --fake --source /c.toml --quiet");
         assert_eq!(given("mount.plumeria /c.toml /mnt -sfn"), expected);
-        let expected = given("plumeria mount --detach /c.toml /mnt -o rw --quiet");
+        let expected = given("plumeria mount --detach /c.toml /mnt -o rw --source /c.toml --quiet");
         assert_eq!(given("plumeria /c.toml /mnt -o rw"), expected);
         assert_eq!(given("plumeria mount /mnt -o ro"), ["plumeria", "mount", "/mnt", "-o", "ro"]);
     }

@@ -1,14 +1,23 @@
-//! Finds Plumeria mounts in the kernel's mount table.
+//! Finds Plumeria mounts in the kernel's mount table, and the volumes that they show.
 
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     os::unix::ffi::{OsStrExt as _, OsStringExt as _},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+use wire::{auth::check_volume_name, rights::MAIN_VOLUME};
 use world::mount_table::{MOUNTINFO, Mounted, rows};
 
-use crate::failure::{Kind, OrFail as _, Outcome};
+use crate::failure::{Failure, Kind, OrFail as _, Outcome};
+
+/// How long a daemon gets to name its volume.
+const ORIGIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The kernel's limit on the value of an extended attribute.
+const MAX_VALUE_BYTES: usize = 64 << 10;
 
 /// A Plumeria mount on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,8 +25,109 @@ use crate::failure::{Kind, OrFail as _, Outcome};
 pub struct MountEntry {
     /// The mount point.
     pub mountpoint: PathBuf,
-    /// The client configuration file of its cluster, and `#NAME` if a volume was named.
-    pub source: PathBuf,
+    /// The source in the table. For a mount from fstab it need not name the volume.
+    source: PathBuf,
+}
+
+/// What a mount shows: a volume of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Origin {
+    /// See [`encode_source`].
+    config: String,
+    /// The name of the volume.
+    pub volume: String,
+}
+
+impl Origin {
+    /// The volume `volume` of the cluster whose client configuration file is `config`.
+    pub fn new(config: &Path, volume: &str) -> Self {
+        Self { config: encode_source(config), volume: volume.to_owned() }
+    }
+
+    /// What a source of the form `PATH` or `PATH#VOLUME` says by itself.
+    pub fn of_source(source: &Path) -> Self {
+        let (config, volume) = split_volume(source);
+        Self::new(config, volume.unwrap_or(MAIN_VOLUME))
+    }
+
+    /// The client configuration file, or the directory that has it.
+    pub fn config(&self) -> PathBuf {
+        decode_source(&self.config)
+    }
+}
+
+impl MountEntry {
+    /// The cluster and the volume. Unless the source names the volume, this asks the daemon.
+    pub fn origin(&self) -> Outcome<Origin> {
+        #[derive(Deserialize)]
+        struct Description {
+            origin: Origin,
+        }
+        let of_source = Origin::of_source(&self.source);
+        if split_volume(&self.source).1.is_some() {
+            return Ok(of_source);
+        }
+        match read_attribute(&self.mountpoint, fs::control::DAEMON, ORIGIN_TIMEOUT) {
+            Some(Ok(value)) => {
+                Ok(serde_json::from_slice::<Description>(&value).map_or(of_source, |it| it.origin))
+            }
+            // The daemon is from an earlier release, whose sources name their volumes.
+            Some(Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::IO)) => Ok(of_source),
+            Some(Err(_)) | None => Err(Failure::new(
+                Kind::Failed,
+                format!(
+                    "the daemon of {} does not answer, so its volume is unknown: pass {} instead",
+                    self.mountpoint.display(),
+                    self.source.display()
+                ),
+            )),
+        }
+    }
+
+    /// The client configuration file or its directory, without a request to the daemon.
+    pub(crate) fn config(&self) -> &Path {
+        split_volume(&self.source).0
+    }
+}
+
+/// Reads an extended attribute. Returns `None` if the mount does not answer within `timeout`.
+pub fn read_attribute(
+    path: &Path,
+    name: &'static str,
+    timeout: Duration,
+) -> Option<Result<Vec<u8>, Errno>> {
+    let path = path.to_owned();
+    with_timeout(timeout, move || {
+        let mut value = vec![0; MAX_VALUE_BYTES];
+        let length = rustix::fs::getxattr(&path, name, &mut value[..])?;
+        value.truncate(length);
+        Ok(value)
+    })
+}
+
+/// Runs a call that may block on a mount. After `timeout` its thread is abandoned; the kernel
+/// interrupts the call when this process exits.
+#[expect(clippy::disallowed_methods, reason = "mounts exist only outside any simulation")]
+pub fn with_timeout<T: Send + 'static>(
+    timeout: Duration,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+    std::thread::spawn(move || drop(sender.send(call())));
+    receiver.recv_timeout(timeout).ok()
+}
+
+/// Removes `#NAME` from the end of `path`, unless a file of that name exists.
+pub(crate) fn split_volume(path: &Path) -> (&Path, Option<&str>) {
+    let bytes = path.as_os_str().as_bytes();
+    let split = bytes.iter().rposition(|byte| *byte == b'#').and_then(|at| {
+        let name =
+            str::from_utf8(&bytes[at + 1..]).ok().filter(|it| check_volume_name(it).is_ok())?;
+        let before = Path::new(OsStr::from_bytes(&bytes[..at]));
+        (!path.exists()).then_some((before, Some(name)))
+    });
+    split.unwrap_or((path, None))
 }
 
 /// All Plumeria mounts, in the order of the mount table.

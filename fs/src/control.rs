@@ -4,7 +4,10 @@
 //! the mount point needs no cluster lock and works across network and PID namespaces. The
 //! attributes exist on every file and are never listed.
 
-use crate::{ExtentInfo, FileLayout};
+use crate::{
+    ExtentInfo, FileLayout, InodeNo,
+    quota::{Limits, Quota},
+};
 
 /// The common prefix of the names below.
 pub const PREFIX: &[u8] = b"system.plumeria.";
@@ -17,8 +20,17 @@ pub const SYNC: &str = "system.plumeria.sync";
 /// The value is the daemon's description of itself.
 pub const DAEMON: &str = "system.plumeria.daemon";
 
-/// The value is the current path, within the volume, of the directory that is mounted. A mount of
-/// the whole volume does not have this attribute, and a mount of a snapshot fails with `EROFS`.
+/// The value says, as JSON, whether the mount can serve and which files have lost changes.
+pub const STATE: &str = "system.plumeria.state";
+
+/// The value is the current path, within the volume, of the directory that is mounted. A mount of a
+/// snapshot fails with `EROFS`.
+pub const ROOT: &str = "system.plumeria.root";
+
+/// As [`ROOT`], but a mount of the whole volume does not have this attribute.
+///
+/// Release 0.2.0 reads it before it uses the volume that the mount's source names. A mount of another
+/// volume than that therefore fails with `EXDEV`.
 pub const SUBDIR: &str = "system.plumeria.subdir";
 
 /// The value is the lag of a read replica in seconds, as decimal text. Other mounts do not have this
@@ -28,6 +40,42 @@ pub const LAG: &str = "system.plumeria.lag";
 /// The value says where the file is stored; see [`decode_layout`]. Reading it takes the file's lock
 /// in shared mode.
 pub const LAYOUT: &str = "system.plumeria.layout";
+
+/// The value describes the quota that the file is charged to; see [`decode_quota`]. It is empty if
+/// there is none. Reading it makes every mount publish its usage.
+pub const QUOTA: &str = "system.plumeria.quota";
+
+/// Stands for an absent limit in the value of [`QUOTA`].
+const NO_LIMIT: &str = "none";
+
+/// Words between spaces: the directory's inode, the used bytes and their limit, the used inodes and
+/// their limit, whether the quota is complete, and `path`, which may be empty or contain spaces.
+#[must_use]
+pub fn encode_quota(quota: &Quota, path: &str) -> String {
+    let Quota { root, limits, used_bytes, used_inodes, is_complete } = quota;
+    let [bytes, inodes] = [limits.bytes, limits.inodes]
+        .map(|limit| limit.map_or_else(|| NO_LIMIT.to_owned(), |limit| limit.to_string()));
+    format!("{} {used_bytes} {bytes} {used_inodes} {inodes} {is_complete} {path}", root.0)
+}
+
+/// Decodes a value of [`QUOTA`] into the quota and the path of its directory, if that is known.
+#[must_use]
+pub fn decode_quota(value: &[u8]) -> Option<(Quota, Option<String>)> {
+    let words: Vec<&str> = str::from_utf8(value).ok()?.splitn(7, ' ').collect();
+    let [root, used_bytes, bytes, used_inodes, inodes, is_complete, path] = words[..] else {
+        return None;
+    };
+    let limit =
+        |word: &str| if word == NO_LIMIT { Some(None) } else { word.parse().ok().map(Some) };
+    let quota = Quota {
+        root: InodeNo(root.parse().ok()?),
+        limits: Limits { bytes: limit(bytes)?, inodes: limit(inodes)? },
+        used_bytes: used_bytes.parse().ok()?,
+        used_inodes: used_inodes.parse().ok()?,
+        is_complete: is_complete.parse().ok()?,
+    };
+    Some((quota, (!path.is_empty()).then(|| path.to_owned())))
+}
 
 /// Decimal numbers between spaces: the dirty bytes, then the offset, length and address of each
 /// extent.

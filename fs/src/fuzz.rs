@@ -58,6 +58,11 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| RestoreRecord::decode(input).map(drop),
         samples: || vec![RestoreRecord::new("0123abcd", Some(7)).encode()[..32].into()],
     },
+    Decoder {
+        name: "quota attribute",
+        decode: |input| crate::control::decode_quota(input).map(drop),
+        samples: || vec![b"5 4096 none 2 100 true /a b".to_vec()],
+    },
     Decoder { name: "journal record", decode: record, samples: records },
     Decoder { name: "inode", decode: inode, samples: || vec![sample_inode().into()] },
     Decoder { name: "directory page", decode: directory_page, samples: directory_pages },

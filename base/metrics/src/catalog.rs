@@ -61,6 +61,12 @@ define! {
         "Resident memory of the process.";
 
     // Mounts
+    MOUNT_STATE: Gauge "plumeria_mount_state" {state}
+        "1 for the mount's state: serving, waiting or failed.";
+    MOUNT_LOST_FILES: Counter "plumeria_mount_lost_files_total"
+        "Files that lost changes or locks together with a session.";
+    MOUNT_FAILED_DESCRIPTORS: Gauge "plumeria_mount_failed_descriptors"
+        "Open descriptors that fail because of such a loss.";
     OPERATION_DURATION: Histogram "plumeria_operation_duration_seconds" {operation}
         "Duration of the kernel's requests. Calls that the kernel answers from its cache send \
          none.";

@@ -17,6 +17,7 @@ Mount options (-o):
   nodiratime, lazytime   as in mount(8); Plumeria always behaves this way
   allow_other            let other users access a mount made by an ordinary user
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
+  nojobs                 do not run jobs for users who cannot read the node's key
   nonempty               do not warn if the mount point is not empty
   snapshot=NAME          mount a snapshot, read-only
   follow[=D]             a read replica: read-only, without locks, at most D behind (default 1m)
@@ -31,7 +32,7 @@ pub(crate) struct Mount {
     /// A data directory of `plumeria dev` or a client configuration file.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
-    /// Directory to mount on. A dead Plumeria mount there is replaced.
+    /// Directory to mount on. A dead or failed Plumeria mount there is replaced.
     pub(crate) mountpoint: PathBuf,
     /// Run in the background and return once the mount is ready. Unmount with `plumeria umount
     /// MOUNTPOINT`.
@@ -58,6 +59,28 @@ pub(crate) struct Mount {
     /// Set by `plumeria dev --processes`, which locks the data directory and manages this mount.
     #[arg(long, hide = true)]
     pub(crate) of_dev: bool,
+    /// The source that the mount table shows. Set by the mount helper.
+    #[arg(long, hide = true, value_name = "PATH")]
+    pub(crate) source: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Placeholder {
+    /// The mount point.
+    pub(crate) mountpoint: PathBuf,
+    /// Remove the placeholder, unless a mount covers it.
+    #[arg(long)]
+    pub(crate) remove: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct JobProxy {
+    /// Client configuration file of the mount.
+    pub(crate) config: PathBuf,
+    /// The mount's volume.
+    pub(crate) volume: String,
+    /// ID of the mount's kernel connection.
+    pub(crate) connection: u32,
 }
 
 #[derive(Args, Debug)]

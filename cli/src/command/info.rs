@@ -7,11 +7,12 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{CHUNK, ids::Volume, map::MapView};
+use blockstore::{CHUNK, map::MapView};
 use client::{
+    VolumeRef,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    mount_table,
+    mount_table::{self, MountEntry},
     remote::Remote,
 };
 use fs::{ExtentInfo, FileLayout, InodeNo};
@@ -34,25 +35,68 @@ const MAX_ROWS: usize = 20;
 struct Piece {
     extent: usize,
     place: ExtentInfo,
+    /// `None` for a user without the node's key.
+    placement: Option<Placement>,
+}
+
+/// Where a chunk is stored.
+struct Placement {
     group: u32,
     /// The block servers, head first.
     replicas: Vec<u64>,
     is_in_sync: bool,
 }
 
+/// What only the coordinators know.
+struct ClusterView {
+    volume: VolumeRef,
+    locks: LockRows,
+    names: Names,
+    map: MapView,
+}
+
+impl ClusterView {
+    async fn read(world: &World, client: &Client, timeout: Duration) -> Outcome<Self> {
+        let connector = session::tool_connector(world, client, "info", timeout).await?;
+        let service = Remote::new(world, client, wire::Role::Tool, 0)?.access(world).services.locks;
+        let (locks, names) = locks::list(service, world.clock.now() + timeout).await?;
+        let map = admin::map_view(world, client, timeout).await?;
+        Ok(Self { volume: connector.volume().clone(), locks, names, map })
+    }
+
+    fn placement(&self, address: u64) -> Placement {
+        let group = self.map.group_of(self.volume.handle, address);
+        let chain = self.map.chain(group);
+        Placement {
+            group: group.0,
+            replicas: chain.iter().flat_map(|it| it.serving()).map(|it| it.server.0).collect(),
+            is_in_sync: chain.is_some_and(|chain| chain.equal),
+        }
+    }
+
+    /// The holders of a file's lock and their modes; `None` if the listing ends before that lock.
+    fn holders(&self, ino: InodeNo) -> Option<Vec<(String, &'static str)>> {
+        let lock = self.volume.namespace.translate(ino.lock());
+        let Some(row) = self.locks.locks.iter().find(|row| row.span.contains(lock)) else {
+            return (!self.locks.cut).then(Vec::new);
+        };
+        let owners = row.owners.iter();
+        Some(owners.map(|it| (self.names.client(it.session), locks::mode(it.mode))).collect())
+    }
+}
+
 pub(crate) async fn run(world: &World, info: &Info, timeout: Duration, output: Output) -> Outcome {
-    let (path, source) = locate(&info.path, timeout)?;
-    let client = Client::of_source(&source)?;
-    let volume = session::tool_connector(world, &client, "info", timeout).await?.volume().clone();
-    let service = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks;
+    let (path, mount) = locate(&info.path, timeout)?;
+    let client = mount.origin()?.client()?;
     // The locks come first, because looking at the file makes this mount a holder.
-    let (rows, names) = locks::list(service, world.clock.now() + timeout).await?;
+    let cluster = match client::tls::lacks_key_access(&client) {
+        true => None,
+        false => Some(ClusterView::read(world, &client, timeout).await?),
+    };
     let (metadata, layout) = inspect(&path, timeout)?;
-    let view = admin::map_view(world, &client, timeout).await?;
     let size = if metadata.is_file() { metadata.size() } else { u64::MAX };
-    let pieces = pieces(&layout, size, (&view, volume.handle));
-    let holders =
-        holders(&rows, &names, volume.namespace.translate(InodeNo(metadata.ino()).lock()));
+    let pieces = pieces(&layout, size, cluster.as_ref());
+    let holders = cluster.as_ref().and_then(|cluster| cluster.holders(InodeNo(metadata.ino())));
     output.json(&json!({
         "path": path.to_string_lossy(),
         "inode": metadata.ino(),
@@ -69,7 +113,11 @@ pub(crate) async fn run(world: &World, info: &Info, timeout: Duration, output: O
     let [size, allocated, dirty] =
         [metadata.size(), metadata.blocks() * 512, layout.dirty_bytes].map(output::bytes);
     output.line(&format!("size:   {size} ({allocated} allocated, {dirty} not written back yet)"));
-    output.line(&format!("lock:   {}", output::printable(&describe_holders(holders.as_deref()))));
+    let lock = match cluster {
+        Some(_) => describe_holders(holders.as_deref()),
+        None => "unknown; run the command as root to see the lock and the block servers".to_owned(),
+    };
+    output.line(&format!("lock:   {}", output::printable(&lock)));
     let shown = if info.all { pieces.len() } else { pieces.len().min(MAX_ROWS) };
     output.heading("extents");
     output.table(
@@ -82,9 +130,9 @@ pub(crate) async fn run(world: &World, info: &Info, timeout: Duration, output: O
     Ok(())
 }
 
-/// Returns the absolute path and its cluster's configuration file. Inside a mount, the last
+/// Returns the absolute path and its mount. Inside a mount, the last
 /// component is not resolved, which would take its lock.
-fn locate(path: &Path, timeout: Duration) -> Outcome<(PathBuf, PathBuf)> {
+fn locate(path: &Path, timeout: Duration) -> Outcome<(PathBuf, MountEntry)> {
     let (shown, owned) = (path.display(), path.to_owned());
     let resolve = move || {
         let absolute = std::path::absolute(&owned)?;
@@ -101,7 +149,7 @@ fn locate(path: &Path, timeout: Duration) -> Outcome<(PathBuf, PathBuf)> {
     let mount = mount_table::containing(&path)?;
     let mount =
         mount.ok_or_else(|| Failure::usage(format!("{shown} is not in a Plumeria mount")))?;
-    Ok((path, mount.source))
+    Ok((path, mount))
 }
 
 fn blocked(path: &Path) -> Failure {
@@ -128,21 +176,17 @@ fn inspect(path: &Path, timeout: Duration) -> Outcome<(Metadata, FileLayout)> {
 }
 
 /// Splits the extents at chunk boundaries, and cuts them off at the file's `size`.
-fn pieces(layout: &FileLayout, size: u64, (view, volume): (&MapView, Volume)) -> Vec<Piece> {
+fn pieces(layout: &FileLayout, size: u64, cluster: Option<&ClusterView>) -> Vec<Piece> {
     let mut pieces = Vec::new();
     for (index, extent) in layout.extents.iter().enumerate() {
         let used = extent.length.min(size.saturating_sub(extent.offset));
         // An extent is aligned to its length, which is a power of two.
         for within in (0..used).step_by(CHUNK as usize) {
             let (offset, address) = (extent.offset + within, extent.address + within);
-            let group = view.group_of(volume, address);
-            let chain = view.chain(group);
             pieces.push(Piece {
                 extent: index,
                 place: ExtentInfo { offset, length: CHUNK.min(used - within), address },
-                group: group.0,
-                replicas: chain.iter().flat_map(|it| it.serving()).map(|it| it.server.0).collect(),
-                is_in_sync: chain.is_some_and(|chain| chain.equal),
+                placement: cluster.map(|cluster| cluster.placement(address)),
             });
         }
     }
@@ -151,41 +195,35 @@ fn pieces(layout: &FileLayout, size: u64, (view, volume): (&MapView, Volume)) ->
 
 impl Piece {
     fn cells(&self) -> Vec<String> {
-        let replicas: Vec<String> = self.replicas.iter().map(u64::to_string).collect();
+        let cell = |show: fn(&Placement) -> String| {
+            self.placement.as_ref().map_or_else(|| "-".to_owned(), show)
+        };
         vec![
             self.extent.to_string(),
             output::bytes(self.place.offset),
             output::bytes(self.place.length),
             format!("{:#018x}", self.place.address),
-            self.group.to_string(),
-            replicas.join(", ") + if self.is_in_sync { "" } else { " (not in sync)" },
+            cell(|it| it.group.to_string()),
+            cell(|it| {
+                let replicas: Vec<String> = it.replicas.iter().map(u64::to_string).collect();
+                replicas.join(", ") + if it.is_in_sync { "" } else { " (not in sync)" }
+            }),
         ]
     }
 
     /// The address is text, because it exceeds the integers that many JSON parsers keep exact.
     fn json(&self) -> Value {
+        let placement = self.placement.as_ref();
         json!({
             "extent": self.extent,
             "offset": self.place.offset,
             "length": self.place.length,
             "address": format!("{:#018x}", self.place.address),
-            "group": self.group,
-            "replicas": self.replicas,
-            "in_sync": self.is_in_sync,
+            "group": placement.map(|it| it.group),
+            "replicas": placement.map(|it| &it.replicas),
+            "in_sync": placement.map(|it| it.is_in_sync),
         })
     }
-}
-
-/// The holders of the file's lock and their modes; `None` if the listing ends before that lock.
-fn holders(
-    rows: &LockRows,
-    names: &Names,
-    lock: lockservice::Name,
-) -> Option<Vec<(String, &'static str)>> {
-    let Some(row) = rows.locks.iter().find(|row| row.span.contains(lock)) else {
-        return (!rows.cut).then(Vec::new);
-    };
-    Some(row.owners.iter().map(|it| (names.client(it.session), locks::mode(it.mode))).collect())
 }
 
 fn describe_holders(holders: Option<&[(String, &str)]>) -> String {

@@ -15,7 +15,10 @@ use server::{
 };
 use world::World;
 
-use crate::{args::Mount, output::Output};
+use crate::{
+    args::{Mount, Placeholder},
+    output::Output,
+};
 
 /// After `--timeout`, a background mount gets this long to find and report the cause.
 const DIAGNOSIS_GRACE: Duration = Duration::from_secs(8);
@@ -51,6 +54,9 @@ pub(crate) async fn run(
     let mut plan = Plan::new(options, source, client, mountpoint);
     plan.exposed = exposed;
     plan.of_dev = mount.of_dev;
+    // Only an absolute path can be the source of `fuseblk`, and `mount(8)` passes no other.
+    let shown_source = mount.source.as_ref().filter(|source| source.is_absolute());
+    plan.shown_source = shown_source.map(|source| source.components().collect());
     if mount.fake {
         report_fake(&plan.mountpoint, output);
         Ok(())
@@ -66,6 +72,13 @@ pub(crate) async fn run(
     }
 }
 
+pub(crate) fn placeholder(world: &World, placeholder: &Placeholder) -> Outcome {
+    match placeholder.remove {
+        true => mountpoint::remove_placeholder(&placeholder.mountpoint),
+        false => mountpoint::add_placeholder(world, &placeholder.mountpoint),
+    }
+}
+
 fn report_fake(mountpoint: &Path, output: Output) {
     output.line(&format!("{}: the checks passed; nothing was changed", mountpoint.display()));
     output.json(&serde_json::json!({"mountpoint": mountpoint.to_string_lossy(), "fake": true}));
@@ -78,6 +91,7 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     arguments.extend(mount.options.iter().map(|option| format!("-o={option}").into()));
     arguments.push(format!("--volume={}", plan.client.volume()).into());
     arguments.extend(mount.snapshot.iter().map(|name| format!("--snapshot={name}").into()));
+    arguments.extend(plan.shown_source.iter().flat_map(|it| ["--source".into(), it.into()]));
     arguments.extend(mount.sloppy.then(|| "--sloppy".into()));
     arguments.extend(plan.exposed.then(|| "--exposure=insecure".into()));
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());

@@ -1,14 +1,19 @@
 //! `plumeria quota`: sets, shows, lists and removes directory quotas.
 //!
-//! The command opens its own session. A mount serves only to name the cluster and the directory.
+//! `quota get` asks the mount, so any user may run it. The other commands open their own session, and
+//! a mount serves only to name the cluster and the directory.
 
-use std::{os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
+use std::{
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::{
     config::Client,
     diagnose,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    mount_table,
+    mount_table::{self, MountEntry},
     remote::Remote,
 };
 use fs::{
@@ -27,8 +32,10 @@ use crate::{
 
 /// A path inside a mount.
 struct Target {
-    /// The mount's cluster and volume.
-    client: Client,
+    /// The mount that contains the path.
+    mount: MountEntry,
+    /// The canonical path on this machine.
+    resolved: PathBuf,
     /// The path within the volume.
     inside: String,
     /// The path as the user gave it, safe to print.
@@ -51,12 +58,11 @@ pub(crate) async fn run(
         QuotaCommand::Set(request) => {
             let target = locate(&request.dir, timeout)?;
             let work = async |fs: &Fs| set(fs, &target, request, output).await;
-            print_one(&with_fs(world, &target.client, false, timeout, work).await?, output);
+            print_one(&with_fs(world, &target.client()?, false, timeout, work).await?, output);
         }
         QuotaCommand::Get { path } => {
             let target = locate(path, timeout)?;
-            let work = async |fs: &Fs| get(fs, &target).await;
-            print_one(&with_fs(world, &target.client, true, timeout, work).await?, output);
+            print_one(&get_from_mount(world, &target, timeout).await?, output);
         }
         QuotaCommand::Ls(target) => {
             let rows =
@@ -67,7 +73,7 @@ pub(crate) async fn run(
         QuotaCommand::Rm { dir } => {
             let target = locate(dir, timeout)?;
             let work = async |fs: &Fs| remove(fs, &target).await;
-            with_fs(world, &target.client, false, timeout, work).await?;
+            with_fs(world, &target.client()?, false, timeout, work).await?;
             output.json(&json!({ "removed": fs::path::display(&target.inside) }));
             output.line(&format!("removed the quota of {}", target.shown));
         }
@@ -87,7 +93,33 @@ fn locate(path: &Path, timeout: Duration) -> Outcome<Target> {
     let rest = fs::path::escape(rest.as_os_str().as_bytes());
     let inside = format!("{}/{rest}", root.unwrap_or_default());
     let inside = format!("/{}", inside.trim_matches('/'));
-    Ok(Target { client: Client::of_source(&mount.source)?, inside, shown })
+    Ok(Target { mount, resolved, inside, shown })
+}
+
+impl Target {
+    /// The mount's cluster and volume.
+    fn client(&self) -> Outcome<Client> {
+        self.mount.origin()?.client()
+    }
+
+    fn has_no_quota(&self) -> Failure {
+        Failure::new(Kind::Failed, format!("{} has no quota", self.shown))
+    }
+}
+
+async fn get_from_mount(world: &World, target: &Target, timeout: Duration) -> Outcome<Row> {
+    let cannot = || format!("cannot read the quota of {}", target.shown);
+    match control::quota(&target.resolved, timeout) {
+        Ok(Some((quota, path))) => Ok(Row::new(quota, path.as_deref())),
+        Ok(None) => Err(target.has_no_quota()),
+        Err(control::Error::Unsupported) => {
+            let work = async |fs: &Fs| get(fs, target).await;
+            with_fs(world, &target.client()?, true, timeout, work).await
+        }
+        Err(error @ control::Error::Timeout(_)) => Err(error).or_fail(Kind::Unreachable, cannot),
+        Err(control::Error::WriteBack(errno)) => Err(errno).or_fail(Kind::Failed, cannot),
+        Err(error) => Err(error).or_fail(Kind::Failed, cannot),
+    }
 }
 
 /// Runs `work` on a new connection. The session is closed after a signal too, so that no mount has
@@ -148,15 +180,24 @@ async fn set(fs: &Fs, target: &Target, request: &SetQuota, output: Output) -> Ou
 
 async fn get(fs: &Fs, target: &Target) -> Outcome<Row> {
     let (_, quota) = find(fs, target).await?;
-    let missing = || Failure::new(Kind::Failed, format!("{} has no quota", target.shown));
-    Row::new(fs, quota.ok_or_else(missing)?).await
+    let quota = quota.ok_or_else(|| target.has_no_quota())?;
+    Ok(with_paths(fs, vec![quota]).await?.remove(0))
+}
+
+async fn with_paths(fs: &Fs, quotas: Vec<Quota>) -> Outcome<Vec<Row>> {
+    let roots: Vec<InodeNo> = quotas.iter().map(|quota| quota.root).collect();
+    let paths = fs::path::of_directories(fs, &roots).await;
+    let paths = paths.or_fail(Kind::Failed, || "cannot find a quota's path".into())?;
+    Ok(quotas
+        .into_iter()
+        .zip(paths)
+        .map(|(quota, path)| Row::new(quota, path.as_deref()))
+        .collect())
 }
 
 async fn list(fs: &Fs) -> Outcome<Vec<Row>> {
-    let mut rows = Vec::new();
-    for quota in fs.quotas().await.or_fail(Kind::Failed, || "cannot list the quotas".into())? {
-        rows.push(Row::new(fs, quota).await?);
-    }
+    let quotas = fs.quotas().await.or_fail(Kind::Failed, || "cannot list the quotas".into())?;
+    let mut rows = with_paths(fs, quotas).await?;
     rows.sort_by(|one, other| one.path.cmp(&other.path));
     Ok(rows)
 }
@@ -174,16 +215,10 @@ async fn remove(fs: &Fs, target: &Target) -> Outcome {
 }
 
 impl Row {
-    async fn new(fs: &Fs, quota: Quota) -> Outcome<Self> {
-        let path = match fs::path::of_directory(fs, quota.root).await {
-            Ok(path) => fs::path::display(&path),
-            // The directory was moved or removed during the search.
-            Err(fs::Error::NotFound | fs::Error::Stale) => format!("(inode {})", quota.root.0),
-            Err(error) => {
-                return Err(error).or_fail(Kind::Failed, || "cannot find a quota's path".into());
-            }
-        };
-        Ok(Self { path, quota })
+    /// `path` is `None` if the directory was moved or removed during the search.
+    fn new(quota: Quota, path: Option<&str>) -> Self {
+        let path = path.map_or_else(|| format!("(inode {})", quota.root.0), fs::path::display);
+        Self { path, quota }
     }
 
     const fn state(&self) -> &'static str {

@@ -3,8 +3,6 @@
 
 use std::{
     io::Read as _,
-    os::unix::fs::MetadataExt as _,
-    path::PathBuf,
     process::Stdio,
     time::{Duration, Instant},
 };
@@ -12,7 +10,10 @@ use std::{
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::Mounted;
 use runtime::control;
-use server::{mounts::mountpoint, process::launch};
+use server::{
+    mounts::{mountpoint, superblock::Superblock},
+    process::launch,
+};
 
 use crate::{
     args::{Umount, UmountCall},
@@ -141,23 +142,5 @@ pub(crate) fn call(call: &UmountCall) -> Outcome {
                 .map_err(|error| Failure::from_error(Kind::Failed, error))
         }
         _ => Ok(()),
-    }
-}
-
-/// The kernel's instance of a mounted file system, which outlives a mount while other mounts of
-/// it exist. Its sysfs directory is compared by inode, since a new mount may reuse the name.
-struct Superblock {
-    directory: PathBuf,
-    inode: Option<u64>,
-}
-
-impl Superblock {
-    fn of(mounted: &Mounted) -> Self {
-        let directory = mounted.bdi_directory();
-        Self { inode: directory.metadata().ok().map(|found| found.ino()), directory }
-    }
-
-    fn is_alive(&self) -> bool {
-        self.directory.metadata().is_ok_and(|found| Some(found.ino()) == self.inode)
     }
 }

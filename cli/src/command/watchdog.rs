@@ -1,21 +1,25 @@
 //! `plumeria watchdog`: a mount's companion process, which aborts the kernel connection when the
-//! daemon stops sending heartbeats. Its standard error goes to the daemon's log.
+//! daemon stops sending heartbeats, and reports the daemon's crash. Its standard error goes to the
+//! daemon's log.
 
 use client::failure::{Kind, OrFail as _, Outcome};
 use fuse::watchdog::{WatchOutcome, watch};
+use server::mounts::crash;
+use world::World;
 
 use crate::args::Watchdog;
 
-pub(crate) fn run(watchdog: &Watchdog) -> Outcome {
+pub(crate) async fn run(world: &World, watchdog: &Watchdog) -> Outcome {
     let connection = watchdog.connection;
-    match watch(std::io::stdin(), connection)
-        .or_fail(Kind::Failed, || "cannot monitor the mount".into())?
-    {
-        WatchOutcome::Ended => {}
-        WatchOutcome::Aborted => tracing::error!(
+    let outcome = watch(std::io::stdin(), connection)
+        .or_fail(Kind::Failed, || "cannot monitor the mount".into())?;
+    match (outcome, &watchdog.config) {
+        (WatchOutcome::Ended, Some(config)) => crash::report_after_exit(world, config).await?,
+        (WatchOutcome::Ended, None) => {}
+        (WatchOutcome::Aborted, _) => tracing::error!(
             connection,
             "the mount's daemon stopped sending heartbeats, so its kernel connection is \
-             aborted; unmount and mount again"
+             aborted; mount again"
         ),
     }
     Ok(())

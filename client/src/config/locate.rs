@@ -1,30 +1,51 @@
 //! Finds the configuration and the volume that a command's `CLUSTER` argument refers to.
 //!
-//! `PATH#NAME` stands for the volume `NAME` of the cluster `PATH`. The source of a mount has that
-//! form too, so a path inside a mount stands for the mounted volume.
+//! `PATH#NAME` stands for the volume `NAME` of the cluster `PATH`, and a path inside a mount for the
+//! mounted volume.
 
 use std::{
-    ffi::OsStr,
     io::ErrorKind,
-    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
 
-use wire::{auth::check_volume_name, rights::MAIN_VOLUME};
+use wire::rights::MAIN_VOLUME;
 
 use super::{Client, load, read};
-use crate::failure::{Failure, Kind, Outcome};
+use crate::{
+    failure::{Failure, Kind, Outcome},
+    mount_table::{self, MountEntry, Origin, split_volume},
+};
 
-/// Removes `#NAME` from the end of `path`, unless a file of that name exists.
-fn split_volume(path: &Path) -> (&Path, Option<&str>) {
-    let bytes = path.as_os_str().as_bytes();
-    let split = bytes.iter().rposition(|byte| *byte == b'#').and_then(|at| {
-        let name =
-            str::from_utf8(&bytes[at + 1..]).ok().filter(|it| check_volume_name(it).is_ok())?;
-        let before = Path::new(OsStr::from_bytes(&bytes[..at]));
-        (!path.exists()).then_some((before, Some(name)))
-    });
-    split.unwrap_or((path, None))
+/// Takes the place of the volume of a dead mount. No volume can have this name, so only the commands
+/// that need no volume work.
+const UNKNOWN_VOLUME: &str = "(unknown)";
+
+impl Origin {
+    /// Reads the configuration, for this volume.
+    pub fn client(&self) -> Outcome<Client> {
+        Ok(Client::find(self.config())?.on_volume(Some(&self.volume)))
+    }
+}
+
+/// The client configuration file of a data directory or a node directory.
+fn file_in(dir: &Path) -> Option<PathBuf> {
+    let generated = dir.join("run/client.toml");
+    if generated.is_file() {
+        return Some(generated);
+    }
+    dir.join("node.toml").is_file().then(|| dir.join("client.toml"))
+}
+
+/// The client configuration file and the volume of a mount.
+fn locate_mount(mount: &MountEntry) -> (PathBuf, String) {
+    match mount.origin() {
+        Ok(origin) => (origin.config(), origin.volume),
+        Err(failure) => {
+            tracing::warn!("{failure}");
+            let config = mount.config();
+            (file_in(config).unwrap_or_else(|| config.to_owned()), UNKNOWN_VOLUME.to_owned())
+        }
+    }
 }
 
 impl Client {
@@ -35,11 +56,6 @@ impl Client {
         let mut client: Self = load(&file)?;
         client.members_file.get_or_insert_with(|| file.with_added_extension("members"));
         Ok(client.on_volume(volume.as_deref()))
-    }
-
-    /// Reads the configuration of a mount with this source.
-    pub fn of_source(source: &Path) -> Outcome<Self> {
-        Ok(Self::find(source)?.on_volume(Some(Self::volume_of_source(source))))
     }
 
     /// This configuration for the volume `name`, if one is given.
@@ -61,11 +77,6 @@ impl Client {
         source.into()
     }
 
-    /// The inverse of [`Client::source`], even if the file is gone.
-    pub fn volume_of_source(source: &Path) -> &str {
-        split_volume(source).1.unwrap_or(MAIN_VOLUME)
-    }
-
     /// The file that [`Client::find`] reads, and the volume if `name` selects one.
     pub fn locate(name: &Path) -> Outcome<(PathBuf, Option<String>)> {
         let (path, volume) = split_volume(name);
@@ -75,12 +86,8 @@ impl Client {
 
     fn locate_path(path: &Path) -> Outcome<(PathBuf, Option<String>)> {
         let name = path.display();
-        let generated = path.join("run/client.toml");
-        if generated.is_file() {
-            return Ok((generated, None));
-        }
-        if path.join("node.toml").is_file() {
-            return Ok((path.join("client.toml"), None));
+        if let Some(file) = file_in(path) {
+            return Ok((file, None));
         }
         // Any other file inside a mount stands for the cluster of that mount.
         let is_toml = path.extension().is_some_and(|extension| extension == "toml");
@@ -88,14 +95,15 @@ impl Client {
             return Ok((path.to_owned(), None));
         }
         if let Ok(path) = path.canonicalize()
-            && let Some(mounted) = crate::mount_table::containing(&path)?
+            && let Some(mounted) = mount_table::containing(&path)?
         {
-            let (file, volume) = split_volume(&mounted.source);
-            return Ok((file.to_owned(), Some(volume.unwrap_or(MAIN_VOLUME).to_owned())));
+            let (file, volume) = locate_mount(&mounted);
+            return Ok((file, Some(volume)));
         }
         if path.is_file() {
             return Ok((path.to_owned(), None));
         }
+        let generated = path.join("run/client.toml");
         if generated.metadata().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
             return Err(Failure::usage(format!(
                 "cannot read {name}: permission denied (a data directory is private to its owner)"

@@ -5,10 +5,14 @@ use std::{
     time::Duration,
 };
 
+use client::mount_table::{self, Origin};
+use fs::quota::Quota;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-/// Large enough for a [`Daemon`] as JSON, and for the layout of a file.
+use crate::mount_state::MountState;
+
+/// Large enough for the layout of a file.
 const MAX_VALUE_BYTES: usize = 4096;
 
 /// Why a request failed.
@@ -70,12 +74,19 @@ pub struct Daemon {
     pid_namespace: Option<PathBuf>,
     /// The mount has the `sync` option.
     pub synchronous: bool,
+    /// The cluster and the volume. `MountEntry::origin` reads this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+    /// The abstract Unix socket on which users without the node's key submit jobs.
+    #[serde(default)]
+    pub job_proxy: Option<String>,
 }
 
 impl Daemon {
     /// The description of this process, as JSON.
-    pub fn describe_self(synchronous: bool) -> String {
-        let daemon = Self { pid: std::process::id(), pid_namespace: pid_namespace(), synchronous };
+    pub fn describe_self(synchronous: bool, origin: Origin, job_proxy: Option<String>) -> String {
+        let (pid, pid_namespace) = (std::process::id(), pid_namespace());
+        let daemon = Self { pid, pid_namespace, synchronous, origin: Some(origin), job_proxy };
         serde_json::to_string(&daemon).unwrap_or_default()
     }
 
@@ -98,6 +109,14 @@ pub fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Error> {
     serde_json::from_slice(&value).map_err(|_| Error::Unsupported)
 }
 
+/// Asks the daemon of `mountpoint` whether it can serve. Does not involve the cluster.
+pub fn state(mountpoint: &Path, timeout: Duration) -> Result<MountState, Error> {
+    let value = read_attribute(mountpoint, fs::control::STATE, timeout).map_err(|error| {
+        if matches!(error, Error::WriteBack(_)) { Error::Unsupported } else { error }
+    })?;
+    serde_json::from_slice(&value).map_err(|_| Error::Unsupported)
+}
+
 /// Makes the daemon of `mountpoint` write back its whole cache.
 pub fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
     read_attribute(mountpoint, fs::control::SYNC, timeout).map(drop)
@@ -105,8 +124,12 @@ pub fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
 
 /// The directory of the volume that `mountpoint` shows, or `None` if it shows the whole volume.
 pub fn subdir(mountpoint: &Path, timeout: Duration) -> Result<Option<String>, Error> {
-    match read_attribute(mountpoint, fs::control::SUBDIR, timeout) {
-        Ok(path) => Ok(Some(String::from_utf8_lossy(&path).into_owned())),
+    let path = match read_attribute(mountpoint, fs::control::ROOT, timeout) {
+        Err(Error::Unsupported) => read_attribute(mountpoint, fs::control::SUBDIR, timeout),
+        path => path,
+    };
+    match path {
+        Ok(path) => Ok((path != b"/").then(|| String::from_utf8_lossy(&path).into_owned())),
         Err(Error::WriteBack(Errno::STALE)) => Err(Error::SubdirGone),
         Err(Error::WriteBack(Errno::ROFS)) => Err(Error::Snapshot),
         // An earlier release looks the name up as a stored attribute, which can fail with EIO.
@@ -126,24 +149,22 @@ pub fn layout(path: &Path, timeout: Duration) -> Result<fs::FileLayout, Error> {
     value??.ok_or(Error::Unsupported)
 }
 
-fn read_attribute(path: &Path, name: &'static str, timeout: Duration) -> Result<Vec<u8>, Error> {
-    let path = path.to_owned();
-    let value = with_timeout(timeout, move || {
-        let mut value = vec![0; MAX_VALUE_BYTES];
-        let length = rustix::fs::getxattr(&path, name, &mut value[..])?;
-        value.truncate(length);
-        Ok::<_, Errno>(value)
-    });
-    Ok(value??)
+/// The quota that `path` is charged to, and the path of its directory within the volume.
+pub fn quota(path: &Path, timeout: Duration) -> Result<Option<(Quota, Option<String>)>, Error> {
+    match read_attribute(path, fs::control::QUOTA, timeout)?.as_slice() {
+        [] => Ok(None),
+        value => fs::control::decode_quota(value).map(Some).ok_or(Error::Unsupported),
+    }
 }
 
-/// Runs a call that may block on a mount. After `timeout` its thread is abandoned; the kernel
-/// interrupts the call when this process exits.
+fn read_attribute(path: &Path, name: &'static str, timeout: Duration) -> Result<Vec<u8>, Error> {
+    Ok(mount_table::read_attribute(path, name, timeout).ok_or(Error::Timeout(timeout))??)
+}
+
+/// Runs a call that may block on a mount; see [`mount_table::with_timeout`].
 pub fn with_timeout<T: Send + 'static>(
     timeout: Duration,
     call: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    std::thread::spawn(move || drop(sender.send(call())));
-    receiver.recv_timeout(timeout).map_err(|_| Error::Timeout(timeout))
+    mount_table::with_timeout(timeout, call).ok_or(Error::Timeout(timeout))
 }

@@ -6,7 +6,7 @@
 //! | [`directory`], [`endpoint`] | a server's directory and addresses |
 //! | [`session`], [`membership`] | a client's session and its entry in the registry |
 //! | [`reporting`] | metrics and probes |
-//! | [`control`] | requests to a mount on this machine |
+//! | [`control`], [`mount_state`] | requests to a mount on this machine |
 //!
 //! Job binaries link this crate, so it uses neither RocksDB nor FUSE.
 #![expect(
@@ -19,6 +19,7 @@ pub mod directory;
 pub mod endpoint;
 pub mod log_file;
 pub mod membership;
+pub mod mount_state;
 pub mod parent;
 pub mod reporting;
 pub mod session;

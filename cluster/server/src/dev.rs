@@ -12,12 +12,13 @@ use std::{
 use client::{
     config,
     failure::{Kind, OrFail as _, Outcome},
+    mount_table::Origin,
 };
 use runtime::{parent, session::ClientIdentity, signals::Shutdown};
 use world::World;
 
 use self::{datadir::DataDir, embedded::Embedded, processes::Processes};
-use crate::mounts::{mounted::Mounted, options::MountOptions};
+use crate::mounts::{attachment::Attachment, mounted::Mounted, options::MountOptions};
 
 /// How often the child processes are checked.
 const TICK: Duration = Duration::from_millis(200);
@@ -33,16 +34,15 @@ pub async fn run_embedded(
     let pid_file = write_run_files(dir)?;
     let embedded = Embedded::start(world, dir).await?;
     let identity = ClientIdentity::mount(mountpoint, true);
-    let mounted = Mounted::start(
-        world,
-        embedded.access(),
-        &dir.client_file(),
-        mountpoint,
-        identity,
-        &MountOptions::default(),
-        timeout,
-    )
-    .await;
+    let attachment = Attachment {
+        mountpoint: mountpoint.to_owned(),
+        source: dir.client_file(),
+        origin: Origin::new(&dir.client_file(), &embedded.access().volume),
+        job_proxy: None,
+    };
+    let (access, options) = (embedded.access(), MountOptions::default());
+    let mounted =
+        Mounted::start(world, access, &attachment, identity, None, &options, timeout).await;
     let (mounted, mut shutdown) = match mounted {
         Ok(mounted) => mounted,
         Err(failure) => {

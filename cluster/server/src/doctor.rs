@@ -3,3 +3,4 @@
 pub mod bundle;
 pub mod check;
 pub mod machine;
+mod mounts;

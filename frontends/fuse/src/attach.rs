@@ -2,7 +2,7 @@
 //! `fusermount3` for an ordinary user.
 
 use std::{
-    ffi::CString,
+    ffi::{CStr, CString},
     io,
     os::fd::{AsRawFd as _, OwnedFd},
     path::Path,
@@ -21,7 +21,17 @@ use rustix::{
 };
 use world::World;
 
-use crate::{Error, ExtraOptions, Options, Restriction, fusermount, loop_device::LoopDevice};
+use crate::{
+    Error, ExtraOptions, Options, Restriction, beneath, fusermount, loop_device::LoopDevice,
+    mount_point, mount_table,
+};
+
+/// Where a new mount goes among those on its mount point.
+#[derive(Clone, Copy)]
+enum Position {
+    Top,
+    BeneathTop,
+}
 
 /// All options that determine how the kernel mounts.
 #[derive(Clone)]
@@ -48,41 +58,72 @@ impl MountRequest {
     }
 
     /// Returns the FUSE device of the new mount, or `None` if only `fusermount3` may mount.
-    fn mount_directly(&self, world: &World, path: &Path) -> io::Result<Option<OwnedFd>> {
+    pub(crate) fn mount_directly(&self, world: &World, path: &Path) -> io::Result<Option<OwnedFd>> {
+        let is_on_top = |mounted| mount_table::mounted(path).is_ok_and(|top| top == Some(mounted));
+        let top = mount_table::mounted(path).map_err(io::Error::other)?;
+        let is_dead = |top: &crate::Mounted| top.is_plumeria() && mount_point::is_dead(path);
+        if let Some(dead) = top.filter(|top| self.extra.replace_dead && is_dead(top)) {
+            let device = self.mount_at(world, path, Position::BeneathTop).unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot mount beneath the dead mount; removing it first");
+                None
+            });
+            // The table lists a mount beneath another after it, so only the kernel knows the top.
+            if device.is_some() || is_on_top(dead) {
+                mount_point::unmount(path, true).map_err(io::Error::other)?;
+            }
+            if device.is_some() {
+                return Ok(device);
+            }
+        }
+        self.mount_at(world, path, Position::Top)
+    }
+
+    fn mount_at(&self, world: &World, path: &Path, at: Position) -> io::Result<Option<OwnedFd>> {
         if !geteuid().is_root() {
             return Ok(None);
         }
-        if self.extra.fuseblk {
-            match self.mount_fuseblk(world, path) {
-                Ok(device) => return Ok(Some(device)),
-                Err(error) => tracing::warn!(
-                    %error,
-                    "cannot mount as fuseblk over a loop device; mounting as plain fuse, so umount(8) and sync(1) \
-                     will not wait for write-back: use `plumeria umount` and `plumeria sync`"
-                ),
-            }
-        }
+        let fuseblk = self.extra.fuseblk.then(|| self.mount_fuseblk(world, path, at));
+        let fuseblk_error = match fuseblk.transpose() {
+            Ok(Some(device)) => return Ok(Some(device)),
+            other => other.err(),
+        };
         let device = open_fuse()?;
         let data = mount_data(&device, &format!("subtype={}", self.options.subtype))?;
-        match mount(&self.options.source, path, "fuse", self.flags(), data.as_c_str()) {
-            Ok(()) => Ok(Some(device)),
-            Err(Errno::PERM) => Ok(None),
-            Err(error) => Err(error.into()),
+        let device = match self.call_mount(path, at, "fuse", &data) {
+            Ok(()) => Some(device),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => None,
+            Err(error) => return Err(error),
+        };
+        if let Some(error) = fuseblk_error {
+            tracing::warn!(
+                %error,
+                "cannot mount as fuseblk over a loop device; mounting as plain fuse, so umount(8) and sync(1) \
+                 will not wait for write-back: use `plumeria umount` and `plumeria sync`"
+            );
+        }
+        Ok(device)
+    }
+
+    fn call_mount(&self, target: &Path, at: Position, kind: &str, data: &CStr) -> io::Result<()> {
+        let (source, flags) = (self.options.source.as_str(), self.flags());
+        match at {
+            Position::Top => Ok(mount(source, target, kind, flags, data)?),
+            Position::BeneathTop => beneath::mount(source, target, kind, flags, data),
         }
     }
 
-    fn mount_fuseblk(&self, world: &World, path: &Path) -> io::Result<OwnedFd> {
+    fn mount_fuseblk(&self, world: &World, path: &Path, at: Position) -> io::Result<OwnedFd> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let (request, path) = (self.clone(), path.to_owned());
-        let work = move || drop(sender.send(request.mount_fuseblk_in_chroot(&path)));
+        let work = move || drop(sender.send(request.mount_fuseblk_in_chroot(&path, at)));
         world.tasks.thread("fuse-mount", Box::new(work));
         receiver.recv().map_err(io::Error::other)?
     }
 
     /// The source of a `fuseblk` mount must name a block device, but `mount -a`, `df` and
-    /// `plumeria status` need the configuration file there. The calling thread therefore moves
+    /// `plumeria status` need the cluster's path there. The calling thread therefore moves
     /// into a private root in which that path is a device node. The thread must end afterwards.
-    fn mount_fuseblk_in_chroot(&self, path: &Path) -> io::Result<OwnedFd> {
+    fn mount_fuseblk_in_chroot(&self, path: &Path, at: Position) -> io::Result<OwnedFd> {
         let source = Path::new(&self.options.source);
         let (Some(directory), true) = (source.parent(), source.is_absolute()) else {
             return Err(io::Error::other("the source is not an absolute path"));
@@ -95,7 +136,7 @@ impl MountRequest {
         let extra_data = format!("blksize=4096,subtype=fuse.{}", self.options.subtype);
         let data = mount_data(&device, &extra_data)?;
         let target = path.strip_prefix("/").map_err(io::Error::other)?;
-        mount(source, target, "fuseblk", self.flags(), data.as_c_str())?;
+        self.call_mount(target, at, "fuseblk", &data)?;
         Ok(device)
     }
 

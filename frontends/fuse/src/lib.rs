@@ -9,6 +9,7 @@
 
 mod adapter;
 mod attach;
+mod beneath;
 mod compat;
 mod convert;
 mod descriptor;
@@ -29,6 +30,7 @@ mod operation;
 mod options;
 mod own_mount;
 mod page;
+mod placeholder;
 mod process;
 mod readdir;
 mod reader_pause;
@@ -50,12 +52,13 @@ pub use error::Error;
 pub use filesystem::FileSystem;
 pub use interrupt::Interrupted;
 pub use kernel_version::KernelVersion;
-pub use mount_point::{abort, check, unmount};
-pub use mount_table::{mounted, mounts};
+pub use mount_point::{abort, check, has_connection, unmount};
+pub use mount_table::{is_placeholder, mounted, mounts};
 pub use notify::{Invalidation, InvalidationTimeout, Notifier, SizeHint, StaleName};
 pub use operation::{Completed, Operation};
 pub use options::{ExtraOptions, Options, Restriction};
 pub use page::page_size;
+pub use placeholder::{mount_placeholder, renew_dead_mount};
 pub use process::Process;
 pub use rustix::io::Errno;
 pub use session::{

@@ -13,13 +13,26 @@ use rustix::{
 
 use crate::{
     Error, fusermount,
-    mount_table::{absolute, mounted},
+    mount_table::{absolute, is_placeholder, mounted},
+    watchdog::open_abort_file,
 };
 
 /// Opens the fusectl file that reports how many requests of a connection are outstanding.
 pub(crate) fn open_waiting_file(connection: u32) -> io::Result<std::fs::File> {
     let name = format!("/sys/fs/fuse/connections/{connection}/waiting");
     std::fs::OpenOptions::new().read(true).open(name)
+}
+
+/// Whether the kernel has the FUSE connection `connection`. An aborted one stays for as long as its
+/// file system is mounted or in use anywhere on the machine.
+///
+/// # Errors
+/// If fusectl is not available, or the connection belongs to another user.
+pub fn has_connection(connection: u32) -> io::Result<bool> {
+    match open_abort_file(connection) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        opened => opened.map(|_| true),
+    }
 }
 
 /// Aborts the connection of the FUSE mount on `path`. All requests fail at once, including those in
@@ -30,22 +43,14 @@ pub(crate) fn open_waiting_file(connection: u32) -> io::Result<std::fs::File> {
 pub fn abort(path: &Path) -> Result<(), Error> {
     let found = mounted(path)?.filter(|found| found.kind.starts_with("fuse"));
     let Some(found) = found else { return Err(Error::NotMounted(path.to_owned())) };
-    let name = format!("/sys/fs/fuse/connections/{}/abort", found.connection);
-    let written = std::fs::OpenOptions::new()
-        .write(true)
-        .open(&name)
-        .and_then(|mut file| io::Write::write_all(&mut file, b"1"));
-    match written {
-        Ok(()) => Ok(()),
-        // fusectl is not mounted. A forced unmount aborts the connection first, so EBUSY afterwards
-        // is fine.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            match rustix::mount::unmount(&found.path, UnmountFlags::FORCE) {
-                Ok(()) | Err(Errno::BUSY | Errno::INVAL) => Ok(()),
-                Err(error) => Err(Error::io(format!("aborting {}", found.path.display()), error)),
-            }
-        }
-        Err(error) => Err(Error::io(format!("aborting through {name}"), error)),
+    let failed = |error| Error::io(format!("aborting {}", found.path.display()), error);
+    match open_abort_file(found.connection) {
+        Ok(mut file) => io::Write::write_all(&mut file, b"1").map_err(failed),
+        // A forced unmount aborts the connection first, so EBUSY afterwards is fine.
+        Err(_) => match rustix::mount::unmount(&found.path, UnmountFlags::FORCE) {
+            Ok(()) | Err(Errno::BUSY | Errno::INVAL) => Ok(()),
+            Err(error) => Err(failed(error.into())),
+        },
     }
 }
 
@@ -78,8 +83,12 @@ pub fn check(path: &Path, may_hide: bool) -> Result<PathBuf, Error> {
         Err(Errno::NOENT | Errno::NODEV | Errno::NXIO) => return Err(Error::NoFuse),
         Err(error) => return Err(Error::DeviceDenied(error.into())),
     }
-    if let Some(found) = mounted(path)?.filter(|found| !may_hide || found.is_plumeria()) {
-        return Err(Error::AlreadyMounted { path: found.path, what: found.source });
+    match mounted(path)? {
+        Some(found) if !may_hide || found.is_plumeria() => {
+            return Err(Error::AlreadyMounted { path: found.path, what: found.source });
+        }
+        Some(found) if is_placeholder(&found) => return Ok(found.path),
+        _ => {}
     }
     let stat = match statat(CWD, path, AtFlags::empty()) {
         Ok(stat) => stat,

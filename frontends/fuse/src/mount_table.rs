@@ -10,6 +10,17 @@ use crate::Error;
 /// The kernel's limit on symbolic links in one path.
 const MAX_SYMLINKS: usize = 40;
 
+/// A placeholder is no Plumeria mount, so a new mount covers it.
+pub(crate) const PLACEHOLDER_SUBTYPE: &str = "placeholder";
+pub(crate) const PLACEHOLDER_SOURCE: &str = "plumeria";
+
+/// Whether `mounted` was made by [`mount_placeholder`](crate::mount_placeholder).
+#[must_use]
+pub fn is_placeholder(mounted: &Mounted) -> bool {
+    mounted.kind.strip_prefix("fuse.") == Some(PLACEHOLDER_SUBTYPE)
+        && mounted.source == PLACEHOLDER_SOURCE
+}
+
 /// Everything that is mounted in this mount namespace, in the order of mounting.
 ///
 /// # Errors

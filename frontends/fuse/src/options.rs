@@ -82,6 +82,11 @@ pub struct ExtraOptions {
     pub log_slower_than: Option<Duration>,
     /// The directory to mount instead of [`Ino::ROOT`](crate::Ino::ROOT).
     pub root: Option<crate::Ino>,
+    /// Take the place of a dead Plumeria mount on the mount point. For root on Linux 6.5 and later,
+    /// the directory underneath is not visible at any moment.
+    pub replace_dead: bool,
+    /// The source does not name the volume that is mounted. Only the file system uses this.
+    pub source_omits_volume: bool,
 }
 
 #[cfg(test)]

@@ -82,7 +82,10 @@ pub async fn serve_with<F: FileSystem>(
     options: &Options,
     extra: ExtraOptions,
 ) -> Result<Session, Error> {
-    let path = check_mount_point(world, path, options.hide).await?;
+    let path = match check_mount_point(world, path, options.hide).await {
+        Err(Error::Dead(path)) if extra.replace_dead => path,
+        checked => checked?,
+    };
     let (parts, adapter) = Parts::new(world, fs, options, extra);
     let request = MountRequest { options: options.clone(), extra };
     let (at, for_attach) = (path.clone(), world.clone());

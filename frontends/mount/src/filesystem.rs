@@ -72,6 +72,10 @@ pub(crate) struct MountedFs {
     pub(crate) teardown: Teardown,
     /// The value of [`control::DAEMON`].
     pub(crate) description: Bytes,
+    /// Makes the value of [`control::STATE`].
+    pub(crate) describe_status: OnceLock<Box<dyn Fn(&crate::Status) -> String + Send + Sync>>,
+    /// See [`fuse::ExtraOptions::source_omits_volume`].
+    pub(crate) source_omits_volume: bool,
     /// The directory of the volume that is mounted.
     pub(crate) root: fs::InodeNo,
     /// Set once the file system is mounted.

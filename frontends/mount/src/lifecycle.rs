@@ -109,6 +109,8 @@ pub(crate) fn new_mounted_fs(
         synchronous: options.synchronous,
         teardown: Teardown::new(extra.fuseblk),
         description: description.into(),
+        describe_status: OnceLock::new(),
+        source_omits_volume: extra.source_omits_volume,
         root: extra.root.map_or(fs::InodeNo::ROOT, ino_in),
     });
     fs.show_snapshots_in(mounted.root);
@@ -272,6 +274,21 @@ impl Mount {
     #[must_use]
     pub fn status(&self) -> Status {
         self.mounted.status()
+    }
+
+    /// A function that returns [`Mount::status`], or `None` once the mount is gone.
+    pub fn status_reader(&self) -> impl Fn() -> Option<crate::Status> + Send + Sync + use<> {
+        let mounted = Arc::downgrade(&self.mounted);
+        move || Some(mounted.upgrade()?.status())
+    }
+
+    /// Sets how the attribute [`control::STATE`](crate::control::STATE) shows the status. Only the
+    /// first call has an effect.
+    pub fn describe_status_with(
+        &self,
+        describe: impl Fn(&crate::Status) -> String + Send + Sync + 'static,
+    ) {
+        self.mounted.describe_status.get_or_init(|| Box::new(describe));
     }
 
     /// The metrics and the recent paths of the mount.

@@ -49,23 +49,19 @@ impl Volume<'_> {
     /// A mount of the named cluster; else the mount of the output, the mount of the working
     /// directory, or a mount of the only mounted cluster.
     fn mount(&self) -> Outcome<Option<MountEntry>> {
-        let mut mounts = mount_table::all()?;
-        let volume = |mount: &MountEntry| Client::volume_of_source(&mount.source).to_owned();
-        mounts.retain(|mount| self.name.is_none_or(|name| name == volume(mount)));
-        if let Some(cluster) = self.cluster {
+        let with_origin = |mount: MountEntry| Some((mount.origin().ok()?, mount));
+        let mut mounts: Vec<_> = mount_table::all()?.into_iter().filter_map(with_origin).collect();
+        mounts.retain(|(origin, _)| self.name.is_none_or(|name| name == origin.volume));
+        let fallback = if let Some(cluster) = self.cluster {
             let named = Client::find(to_path(cluster))?.on_volume(self.name);
-            let id = named.cluster;
-            let is_named = |mount: &MountEntry| {
-                Client::find(&mount.source).is_ok_and(|client| client.cluster == id)
-            };
-            let mounts: Vec<_> = mounts.into_iter().filter(is_named).collect();
-            return Ok(self
-                .nearest(&mounts)
-                .or(mounts.iter().find(|it| volume(it) == named.volume()))
-                .cloned());
-        }
-        let only = mounts.first().filter(|one| mounts.iter().all(|any| any.source == one.source));
-        Ok(self.nearest(&mounts).or(only).cloned())
+            mounts
+                .retain(|(origin, _)| origin.client().is_ok_and(|it| it.cluster == named.cluster));
+            mounts.iter().find(|(origin, _)| origin.volume == named.volume())
+        } else {
+            mounts.first().filter(|(one, _)| mounts.iter().all(|(any, _)| any == one))
+        };
+        let entries: Vec<MountEntry> = mounts.iter().map(|(_, mount)| mount.clone()).collect();
+        Ok(self.nearest(&entries).or(fallback.map(|(_, mount)| mount)).cloned())
     }
 
     /// The mount that contains the output or, failing that, the working directory.

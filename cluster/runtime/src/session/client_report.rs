@@ -8,7 +8,7 @@ use monitor::{ClientReport, Report};
 use serde_json::{Value, json};
 use world::World;
 
-use crate::reporting;
+use crate::{mount_state::MountState, reporting};
 
 /// The key of the [`ClientReport`] in the stats of a lease renewal.
 pub const MONITOR_KEY: &str = "monitor";
@@ -27,11 +27,15 @@ pub trait KernelMonitor: Send + Sync {
     fn path(&self, inode: u64) -> Option<String>;
     /// The inodes that the kernel has used lately.
     fn recent_inodes(&self) -> Vec<u64>;
+    /// Whether the mount can serve.
+    fn state(&self) -> MountState;
 }
 
 /// The report of a mount.
 pub fn of_mount(world: &World, fs: &Fs, kernel: &dyn KernelMonitor) -> Report {
-    reporting::report(world, fs.failure().map(|error| error.to_string()), |into| {
+    let state = kernel.state();
+    reporting::report(world, state.condition.problem(), |into| {
+        state.collect_metrics(into);
         fs.collect_metrics(into);
         kernel.collect_metrics(into);
     })
@@ -52,7 +56,8 @@ pub(crate) fn collect(world: &World, fs: &Fs, kernel: Option<&dyn KernelMonitor>
     ClientReport { report: kernel.map(|kernel| of_mount(world, fs, kernel)), revocations, paths }
 }
 
-fn shorten(path: String) -> String {
+/// Cuts off the beginning of a long path.
+pub fn shorten(path: String) -> String {
     match path.len().checked_sub(MAX_PATH_BYTES) {
         Some(excess @ 1..) => format!("...{}", &path[path.ceil_char_boundary(excess)..]),
         _ => path,

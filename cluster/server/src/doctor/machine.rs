@@ -1,27 +1,22 @@
 //! The checks of this machine.
 
-use std::{fs::File, time::Duration};
+use std::fs::File;
 
-use client::mount_table::{self, MountEntry};
 use fuse::KernelVersion;
-use runtime::control;
 use rustix::process::{Resource, geteuid, getrlimit};
 
-use super::check::Check;
+use super::{check::Check, mounts};
 
 /// The oldest kernel on which the tests run.
 const OLDEST_KERNEL: KernelVersion = KernelVersion(6, 1);
 const MIN_OPEN_FILES: u64 = 4096;
 /// Enough for a mount with the default cache.
 const MIN_MEMORY_BYTES: u64 = 1 << 30;
-/// The time that a mount's daemon has to describe itself.
-const MOUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Checks the kernel, FUSE, the limits and the mounts.
 pub fn checks() -> Vec<Check> {
-    let mounts = mount_table::all().unwrap_or_default();
     let general = [kernel(), fuse(), open_files()].into_iter().chain(memory());
-    general.chain(mounts.iter().map(mount)).collect()
+    general.chain(mounts::checks()).collect()
 }
 
 fn kernel() -> Check {
@@ -59,19 +54,4 @@ fn memory() -> Option<Check> {
     let bytes = line.split_whitespace().next()?.parse::<u64>().ok()? << 10;
     let check = Check::ok("memory", format!("{} available", monitor::format::bytes(bytes)));
     Some(check.warning_if(bytes < MIN_MEMORY_BYTES, "lower `mib` in the [cache] table of mounts"))
-}
-
-fn mount(mount: &MountEntry) -> Check {
-    let shown = mount.mountpoint.display();
-    let found = |detail: &dyn std::fmt::Display| Check::ok("mount", format!("{shown}: {detail}"));
-    match control::daemon(&mount.mountpoint, MOUNT_TIMEOUT) {
-        Ok(_) => found(&"its daemon answers"),
-        Err(control::Error::Denied) => found(&"belongs to another user, and was not checked"),
-        Err(control::Error::Unsupported) => {
-            found(&"its daemon is from an earlier release").warning("unmount and mount again")
-        }
-        Err(control::Error::Timeout(_)) => found(&"its daemon does not answer")
-            .error("continue the daemon if it is stopped; `plumeria umount --force` ends it"),
-        Err(error) => found(&error).error("mount again on the same path"),
-    }
 }

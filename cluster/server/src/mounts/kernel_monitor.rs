@@ -1,22 +1,41 @@
-//! Supplies a mount's view of the kernel's requests to its reports.
+//! Supplies a mount's state and its view of the kernel's requests to its reports.
 
 use std::sync::Arc;
 
 use metrics::Snapshot;
-use runtime::session::client_report::KernelMonitor;
+use mount::Mount;
+use runtime::{mount_state::MountState, session::client_report::KernelMonitor};
+use world::World;
 
-pub(super) struct FuseMonitor(pub(super) Arc<mount::Monitor>);
+use super::state;
+
+pub(super) struct FuseMonitor {
+    world: World,
+    monitor: Arc<mount::Monitor>,
+    status: Box<dyn Fn() -> Option<mount::Status> + Send + Sync>,
+}
+
+impl FuseMonitor {
+    pub(super) fn new(world: &World, mount: &Mount) -> Self {
+        let status = Box::new(mount.status_reader());
+        Self { world: world.clone(), monitor: mount.monitor(), status }
+    }
+}
 
 impl KernelMonitor for FuseMonitor {
     fn collect_metrics(&self, into: &mut Snapshot) {
-        self.0.collect_metrics(into);
+        self.monitor.collect_metrics(into);
     }
 
     fn path(&self, inode: u64) -> Option<String> {
-        self.0.path(inode)
+        self.monitor.path(inode)
     }
 
     fn recent_inodes(&self) -> Vec<u64> {
-        self.0.recent_inodes()
+        self.monitor.recent_inodes()
+    }
+
+    fn state(&self) -> MountState {
+        (self.status)().map(|status| state::convert(&self.world, &status)).unwrap_or_default()
     }
 }

@@ -1,7 +1,7 @@
 //! The mount role: serves a connection's file system to the kernel, runs the watchdog, and
 //! reconnects after a lost session.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{
@@ -15,7 +15,6 @@ use monitor::Reporter;
 use mount::Mount;
 use parking_lot::Mutex;
 use runtime::{
-    control::Daemon,
     reporting,
     session::{ClientIdentity, client_report},
     signals::Shutdown,
@@ -23,7 +22,11 @@ use runtime::{
 use world::{Task, World};
 
 use super::{
-    kernel_monitor::FuseMonitor, mountpoint::remove_dead_mounts, options::MountOptions, watchdog,
+    attachment::Attachment,
+    crash::{OwnRecord, Records},
+    kernel_monitor::FuseMonitor,
+    options::MountOptions,
+    watchdog,
 };
 
 /// A mounted file system.
@@ -40,6 +43,9 @@ pub(crate) struct Mounted {
 struct FuseFrontend {
     world: World,
     mount: Mount,
+    /// The client configuration file.
+    config: PathBuf,
+    records: Option<Records>,
     /// `None` after unmount.
     session: Mutex<Option<Session>>,
 }
@@ -49,12 +55,15 @@ struct Session {
     connection: Connection,
     /// `None` if the file system was already unmounted when the session began.
     watchdog: Option<Task>,
+    /// Lets the next mount on this machine end the session after a crash.
+    record: Option<OwnRecord>,
 }
 
 impl Session {
-    /// Stops the watchdog and returns the connection.
-    fn end(self) -> Connection {
+    /// Stops the watchdog and returns the connection. Unless the session `is_over`, its record stays.
+    fn end(self, is_over: bool) -> Connection {
         self.watchdog.iter().for_each(Task::abort);
+        self.record.into_iter().filter(|_| is_over).for_each(OwnRecord::remove);
         self.connection
     }
 }
@@ -70,10 +79,15 @@ impl Frontend for FuseFrontend {
     }
 
     fn replace_connection(&self, next: Connection) -> Option<Connection> {
-        let start = |id| watchdog::spawn(&self.world, next.clerk().clone(), id);
-        let session = Session { watchdog: self.mount.connection().map(start), connection: next };
-        let previous = self.session.lock().replace(session);
-        previous.map(Session::end)
+        let (clerk, id) = (next.clerk(), self.mount.connection());
+        let record = self.records.as_ref().zip(id).and_then(|(records, id)| {
+            let added = records.add(clerk, id);
+            added.inspect_err(|error| tracing::debug!(%error, "cannot record the session")).ok()
+        });
+        let config = self.records.is_some().then(|| self.config.clone());
+        let watchdog = id.map(|id| watchdog::spawn(&self.world, clerk.clone(), id, config));
+        let previous = self.session.lock().replace(Session { connection: next, watchdog, record });
+        previous.map(|previous| previous.end(true))
     }
 
     fn reports_losses(&self) -> bool {
@@ -86,16 +100,16 @@ impl Frontend for FuseFrontend {
 }
 
 impl Mounted {
-    /// Connects to the cluster and mounts it. The kernel's mount table shows `source`.
+    /// Connects to the cluster and mounts it. With `records`, a crash can be reported.
     ///
     /// While connecting, a shutdown signal ends the process immediately. From just before the mount
     /// appears, signals go to the returned listener.
     pub(crate) async fn start(
         world: &World,
         access: &Access,
-        source: &Path,
-        mountpoint: &Path,
+        attachment: &Attachment,
         identity: ClientIdentity,
+        records: Option<Records>,
         options: &MountOptions,
         timeout: Duration,
     ) -> Outcome<(Self, Shutdown)> {
@@ -105,15 +119,7 @@ impl Mounted {
         let connection = connector.connect().await?;
         let serve = async {
             let shutdown = Shutdown::listen()?;
-            let path = mountpoint.to_owned();
-            world.blocking(move || remove_dead_mounts(&path)).await?;
-            let (kernel_options, mut extra) = options.for_kernel(source);
-            extra.root = options.open_subdir(connection.fs()).await?;
-            let (fs, daemon) =
-                (connection.fs().clone(), Daemon::describe_self(options.synchronous));
-            let mount = mount::serve_with(world, fs, mountpoint, &kernel_options, extra, daemon)
-                .await
-                .or_fail(Kind::Failed, || format!("cannot mount on {}", mountpoint.display()))?;
+            let mount = attachment.mount(world, connection.fs().clone(), options).await?;
             Outcome::Ok((mount, shutdown))
         };
         let (mount, shutdown) = match serve.await {
@@ -123,11 +129,17 @@ impl Mounted {
                 return Err(failure);
             }
         };
-        kernel_monitor.get_or_init(|| Box::new(FuseMonitor(mount.monitor())));
+        kernel_monitor.get_or_init(|| Box::new(FuseMonitor::new(world, &mount)));
         let (registry, session) = (connection.clerk().registry(), connection.clerk().session().0);
+        let mountpoint = &attachment.mountpoint;
         tracing::info!(?mountpoint, session, version = reporting::VERSION, "mount started");
-        let frontend =
-            Arc::new(FuseFrontend { world: world.clone(), mount, session: Mutex::new(None) });
+        let frontend = Arc::new(FuseFrontend {
+            world: world.clone(),
+            mount,
+            config: attachment.origin.config(),
+            records,
+            session: Mutex::new(None),
+        });
         frontend.replace_connection(connection);
         let schedule = || world.spawn("snapshot schedule", client::run_schedule(connector.clone()));
         let schedule_task = (!options.read_only).then(schedule);
@@ -143,11 +155,16 @@ impl Mounted {
         self.frontend.fs()
     }
 
+    /// The number of the kernel's connection; `None` if the mount was removed right after mounting.
+    pub(super) fn connection(&self) -> Option<u32> {
+        self.frontend.mount.connection()
+    }
+
     /// Reports on the mount, whichever session it uses.
     pub(crate) fn reporter(&self) -> Arc<dyn Reporter> {
         let frontend = Arc::clone(&self.frontend);
         reporting::reporter(move || {
-            let monitor = FuseMonitor(frontend.mount.monitor());
+            let monitor = FuseMonitor::new(&frontend.world, &frontend.mount);
             client_report::of_mount(&frontend.world, &frontend.fs(), &monitor)
         })
     }
@@ -169,7 +186,7 @@ impl Mounted {
         let unmounted = self.frontend.mount.unmount(timeout, true).await;
         let session = self.frontend.session.lock().take();
         if let Some(session) = session {
-            session.end().detach();
+            session.end(unmounted.is_ok()).detach();
         }
         unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())?;
         tracing::info!(mountpoint = ?self.frontend.mount.path(), "mount stopped");

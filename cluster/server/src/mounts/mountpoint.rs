@@ -1,4 +1,4 @@
-//! Checks a mount point before mounting, and removes a dead mount from it.
+//! Checks a mount point before mounting, and prepares the replacement of a dead or failed mount.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,7 +7,8 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fuse::Mounted;
-use runtime::control;
+use runtime::{control, mount_state::Condition};
+use world::World;
 
 /// A dead connection fails at once. The timeout covers a killed daemon that is still exiting.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -15,11 +16,21 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns the canonical mount point if a mount can be made there. `needed` is the data directory
 /// or configuration file of the cluster, which the mount must not hide.
 ///
-/// A dead Plumeria mount passes and stays in place until the new one is made: while the daemon
-/// connects to the cluster, programs get errors instead of writing to the directory underneath.
+/// A dead or failed Plumeria mount passes and stays in place until the new one is made: while the
+/// daemon connects to the cluster, programs get errors instead of writing to the directory underneath.
 pub fn check(path: &Path, needed: &Path) -> Outcome<PathBuf> {
-    if let Some(dead) = dead_mount(path)? {
-        return Ok(dead.path);
+    if let Some(existing) = plumeria_mount(path)? {
+        match control::state(&existing.path, PROBE_TIMEOUT).map(|state| state.condition) {
+            Err(control::Error::Dead) | Ok(Condition::Failed { .. }) => return Ok(existing.path),
+            Ok(Condition::Waiting { cause, .. }) => {
+                return Err(Failure::usage(format!(
+                    "{} is already mounted, and waits for {cause}; it continues by itself, and \
+                     `plumeria umount --force` gives up its unwritten changes",
+                    existing.path.display()
+                )));
+            }
+            _ => {}
+        }
     }
     let mountpoint = fuse::check(path, true).map_err(|error| {
         let kind = match error {
@@ -55,15 +66,57 @@ pub fn warn_if_not_empty(mountpoint: &Path) {
     }
 }
 
-/// Detaches the Plumeria mounts on `mountpoint` whose daemons are gone.
-pub(crate) fn remove_dead_mounts(mountpoint: &Path) -> Outcome {
+/// Leaves at most one dead Plumeria mount on `mountpoint`, which the new mount replaces. Ends the
+/// daemon of a failed mount. With `drop_cache`, lets the superblock of the dead mount go at once.
+pub(crate) fn prepare(world: &World, mountpoint: &Path, drop_cache: bool) -> Outcome {
+    let cannot = || format!("cannot remove the old mount on {}", mountpoint.display());
+    if plumeria_mount(mountpoint)?.is_some()
+        && let Ok(state) = control::state(mountpoint, PROBE_TIMEOUT)
+        && state.condition.has_failed()
+    {
+        fuse::abort(mountpoint).or_fail(Kind::Failed, cannot)?;
+    }
     while let Some(dead) = dead_mount(mountpoint)? {
         tracing::warn!(?mountpoint, "replacing a dead mount");
-        unmount_exactly(&dead, true).or_fail(Kind::Failed, || {
-            format!("cannot remove the dead mount on {}", mountpoint.display())
-        })?;
+        let covers_directory = |below: &Mounted| below.is_plumeria() || fuse::is_placeholder(below);
+        if !mounts_on(&dead.path)?.iter().rev().nth(1).is_some_and(covers_directory) {
+            if drop_cache && let Err(error) = fuse::renew_dead_mount(world, &dead) {
+                tracing::debug!(%error, "cannot drop the cache of the dead mount");
+            }
+            break;
+        }
+        unmount_exactly(&dead, true).or_fail(Kind::Failed, cannot)?;
     }
     Ok(())
+}
+
+/// Covers `path` with a placeholder, which later mounts cover in turn. While none does, calls fail
+/// instead of reaching the directory. Does nothing if `path` has a placeholder or a live mount.
+pub fn add_placeholder(world: &World, path: &Path) -> Outcome {
+    let top = fuse::mounted(path).or_fail(Kind::Failed, || "cannot list the mounts".into())?;
+    let path = match top {
+        Some(top) if mounts_on(&top.path)?.iter().any(fuse::is_placeholder) => return Ok(()),
+        Some(top) if top.is_plumeria() && dead_mount(path)?.is_none() => return Ok(()),
+        Some(top) => top.path,
+        None => fuse::check(path, true).map_err(|error| Failure::from_error(Kind::Usage, error))?,
+    };
+    fuse::mount_placeholder(world, &path).map_err(|error| Failure::from_error(Kind::Failed, error))
+}
+
+/// Removes the placeholder from `path`, unless a mount covers it.
+pub fn remove_placeholder(path: &Path) -> Outcome {
+    let cannot = || format!("cannot remove the placeholder from {}", path.display());
+    match fuse::mounted(path).or_fail(Kind::Failed, cannot)?.filter(fuse::is_placeholder) {
+        Some(placeholder) => unmount_exactly(&placeholder, true).or_fail(Kind::Failed, cannot),
+        None => Ok(()),
+    }
+}
+
+/// The mounts on the canonical `path`, from the bottom to the top.
+fn mounts_on(path: &Path) -> Outcome<Vec<Mounted>> {
+    let mut mounts = fuse::mounts().or_fail(Kind::Failed, || "cannot list the mounts".into())?;
+    mounts.retain(|mount| mount.path == path);
+    Ok(mounts)
 }
 
 /// Unmounts `mounted` if it is still the topmost mount on its path. If another process removed it

@@ -41,6 +41,8 @@ pub struct MountOptions {
     pub remount: bool,
     /// Do not warn about a mount point that is not empty.
     pub nonempty: bool,
+    /// Users without the node's key may run jobs through the mount.
+    pub(crate) jobs: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
     pub(crate) http: Option<Address>,
     /// The volume to mount instead of the configuration's.
@@ -70,6 +72,7 @@ impl Default for MountOptions {
             synchronous: false,
             remount: false,
             nonempty: false,
+            jobs: true,
             http: None,
             volume: None,
             snapshot: None,
@@ -102,7 +105,7 @@ impl MountOptions {
         Ok(read)
     }
 
-    /// The options for a mount of the cluster whose configuration file is `source`.
+    /// The options for a mount that has `source` in the kernel's mount table.
     pub fn for_kernel(&self, source: &Path) -> (mount::Options, ExtraOptions) {
         let options = mount::Options {
             source: mount_table::encode_source(source),
@@ -146,6 +149,7 @@ impl MountOptions {
             "nodiratime" | "diratime" => self.extra.no_dir_atime = option == "nodiratime",
             "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
             "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
+            "jobs" | "nojobs" => self.jobs = option == "jobs",
             "allow_other" => self.extra.allow_other = true,
             "follow" => self.follow = Some(MAX_LAG),
             "hard" => self.outage_timeout = Some(CENTURY),

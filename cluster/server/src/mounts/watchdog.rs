@@ -1,7 +1,7 @@
 //! The daemon's side of the watchdog: starts the process, sends it heartbeats, and restarts it if
 //! it is killed. `fuse::watchdog` implements the other side.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use fuse::watchdog::{HeartbeatSender, clock};
 use lockservice::{Clerk, Locks as _};
@@ -12,19 +12,30 @@ use crate::process::launch;
 /// Stands for the lease of a mount that has none: how long its daemon may be frozen.
 const LEASE_WITHOUT_SESSION: Duration = Duration::from_secs(30);
 
-/// Keeps a watchdog running for the kernel connection `connection` until the task is aborted.
-pub(crate) fn spawn(world: &World, clerk: Arc<Clerk>, connection: u32) -> Task {
-    world.spawn("watchdog", supervise(world.clone(), Some(clerk), connection))
+/// Keeps a watchdog running for the kernel connection `connection` until the task is aborted. With
+/// `config`, a client configuration file, it reports a crash of this process to that cluster.
+pub(crate) fn spawn(
+    world: &World,
+    clerk: Arc<Clerk>,
+    connection: u32,
+    config: Option<PathBuf>,
+) -> Task {
+    world.spawn("watchdog", supervise(world.clone(), Some(clerk), connection, config))
 }
 
 /// As [`spawn`], for the mount of a snapshot.
 pub(crate) fn spawn_without_lease(world: &World, connection: u32) -> Task {
-    world.spawn("watchdog", supervise(world.clone(), None, connection))
+    world.spawn("watchdog", supervise(world.clone(), None, connection, None))
 }
 
-async fn supervise(world: World, clerk: Option<Arc<Clerk>>, connection: u32) {
+async fn supervise(
+    world: World,
+    clerk: Option<Arc<Clerk>>,
+    connection: u32,
+    config: Option<PathBuf>,
+) {
     loop {
-        let process = match launch::watchdog(connection) {
+        let process = match launch::watchdog(connection, config.as_deref()) {
             Ok(process) => process,
             Err(error) => {
                 return tracing::warn!(%error, "cannot start the watchdog; the mount runs without one");

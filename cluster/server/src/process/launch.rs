@@ -83,9 +83,10 @@ pub(crate) struct WatchdogProcess {
 }
 
 /// Starts a watchdog for the kernel connection `connection`. It shares this process's log.
-pub(crate) fn watchdog(connection: u32) -> std::io::Result<WatchdogProcess> {
+pub(crate) fn watchdog(connection: u32, config: Option<&Path>) -> std::io::Result<WatchdogProcess> {
     let mut child = own_command()?
         .args(["watchdog", &connection.to_string()])
+        .args(config)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         // A signal from the daemon's terminal must not kill the watchdog first.
@@ -148,9 +149,9 @@ pub fn wait(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
 
 /// Whether a program with this path acts as a mount helper.
 pub fn has_helper_name(program: &Path) -> bool {
-    program
-        .file_name()
-        .is_some_and(|name| name == "mount.plumeria" || name == "mount.fuse.plumeria")
+    // From util-linux 2.39 on, a remount works only through a helper with the mount's full type.
+    let names = ["mount.plumeria", "mount.fuse.plumeria", "mount.fuseblk.fuse.plumeria"];
+    program.file_name().is_some_and(|name| names.iter().any(|helper| name == *helper))
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ pub(crate) fn fallbacks() -> Vec<PathBuf> {
 }
 
 /// Creates `dir` if needed. Returns whether this user owns it and others cannot write to it.
-fn ensure_private_dir(dir: &Path) -> bool {
+pub(crate) fn ensure_private_dir(dir: &Path) -> bool {
     let _ = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     dir.symlink_metadata().is_ok_and(|found| {
         found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o002 == 0

@@ -44,18 +44,44 @@ impl MountedFs {
         Ok(())
     }
 
+    async fn root_path(&self) -> Result<Bytes> {
+        if self.fs().is_snapshot() {
+            return Err(Errno::ROFS);
+        }
+        // Callers take `EIO` for the answer of an earlier release, which has no `subdir`.
+        let path = fs::path::of_directory(&self.fs(), self.root).await;
+        path.map(Bytes::from).map_err(|_| Errno::STALE)
+    }
+
+    async fn describe_quota(&self, ino: Ino) -> Result<Bytes> {
+        let fs = self.fs();
+        let Some(quota) = self.check_stale(fs.quota(ino_in(ino)).await)? else {
+            return Ok(Bytes::new());
+        };
+        let path = fs::path::of_directory(&fs, quota.root).await.unwrap_or_default();
+        Ok(control::encode_quota(&quota, &path).into())
+    }
+
     pub(super) async fn read_control_attribute(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
         if name == control::LAYOUT.as_bytes() {
             let layout = self.check_stale(self.fs().file_layout(ino_in(ino)).await)?;
             return Ok(control::encode_layout(&layout).into());
         }
-        if name == control::SUBDIR.as_bytes() && self.fs().is_snapshot() {
-            return Err(Errno::ROFS);
+        if name == control::ROOT.as_bytes() {
+            return self.root_path().await;
         }
-        if name == control::SUBDIR.as_bytes() && self.root != fs::InodeNo::ROOT {
-            // Callers take `EIO` for the answer of an earlier release, which has no such mounts.
-            let path = fs::path::of_directory(&self.fs(), self.root).await;
-            return path.map(Bytes::from).map_err(|_| Errno::STALE);
+        if name == control::SUBDIR.as_bytes() {
+            if self.source_omits_volume {
+                return Err(Errno::XDEV);
+            }
+            return Some(self.root_path().await?).filter(|path| path != "/").ok_or(Errno::NODATA);
+        }
+        if name == control::STATE.as_bytes() {
+            let describe = self.describe_status.get().ok_or(Errno::NODATA)?;
+            return Ok(describe(&self.status()).into());
+        }
+        if name == control::QUOTA.as_bytes() {
+            return self.describe_quota(ino).await;
         }
         if name == control::LAG.as_bytes() {
             let lag = self.fs().lag().ok_or(Errno::NODATA)?;

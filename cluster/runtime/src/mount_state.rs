@@ -1,0 +1,85 @@
+//! Whether a mount can serve, and what it has lost, as its daemon reports it to tools and monitors.
+
+use metrics::{Snapshot, catalog};
+use serde::{Deserialize, Serialize};
+
+/// The value of the attribute [`fs::control::STATE`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MountState {
+    /// Whether calls are served.
+    #[serde(flatten)]
+    pub condition: Condition,
+    /// The open descriptors that fail because their changes or locks were lost.
+    pub failed_descriptors: u64,
+    /// The number of files that have lost something since the mount began.
+    pub lost_files_total: u64,
+    /// The latest of those files, newest first.
+    pub lost_files: Vec<LostFile>,
+}
+
+/// Whether a mount serves calls.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Condition {
+    /// It does.
+    #[default]
+    Serving,
+    /// Calls wait for the cluster. The mount continues by itself.
+    Waiting {
+        /// What it waits for, such as `the coordinators`.
+        cause: String,
+        /// For how long it has waited.
+        seconds: u64,
+    },
+    /// Calls fail until the mount is replaced.
+    Failed {
+        /// The error.
+        reason: String,
+    },
+}
+
+/// A file that has lost something with a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LostFile {
+    /// The path from the root of the mount.
+    pub path: String,
+    /// What was lost.
+    pub loss: String,
+    /// The age of the loss.
+    pub seconds_ago: u64,
+    /// Whether a descriptor of the file still fails.
+    pub is_open: bool,
+}
+
+impl Condition {
+    /// Why the mount cannot serve, if it cannot.
+    pub fn problem(&self) -> Option<String> {
+        match self {
+            Self::Serving => None,
+            Self::Waiting { cause, .. } => Some(format!("waiting for {cause}")),
+            Self::Failed { reason } => Some(format!("failed: {reason}")),
+        }
+    }
+
+    /// Whether only a new mount helps.
+    pub const fn has_failed(&self) -> bool {
+        matches!(self, Self::Failed { .. })
+    }
+}
+
+impl MountState {
+    pub(crate) fn collect_metrics(&self, into: &mut Snapshot) {
+        for (state, is_current) in [
+            ("serving", self.condition == Condition::Serving),
+            ("waiting", matches!(self.condition, Condition::Waiting { .. })),
+            ("failed", self.condition.has_failed()),
+        ] {
+            into.set_labeled(&catalog::MOUNT_STATE, state, is_current.into());
+        }
+        into.set(&catalog::MOUNT_LOST_FILES, self.lost_files_total);
+        into.set(&catalog::MOUNT_FAILED_DESCRIPTORS, self.failed_descriptors);
+    }
+}

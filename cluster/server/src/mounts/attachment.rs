@@ -1,0 +1,55 @@
+//! Attaches a file system to its mount point, and describes the mount to the tools of this machine.
+
+use std::{path::PathBuf, sync::Arc};
+
+use client::{
+    failure::{Kind, OrFail as _, Outcome},
+    mount_table::Origin,
+};
+use fs::Fs;
+use mount::Mount;
+use runtime::control::Daemon;
+use world::World;
+
+use super::{mountpoint, options::MountOptions, state};
+
+/// How a mount appears on this machine.
+pub(crate) struct Attachment {
+    /// The canonical mount point.
+    pub(crate) mountpoint: PathBuf,
+    /// The source in the kernel's mount table.
+    pub(crate) source: PathBuf,
+    pub(crate) origin: Origin,
+    /// The name of the job proxy's socket, if the mount has one.
+    pub(crate) job_proxy: Option<String>,
+}
+
+impl Attachment {
+    /// Mounts `fs`, instead of a dead or failed mount if there is one.
+    pub(super) async fn mount(
+        &self,
+        world: &World,
+        fs: Arc<Fs>,
+        options: &MountOptions,
+    ) -> Outcome<Mount> {
+        // The way to a subdirectory may need locks of the dead mount, which are released early only
+        // once its superblock is gone.
+        let (for_task, path, needs_locks) =
+            (world.clone(), self.mountpoint.clone(), options.subdir.is_some());
+        world.blocking(move || mountpoint::prepare(&for_task, &path, needs_locks)).await?;
+        let (kernel_options, mut extra) = options.for_kernel(&self.source);
+        extra.root = options.open_subdir(&fs).await?;
+        extra.replace_dead = true;
+        extra.source_omits_volume = Origin::of_source(&self.source).volume != self.origin.volume;
+        let daemon =
+            Daemon::describe_self(options.synchronous, self.origin.clone(), self.job_proxy.clone());
+        let mount = mount::serve_with(world, fs, &self.mountpoint, &kernel_options, extra, daemon)
+            .await
+            .or_fail(Kind::Failed, || format!("cannot mount on {}", self.mountpoint.display()))?;
+        let world = world.clone();
+        mount.describe_status_with(move |status| {
+            serde_json::to_string(&state::convert(&world, status)).unwrap_or_default()
+        });
+        Ok(mount)
+    }
+}

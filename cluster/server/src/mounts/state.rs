@@ -1,0 +1,141 @@
+//! Announces whether a mount can serve: to tools, to systemd, and after a failure to the cluster.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use client::remote::Access;
+use lockservice::{Clerk, Locks as _, clerk::NoopHolder};
+use metrics::catalog;
+use monitor::{ClientReport, Report, Reporter};
+use parking_lot::Mutex;
+use runtime::{
+    mount_state::{Condition, LostFile, MountState},
+    parent,
+    session::{ClientIdentity, client_report},
+};
+use serde_json::json;
+use world::{Task, Time, World};
+
+/// The most lost files that the state names. The log has all.
+const MAX_LOST_FILES: usize = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The limit on opening or closing the session of a failed mount.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after that session could not be opened.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) fn convert(world: &World, status: &mount::Status) -> MountState {
+    let mut state = MountState::default();
+    state.condition = match &status.state {
+        mount::State::Waiting { since, cause, .. } => Condition::Waiting {
+            cause: (*cause).to_owned(),
+            seconds: world.clock.now().since(*since).as_secs(),
+        },
+        mount::State::Failed { reason, .. } => Condition::Failed { reason: reason.clone() },
+        _ => Condition::Serving,
+    };
+    state.failed_descriptors = status.losses.failed_descriptors;
+    state.lost_files_total = status.losses.total_files;
+    let now = world.clock.wall().seconds;
+    for lost in status.losses.files.iter().rev().take(MAX_LOST_FILES) {
+        let mut file = LostFile::default();
+        file.path = client_report::shorten(lost.path.clone());
+        file.loss = lost.kind.to_string();
+        file.seconds_ago = now.saturating_sub(lost.at.seconds).try_into().unwrap_or(0);
+        file.is_open = lost.is_open;
+        state.lost_files.push(file);
+    }
+    state
+}
+
+/// Keeps systemd's status line current. A mount's reports travel with its lease renewals, so for a
+/// mount that has failed this also keeps a session, which takes no locks.
+pub(super) struct Announcer {
+    world: World,
+    services: client::Cluster,
+    mountpoint: String,
+    task: Mutex<Option<Task>>,
+    session: Mutex<Option<Arc<Clerk>>>,
+}
+
+impl Announcer {
+    pub(super) fn new(world: &World, access: &Access, mountpoint: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            world: world.clone(),
+            services: access.services.clone(),
+            mountpoint: mountpoint.display().to_string(),
+            task: Mutex::default(),
+            session: Mutex::default(),
+        })
+    }
+
+    /// Announces the reports of `reporter` from now on.
+    pub(super) fn start(self: &Arc<Self>, reporter: Arc<dyn Reporter>) {
+        *self.task.lock() = Some(self.world.spawn("mount state", Arc::clone(self).run(reporter)));
+    }
+
+    pub(super) async fn stop(&self) {
+        self.task.lock().iter().for_each(Task::abort);
+        self.close_session().await;
+    }
+
+    async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>) {
+        let (mut announced, mut retry_at) = (String::new(), Time::ZERO);
+        loop {
+            let report = reporter.report();
+            let line = status_line(&report);
+            if line != announced {
+                parent::notify_status(&line);
+                announced = line;
+            }
+            if report.metrics.number(&catalog::MOUNT_STATE, "failed") != Some(1.0) {
+                self.close_session().await;
+            } else if retry_at <= self.world.clock.now() && !self.send(report).await {
+                retry_at = self.world.clock.now() + RETRY_INTERVAL;
+            }
+            self.world.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether there is a session that sends `report`.
+    async fn send(&self, report: Report) -> bool {
+        let Some(clerk) = self.live_session().await else { return false };
+        let mut stats = json!({ "mountpoint": self.mountpoint, "pid": std::process::id() });
+        let report = ClientReport { report: Some(report), ..ClientReport::default() };
+        stats[client_report::MONITOR_KEY] = json!(report);
+        clerk.report(stats.to_string());
+        true
+    }
+
+    async fn live_session(&self) -> Option<Arc<Clerk>> {
+        let (now, current) = (self.world.clock.now(), self.session.lock().clone());
+        match current {
+            Some(clerk) if now < clerk.valid_until() => return Some(clerk),
+            Some(clerk) => clerk.abandon(),
+            None => {}
+        }
+        let config = ClientIdentity::tool("failed mount").session();
+        let open = self.services.open_session_until(&self.world, config, now + SESSION_TIMEOUT);
+        let clerk = open.await.ok().inspect(|clerk| clerk.attach(Arc::new(NoopHolder), None));
+        self.session.lock().clone_from(&clerk);
+        clerk
+    }
+
+    async fn close_session(&self) {
+        let Some(clerk) = self.session.lock().take() else { return };
+        let closed = self.world.until(self.world.clock.now() + SESSION_TIMEOUT, clerk.close());
+        if !matches!(closed.await, Ok(Ok(()))) {
+            clerk.abandon();
+        }
+    }
+}
+
+fn status_line(report: &Report) -> String {
+    let failing = report.metrics.number(&catalog::MOUNT_FAILED_DESCRIPTORS, "").unwrap_or(0.0);
+    match &report.not_ready {
+        Some(problem) => problem.clone(),
+        None if failing > 0.0 => {
+            "serving, but open files have lost changes or locks: see `plumeria doctor`".to_owned()
+        }
+        None => "serving".to_owned(),
+    }
+}
