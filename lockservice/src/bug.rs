@@ -131,6 +131,11 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        CrashOfOtherSession(
+            "crash-of-other-session",
+            "the report of a crash ends another session with the same ID",
+            Test("crash_report_ends_only_its_own_session")
+        ),
         TransferServesWaiters(
             "transfer-serves-waiters",
             "a transfer releases each lock before it grants it, so a waiter gets it in between",

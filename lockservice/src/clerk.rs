@@ -116,6 +116,7 @@ struct Shared {
     world: World,
     service: Arc<dyn Service>,
     session: SessionId,
+    nonce: u64,
     /// The machine has the service's names, and the API has the user's.
     namespace: Namespace,
     lease: Duration,
@@ -254,7 +255,7 @@ impl Clerk {
                         world,
                         service,
                         opened,
-                        client.profile().namespace(),
+                        &client,
                         sent,
                         acquire_timeout,
                         renewal_service,
@@ -282,7 +283,7 @@ impl Clerk {
         world: World,
         service: Arc<dyn Service>,
         opened: Opened,
-        namespace: Namespace,
+        client: &Client,
         sent: Time,
         acquire_timeout: Duration,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
@@ -292,7 +293,8 @@ impl Clerk {
             world,
             service,
             session: opened.session,
-            namespace,
+            nonce: client.nonce,
+            namespace: client.profile().namespace(),
             lease: opened.lease,
             acquire_timeout,
             valid_until: AtomicU64::new(valid_until.0),
@@ -318,6 +320,12 @@ impl Clerk {
         let store: Arc<dyn Store> = Arc::clone(&shared.service) as _;
         let registry = Registry::new(world.clone(), store, shared.session, REGISTRY_TIMEOUT);
         Arc::new(Self { shared, idle_release_task: Mutex::default(), registry })
+    }
+
+    /// The random number with which the session was opened; see [`Service::report_crash`].
+    #[must_use]
+    pub fn nonce(&self) -> u64 {
+        self.shared.nonce
     }
 
     /// Attaches the holder and an optional recoverer. Call this once.

@@ -3,6 +3,7 @@
 //! The server keeps leases in the leader's memory, sends each session its events, and commits
 //! commands to the lock table through an [`Engine`].
 
+mod crash;
 pub mod engine;
 mod events;
 mod expiry;
@@ -512,6 +513,16 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<(), Error> {
         self.set_retention(session, retention, deadline).await
+    }
+
+    async fn report_crash(
+        &self,
+        session: SessionId,
+        nonce: u64,
+        is_cache_gone: bool,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.end_crashed_session(session, nonce, is_cache_gone, deadline).await
     }
 
     async fn expire_silent(

@@ -27,6 +27,13 @@ impl Origin {
     }
 }
 
+impl MountEntry {
+    /// Whether this is a mount of the cluster `id`. Sends no request to the daemon.
+    pub fn is_of_cluster(&self, id: u128) -> bool {
+        Client::find(self.config()).is_ok_and(|client| client.cluster == id)
+    }
+}
+
 /// The client configuration file of a data directory or a node directory.
 fn file_in(dir: &Path) -> Option<PathBuf> {
     let generated = dir.join("run/client.toml");

@@ -80,7 +80,8 @@ impl Connection {
         timeout: Duration,
     ) -> Outcome<Self> {
         let mounts = mount_table::all()?;
-        let offers = mounts.iter().filter_map(|mount| Offer::of(mount, client));
+        let offers = mounts.iter().filter(|mount| mount.is_of_cluster(client.cluster));
+        let offers = offers.filter_map(|mount| Offer::of(mount, client));
         let offer = offers.min_by_key(|offer| offer.is_read_only).ok_or_else(|| {
             Failure::usage(format!(
                 "this user may not read the node's key, and no mount of volume {} runs jobs for \
@@ -136,7 +137,7 @@ impl Offer {
     fn of(mount: &MountEntry, client: &Client) -> Option<Self> {
         let daemon = control::daemon(&mount.mountpoint, MOUNT_TIMEOUT).ok()?;
         let (socket, origin) = daemon.job_proxy.zip(daemon.origin)?;
-        if origin.volume != client.volume() || origin.client().ok()?.cluster != client.cluster {
+        if origin.volume != client.volume() {
             return None;
         }
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

@@ -153,7 +153,7 @@ impl Worker {
         }
         Failure::new(
             Kind::Unreachable,
-            "the lease is lost, or the volume was reverted or deleted: the worker is exiting and must be restarted",
+            "the lease is lost, or the volume is reverted, repaired or deleted: the worker is exiting and must be restarted",
         )
     }
 
@@ -237,12 +237,17 @@ fn reporter(
     has_own_fs: bool,
 ) -> Arc<dyn Reporter> {
     reporting::reporter(move || {
-        reporting::report(&world, fs.failure().map(|error| error.to_string()), |into| {
-            worker.collect_metrics(into);
-            if has_own_fs {
-                fs.collect_metrics(into);
-            }
-        })
+        let waiting = || fs.waiting().map(|(_, cause)| format!("waiting for {cause}"));
+        reporting::report(
+            &world,
+            fs.failure().map(|error| error.to_string()).or_else(waiting),
+            |into| {
+                worker.collect_metrics(into);
+                if has_own_fs {
+                    fs.collect_metrics(into);
+                }
+            },
+        )
     })
 }
 
@@ -252,10 +257,8 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
     let mut options = WorkerOptions::default().with_volume(&volume).with_mounts(move || {
         let mounts = mount_table::all().unwrap_or_default().into_iter();
         let own = mounts.filter(|mount| {
-            mount
-                .origin()
-                .and_then(|origin| origin.client())
-                .is_ok_and(|it| it.cluster == cluster && it.volume() == volume)
+            mount.is_of_cluster(cluster)
+                && mount.origin().is_ok_and(|origin| origin.volume == volume)
                 && shows_whole_volume(&mount.mountpoint)
         });
         own.map(|mount| mount.mountpoint).collect()

@@ -319,6 +319,20 @@ impl Service for Remote {
         self.call(deadline, message, call).await.map(|proto::Done {}| ())
     }
 
+    async fn report_crash(
+        &self,
+        session: SessionId,
+        nonce: u64,
+        is_cache_gone: bool,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        let message = proto::Crash { session: session.0, nonce, is_cache_gone };
+        let call = |mut client: LockServiceClient<_>, request| async move {
+            client.report_crash(request).await
+        };
+        self.call(deadline, message, call).await.map(|proto::Done {}| ())
+    }
+
     async fn expire_silent(
         &self,
         namespace: Namespace,
@@ -546,6 +560,13 @@ impl LockService for Adapter {
         request: Request<tonic::Streaming<proto::Relayed>>,
     ) -> RpcResult<Self::RelayStream> {
         self.serve_relay(request).await.map(Response::new)
+    }
+
+    async fn report_crash(&self, request: Request<proto::Crash>) -> RpcResult<proto::Done> {
+        access::check_session(&request, request.get_ref().session)?;
+        let proto::Crash { session, nonce, is_cache_gone } = request.into_inner();
+        let session = decode_session_id(session).map_err(invalid_request)?;
+        done(self.service.report_crash(session, nonce, is_cache_gone, self.deadline()).await)
     }
 
     async fn retain_session(&self, request: Request<proto::Retain>) -> RpcResult<proto::Done> {

@@ -314,6 +314,19 @@ impl Service for Router {
         .await
     }
 
+    async fn report_crash(
+        &self,
+        session: SessionId,
+        nonce: u64,
+        is_cache_gone: bool,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.call_leader(deadline, |member, until| async move {
+            member.report_crash(session, nonce, is_cache_gone, until).await
+        })
+        .await
+    }
+
     async fn expire_silent(
         &self,
         namespace: Namespace,

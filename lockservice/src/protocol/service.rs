@@ -110,6 +110,21 @@ pub trait Service: Store {
         Ok(())
     }
 
+    /// Reports that the process of a session is dead. The session then expires with its lease,
+    /// whatever its retention. With `is_cache_gone`, it expires at once: the caller has proved that
+    /// nothing on its machine still uses what was cached under the session's locks.
+    ///
+    /// Fails with [`Error::Expired`] unless the session is live and was opened with `nonce`.
+    async fn report_crash(
+        &self,
+        _: SessionId,
+        _nonce: u64,
+        _is_cache_gone: bool,
+        _: Time,
+    ) -> Result<(), Error> {
+        Err(Error::Protocol("this service takes no reports of crashes".to_owned()))
+    }
+
     /// Moves this shard's locks from one session to another, which learns of them from its event
     /// stream. Fails with [`Error::Expired`] unless both sessions are live afterwards.
     async fn transfer(&self, _: Transfer, _: Time) -> Result<Transferred, Error> {

@@ -50,12 +50,13 @@ impl Volume<'_> {
     /// directory, or a mount of the only mounted cluster.
     fn mount(&self) -> Outcome<Option<MountEntry>> {
         let with_origin = |mount: MountEntry| Some((mount.origin().ok()?, mount));
-        let mut mounts: Vec<_> = mount_table::all()?.into_iter().filter_map(with_origin).collect();
+        let named = self.cluster.map(|cluster| Client::find(to_path(cluster))).transpose()?;
+        let mut mounts = mount_table::all()?;
+        mounts.retain(|mount| named.as_ref().is_none_or(|it| mount.is_of_cluster(it.cluster)));
+        let mut mounts: Vec<_> = mounts.into_iter().filter_map(with_origin).collect();
         mounts.retain(|(origin, _)| self.name.is_none_or(|name| name == origin.volume));
-        let fallback = if let Some(cluster) = self.cluster {
-            let named = Client::find(to_path(cluster))?.on_volume(self.name);
-            mounts
-                .retain(|(origin, _)| origin.client().is_ok_and(|it| it.cluster == named.cluster));
+        let fallback = if let Some(named) = named {
+            let named = named.on_volume(self.name);
             mounts.iter().find(|(origin, _)| origin.volume == named.volume())
         } else {
             mounts.first().filter(|(one, _)| mounts.iter().all(|(any, _)| any == one))

@@ -61,6 +61,8 @@ fn lock_rows(own: u64, foreign: u64) -> Vec<Row> {
         (LOCKS, "TransferLocks to", transfer(own, foreign), NOBODY),
         (LOCKS, "TellRecovered", recovered_by(own), WRITERS),
         (LOCKS, "TellRecovered foreign", recovered_by(foreign), NOBODY),
+        (LOCKS, "ReportCrash", session(own), READERS),
+        (LOCKS, "ReportCrash foreign", session(foreign), NOBODY),
         (LOCKS, "CloseSession", session(own), SESSION_HOLDERS),
         (LOCKS, "CloseSession foreign", session(foreign), NOBODY),
         (LOCKS, "ListSessions", Message::number(1, 9), ANY_NODE),

@@ -92,3 +92,26 @@ async fn replaced_lender_keeps_its_locks_for_a_term() {
     clock.advance(MAX_REPLY_LIFETIME);
     recovered.await.unwrap();
 }
+
+#[tokio::test]
+async fn crash_report_ends_only_its_own_session() {
+    let fixture = fixture().await;
+    let relay = fixture.relay(fixture.holder, 0).await.unwrap();
+    (relay.sender)(Envelope::Reply { id: 9, peer: fixture.waiter, body: BODY });
+    let Fixture { clock, server, holder, waiter, .. } = fixture;
+    let nonce = server.client_of(holder).unwrap().nonce;
+    let report =
+        |nonce, is_cache_gone| server.report_crash(holder, nonce, is_cache_gone, later(&clock));
+    assert_eq!(report(nonce + 1, true).await, Err(Error::Expired));
+    assert_eq!(report(nonce, false).await, Ok(()));
+    assert!(server.look(|table| table.is_live(holder)));
+
+    assert_eq!(report(nonce, true).await, Ok(()));
+    assert_eq!(server.look(|table| table.recoverer_of(holder)), Some(waiter));
+    // The loan outlasts the session.
+    let mut recovered = server.recovered(holder, waiter, crate::Grant(0), later(&clock));
+    assert_eq!((&mut recovered).now_or_never(), None);
+    clock.advance(MAX_REPLY_LIFETIME * 2);
+    recovered.await.unwrap();
+    assert_eq!(report(nonce, true).await, Err(Error::Expired));
+}

@@ -203,6 +203,19 @@ impl Service for LockConnection {
         .await
     }
 
+    async fn report_crash(
+        &self,
+        session: SessionId,
+        nonce: u64,
+        is_cache_gone: bool,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        self.call(deadline, move |service_slot, until| async move {
+            service_slot.report_crash(session, nonce, is_cache_gone, until).await
+        })
+        .await
+    }
+
     async fn expire_silent(
         &self,
         namespace: Namespace,

@@ -97,6 +97,8 @@ impl Mount {
     pub(super) fn start(addr: NodeAddr, skew: ClockSkew, params: MountParams<'_>) -> Self {
         let (machine, world) = params.servers.executor.machine(skew);
         let connector = connector(&world, addr, &params);
+        let crashed =
+            params.reports_crash_of().map(|dead| (dead, lock_service(&world, addr, &params)));
         let successor = connector_with(&world, addr, &params, false);
         let MountParams { client, kernel_caches, features, tree, observers, recorder, .. } = params;
         let waits = features.has_outages && !client.is_multiple_of(CLIENTS_PER_SOFT_ONE);
@@ -110,6 +112,9 @@ impl Mount {
         let for_frontend = Arc::clone(&calls);
         let (slot, task_world) = (Arc::clone(&running), world.clone());
         let connect_task = world.spawn("mount", async move {
+            if let Some((dead, locks)) = crashed {
+                report_crash(&task_world, &locks, dead).await;
+            }
             let (connection, view) = mount(&task_world, &connector, kernel_caches, &tree).await;
             if features.takes_snapshots {
                 let take = snapshots::take(
@@ -164,18 +169,24 @@ impl Mount {
     }
 }
 
-/// Returns a connector that reaches the cluster over the simulated network from `addr`.
-pub(super) fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connector {
-    connector_with(world, addr, params, params.replaces.is_some())
+impl MountParams<'_> {
+    /// The dead client whose crash this one reports, instead of replacing its session.
+    fn reports_crash_of(&self) -> Option<u64> {
+        self.replaces.filter(|_| self.client.is_multiple_of(2))
+    }
 }
 
-/// As [`connector`]. With `replace`, each new session ends the earlier ones of its owner.
-fn connector_with(
-    world: &World,
-    addr: NodeAddr,
-    params: &MountParams<'_>,
-    replace: bool,
-) -> Connector {
+/// Ends the sessions of the dead client `dead`, as a new mount on its machine does. After an error
+/// they end with their leases.
+async fn report_crash(world: &World, locks: &Router, dead: u64) {
+    let deadline = world.clock.now() + CONNECT_TIMEOUT;
+    let sessions = locks.sessions(deadline).await.unwrap_or_default();
+    for row in sessions.iter().filter(|row| row.client.owner == format!("mount {dead}")) {
+        let _ = locks.report_crash(row.session, row.client.nonce, true, deadline).await;
+    }
+}
+
+fn lock_service(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Arc<Router> {
     let net = &params.servers.net;
     let members = params.coordinators.members().iter().map(|(number, remote, service_slot)| {
         let connection = LockConnection {
@@ -187,8 +198,25 @@ fn connector_with(
         };
         (*number, Arc::new(connection) as Arc<dyn Service>)
     });
+    Router::new(world.clone(), members.collect())
+}
+
+/// Returns a connector that reaches the cluster over the simulated network from `addr`.
+pub(super) fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connector {
+    let replace = params.replaces.is_some() && params.reports_crash_of().is_none();
+    connector_with(world, addr, params, replace)
+}
+
+/// As [`connector`]. With `replace`, each new session ends the earlier ones of its owner.
+fn connector_with(
+    world: &World,
+    addr: NodeAddr,
+    params: &MountParams<'_>,
+    replace: bool,
+) -> Connector {
+    let net = &params.servers.net;
     let cluster = client::Cluster::new(
-        Router::new(world.clone(), members.collect()),
+        lock_service(world, addr, params),
         params.servers.map_client(addr, world),
         Arc::new(Dialer { net: net.clone(), local: addr, world: world.clone() }),
     );
