@@ -244,3 +244,16 @@ groups:
         annotations:
           summary: "A dead client still has its locks"
           description: "Its recovery fails. Run plumeria health, and see the logs of the coordinators and mounts."
+      - alert: PlumeriaMountNotServing
+        expr: plumeria_mount_state{state="serving"} == 0 or up{role="mount"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mount {{ $labels.instance }} waits, has failed or is silent"
+          description: "`plumeria doctor` on its machine names the cause and the remedy."
+      - alert: PlumeriaMountLostChanges
+        expr: increase(plumeria_mount_lost_files_total[1h]) > 0 or plumeria_mount_failed_descriptors > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Files on {{ $labels.instance }} have lost changes or locks"
+          description: "`plumeria doctor` on its machine names them."

@@ -427,3 +427,27 @@ tests:
             exp_annotations:
               summary: "A dead client still has its locks"
               description: "Its recovery fails. Run plumeria health, and see the logs of the coordinators and mounts."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_mount_state{instance="a:/mnt", state="serving"}', values: 1x10 0x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaMountNotServing}
+      - eval_time: 60m
+        alertname: PlumeriaMountNotServing
+        exp_alerts:
+          - exp_labels: {"instance": "a:/mnt", "state": "serving", "severity": "warning"}
+            exp_annotations:
+              summary: "The mount a:/mnt waits, has failed or is silent"
+              description: "`plumeria doctor` on its machine names the cause and the remedy."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_mount_lost_files_total{instance="a:/mnt"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaMountLostChanges}
+      - eval_time: 60m
+        alertname: PlumeriaMountLostChanges
+        exp_alerts:
+          - exp_labels: {"instance": "a:/mnt", "severity": "warning"}
+            exp_annotations:
+              summary: "Files on a:/mnt have lost changes or locks"
+              description: "`plumeria doctor` on its machine names them."
