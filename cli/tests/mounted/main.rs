@@ -36,6 +36,7 @@ mod name_cache;
 mod names;
 mod nodes;
 mod orphans;
+mod outage;
 mod package;
 mod page_cache;
 mod permissions;

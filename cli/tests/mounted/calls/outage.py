@@ -1,0 +1,137 @@
+"""Outages and lost sessions. The cluster's lease is two seconds."""
+
+import contextlib
+import mmap
+import os
+import signal
+import subprocess
+import time
+from fcntl import LOCK_EX, LOCK_NB, flock, lockf
+
+from support import equal, error_of, eventually, main, read, spawn, wait, wait_until_blocked, write
+
+LEASE = 2
+
+
+@contextlib.contextmanager
+def frozen(pid):
+    os.kill(int(pid), signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(int(pid), signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def silent(daemon):
+    """Freezes a mount's daemon without its watchdog, which would abort the connection."""
+
+    def watchdogs():
+        return subprocess.run(["pgrep", "-P", daemon], capture_output=True, check=False).stdout
+
+    eventually(watchdogs, "the watchdog starts")
+    with frozen(daemon):
+        for pid in watchdogs().split():
+            os.kill(int(pid), signal.SIGKILL)
+        yield
+
+
+def create(path, content=b""):
+    fd = os.open(path, os.O_RDWR | os.O_CREAT)
+    os.write(fd, content)
+    return fd
+
+
+def is_locked(path):
+    with open(path, "rb") as file:
+        return error_of(flock, file, LOCK_EX | LOCK_NB) == "EAGAIN"
+
+
+def an_outage_loses_nothing(a, b, _daemon, coordinator):
+    mapped = mmap.mmap(create(f"{b}/mapped", b"before"), 6)
+    dirty = create(f"{b}/dirty", b"unsaved")
+    flock(dirty, LOCK_EX)
+    mapped[:] = b"stored"
+    write(f"{b}/locked")
+    read(f"{a}/locked")
+
+    def lock_and_read():
+        lockf(create(f"{b}/locked"), LOCK_EX)
+        os.kill(os.getpid(), signal.SIGSTOP)
+        read(f"{b}/dirty")
+
+    killed = spawn(lock_and_read)
+    os.waitpid(killed, os.WUNTRACED)
+    with frozen(coordinator):
+        time.sleep(LEASE)
+        os.kill(killed, signal.SIGCONT)
+        waiting = [spawn(os.pread, dirty, 1, 0), spawn(os.fsync, dirty), spawn(os.listdir, b)]
+        for child in [killed, *waiting]:
+            wait_until_blocked(child)
+        os.kill(killed, signal.SIGKILL)
+        equal(wait(killed), -signal.SIGKILL)
+        time.sleep(LEASE)
+    equal([wait(child) for child in waiting], [0, 0, 0])
+    equal((read(f"{a}/dirty"), read(f"{a}/mapped")), (b"unsaved", b"stored"))
+    assert is_locked(f"{a}/dirty")
+    lockf(create(f"{a}/locked"), LOCK_EX)
+
+
+def a_silent_mount_resumes(a, b, daemon, _coordinator):
+    os.mkdir(f"{a}/other")
+    write(f"{a}/other/file")
+    dirty = create(f"{b}/dirty", b"unsaved")
+    flock(dirty, LOCK_EX)
+    with silent(daemon):
+        time.sleep(3 * LEASE)
+    os.fsync(dirty)
+    equal(read(f"{a}/dirty"), b"unsaved")
+    assert is_locked(f"{a}/dirty")
+
+
+def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
+    names = ["clean", "changed", "closed", "locked", "deleted"]
+    fds = {name: create(f"{b}/{name}", b"old") for name in names}
+    for fd in fds.values():
+        os.fsync(fd)
+    reader = os.open(f"{b}/changed", os.O_RDONLY)
+    flock(fds["locked"], LOCK_EX)
+    os.pwrite(fds["changed"], b"new", 0)
+    os.pwrite(fds["closed"], b"new", 0)
+    os.close(fds.pop("closed"))
+    with silent(daemon):
+        # The request for this lock ends the session.
+        eventually(lambda: not is_locked(f"{a}/locked"), "the lock is free")
+        write(f"{a}/clean", b"from a")
+        os.unlink(f"{a}/deleted")
+        # That frees the inode.
+        time.sleep(1)
+        os.fsync(os.open(a, os.O_RDONLY))
+    # These calls wait for the new session.
+    equal(os.pread(fds["clean"], 9, 0), b"from a")
+    os.pwrite(fds["clean"], b"from b", 0)
+    os.fsync(fds["clean"])
+    equal(os.pread(reader, 9, 0), b"old")
+    for name in ("changed", "locked", "deleted"):
+        calls = [(os.pread, 1, 0), (os.pwrite, b"x", 0), (os.ftruncate, 0), (os.fsync,), (os.fsync,)]
+        errors = {error_of(call, fds[name], *arguments) for call, *arguments in calls}
+        equal(errors, {"EIO"}, name)
+        equal(error_of(flock, fds[name], LOCK_EX | LOCK_NB), "EIO", name)
+    # A program that syncs through a new descriptor learns of the loss too.
+    reopened = os.open(f"{b}/closed", os.O_RDWR)
+    equal([error_of(os.fsync, reopened) for _ in range(2)], ["EIO", None])
+    equal(error_of(os.close, fds["changed"]), "EIO")
+    os.fsync(create(f"{b}/changed", b"again"))
+    equal((read(f"{a}/changed"), read(f"{a}/clean")), (b"again", b"from b"))
+
+
+def calls_fail_after_the_limit(a, b, _daemon, coordinator):
+    dirty = create(f"{b}/dirty", b"unsaved")
+    with frozen(coordinator):
+        time.sleep(LEASE)
+        equal(error_of(os.pread, dirty, 1, 0), "EIO")
+    eventually(lambda: error_of(os.fsync, dirty) is None, "the session resumes")
+    equal(read(f"{a}/dirty"), b"unsaved")
+
+
+main(globals())

@@ -1,0 +1,81 @@
+//! Mounts wait through outages, and reconnect after a lost session. The cases are in
+//! `calls/outage.py`.
+
+use std::{fs, time::Duration};
+
+use crate::{
+    harness::{Cluster, Frozen, eventually, is_running},
+    linux_calls::run_case,
+};
+
+/// A cluster whose second mount has `options`.
+fn start(options: &str) -> Cluster {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--lease", "2s"]);
+    cluster.run(&[
+        "mount",
+        &cluster.text("data"),
+        &cluster.text("mnt2"),
+        "--detach",
+        "-o",
+        options,
+    ]);
+    cluster
+}
+
+fn log(cluster: &Cluster) -> String {
+    fs::read_to_string(cluster.path("data/run/mount-mnt2.log")).unwrap()
+}
+
+/// Runs a case, and returns the log of the second mount.
+fn run(case: &str, options: &str) -> String {
+    let cluster = start(options);
+    let [daemon, coordinator] =
+        ["mount-mnt2", "coordinator-1"].map(|it| cluster.pid(it).to_string());
+    run_case("outage", case, &[cluster.text("mnt"), cluster.text("mnt2"), daemon, coordinator]);
+    log(&cluster)
+}
+
+#[test]
+fn outage_loses_nothing() {
+    let log = run("an_outage_loses_nothing", "defaults");
+    assert!(log.contains("session resumed") && !log.contains("reconnected"), "{log}");
+}
+
+#[test]
+fn silent_mount_resumes() {
+    let log = run("a_silent_mount_resumes", "hard");
+    assert!(log.contains("session resumed") && !log.contains("reconnected"), "{log}");
+}
+
+#[test]
+fn lost_session_fails_only_what_it_lost() {
+    let log = run("a_lost_session_fails_only_what_it_lost", "defaults");
+    for (path, loss) in [
+        ("/changed", "lost unsaved changes"),
+        ("/closed", "lost unsaved changes"),
+        ("/locked", "lost its advisory locks"),
+        ("/deleted", "no longer exists"),
+    ] {
+        assert!(log.lines().any(|line| line.contains(path) && line.contains(loss)), "{log}");
+    }
+    assert!(!log.contains("/clean"), "{log}");
+}
+
+#[test]
+fn calls_fail_after_the_limit() {
+    run("calls_fail_after_the_limit", "outage_timeout=1s");
+}
+
+#[test]
+fn unmount_does_not_wait_for_the_end_of_an_outage() {
+    let cluster = start("hard");
+    let daemon = cluster.pid("mount-mnt2");
+    let _coordinator = Frozen::new(cluster.pid("coordinator-1"));
+    eventually(Duration::from_secs(30), || {
+        let log = log(&cluster);
+        log.contains("the lease has ended").then_some(()).ok_or(log)
+    });
+    cluster.run(&["umount", &cluster.text("mnt2")]);
+    assert!(!is_running(daemon));
+}
