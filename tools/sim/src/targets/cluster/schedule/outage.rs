@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The invariant's name in reports.
-const SESSIONS_SURVIVE: &str = "an outage alone ends no session";
+const SESSIONS_SURVIVE: &str = "L7: an outage alone ends no session";
 /// The length of an outage.
 const OUTAGE: Duration = LEASE.saturating_mul(5);
 /// The time after an outage in which a session would be found expired.
