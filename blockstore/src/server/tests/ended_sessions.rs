@@ -9,12 +9,15 @@ use super::harness::{Cluster, SESSION, VOLUME, pattern};
 use crate::{
     client::{Client, ClientConfig},
     disk::{Durability, Fence, Offset, PAGE, SpaceRequest, VirtualDisk},
+    ids::ServerId,
     map::MapService as _,
     protocol::{
+        extended::JournalOp,
         link::{FenceWatermark, KnownVersions, MapUpdate},
         message::{Refusal, Reply},
+        request::ServerReply,
     },
-    quorum::{Quorum, ReplicaSet},
+    quorum::{Batch, Quorum, ReplicaSet},
     snapshot::Command,
 };
 
@@ -87,4 +90,27 @@ async fn journal_outlives_a_watermark_without_a_source() {
     let journals = core.journals.ids();
     Arc::clone(&core.ended).remove_abandoned_journals(journals, Time::NEVER).await;
     assert_eq!(sessions(&cluster)[0], [Fence(SESSION)].into());
+}
+
+#[tokio::test]
+async fn last_batch_of_a_silent_session_reaches_every_replica() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_on(Some(directory.path().to_owned())).await;
+    open_journal(&*cluster.client().await, SESSION).await;
+    let id = cluster.server(3).core.journals.ids()[0];
+    let batch = Batch { at: 0, bytes: vec![1; 512].into() };
+    for server in [1, 2] {
+        let append = JournalOp::Append { batch: batch.clone(), copied: 0 };
+        cluster.server(server).core.journals.handle(id, append).await.unwrap();
+    }
+    let deadline = cluster.world.clock.now() + Duration::from_secs(60);
+    loop {
+        let read = JournalOp::Read { from: 0, by: ServerId(1) };
+        let reply = cluster.server(3).core.journals.handle(id, read).await;
+        if matches!(reply, Ok(ServerReply::Batches { batches, .. }) if batches.contains(&batch)) {
+            break;
+        }
+        assert!(cluster.world.clock.now() < deadline, "the third replica lacks the batch");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
