@@ -155,6 +155,9 @@ fn snapshot_keeps_its_contents() {
     assert_rejected(&revert, 1, "has a writer");
     assert_rejected(&["volume", "delete", data, "disk", "--with-snapshots"], 1, "has a writer");
     writer.stop();
+    cluster.run(&["snapshot", "create", data, "new", "--volume", "disk"]);
+    let diff = cluster.run(&["snapshot", "diff", data, "old", "new", "--volume", "disk"]);
+    assert_eq!(String::from_utf8_lossy(&diff.stdout), "M 0 4096\n- 4096 4096\n");
     cluster.run(&["volume", "clone", data, "disk", "copy"]);
     cluster.run(&revert);
     assert!(Export::start(&cluster, &["--read-only"]).contents()[..8192] == [1; 8192]);

@@ -1,6 +1,7 @@
 //! Clusters made by `init`, `join` and `run`: their growth, certificates and revocations.
 
 mod administration;
+mod backup_role;
 mod disaster;
 mod disks;
 mod machines;

@@ -2,7 +2,7 @@
 
 use std::{fs, io, os::unix::fs::FileExt as _, time::Duration};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::harness::{Cluster, assert_rejected, eventually};
 
@@ -68,6 +68,32 @@ fn snapshot_keeps_the_unsynced_files_of_all_mounts() {
     drop(large);
     cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();
+}
+
+#[test]
+fn diff_lists_paths_as_text_and_json() {
+    let cluster = Cluster::new();
+    cluster.start(&["--no-dashboard"]);
+    let (path, data) = (|name: &str| cluster.path("mnt").join(name), cluster.text("data"));
+    for name in ["changed", "kept", "old", "removed"] {
+        fs::write(path(name), name).unwrap();
+    }
+    snapshot(&cluster, "create", "one");
+    fs::create_dir(path("a\nb")).unwrap();
+    fs::write(path("changed"), "other").unwrap();
+    fs::rename(path("old"), path("new")).unwrap();
+    fs::remove_file(path("removed")).unwrap();
+    snapshot(&cluster, "create", "two");
+
+    let diff = ["snapshot", "diff", &data, "one", "two"];
+    let text = String::from_utf8(cluster.run(&diff).stdout).unwrap();
+    assert_eq!(text, "M /\n+ /a\\nb/\nM /changed\nR /old -> /new\n- /removed\n");
+    let changes = cluster.json(&diff).remove(0)["changes"].clone();
+    assert_eq!(changes[1], json!({ "change": "added", "type": "directory", "path": "/a\nb" }));
+    let renamed =
+        json!({ "change": "renamed", "type": "file", "path": "/new", "old_path": "/old" });
+    assert_eq!(changes[3], renamed);
+    assert_rejected(&["snapshot", "diff", &data, "one", "three"], 1, "three");
 }
 
 #[test]

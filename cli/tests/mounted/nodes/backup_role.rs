@@ -1,0 +1,40 @@
+//! A node with the role `backup`.
+
+use std::fs;
+
+use super::{join_from_standard_input, machines::Machines};
+use crate::harness::assert_rejected;
+
+#[test]
+fn backup_node_backs_up_and_changes_nothing() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.start("a");
+    join_from_standard_input(&cluster, "saver", &cluster.token("a", "backup", 1));
+    join_from_standard_input(&cluster, "reader", &cluster.token("a", "mount-ro", 1));
+    let [a, saver, reader, repo, key, mnt2] =
+        ["a", "saver", "reader", "repo", "key", "mnt2"].map(|name| cluster.text(name));
+    let nodes = cluster.one(&["node", "ls", &a]);
+    assert!(nodes["nodes"][1]["grants"].to_string().contains("backup"), "{nodes}");
+
+    cluster.run(&["mount", &a, &cluster.text("mnt"), "--detach"]);
+    cluster.run(&["snapshot", "create", &a, "kept"]);
+    cluster.run(&["backup", "init", &repo, "--key-file", &key]);
+    for (text, is_incremental) in [("first", false), ("second", true)] {
+        fs::write(cluster.path("mnt/file"), text).unwrap();
+        let made = cluster.one(&["backup", "create", &saver, &repo, "--key-file", &key]);
+        assert_eq!(made["incremental"], is_incremental);
+    }
+    let listed = cluster.one(&["snapshot", "ls", &a, "--no-space"]);
+    assert_eq!(listed["snapshots"].as_array().unwrap().len(), 2, "{listed}");
+    cluster.run(&["backup", "mount", &repo, &mnt2, "--key-file", &key, "--detach"]);
+    assert_eq!(fs::read_to_string(cluster.path("mnt2/file")).unwrap(), "second");
+    cluster.run(&["umount", &mnt2]);
+
+    assert_rejected(&["backup", "create", &reader, &repo, "--key-file", &key], 1, "denied");
+    let restore = ["backup", "restore", &repo, &saver, "--volume", "copy", "--key-file", &key];
+    assert_rejected(&restore, 1, "denied");
+    assert_rejected(&["snapshot", "create", &saver, "other"], 1, "may not change");
+    assert_rejected(&["snapshot", "delete", &saver, "kept"], 1, "denied");
+    assert_rejected(&["mount", &saver, &mnt2, "--detach"], 1, "mount with `-o ro`");
+}
