@@ -334,7 +334,6 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         reply: ReplyEmpty,
     ) {
         self.run(Op::Fsync, ino.0, request, reply, |fs| async move {
-            fs.check_handle(Ino(ino.0), handle.0)?;
             fs.fsync(Ino(ino.0), datasync).await?;
             fs.check_handle(Ino(ino.0), handle.0)
         });

@@ -253,8 +253,7 @@ pub trait FileSystem: Send + Sync + 'static {
     fn flush(&self, ino: Ino, handle: u64) -> impl Future<Output = Result<()>> + Send;
 
     /// Fails if the open file `handle` may no longer be used. Called for the requests whose methods
-    /// do not take the handle: before `setattr`, `seek`, `allocate`, `readdir` and `fsync`, and after
-    /// `fsync`.
+    /// do not take the handle: before `setattr`, `seek`, `allocate` and `readdir`, and after `fsync`.
     fn check_handle(&self, _ino: Ino, _handle: u64) -> Result<()> {
         Ok(())
     }

@@ -126,15 +126,25 @@ impl Descriptors {
         if is_refused == Some(true) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// Returns whether the file has lost changes that were not reported, and forgets that.
+    /// Whether any file has lost changes that were not reported.
+    pub(crate) fn has_unreported(&self) -> bool {
+        self.after_loss(|table| !table.unreported.is_empty()) == Some(true)
+    }
+
+    /// Whether the file has lost changes that were not reported.
+    pub(crate) fn is_unreported(&self, ino: Ino, generation: Option<u64>) -> bool {
+        let lost = self.after_loss(|table| table.unreported.get(&ino.0).copied()).flatten();
+        lost.is_some_and(|lost| may_be_same_file(lost, generation))
+    }
+
+    /// As [`Self::is_unreported`], and counts the loss as reported.
     pub(crate) fn take_unreported(
         &self,
         ino: Ino,
         generation: impl FnOnce() -> Option<u64>,
     ) -> bool {
         let lost = self.after_loss(|table| table.unreported.remove(&ino.0)).flatten();
-        // Another generation is a new file with the same number.
-        lost.is_some_and(|lost| lost.zip(generation()).is_none_or(|(lost, now)| lost == now))
+        lost.is_some_and(|lost| may_be_same_file(lost, generation()))
     }
 
     /// As [`Self::take_unreported`], for the whole mount.
@@ -244,6 +254,11 @@ impl Descriptors {
             sessions: from.sessions,
         };
     }
+}
+
+/// Compares two generations of one inode number, either of which may be unknown.
+fn may_be_same_file(one: Option<u64>, other: Option<u64>) -> bool {
+    one.zip(other).is_none_or(|(one, other)| one == other)
 }
 
 /// The encoded form of [`Descriptors`].

@@ -311,8 +311,12 @@ impl FileSystem for MountedFs {
     async fn rename(&self, from: (Ino, &[u8]), to: (Ino, &[u8]), flags: RenameFlags) -> Result<()> {
         let mode = rename_mode_in(flags)?;
         let (old, new) = (ino_in(from.0), ino_in(to.0));
-        let rename =
-            |fs: Arc<Fs>| async move { fs.rename_inodes((old, from.1), (new, to.1), mode).await };
+        let rename = |fs: Arc<Fs>| async move {
+            if mode == fs::RenameMode::Replace {
+                self.check_replacement(&fs, (old, from.1), (new, to.1)).await?;
+            }
+            fs.rename_inodes((old, from.1), (new, to.1), mode).await
+        };
         let inodes = self.change(&[from.0, to.0], rename).await?;
         self.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
         if let Some((source, target)) = inodes {
@@ -404,10 +408,7 @@ impl FileSystem for MountedFs {
     }
 
     fn check_handle(&self, ino: Ino, handle: u64) -> Result<()> {
-        self.descriptors.check(ino, handle).inspect_err(|_| {
-            // The program knows now, so it may rewrite and sync the file.
-            self.take_unreported(ino);
-        })
+        self.descriptors.check(ino, handle)
     }
 
     async fn getlk(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {

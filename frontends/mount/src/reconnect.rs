@@ -50,7 +50,7 @@ impl MountedFs {
         Ok(())
     }
 
-    /// Records that the end of a session has lost a write from a mapping of `ino`.
+    /// Records that a write from a mapping of `ino` was lost, in an outage or with its session.
     pub(crate) fn note_lost_mapped_write(&self, ino: Ino) {
         let generation = self.lookups.with(ino, |inode| inode.generation);
         let loss = SessionLoss { changes: [(ino.0, generation)].into(), ..SessionLoss::default() };
@@ -66,7 +66,7 @@ impl MountedFs {
             if self.descriptors.list(Ino(*ino), path.clone(), *kind, now)
                 && index < MAX_LOGGED_FILES
             {
-                tracing::error!(path, "the session was lost, and this file {kind}");
+                tracing::error!(path, "this file {kind}");
             }
         }
         if affected.len() > MAX_LOGGED_FILES {

@@ -118,6 +118,7 @@ def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
         equal(errors, {"EIO"}, name)
         equal(error_of(flock, fds[name], LOCK_EX | LOCK_NB), "EIO", name)
     # A program that syncs through a new descriptor learns of the loss too.
+    equal(error_of(os.rename, f"{b}/closed", f"{b}/clean"), "EIO")
     reopened = os.open(f"{b}/closed", os.O_RDWR)
     equal([error_of(os.fsync, reopened) for _ in range(2)], ["EIO", None])
     equal(error_of(os.close, fds["changed"]), "EIO")

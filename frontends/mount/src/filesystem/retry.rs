@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use world::Time;
 
 use super::MountedFs;
-use crate::convert::ino_in;
+use crate::convert::{ino_in, ino_out};
 
 /// The result of a call of the file system.
 pub(super) type FsResult<T> = std::result::Result<T, fs::Error>;
@@ -140,6 +140,26 @@ impl MountedFs {
     /// Fails if `handle` has lost something. For use within [`Self::retry`].
     pub(super) fn check_descriptor(&self, ino: Ino, handle: u64) -> FsResult<()> {
         self.descriptors.check(ino, handle).map_err(|_| LOST_DESCRIPTOR)
+    }
+
+    /// Fails if the rename would replace a file by one whose lost changes no `fsync` has reported.
+    /// Programs rely on such a rename to make the new content durable first.
+    pub(super) async fn check_replacement(
+        &self,
+        fs: &Fs,
+        from: (fs::InodeNo, &[u8]),
+        to: (fs::InodeNo, &[u8]),
+    ) -> FsResult<()> {
+        if !self.descriptors.has_unreported() {
+            return Ok(());
+        }
+        let Some((source, fs::Kind::File)) = fs.resolve_name(from.0, from.1).await? else {
+            return Ok(());
+        };
+        let generation = self.lookups.with(ino_out(source), |inode| inode.generation);
+        let has_lost = self.descriptors.is_unreported(ino_out(source), generation);
+        let is_refused = has_lost && fs.resolve_name(to.0, to.1).await?.is_some();
+        if is_refused { Err(LOST_DESCRIPTOR) } else { Ok(()) }
     }
 
     /// For a change within [`Self::retry`] whose handle is unknown: fails if the call began on

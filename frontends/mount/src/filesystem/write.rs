@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fs::Fs;
-use fuse::{Allocate, Ino, Invalidation, Process, Result, SetAttributes, Whence, WriteOptions};
+use fuse::{
+    Allocate, Errno, Ino, Invalidation, Process, Result, SetAttributes, Whence, WriteOptions,
+};
 
 use super::{
     MountedFs,
     open::{self, OpenFile},
-    retry::is_session_lost,
 };
 use crate::{
     cached_file::RangeState,
@@ -277,7 +278,7 @@ impl MountedFs {
         self.descriptors.check_mapped_write(ino, handle)?;
         let Err(error) = fs.write_mapped(ino_in(ino), offset, bytes).await else { return Ok(fs) };
         fs.note_lost_mmap_write();
-        if is_session_lost(&fs, &error) {
+        if error.errno() == Errno::IO.raw_os_error() {
             self.note_lost_mapped_write(ino);
         }
         Err(error_out(error))
