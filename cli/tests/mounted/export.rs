@@ -197,6 +197,32 @@ fn one_writer_at_a_time() {
 }
 
 #[test]
+fn export_and_worker_outlast_an_outage() {
+    let cluster = cluster_with_disk(&["--processes", "--lease", "2s", "--workers", "1"]);
+    let export = Export::start(&cluster, &[]);
+    let worker = cluster.status()["workers"][0]["session"].clone();
+    assert!(worker.is_number());
+    let mut connection = connect(&cluster.path("disk.sock"));
+    fs::write(cluster.path("mnt/text"), "word\n").unwrap();
+
+    let servers = ["coordinator-1", "block-11", "block-12", "block-13"];
+    let frozen = servers.map(|name| Frozen::new(cluster.pid(name)));
+    // A write of 4 KiB at offset 0, with forced unit access.
+    let header = [&b"\x25\x60\x95\x13\0\x01\0\x01"[..], &[0; 16], &4096_u32.to_be_bytes()].concat();
+    connection.write_all(&[header, vec![5; 4096]].concat()).unwrap();
+    std::thread::sleep(Duration::from_secs(6));
+    drop(frozen);
+
+    let mut reply = [1; 16];
+    connection.read_exact(&mut reply).unwrap();
+    assert_eq!(reply[4..8], [0; 4], "the error code");
+    assert!(export.contents()[..4096] == [5; 4096]);
+    cluster.run(&["mr", "run", "wordcount", &cluster.text("mnt/text"), &cluster.text("mnt/words")]);
+    assert_eq!(cluster.status()["workers"][0]["session"], worker);
+    export.stop();
+}
+
+#[test]
 fn stopped_clients_do_not_block_another() {
     let cluster = cluster_with_disk(&[]);
     let _export = Export::start(&cluster, &[]);

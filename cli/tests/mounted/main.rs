@@ -22,6 +22,7 @@ mod format;
 mod full_disk;
 mod harness;
 mod holes;
+mod host;
 mod http;
 mod identity;
 mod jobs;

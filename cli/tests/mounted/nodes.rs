@@ -8,6 +8,7 @@ mod machines;
 mod migration;
 pub(crate) mod remedies;
 mod rust_example;
+mod users;
 
 use std::{
     fs,
