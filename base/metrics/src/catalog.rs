@@ -55,6 +55,10 @@ define! {
         "When the node's certificate expires.";
     CERTIFICATE_RENEWAL: Gauge "plumeria_certificate_renewal_timestamp_seconds"
         "When the node's certificate is due for renewal.";
+    CERTIFICATE_START: Gauge "plumeria_certificate_start_timestamp_seconds"
+        "When the node's certificate becomes valid.";
+    CA_EXPIRY: Gauge "plumeria_ca_expiry_timestamp_seconds"
+        "When the CA's certificate expires.";
     PROCESS_CPU: Counter "process_cpu_seconds_total"
         "Processor time of the process.";
     PROCESS_MEMORY: Gauge "process_resident_memory_bytes"

@@ -7,16 +7,20 @@
 //! plumeria://CLUSTER/node/7
 //! plumeria://CLUSTER/grant/block:11
 //! ```
+//!
+//! If the CA's expiry has shortened a certificate, `plumeria://CLUSTER/lifetime/SECONDS` holds the
+//! lifetime that was asked for.
 
 mod authority;
 mod certificate;
 mod key;
 
 pub use authority::Authority;
-pub use certificate::{CLOCK_SKEW, CertificateInfo, ca_fingerprint};
-pub(crate) use certificate::{
-    crypto_provider, format_time, parse_certificates, trust_anchors, verify_issuer,
+pub use certificate::{
+    CLOCK_SKEW, CertificateInfo, ca_expires_at, ca_fingerprint, format_time, requested_lifetime,
+    verify_issued_by,
 };
+pub(crate) use certificate::{crypto_provider, parse_certificates, trust_anchors, verify_issuer};
 pub use key::{Fingerprint, NodeKey, SigningRequest};
 
 /// A key, certificate or signing request is unusable. The message names the cause.

@@ -202,7 +202,12 @@ pub(crate) enum CertCommand {
     },
     /// Renew this machine's certificate now.
     Renew(DefaultCluster),
-    /// Create a CA for an existing cluster, or replace its CA.
+    /// Replace the CA while the cluster serves.
+    ///
+    /// Every machine switches by itself. When all have, certificates of the old CA are refused.
+    /// The command names the machines that are idle or switched off, and does not wait for them.
+    ReplaceCa(ReplaceCa),
+    /// Create a CA for an existing cluster, to issue certificates offline.
     CreateCa {
         /// Directory for ca.pem and ca.key.
         dir: PathBuf,
@@ -240,6 +245,22 @@ pub(crate) enum CertCommand {
         #[command(flatten)]
         subject: Subject,
     },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ReplaceCa {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Certificate of your own root or intermediate CA, in PEM, to use instead of a new CA.
+    #[arg(long, value_name = "FILE", requires = "ca_key")]
+    pub(crate) ca_cert: Option<PathBuf>,
+    /// Unencrypted PKCS#8 key of that CA, in PEM. Every coordinator gets a copy.
+    #[arg(long, value_name = "FILE", requires = "ca_cert")]
+    pub(crate) ca_key: Option<PathBuf>,
+    /// Start no replacement, but end the unfinished one: refuse the old CA although some machines
+    /// have not switched. They switch when they return.
+    #[arg(long, conflicts_with = "ca_cert")]
+    pub(crate) finish: bool,
 }
 
 /// The contents of a certificate that is issued offline.

@@ -1,11 +1,9 @@
-//! `plumeria cert`: shows and renews a certificate, and issues certificates without a running
-//! cluster, for the move to TLS and after a disaster.
+//! `plumeria cert`: shows and renews a certificate, replaces the CA, and issues certificates without a
+//! running cluster, for the move to TLS and after a disaster.
 
-use std::{
-    io::Read as _,
-    path::Path,
-    time::{Duration, SystemTime},
-};
+mod replace_ca;
+
+use std::{io::Read as _, path::Path, time::Duration};
 
 use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
@@ -13,6 +11,7 @@ use client::{
 };
 use nodes::{NodeDir, TlsDir};
 use serde_json::json;
+pub(super) use wire::pki::format_time as timestamp;
 use wire::{
     ClusterId,
     auth::{Grant, GrantKind, Principal},
@@ -40,9 +39,10 @@ pub(crate) async fn run(
         CertCommand::Show { dir } => show(world, &tls_dir(world, dir), output),
         CertCommand::Renew(cluster) => {
             let (_, dir) = default_cluster::connect(world, cluster)?;
-            renewal::agent()?.renew(true, world.clock.now() + timeout).await?;
+            renewal::agent()?.refresh(true, world.clock.now() + timeout).await?;
             show(world, &dir, output)
         }
+        CertCommand::ReplaceCa(command) => replace_ca::run(world, command, timeout, output).await,
         CertCommand::CreateCa { dir, cluster_id } => {
             create_ca(world, &tls_dir(world, dir), *cluster_id, output)
         }
@@ -129,6 +129,7 @@ fn sign(world: &World, ca: &Authority, request: &str, subject: &Subject) -> Outc
 fn show(world: &World, dir: &TlsDir, output: Output) -> Outcome {
     let (_, CertificateInfo { principal, issued_at, expires_at, .. }) = dir.certificate()?;
     let ca = pki::ca_fingerprint(&dir.ca()?).map_err(nodes::Error::from)?.to_string();
+    let ca_end = pki::ca_expires_at(&dir.ca()?).map_err(nodes::Error::from)?.seconds;
     let grants: Vec<String> = principal.grants.iter().map(ToString::to_string).collect();
     output.json(&json!({
         "cluster": principal.cluster.to_string(),
@@ -137,6 +138,7 @@ fn show(world: &World, dir: &TlsDir, output: Output) -> Outcome {
         "issued_at": timestamp(issued_at.seconds),
         "expires_at": timestamp(expires_at.seconds),
         "ca": ca,
+        "ca_expires_at": timestamp(ca_end),
         "has_ca_key": dir.has_authority(),
     }));
     let (at, left) = (timestamp(expires_at.seconds), time_left(world, expires_at.seconds));
@@ -145,15 +147,28 @@ fn show(world: &World, dir: &TlsDir, output: Output) -> Outcome {
     output.line(&format!("expires  {at} ({left})"));
     output
         .line(&format!("CA       {ca}{}", if dir.has_authority() { ", with its key" } else { "" }));
-    Ok(())
+    output.line(&format!("CA until {} ({})", timestamp(ca_end), time_left(world, ca_end)));
+    warn_of_ca_expiry(world, dir)
 }
 
-/// Formats seconds since 1970 in RFC 3339.
-pub(super) fn timestamp(seconds: i64) -> String {
-    /// The last second that RFC 3339 can express.
-    const MAX_SECONDS: i64 = 253_402_300_799;
-    let since_epoch = Duration::from_secs(seconds.clamp(0, MAX_SECONDS).unsigned_abs());
-    humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + since_epoch).to_string()
+/// Whether a CA that expires at this time should be replaced now.
+pub(super) fn is_ca_expiring(world: &World, expires_at: i64) -> bool {
+    let left = expires_at.saturating_sub(world.clock.wall().seconds);
+    left < nodes::CA_EXPIRY_WARNING.as_secs().cast_signed()
+}
+
+/// Prints a warning if the CA in `dir` expires soon.
+pub(super) fn warn_of_ca_expiry(world: &World, dir: &TlsDir) -> Outcome {
+    let expires_at = pki::ca_expires_at(&dir.ca()?).map_err(nodes::Error::from)?.seconds;
+    if is_ca_expiring(world, expires_at) {
+        crate::output::notice(&format!(
+            "warning: the CA expires at {} ({}), and the cluster then stops: run `plumeria cert \
+             replace-ca` before that",
+            timestamp(expires_at),
+            time_left(world, expires_at)
+        ));
+    }
+    Ok(())
 }
 
 /// Formats the time until an expiry, for example `in 6 days`.

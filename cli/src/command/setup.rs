@@ -33,7 +33,9 @@ pub(crate) async fn init(world: &World, init: &Init, output: Output) -> Outcome 
     request.lock_shards = init.lock_shards;
     request.ca_cert.clone_from(&init.ca_cert);
     request.ca_key.clone_from(&init.ca_key);
-    report(&setup::init(world, &request, read_input).await?, output)
+    let node = setup::init(world, &request, read_input).await?;
+    super::cert::warn_of_ca_expiry(world, &node.dir.tls())?;
+    report(&node, output)
 }
 
 pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: Output) -> Outcome {

@@ -3,21 +3,18 @@
 //! Every process of a machine runs an agent, so a machine that only mounts needs no other daemon.
 //! A lock file ensures that only one of them renews; the others reload the certificate.
 
+mod renewal;
+
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use wire::{
-    pki::{CertificateInfo, SigningRequest, ca_fingerprint},
-    tls::Credentials,
-};
+use tokio::sync::Notify;
+use wire::{pki::ca_fingerprint, tls::Credentials};
 use world::{Address, File, Time, World};
 
 use crate::{
-    client::EnrollmentClient,
-    error::Error,
-    proto,
-    record::Machine,
-    tls_dir::{TlsDir, lifetime_of},
+    ca_record::CaRecord, client::EnrollmentClient, error::Error, proto, record::Machine,
+    tls_dir::TlsDir,
 };
 
 /// Revocations are polled this many times in each lease, which leaves time for a dead coordinator.
@@ -27,10 +24,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum timeout of a poll at one coordinator.
 const MIN_POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The timeout of one renewal in the background.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The minimum time between two warnings about a failed renewal.
-const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+/// The timeout of a poll for which a command waits.
+const REFRESH_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between attempts to lock the directory.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -43,6 +38,10 @@ pub struct Agent {
     /// The coordinators according to the last poll.
     learned: Arc<Mutex<Vec<Address>>>,
     seeds: Vec<Address>,
+    /// What polls say about this machine.
+    machine: Arc<Mutex<Option<proto::Machine>>>,
+    /// Notified when a poll has stored a new record of the CA.
+    ca_changed: Arc<Notify>,
 }
 
 impl Agent {
@@ -58,7 +57,8 @@ impl Agent {
     ) -> Result<Self, Error> {
         credentials.set_revoked(dir.revoked()?);
         let learned = Arc::new(Mutex::new(dir.coordinators()));
-        let agent = Self { world: world.clone(), credentials, dir, learned, seeds };
+        let (world, machine, ca_changed) = (world.clone(), Arc::default(), Arc::default());
+        let agent = Self { world, credentials, dir, learned, seeds, machine, ca_changed };
         agent.check_not_revoked().map(|()| agent)
     }
 
@@ -85,72 +85,35 @@ impl Agent {
         learned.iter().chain(seeds).cloned().collect()
     }
 
-    /// Whether half of the certificate's lifetime has passed.
-    #[must_use]
-    pub fn is_renewal_due(&self) -> bool {
-        self.credentials.certificate().renew_at() <= self.world.clock.wall()
-    }
-
-    /// Renews the certificate if that is due or `force` is set, and returns the current one.
-    ///
-    /// A coordinator signs its own certificate. A cluster in which all certificates have expired
-    /// can therefore elect a leader, which then renews the others.
+    /// Does now what the tasks of [`Agent::start`] do in time: follows a replacement of the CA,
+    /// renews the certificate if that is due or `force` is set, and reports the result.
     ///
     /// # Errors
-    /// If the directory is not writable, or the cluster refuses or does not answer by `deadline`.
-    pub async fn renew(&self, force: bool, deadline: Time) -> Result<CertificateInfo, Error> {
-        self.check_not_revoked()?;
-        let _lock = self.lock(deadline).await?;
-        let read = |dir: TlsDir| {
-            let authority = dir.has_authority().then(|| dir.authority()).transpose()?;
-            Ok((dir.certificate()?, dir.ca()?, dir.key()?.signing_request()?, authority))
-        };
-        let ((pem, old), ca, request, authority) = self.with_dir(read).await?;
-        let now = self.world.clock.wall();
-        // Another process of this machine may have renewed the certificate already.
-        if force || old.renew_at() <= now {
-            let certificate = match authority {
-                Some(authority) => {
-                    let request = SigningRequest::from_pem(&request)?;
-                    authority.issue(&request, &old.principal, now, lifetime_of(&old))?
-                }
-                None => self.anonymous_client()?.renew(pem, request, deadline).await?,
-            };
-            self.with_dir(move |dir| dir.install(&ca, &certificate)).await?;
-            tracing::info!(node = old.principal.node, "certificate renewed");
+    /// As for [`Agent::renew`].
+    pub async fn refresh(&self, force: bool, deadline: Time) -> Result<(), Error> {
+        let cluster = self.credentials.principal().cluster;
+        let mut client = EnrollmentClient::new(&self.world, cluster, &[]);
+        // A coordinator renews its certificate even if the cluster is down.
+        let reply = self.poll(&mut client, REFRESH_POLL_TIMEOUT).await;
+        if let Ok(reply) = &reply {
+            self.store_ca_record(&reply.ca_record, deadline).await?;
         }
-        let credentials = self.credentials.clone();
-        self.world.blocking(move || credentials.reload()).await?;
-        Ok(self.credentials.certificate())
+        self.renew_and_fetch_key(force, deadline).await?;
+        if reply.is_ok() {
+            let _ = self.poll(&mut client, REFRESH_POLL_TIMEOUT).await;
+        }
+        Ok(())
     }
 
     /// Starts the tasks that renew and poll for the rest of the process's life. `lease` applies
     /// until the cluster has reported its own.
     pub fn start(&self, machine: &Machine, lease: Duration) {
+        *self.machine.lock() = Some(machine.encode());
         self.world.spawn("renew certificate", self.clone().renew_forever());
-        self.world.spawn("poll revocations", self.clone().poll_forever(machine.encode(), lease));
+        self.world.spawn("poll revocations", self.clone().poll_forever(lease));
     }
 
-    async fn renew_forever(self) {
-        let mut warn_at = Time::ZERO;
-        loop {
-            // Short sleeps also notice a wall clock that has jumped.
-            let lifetime = lifetime_of(&self.credentials.certificate());
-            self.world.clock.sleep((lifetime / 20).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
-            let now = self.world.clock.now();
-            if self.is_renewal_due()
-                && let Err(error) = self.renew(false, now + RENEWAL_TIMEOUT).await
-                && now >= warn_at
-            {
-                warn_at = now + WARNING_INTERVAL;
-                let expires_at = self.credentials.certificate().expires_at.seconds;
-                let seconds_left = expires_at - self.world.clock.wall().seconds;
-                tracing::warn!(%error, seconds_left, "cannot renew the certificate; retrying");
-            }
-        }
-    }
-
-    async fn poll_forever(self, machine: proto::Machine, mut lease: Duration) {
+    async fn poll_forever(self, mut lease: Duration) {
         let cluster = self.credentials.principal().cluster;
         let mut client = EnrollmentClient::new(&self.world, cluster, &[]);
         let interval =
@@ -158,7 +121,7 @@ impl Agent {
         let mut retry = MIN_INTERVAL;
         loop {
             let timeout = interval(lease).max(MIN_POLL_TIMEOUT);
-            let pause = match self.poll(&mut client, &machine, timeout).await {
+            let pause = match self.poll(&mut client, timeout).await {
                 Ok(reply) => {
                     (lease, retry) = (Duration::from_millis(reply.lease_ms), MIN_INTERVAL);
                     self.apply(reply).await;
@@ -182,17 +145,17 @@ impl Agent {
     async fn poll(
         &self,
         client: &mut EnrollmentClient,
-        machine: &proto::Machine,
         timeout: Duration,
     ) -> Result<proto::PollReply, Error> {
         let learned = self.learned.lock().clone();
         client.set_coordinators(if learned.is_empty() { &self.seeds } else { &learned });
-        let certificate = self.with_dir(|dir| dir.certificate()).await.map(|(pem, _)| pem);
-        let certificate = certificate.unwrap_or_default();
-        let message = proto::PollRequest { certificate, machine: Some(machine.clone()) };
+        let read = |dir: TlsDir| Ok((dir.certificate()?.0, dir.ca_status()));
+        let (certificate, status) = self.with_dir(read).await.unwrap_or_default();
+        let ca = status.filter(|status| status.is_complete).map(|status| status.record.state());
+        let message = proto::PollRequest { certificate, machine: self.machine.lock().clone(), ca };
         match client.poll(message, timeout).await {
             Ok(reply) => Ok(reply),
-            // Without its certificate, a node can learn that it is revoked itself.
+            // Without its certificate, a node can learn that it is revoked, or its CA retired.
             Err(_) => self.anonymous_client()?.poll(proto::PollRequest::default(), timeout).await,
         }
     }
@@ -221,6 +184,21 @@ impl Agent {
         if let Err(error) = self.with_dir(store).await {
             tracing::debug!(%error, "cannot store the revoked nodes and the coordinators");
         }
+        if let Err(error) = self.store_ca_record(&reply.ca_record, self.world.clock.now()).await {
+            tracing::debug!(%error, "cannot store the record of the new CA");
+        }
+    }
+
+    /// Stores the record in `json`, if it is new. Waits for the lock until `deadline`.
+    async fn store_ca_record(&self, json: &str, deadline: Time) -> Result<(), Error> {
+        let Some(record) = CaRecord::parse(json) else { return Ok(()) };
+        let check = move |dir: TlsDir| Ok(dir.is_new_ca_record(&record).then_some(record));
+        if let Some(record) = self.with_dir(check).await? {
+            let _lock = self.lock(deadline).await?;
+            self.with_dir(move |dir| dir.store_ca_record(&record)).await?;
+            self.ca_changed.notify_one();
+        }
+        Ok(())
     }
 
     /// Applies the revocations that other processes of this machine have learned.

@@ -38,7 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Reads and changes the records. Reads are linearizable and need no session.
 #[derive(Clone)]
 pub struct Catalog {
-    world: World,
+    pub(crate) world: World,
     locks: Arc<dyn Service>,
     timeout: Duration,
 }
@@ -174,16 +174,24 @@ impl Catalog {
     }
 
     async fn all<T: DeserializeOwned>(&self, parent: &str) -> Result<Vec<T>, Error> {
-        let mut paths = Vec::new();
-        for name in self.children(parent).await? {
-            paths.push(path_of(parent, &name)?);
-        }
-        let mut records = Vec::new();
-        for batch in paths.chunks(MAX_READ_BATCH) {
-            let nodes = self.read(batch, QueryKind::Data).await?;
-            for (path, node) in batch.iter().zip(nodes) {
+        Ok(self.named(parent).await?.into_iter().map(|(_, record)| record).collect())
+    }
+
+    /// Reads the records below `parent`, each with its name.
+    pub(crate) async fn named<T: DeserializeOwned>(
+        &self,
+        parent: &str,
+    ) -> Result<Vec<(String, T)>, Error> {
+        let (names, mut records) = (self.children(parent).await?, Vec::new());
+        for batch in names.chunks(MAX_READ_BATCH) {
+            let paths: Result<Vec<_>, _> = batch.iter().map(|name| path_of(parent, name)).collect();
+            let paths = paths?;
+            let nodes = self.read(&paths, QueryKind::Data).await?;
+            for ((name, path), node) in batch.iter().zip(&paths).zip(nodes) {
                 // A record may have been deleted since its parent was listed.
-                records.extend(node.map(|node| decode(path, &node)).transpose()?);
+                if let Some(node) = node {
+                    records.push((name.clone(), decode(path, &node)?));
+                }
             }
         }
         Ok(records)
@@ -256,7 +264,7 @@ impl Writer {
         Err(Error::Unreachable(format!("{path} is changing too often; try again")))
     }
 
-    async fn delete(&self, parent: &str, name: &str) -> Result<bool, Error> {
+    pub(crate) async fn delete(&self, parent: &str, name: &str) -> Result<bool, Error> {
         match self.clerk.registry().delete(&path_of(parent, name)?, None).await {
             Ok(()) => Ok(true),
             Err(lockservice::Error::Node { why: NodeError::NoNode, .. }) => Ok(false),

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use wire::{
     Channel, ClusterId, Happened, Identity, NodeId, Role,
     auth::Grant,
-    pki::{Fingerprint, NodeKey},
+    pki::{Authority, Fingerprint, NodeKey},
 };
 use world::{Address, Time, World};
 
@@ -175,16 +175,40 @@ impl EnrollmentClient {
         reply.refusal.map_or(Ok(()), |reason| Err(Error::Refused(reason)))
     }
 
-    /// Returns a successor of `certificate`.
+    /// Returns a successor of the certificate in `message`.
     pub(crate) async fn renew(
         &mut self,
-        certificate: String,
-        signing_request: String,
+        message: proto::RenewRequest,
         deadline: Time,
-    ) -> Result<String, Error> {
-        let message = proto::RenewRequest { certificate, signing_request };
+    ) -> Result<proto::RenewReply, Error> {
         let method = |mut stub: Stub, request| async move { stub.renew(request).await };
-        Ok(self.call(message, method, RENEW_TIMEOUT, Some(deadline)).await?.certificate)
+        self.call(message, method, RENEW_TIMEOUT, Some(deadline)).await
+    }
+
+    /// Makes the next call start with another coordinator than the last one that answered.
+    pub(crate) fn rotate(&mut self) {
+        if !self.coordinators.is_empty() {
+            self.coordinators.rotate_left(1);
+        }
+    }
+
+    /// Gives one coordinator the key of a new CA. Tries each coordinator once.
+    pub(crate) async fn prepare_ca(
+        &mut self,
+        new: &Authority,
+        timeout: Duration,
+    ) -> Result<proto::PrepareCaReply, Error> {
+        let message =
+            proto::PrepareCaRequest { certificate: new.certificate_pem(), key: new.key_pem() };
+        let method = |mut stub: Stub, request| async move { stub.prepare_ca(request).await };
+        self.call(message, method, timeout.min(RENEW_TIMEOUT), None).await
+    }
+
+    /// Returns the key of the CA with this fingerprint. Tries each coordinator once.
+    pub(crate) async fn fetch_ca_key(&mut self, fingerprint: String) -> Result<String, Error> {
+        let message = proto::FetchCaKeyRequest { fingerprint };
+        let method = |mut stub: Stub, request| async move { stub.fetch_ca_key(request).await };
+        Ok(self.call(message, method, RENEW_TIMEOUT, None).await?.key)
     }
 
     /// Returns the revoked nodes and the lease time. Tries each coordinator once, for `timeout`.

@@ -1,4 +1,4 @@
-//! The decoders of join tokens and node records, for fuzzing.
+//! The decoders of join tokens, node records and the record of the CA, for fuzzing.
 
 use prost::Message as _;
 use wire::{
@@ -9,6 +9,7 @@ use wire::{
 use world::fuzz::Decoder;
 
 use crate::{
+    ca_record::CaRecord,
     proto,
     record::{Machine, NodeRecord},
     token::{self, Token},
@@ -27,6 +28,7 @@ pub const DECODERS: &[Decoder] = &[
         samples: || vec![sample_machine().encode().encode_to_vec()],
     },
     Decoder { name: "node record", decode: node_record, samples: node_records },
+    Decoder { name: "CA record", decode: ca_record, samples: ca_records },
 ];
 
 fn tokens() -> Vec<Vec<u8>> {
@@ -66,4 +68,21 @@ fn node_records() -> Vec<Vec<u8>> {
         removed: false,
     };
     serde_json::to_vec(&record).into_iter().collect()
+}
+
+fn ca_record(input: &[u8]) -> Option<()> {
+    let record = CaRecord::parse(std::str::from_utf8(input).ok()?)?;
+    (!record.applies_to(&record.chain())).then_some(())
+}
+
+fn ca_records() -> Vec<Vec<u8>> {
+    let pem = "-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n";
+    let record = CaRecord {
+        current: pem.to_owned(),
+        previous: pem.to_owned(),
+        cross_certificate: pem.to_owned(),
+        previous_is_retired: false,
+        started_at: 1,
+    };
+    vec![record.to_json().into_bytes()]
 }

@@ -11,9 +11,12 @@
 //! | [`EnrollmentClient`] | Its client |
 //! | [`BackupAction`] | What the service does for a node with the role `backup` |
 //! | [`Agent`] | Renews a process's certificate and polls for revocations |
+//! | [`start_ca_replacement`] | Replaces the CA while the cluster serves |
 
 mod agent;
 mod backups;
+mod ca_record;
+mod ca_replacement;
 mod catalog;
 mod client;
 mod error;
@@ -31,6 +34,8 @@ mod token;
 
 pub use agent::Agent;
 pub use backups::{BackupAction, BackupSnapshots, MAX_BACKUPS_OF_ROLE, is_backup_snapshot};
+pub use ca_record::CA_EXPIRY_WARNING;
+pub use ca_replacement::{CaProgress, start_ca_replacement};
 pub use catalog::Catalog;
 pub use client::{Application, EnrollmentClient, Joined};
 pub use error::Error;

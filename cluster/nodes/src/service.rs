@@ -1,6 +1,7 @@
 //! The enrollment service, which every coordinator of a secured cluster serves.
 
 mod backup;
+mod ca;
 mod join;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -9,13 +10,14 @@ use async_trait::async_trait;
 use tonic::{Request, Response, Status};
 use wire::{
     auth::{Denied, Grant, GrantKind, Principal, Rule, Rules},
-    pki::{Authority, CertificateInfo, SigningRequest},
+    pki::{self, CertificateInfo, SigningRequest},
     tls::Credentials,
 };
 use world::{Address, World};
 
 use crate::{
     backups::BackupSnapshots,
+    ca_record::CaRecord,
     catalog::{Catalog, NODES},
     error::Error,
     proto::{
@@ -23,7 +25,7 @@ use crate::{
         enrollment_server::{self, EnrollmentServer, SERVICE_NAME},
     },
     record::{ClusterSettings, Machine, NodeRecord},
-    tls_dir::{TlsDir, lifetime_of},
+    tls_dir::TlsDir,
 };
 
 /// The maximum size of a request. Most come from callers without a certificate.
@@ -55,6 +57,7 @@ pub struct Enrollment {
     catalog: Catalog,
     membership: Arc<dyn Membership>,
     lease: Duration,
+    ca: Arc<ca::CaCache>,
     backups: Option<Arc<dyn BackupSnapshots>>,
 }
 
@@ -68,7 +71,8 @@ impl Enrollment {
         membership: Arc<dyn Membership>,
         lease: Duration,
     ) -> Self {
-        Self { world: world.clone(), credentials, dir, catalog, membership, lease, backups: None }
+        let (world, ca) = (world.clone(), Arc::default());
+        Self { world, credentials, dir, catalog, membership, lease, ca, backups: None }
     }
 
     /// Who may call each method.
@@ -81,19 +85,25 @@ impl Enrollment {
                 &["Admit"],
                 Rule::AnyOf(&[GrantKind::Coordinator, GrantKind::Block]),
             )
+            .allow(SERVICE_NAME, &["PrepareCa"], Rule::AnyOf(&[GrantKind::Admin]))
+            .allow(SERVICE_NAME, &["FetchCaKey"], Rule::AnyOf(&[GrantKind::Coordinator]))
             .allow(SERVICE_NAME, &["Backup"], Rule::AnyNode)
     }
 
-    /// Adds the service and its rules to `server`.
+    /// Adds the service and its rules to `server`, and starts the task that watches the CA.
     #[must_use]
     pub fn add_to(self, server: wire::Server) -> wire::Server {
+        self.world.spawn("watch the CA", self.clone().watch_ca());
         let service = EnrollmentServer::new(self).max_decoding_message_size(MAX_REQUEST_LEN);
         server.service(service).rules(Self::rules())
     }
 
-    async fn authority(&self) -> Result<Authority, Error> {
+    async fn with_dir<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(TlsDir) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let dir = self.dir.clone();
-        self.world.blocking(move || dir.authority()).await
+        self.world.blocking(move || work(dir)).await
     }
 
     /// Lists the revoked nodes. Those that only this machine knows of, as after the loss of the
@@ -110,9 +120,12 @@ impl Enrollment {
 
     /// Renews a certificate, also an expired one. The result is useless without the private key,
     /// so the caller needs no other proof.
-    async fn renew_certificate(&self, request: proto::RenewRequest) -> Result<String, Error> {
-        let authority = self.authority().await?;
-        let old = authority.verify(&request.certificate)?;
+    async fn renew_certificate(
+        &self,
+        request: proto::RenewRequest,
+    ) -> Result<proto::RenewReply, Error> {
+        let issuer = self.issuer_with(&request.ca).await?;
+        let old = self.verify_for_renewal(&issuer, &request.certificate).await?;
         let signing_request = SigningRequest::from_pem(&request.signing_request)?;
         let node = old.principal.node;
         if old.principal.cluster != self.credentials.principal().cluster {
@@ -134,8 +147,12 @@ impl Enrollment {
                 record.machine.name
             )));
         }
-        let now = self.world.clock.wall();
-        Ok(authority.issue(&signing_request, &old.principal, now, lifetime_of(&old))?)
+        let (now, lifetime) =
+            (self.world.clock.wall(), pki::requested_lifetime(&request.certificate)?);
+        Ok(proto::RenewReply {
+            certificate: issuer.issue(&signing_request, &old.principal, now, lifetime)?,
+            ca_record: issuer.record.as_ref().map(CaRecord::to_json).unwrap_or_default(),
+        })
     }
 
     /// Records the certificate of `caller` if it is newer than the recorded one. This also creates
@@ -143,12 +160,16 @@ impl Enrollment {
     async fn record(&self, caller: &Principal, request: proto::PollRequest) -> Result<(), Error> {
         let claimed = CertificateInfo::from_pem(&request.certificate)?;
         let name = caller.node.to_string();
-        let is_current = |record: &NodeRecord| record.issued_at >= claimed.issued_at.seconds;
+        // A time in the future came from a wrong clock.
+        let horizon = self.world.clock.wall().seconds + pki::CLOCK_SKEW.as_secs().cast_signed();
+        let order = |it: &NodeRecord| (it.issued_at <= horizon, it.issued_at, it.expires_at);
+        let newest = order(&NodeRecord::new(&claimed, Machine::default()));
+        let is_current = |record: &NodeRecord| order(record) >= newest;
         let stored: Option<NodeRecord> = self.catalog.get(NODES, &name).await?;
         if claimed.principal != *caller || stored.as_ref().is_some_and(is_current) {
             return Ok(());
         }
-        self.authority().await?.verify(&request.certificate)?;
+        self.issuer().await?.verify(&request.certificate)?;
         let machine = Machine::decode(request.machine)?;
         let change = |stored: Option<NodeRecord>| {
             Ok(match stored {
@@ -180,8 +201,7 @@ impl enrollment_server::Enrollment for Enrollment {
         &self,
         request: Request<proto::RenewRequest>,
     ) -> Result<Response<proto::RenewReply>, Status> {
-        let certificate = self.renew_certificate(request.into_inner()).await?;
-        Ok(Response::new(proto::RenewReply { certificate }))
+        Ok(Response::new(self.renew_certificate(request.into_inner()).await?))
     }
 
     async fn poll(
@@ -189,11 +209,13 @@ impl enrollment_server::Enrollment for Enrollment {
         request: Request<proto::PollRequest>,
     ) -> Result<Response<proto::PollReply>, Status> {
         let revoked = self.revoked().await?.into_iter().collect();
+        let ca_record = self.ca_record_for(request.get_ref().ca.as_ref());
         if let Some(caller) = wire::principal(&request).filter(|caller| !caller.is_anonymous()) {
             // Revocations must not wait for the record, which only operators and renewals read.
             let (service, request) = (self.clone(), request.into_inner());
             self.world.spawn("record node", async move {
-                if let Err(error) = service.record(&caller, request).await {
+                let switched = service.record_issuer(&caller, &request).await;
+                if let Err(error) = service.record(&caller, request).await.and(switched) {
                     tracing::debug!(node = caller.node, %error, "cannot record a certificate");
                 }
             });
@@ -203,7 +225,25 @@ impl enrollment_server::Enrollment for Enrollment {
             revoked,
             lease_ms: self.lease.as_millis() as u64,
             coordinators: coordinators.iter().map(ToString::to_string).collect(),
+            ca_record,
         }))
+    }
+
+    async fn prepare_ca(
+        &self,
+        request: Request<proto::PrepareCaRequest>,
+    ) -> Result<Response<proto::PrepareCaReply>, Status> {
+        ca::require_tls(&request)?;
+        Ok(Response::new(self.prepare(request.into_inner()).await?))
+    }
+
+    async fn fetch_ca_key(
+        &self,
+        request: Request<proto::FetchCaKeyRequest>,
+    ) -> Result<Response<proto::FetchCaKeyReply>, Status> {
+        ca::require_tls(&request)?;
+        let issuer = self.issuer_with(&request.get_ref().fingerprint).await?;
+        Ok(Response::new(proto::FetchCaKeyReply { key: issuer.authority.key_pem() }))
     }
 
     async fn backup(

@@ -1,5 +1,7 @@
 //! Tests of tokens, and of the enrollment service over TLS on an in-memory registry.
 
+mod ca;
+
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -50,6 +52,7 @@ impl Membership for Fixed {
 struct Fixture {
     world: World,
     authority: Authority,
+    credentials: Credentials,
     catalog: Catalog,
     server: ServerHandle,
     scratch: tempfile::TempDir,
@@ -87,12 +90,17 @@ impl Fixture {
         let secured = wire::tls::secure(&world, credentials.clone());
         let locks = LocalLocks::new(world.clone());
         let catalog = Catalog::new(&world, locks.server(), TIMEOUT);
-        let service =
-            Enrollment::new(&secured, (credentials, dir), catalog.clone(), Arc::new(Fixed), HOUR);
+        let service = Enrollment::new(
+            &secured,
+            (credentials.clone(), dir),
+            catalog.clone(),
+            Arc::new(Fixed),
+            HOUR,
+        );
         let me = Identity::new(CLUSTER, NodeId(1), Role::Coordinator);
         let server = service.add_to(wire::Server::new(&secured, me));
         let server = server.serve(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
-        Self { world, authority, catalog, server, scratch, _locks: locks }
+        Self { world, authority, credentials, catalog, server, scratch, _locks: locks }
     }
 
     fn client(&self) -> EnrollmentClient {
@@ -121,8 +129,13 @@ impl Fixture {
     async fn renew(&self, certificate: &str, key: &NodeKey) -> Result<CertificateInfo, Error> {
         let (request, deadline) =
             (key.signing_request().unwrap(), self.world.clock.now() + TIMEOUT);
-        let renewed = self.client().renew(certificate.to_owned(), request, deadline).await?;
-        Ok(self.authority.verify(&renewed).unwrap())
+        let request = crate::proto::RenewRequest {
+            certificate: certificate.to_owned(),
+            signing_request: request,
+            ..Default::default()
+        };
+        let renewed = self.client().renew(request, deadline).await?;
+        Ok(self.authority.verify(&renewed.certificate).unwrap())
     }
 }
 

@@ -1,11 +1,12 @@
 //! The directory of a node's key, certificates and list of revoked nodes. Every method blocks.
 
+mod ca;
+
 use std::{
     collections::BTreeSet,
     io::ErrorKind,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use wire::{
@@ -14,6 +15,7 @@ use wire::{
 };
 use world::{Address, File, OpenMode, World};
 
+pub(crate) use self::ca::Issuer;
 use crate::error::Error;
 
 /// The CA's private key. Only coordinators have it.
@@ -235,9 +237,4 @@ impl TlsDir {
     fn damaged(&self, name: &str, reason: &dyn std::fmt::Display) -> Error {
         Error::Io(format!("cannot use {}: {reason}", self.path.join(name).display()))
     }
-}
-
-/// The lifetime of a certificate, which its renewal inherits.
-pub(crate) fn lifetime_of(certificate: &CertificateInfo) -> Duration {
-    Duration::from_secs(certificate.expires_at.seconds.abs_diff(certificate.issued_at.seconds))
 }

@@ -25,7 +25,10 @@ pub fn report(
     if let Some(bytes) = resident_bytes() {
         metrics.set(&catalog::PROCESS_MEMORY, bytes);
     }
-    if let Some(certificate) = wire::tls::credentials(world).map(|own| own.certificate()) {
+    if let Some(credentials) = wire::tls::credentials(world) {
+        let certificate = credentials.certificate();
+        metrics.set_seconds(&catalog::CA_EXPIRY, credentials.ca_expires_at().seconds as f64);
+        metrics.set_seconds(&catalog::CERTIFICATE_START, certificate.starts_at().seconds as f64);
         metrics.set_seconds(&catalog::CERTIFICATE_EXPIRY, certificate.expires_at.seconds as f64);
         metrics.set_seconds(&catalog::CERTIFICATE_RENEWAL, certificate.renew_at().seconds as f64);
     }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
 use ring::rand::{SecureRandom as _, SystemRandom};
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 use world::Wall;
+use x509_parser::{der_parser::asn1_rs::Tag, x509::X509Name};
 
 use super::{
     Error,
@@ -65,7 +66,7 @@ impl Authority {
             .find(belongs_to_key)
             .ok_or_else(|| Error::new("the CA key belongs to none of the CA certificates"))?;
         let authority = Self::new(certificate, key)?;
-        authority.self_test()?;
+        authority.self_test(&authority, "")?;
         Ok(authority)
     }
 
@@ -84,18 +85,36 @@ impl Authority {
         Ok(Self { issuer, certificate, expires_at })
     }
 
-    /// Issues and verifies one certificate, which detects unsupported names and constraints.
-    fn self_test(&self) -> Result<(), Error> {
+    /// Issues one certificate, appends `chain`, and has `verifier` verify it. That detects
+    /// unsupported names and constraints.
+    fn self_test(&self, verifier: &Self, chain: &str) -> Result<(), Error> {
         let request = SigningRequest::from_pem(&NodeKey::generate()?.signing_request()?)?;
         let time = Wall { seconds: self.expires_at.seconds - 1, nanos: 0 };
         let principal = Principal::new(ClusterId(0), 1, []);
         let issued = self.issue(&request, &principal, time, Duration::from_secs(1))?;
-        self.verify(&issued).map(drop).map_err(|error| {
+        verifier.verify(&(issued + chain)).map(drop).map_err(|error| {
             Error::new(format!(
                 "this CA is unsupported ({error}): use one without name constraints and without \
                  repeated attributes in its subject"
             ))
         })
+    }
+
+    /// Issues a cross-certificate for `successor`. Whoever trusts this CA then accepts the
+    /// certificates of `successor` that are followed by it.
+    ///
+    /// # Errors
+    /// If the name of `successor` is unsupported.
+    pub fn cross_certify(&self, successor: &Self) -> Result<String, Error> {
+        // It is valid from 1970, so that it does not depend on this machine's clock.
+        let start = Wall { seconds: CLOCK_SKEW.as_secs().cast_signed(), nanos: 0 };
+        let mut params = base_params(String::new(), start, successor.expires_at.seconds)?;
+        params.distinguished_name = copy_name(parse_der(&successor.certificate)?.subject());
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let certificate = params.signed_by(successor.issuer.key(), &self.issuer);
+        let pem = certificate.map_err(Error::context("cannot certify the new CA"))?.pem();
+        successor.self_test(self, &pem).map(|()| pem)
     }
 
     /// Returns the CA's certificate, which is the cluster's trust anchor.
@@ -165,8 +184,13 @@ impl Authority {
         if principal.grants.iter().any(lacks_group) {
             return Err(Error::new("the user of a jobs role needs a primary group"));
         }
-        let expires_at =
-            now.seconds.saturating_add_unsigned(lifetime.as_secs()).min(self.expires_at.seconds);
+        let requested_end = now.seconds.saturating_add_unsigned(lifetime.as_secs());
+        let expires_at = requested_end.min(self.expires_at.seconds);
+        let mut uris = certificate::uris(principal);
+        if expires_at < requested_end {
+            let prefix = certificate::lifetime_prefix(principal.cluster);
+            uris.push(format!("{prefix}{}", lifetime.as_secs()));
+        }
         let mut params = base_params(format!("Plumeria node {}", principal.node), now, expires_at)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -174,7 +198,7 @@ impl Authority {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         let failed = Error::context::<rcgen::Error>("cannot issue a certificate");
-        for uri in certificate::uris(principal) {
+        for uri in uris {
             params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(&failed)?));
         }
         Ok(params.signed_by(&request.0, &self.issuer).map_err(failed)?.pem())
@@ -195,6 +219,26 @@ fn base_params(name: String, now: Wall, expires_at: i64) -> Result<CertificatePa
     params.not_after = date(expires_at)?;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     Ok(params)
+}
+
+/// Copies a name with its string types, because verification compares the encoded bytes.
+fn copy_name(name: &X509Name<'_>) -> DistinguishedName {
+    let attributes = name.iter_attributes().filter_map(|attribute| {
+        let oid: Vec<u64> = attribute.attr_type().iter()?.collect();
+        let text = std::str::from_utf8(attribute.attr_value().data).ok()?;
+        let value = match attribute.attr_value().header.tag() {
+            Tag::PrintableString => DnValue::PrintableString(text.try_into().ok()?),
+            Tag::Ia5String => DnValue::Ia5String(text.try_into().ok()?),
+            Tag::T61String => DnValue::TeletexString(text.try_into().ok()?),
+            _ => DnValue::Utf8String(text.to_owned()),
+        };
+        Some((DnType::from_oid(&oid), value))
+    });
+    let mut copy = DistinguishedName::new();
+    for (kind, value) in attributes {
+        copy.push(kind, value);
+    }
+    copy
 }
 
 #[cfg(test)]
@@ -253,8 +297,30 @@ mod tests {
         assert!(verifies(&pem, &authority.certificate_pem(), NOW));
         assert!(!verifies(&issue(&root, &key, &principal), &authority.certificate_pem(), NOW));
         assert_eq!(CertificateInfo::from_pem(&pem).unwrap().expires_at, at(100));
+        assert_eq!(certificate::requested_lifetime(&pem), Ok(DAY));
         let request = SigningRequest::from_pem(&key.signing_request().unwrap()).unwrap();
         assert!(authority.issue(&request, &principal, at(101), DAY).is_err());
+    }
+
+    #[test]
+    fn cross_certificate_leads_from_the_new_ca_to_the_old() {
+        let (old, key) =
+            (Authority::create(ClusterId(1), NOW).unwrap(), NodeKey::generate().unwrap());
+        let mut params = base_params("Other".into(), NOW, NOW.seconds + 100).unwrap();
+        let country = DnValue::PrintableString("DE".try_into().unwrap());
+        params.distinguished_name.push(DnType::CountryName, country);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let both_in_one = params.self_signed(&key.0).unwrap().pem() + &key.to_pem();
+        let other_name = Authority::from_pem(&both_in_one, &both_in_one).unwrap();
+        for new in [Authority::create(ClusterId(1), NOW).unwrap(), other_name] {
+            let (old_ca, new_ca) = (old.certificate_pem(), new.certificate_pem());
+            let leaf = issue(&new, &key, &Principal::new(ClusterId(1), 1, []));
+            let chain = leaf.clone() + &old.cross_certify(&new).unwrap() + &old_ca;
+            assert!(verifies(&chain, &old_ca, NOW) && verifies(&chain, &new_ca, NOW));
+            assert!(!verifies(&leaf, &old_ca, NOW));
+            assert!(certificate::verify_issued_by(&chain, &new_ca).is_ok());
+            assert!(certificate::verify_issued_by(&chain, &old_ca).is_err());
+        }
     }
 
     #[test]
@@ -266,6 +332,8 @@ mod tests {
         assert!(error(&authority.certificate_pem(), &key.to_pem()).contains("belongs to none"));
         assert!(error(&leaf, &key.to_pem()).contains("CA:TRUE"));
         assert!(error(&leaf, "garbage").contains("PKCS #8"));
+        let unknown_kind = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
+        assert!(error(&leaf, unknown_kind).contains("P-521"));
         assert!(error("garbage", &key.to_pem()).contains("no PEM certificate"));
     }
 }

@@ -49,16 +49,10 @@ impl CertificateInfo {
     /// As for [`CertificateInfo::from_pem`].
     pub fn from_der(der: &[u8]) -> Result<Self, Error> {
         let certificate = parse_der(der)?;
-        let names =
-            certificate.subject_alternative_name().map_err(Error::context("invalid names"))?;
-        let names = names.iter().flat_map(|names| &names.value.general_names);
-        let uris = names.filter_map(|name| match name {
-            GeneralName::URI(uri) => Some(*uri),
-            _ => None,
-        });
-        let principal = principal_from_uris(uris).ok_or_else(|| {
-            Error::new("the certificate does not name exactly one node of a Plumeria cluster")
-        })?;
+        let principal =
+            principal_from_uris(uris_in(&certificate)?.into_iter()).ok_or_else(|| {
+                Error::new("the certificate does not name exactly one node of a Plumeria cluster")
+            })?;
         let validity = certificate.validity();
         let expires_at = validity.not_after.timestamp();
         let issued_at = validity.not_before.timestamp() + CLOCK_SKEW.as_secs() as i64;
@@ -75,6 +69,56 @@ impl CertificateInfo {
     pub fn renew_at(&self) -> Wall {
         Wall { seconds: self.issued_at.seconds.midpoint(self.expires_at.seconds), nanos: 0 }
     }
+
+    /// Returns the first second of validity.
+    #[must_use]
+    pub fn starts_at(&self) -> Wall {
+        let seconds = self.issued_at.seconds.saturating_sub_unsigned(CLOCK_SKEW.as_secs());
+        Wall { seconds, nanos: 0 }
+    }
+}
+
+/// Returns the lifetime for the successor of the first certificate in `pem`. It is longer than that
+/// certificate's own if the CA's expiry shortened it.
+///
+/// # Errors
+/// As for [`CertificateInfo::from_pem`].
+pub fn requested_lifetime(pem: &str) -> Result<Duration, Error> {
+    let chain = parse_certificates(pem)?;
+    let info = CertificateInfo::from_der(&chain[0])?;
+    let prefix = lifetime_prefix(info.principal.cluster);
+    let uris = uris_in(&parse_der(&chain[0])?)?;
+    let stated = uris.iter().find_map(|uri| uri.strip_prefix(&prefix)?.parse().ok());
+    let own = info.expires_at.seconds.abs_diff(info.issued_at.seconds);
+    Ok(Duration::from_secs(stated.unwrap_or(own)))
+}
+
+/// The start of the URI name that holds a lifetime.
+pub(super) fn lifetime_prefix(cluster: ClusterId) -> String {
+    format!("{URI_SCHEME}{cluster}/lifetime/")
+}
+
+/// Returns the contents of the first certificate in `pem`, if one of the CAs in `ca_pem` signed it
+/// directly. It may have expired.
+///
+/// # Errors
+/// If a text is malformed, or the certificate is from another CA.
+pub fn verify_issued_by(pem: &str, ca_pem: &str) -> Result<CertificateInfo, Error> {
+    let chain = parse_certificates(pem)?;
+    let info = CertificateInfo::from_der(&chain[0])?;
+    verify_issuer(&chain[..1], &trust_anchors(&parse_certificates(ca_pem)?)?, info.issued_at)
+        .map_err(Error::context("verification against the cluster's CA failed"))?;
+    Ok(info)
+}
+
+/// Returns the last second at which the first certificate in `ca_pem` is valid.
+///
+/// # Errors
+/// If the text holds no certificate.
+pub fn ca_expires_at(ca_pem: &str) -> Result<Wall, Error> {
+    let certificates = parse_certificates(ca_pem)?;
+    let seconds = parse_der(&certificates[0])?.validity().not_after.timestamp();
+    Ok(Wall { seconds, nanos: 0 })
 }
 
 /// Returns the fingerprint of the first certificate in `ca_pem`.
@@ -90,6 +134,16 @@ pub(super) fn uris(principal: &Principal) -> Vec<String> {
     let prefix = format!("{URI_SCHEME}{}", principal.cluster);
     let grants = principal.grants.iter().map(|grant| format!("{prefix}/grant/{grant}"));
     std::iter::once(format!("{prefix}/node/{}", principal.node)).chain(grants).collect()
+}
+
+fn uris_in<'a>(certificate: &X509Certificate<'a>) -> Result<Vec<&'a str>, Error> {
+    let names = certificate.subject_alternative_name().map_err(Error::context("invalid names"))?;
+    let names = names.iter().flat_map(|names| &names.value.general_names);
+    let uris = names.filter_map(|name| match name {
+        GeneralName::URI(uri) => Some(*uri),
+        _ => None,
+    });
+    Ok(uris.collect())
 }
 
 /// Unknown names and grants are ignored, because a later release may add some.
@@ -169,7 +223,8 @@ pub(crate) fn crypto_provider() -> CryptoProvider {
 }
 
 /// Formats seconds since the Unix epoch as in RFC 3339.
-pub(crate) fn format_time(seconds: i64) -> String {
+#[must_use]
+pub fn format_time(seconds: i64) -> String {
     let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.clamp(0, MAX_SECONDS) as u64);
     humantime::format_rfc3339_seconds(time).to_string()
 }

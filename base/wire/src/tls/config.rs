@@ -15,7 +15,7 @@ use rustls::{
     time_provider::TimeProvider,
     version::TLS13,
 };
-use world::Clock;
+use world::{Clock, Wall};
 
 use super::protocol::{ALPN_DATA, ALPN_RENEWAL};
 use crate::pki::{self, CertificateInfo, Error, Fingerprint};
@@ -23,6 +23,7 @@ use crate::pki::{self, CertificateInfo, Error, Fingerprint};
 /// The configurations for one certificate.
 pub(super) struct Configs {
     pub(super) certificate: CertificateInfo,
+    pub(super) ca_expires_at: Wall,
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
 }
@@ -54,7 +55,7 @@ impl Configs {
         // A bootstrap client knows only the CA's fingerprint, and finds the CA in this chain.
         let chain = [chain, anchors].concat();
         let server = server_config(clock, roots, (chain, key)).map_err(unusable)?;
-        Ok(Self { certificate, client, server })
+        Ok(Self { certificate, ca_expires_at: pki::ca_expires_at(ca)?, client, server })
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use world::{Clock, Disk, Task, Time, World};
+use world::{Clock, Disk, Task, Time, Wall, World};
 
 use super::{config::Configs, live::LiveConnections};
 use crate::{
@@ -218,6 +218,12 @@ impl Credentials {
     #[must_use]
     pub fn ca_pem(&self) -> String {
         self.0.current.lock().0.ca.clone()
+    }
+
+    /// Returns the last second at which the CA is valid. Of several CAs, the first counts.
+    #[must_use]
+    pub fn ca_expires_at(&self) -> Wall {
+        self.configs().ca_expires_at
     }
 
     /// Returns the mode.

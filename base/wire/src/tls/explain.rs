@@ -54,7 +54,7 @@ pub(super) fn bad_certificate(holder: &str, error: &CertificateError) -> String 
         ),
         CertificateError::NotValidYetContext { time, not_before } => format!(
             "the {holder}'s certificate is not valid before {}, and the time here is {}: correct \
-             the clock",
+             the clock of this machine or of the {holder}, which then renews its certificate",
             format_time(not_before.as_secs() as i64),
             format_time(time.as_secs() as i64)
         ),
@@ -75,6 +75,12 @@ fn rejected_by_server(alert: AlertDescription, own: Option<&CertificateInfo>, no
                     "this node's certificate expired at {expires_at}: renew it or join the \
                      cluster again"
                 )
+            } else if now.seconds < own.starts_at().seconds {
+                format!(
+                    "this node's certificate is not valid before {}: correct the clock, or run \
+                     `plumeria cert renew`",
+                    format_time(own.starts_at().seconds)
+                )
             } else {
                 format!(
                     "by the server's clock, this node's certificate (issued at {}, valid until \
@@ -84,8 +90,8 @@ fn rejected_by_server(alert: AlertDescription, own: Option<&CertificateInfo>, no
             }
         }
         (AlertDescription::UnknownCA | AlertDescription::DecryptError, Some(_)) => {
-            "this node's certificate was not issued by the cluster's CA: check the address, or \
-             join the cluster again"
+            "this node's certificate was not issued by the cluster's CA: check the address, run \
+             `plumeria cert renew` if the CA was replaced, or join the cluster again"
                 .to_owned()
         }
         _ => format!(

@@ -83,13 +83,24 @@ fn reports<'a>(
         .filter_map(|it| Some((it.server, it.report.as_ref().ok()?.as_ref()?, it.between)))
 }
 
-fn certificate(world: &World) -> Option<Check> {
-    let certificate = wire::tls::credentials(world)?.certificate();
-    let expiry = cert::timestamp(certificate.expires_at.seconds);
-    let check =
-        Check::ok("certificate", format!("{}, valid until {expiry}", certificate.principal));
-    let is_overdue = certificate.renew_at() <= world.clock.wall();
-    Some(check.warning_if(is_overdue, "its renewal is overdue: `plumeria cert renew` says why"))
+fn certificate(world: &World) -> Vec<Check> {
+    let Some(credentials) = wire::tls::credentials(world) else { return Vec::new() };
+    let (own, now) = (credentials.certificate(), world.clock.wall());
+    let [start, end, ca_end] = [own.starts_at(), own.expires_at, credentials.ca_expires_at()];
+    let check = if now < start {
+        let start = cert::timestamp(start.seconds);
+        Check::ok("certificate", format!("{}, not valid before {start}", own.principal))
+            .error("correct the clock, then run `plumeria cert renew`")
+    } else {
+        let end = cert::timestamp(end.seconds);
+        Check::ok("certificate", format!("{}, valid until {end}", own.principal)).warning_if(
+            own.renew_at() <= now,
+            "its renewal is overdue: `plumeria cert renew` says why",
+        )
+    };
+    let ca = Check::ok("CA", format!("valid until {}", cert::timestamp(ca_end.seconds)));
+    let remedy = "the cluster stops when the CA expires: run `plumeria cert replace-ca`";
+    vec![check, ca.warning_if(cert::is_ca_expiring(world, ca_end.seconds), remedy)]
 }
 
 fn health(health: Health) -> Vec<Check> {

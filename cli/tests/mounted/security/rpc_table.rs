@@ -138,6 +138,8 @@ fn rows(own: u64, foreign: u64) -> Vec<Row> {
         (ENROLLMENT, "Poll", ANY_NODE_OR_ANONYMOUS),
         (ENROLLMENT, "Admit", "coordinator block other-block"),
         (ENROLLMENT, "Backup", NOBODY),
+        (ENROLLMENT, "PrepareCa", "admin"),
+        (ENROLLMENT, "FetchCaKey", "coordinator"),
         (WORKERS, "Hello", "admin worker jobs monitor"),
         (WORKERS, "Jobs", "admin worker jobs monitor"),
         (WORKERS, "Map", JOB_RUNNERS),

@@ -8,17 +8,17 @@ use std::{collections::BTreeSet, time::Duration};
 use wire::{
     NodeId,
     auth::{Grant, GrantKind, Principal},
-    pki::{CLOCK_SKEW, CertificateInfo, SigningRequest},
+    pki::{self, CLOCK_SKEW, CertificateInfo, SigningRequest},
 };
 use world::Address;
 
 use super::{Enrollment, revoked_error};
 use crate::{
+    ca_replacement::ISSUERS,
     catalog::{COUNTERS, KEYS, NODES, TOKENS, Writer},
     error::Error,
     proto,
     record::{MAX_DISKS, Machine, NodeRecord, grants_for, highest_taken},
-    tls_dir::lifetime_of,
     token::{self, TokenRecord},
 };
 
@@ -41,8 +41,8 @@ impl Enrollment {
         let (nodes, revoked) = (self.catalog.nodes().await?, self.revoked().await?);
         check_conflicts(&nodes, &revoked, &key, &machine)?;
         self.probe(&request.addresses).await?;
-        let (authority, settings) = (self.authority().await?, self.membership.settings().await?);
-        let me = self.credentials.certificate();
+        let (issuer, settings) = (self.issuer().await?, self.membership.settings().await?);
+        let (own_pem, me) = self.with_dir(|dir| dir.certificate()).await?;
         let blocks =
             self.membership.block_servers().await?.into_iter().map(NodeId).map(Grant::Block);
         let coordinators =
@@ -59,9 +59,14 @@ impl Enrollment {
         };
         let grants = grants_after_join(node, &token, disks, known);
         let principal = Principal::new(me.principal.cluster, node, grants);
-        let certificate = authority.issue(&signing_request, &principal, now, lifetime_of(&me))?;
+        let lifetime = pki::requested_lifetime(&own_pem)?;
+        let certificate = issuer.issue(&signing_request, &principal, now, lifetime)?;
         let record = NodeRecord::new(&CertificateInfo::from_pem(&certificate)?, machine);
         writer.update(NODES, &node.to_string(), |_| Ok(record.clone())).await?;
+        if issuer.record.is_some() && known.is_none() {
+            let ca = issuer.authority.fingerprint().to_string();
+            writer.update(ISSUERS, &node.to_string(), |_| Ok(ca.clone())).await?;
+        }
         if token.backup {
             writer.add_backup_node(node).await?;
         }
@@ -75,8 +80,8 @@ impl Enrollment {
         };
         Ok(proto::JoinReply {
             certificate,
-            ca: authority.certificate_pem(),
-            ca_key: if is_coordinator { authority.key_pem() } else { String::new() },
+            ca: issuer.trusted(),
+            ca_key: if is_coordinator { issuer.authority.key_pem() } else { String::new() },
             revoked: revoked.into_iter().collect(),
             coordinators: settings.coordinators.iter().map(coordinator).collect(),
             lease_ms: settings.lease.as_millis() as u64,

@@ -230,7 +230,7 @@ impl Restore<'_> {
             .flatten()
             .map(|(ino, label)| (InodeNo(*ino), *label))
             .collect();
-        let mut entries = 0;
+        let entries;
         match fs::check::check(disk.clone(), None).await {
             Ok(report) => {
                 (findings.checked_files, entries) = (report.counts.files, report.counts.entries);

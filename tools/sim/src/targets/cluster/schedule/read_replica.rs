@@ -108,7 +108,7 @@ impl Schedule {
         }
         let (connector, (stop, mut stopped)) =
             (self.connector(&world, PUBLISHER_ADDR), watch::channel(()));
-        let stopped = async move { drop(stopped.changed().await) };
+        let stopped = async move { stopped.changed().await.unwrap_or_default() };
         let run = client::run_publisher(world.clone(), map, move || connector.clone(), stopped);
         world.spawn("publishers", run);
         if let Some(replica) = &mut self.read_replica {
