@@ -190,3 +190,37 @@ impl ServerCertVerifier for ServerVerifier {
         self.algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::{ClientConnection, ServerConnection};
+    use world::World;
+
+    use super::*;
+    use crate::{
+        ClusterId,
+        tls::testing::{TestCa, tls12_client_hello},
+    };
+
+    /// Another crate of the workspace may enable rustls's support for TLS 1.2.
+    #[tokio::test]
+    async fn only_tls_1_3_is_offered_and_accepted() {
+        let world = World::real();
+        let ca = TestCa::new(&world, ClusterId(1));
+        let pems = ca.pems(1, &[], Duration::from_secs(60));
+        let configs = Configs::new(&world.clock, &pems.ca, &pems.certificate, &pems.key).unwrap();
+        let mut server = ServerConnection::new(configs.server).unwrap();
+        server.read_tls(&mut tls12_client_hello().as_slice()).unwrap();
+        let error = server.process_new_packets().unwrap_err();
+        assert_eq!(error, rustls::PeerIncompatible::SupportedVersionsExtensionRequired.into());
+
+        let bootstrap = bootstrap_config(&world.clock, ca.authority().fingerprint()).unwrap();
+        for config in [configs.client, bootstrap] {
+            let (name, mut hello) = (ServerName::try_from("a").unwrap(), Vec::new());
+            ClientConnection::new(config, name).unwrap().write_tls(&mut hello).unwrap();
+            // The extension supported_versions, with one version.
+            let only_1_3 = [0, 43, 0, 3, 2, 3, 4];
+            assert!(hello.windows(only_1_3.len()).any(|bytes| bytes == only_1_3));
+        }
+    }
+}

@@ -16,6 +16,19 @@ use crate::{
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
+/// The first record of a client that offers only TLS 1.2, with algorithms that suit a [`TestCa`].
+#[must_use]
+pub fn tls12_client_hello() -> Vec<u8> {
+    let headers = [0x16, 3, 1, 0, 73, 1, 0, 0, 69, 3, 3];
+    let random = [7; 32];
+    // No session, ECDHE-ECDSA-AES128-GCM-SHA256, no compression, 26 bytes of extensions.
+    let offers = [0, 0, 2, 0xc0, 0x2b, 1, 0, 0, 26];
+    let (curves, point_formats) = ([0, 10, 0, 4, 0, 2, 0, 23], [0, 11, 0, 2, 1, 0]);
+    let (signatures, extended_secret) = ([0, 13, 0, 4, 0, 2, 4, 3], [0, 23, 0, 0]);
+    [&headers[..], &random, &offers, &curves, &point_formats, &signatures, &extended_secret]
+        .concat()
+}
+
 /// The CA of a test cluster.
 pub struct TestCa {
     world: World,

@@ -48,7 +48,7 @@ impl Identity {
         )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|error| format!("the key does not suit the certificate: {error}"))?;
         Ok(Self { certificate, config: Arc::new(config) })
@@ -147,4 +147,21 @@ pub(super) async fn guard(
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::tls::testing::{TestCa, tls12_client_hello};
+
+    /// Another crate of the workspace may enable rustls's support for TLS 1.2.
+    #[tokio::test]
+    async fn tls_1_2_is_refused() {
+        let ca = TestCa::new(&world::World::real(), wire::ClusterId(1));
+        let pems = ca.pems(1, &[], std::time::Duration::from_secs(60));
+        let identity = super::Identity::from_pem(pems.certificate.as_bytes(), pems.key.as_bytes());
+        let mut server = rustls::ServerConnection::new(identity.unwrap().config).unwrap();
+        server.read_tls(&mut tls12_client_hello().as_slice()).unwrap();
+        let error = server.process_new_packets().unwrap_err();
+        assert_eq!(error, rustls::PeerIncompatible::SupportedVersionsExtensionRequired.into());
+    }
 }
