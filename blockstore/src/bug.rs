@@ -223,6 +223,21 @@ world::seeded_bugs! {
             "a node's block server takes an empty directory for a replaced disk",
             Test("absent_disk_is_awaited_and_left_empty")
         ),
+        AdmitClone(
+            "admit-clone",
+            "a clone that advertises the address of a running block server takes its place",
+            Test("cluster_schedules_pass_with_full_coverage")
+        ),
+        ReplaceInMaintenance(
+            "replace-in-maintenance",
+            "the replicas of a machine in maintenance are reassigned while it is off",
+            Test("cluster_schedules_pass_with_full_coverage")
+        ),
+        KeepFillingDisk(
+            "keep-filling-disk",
+            "a disk keeps its share of the groups although it is fuller than the others",
+            Test("small_disk_does_not_stop_the_writes")
+        ),
     }
 }
 

@@ -50,7 +50,7 @@ use crate::{
     },
     error::Error,
     ids::{BlockVersion, ChainVersion, Group, GroupBits, ServerId, Volume},
-    map::{MAIN, MapClient, MapError, ServerState, ViewUpdate},
+    map::{MAIN, MapClient, MapError, ServerState, ViewUpdate, volume_space},
     protocol::{
         link::Chain,
         message::{Dial, Freshness, Service, Writer},
@@ -524,10 +524,7 @@ impl VirtualDisk for Client {
     async fn space(&self) -> Result<Space, Error> {
         let core = &self.core;
         let servers = core.map.servers(core.deadline()).await.map_err(map_error)?;
-        let copies = u64::from(core.map_cache.newest().replication);
-        let copies = copies.min(servers.len() as u64).max(1);
-        let sum = |of: fn(&Space) -> u64| servers.iter().map(|info| of(&info.space)).sum::<u64>();
-        Ok(Space { total: sum(|x| x.total) / copies, free: sum(Space::grantable) / copies })
+        Ok(volume_space(&servers, &core.map_cache.newest()))
     }
 
     async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {

@@ -170,7 +170,7 @@ pub trait VirtualDisk: Send + Sync {
     /// but could not flush them.
     async fn fence(&self, dead: Fence) -> Result<(), Error>;
 
-    /// Returns the space of the servers, as last reported to the volume map.
+    /// Returns the size of the disk, and what can be written before the first server is full.
     async fn space(&self) -> Result<Space, Error>;
 
     /// Requests a space grant, and returns the total that the session may hold (dirty or newly

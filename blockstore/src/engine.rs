@@ -58,6 +58,7 @@ mod tests;
 
 use checkpoint::Checkpointer;
 pub(crate) use dir::Contents;
+pub use dir::DiskLabel;
 use files::Files;
 pub use index::{Batch, Index, Rows};
 use journal::Journal;
@@ -221,11 +222,10 @@ impl Engine {
             let rocks = rocks::Rocks::open(&world.disk, path)?;
             Ok(Arc::new(rocks) as Arc<dyn Index>)
         };
-        Self::start(world, config, rocks, CommitterMode::Thread, true)
+        Self::with_index(world, config, rocks, CommitterMode::Thread)
     }
 
-    /// Like `open`, with the index that `open_index` opens or creates at the given path. Does not
-    /// detect that the disk has lost its last commits.
+    /// Like `open`, with the index that `open_index` opens or creates at the given path.
     ///
     /// # Errors
     /// [`StoreError::Unusable`], with the remedy.
@@ -234,16 +234,6 @@ impl Engine {
         config: EngineConfig,
         open_index: impl FnOnce(&Path) -> Result<Arc<dyn Index>, StoreError>,
         mode: CommitterMode,
-    ) -> Result<Self, StoreError> {
-        Self::start(world, config, open_index, mode, false)
-    }
-
-    fn start(
-        world: &World,
-        config: EngineConfig,
-        open_index: impl FnOnce(&Path) -> Result<Arc<dyn Index>, StoreError>,
-        mode: CommitterMode,
-        detects_lost_commits: bool,
     ) -> Result<Self, StoreError> {
         let world = &world.with_private_files();
         let dir = dir::Dir::open(world, &config)?;
@@ -264,13 +254,9 @@ impl Engine {
         let generation = index::generation(&*index)?;
         let (journal, recovered) =
             Journal::open(world, &config.dir, generation).map_err(unusable)?;
-        let marks = if detects_lost_commits {
-            let end = Mark { generation: journal.generation().number, record: journal.records() };
-            let reached = [(Log::Journal, end), (Log::Index, Mark::start_of(generation.number))];
-            Marks::open(world, &dir, config.server, reached)?
-        } else {
-            Marks::default()
-        };
+        let end = Mark { generation: journal.generation().number, record: journal.records() };
+        let reached = [(Log::Journal, end), (Log::Index, Mark::start_of(generation.number))];
+        let marks = Marks::open(world, &dir, config.server, reached)?;
         let older = Arc::new(recovered.older);
         let newer = Arc::new(recovered.newer);
         world.disk.sync_dir(&config.dir).map_err(unusable)?;

@@ -22,9 +22,9 @@ use crate::{
     },
     ids::{ChainVersion, Group, GroupBits, ServerId},
     map::{
-        Change, Map,
+        Change, Map, Setting,
         codec::{self, decode_command, decode_map, encode_command, encode_map},
-        machine::Command,
+        machine::{Command, NewWeight},
     },
     pb,
     protocol::{
@@ -57,6 +57,16 @@ pub const DECODERS: &[Decoder] = &[
             codec::empty_disk::from_report(&pb::DiskReport::decode(input).ok()?).ok().map(drop)
         },
         samples: || vec![pb::DiskReport { policy: 1, ..Default::default() }.encode_to_vec()],
+    },
+    Decoder {
+        name: "machine report",
+        decode: |input| {
+            codec::machines::from_report(&pb::MachineReport::decode(input).ok()?).ok().map(drop)
+        },
+        samples: || {
+            let failures = vec![pb::ServerFailure { server: Some(301), ..Default::default() }];
+            vec![pb::MachineReport { machine: 3, failures, ..Default::default() }.encode_to_vec()]
+        },
     },
     Decoder { name: "journal header", decode: journal_header, samples: journal_headers },
     Decoder { name: "index row", decode: |input| Entry::decode(input).map(drop), samples: rows },
@@ -182,7 +192,23 @@ fn command_lists() -> Vec<Vec<u8>> {
         Command::AcknowledgeLoss(Fence(2)),
     ];
     let encode = |list: &[Command]| join(list.iter().map(|command| encode_command(command, None)));
-    vec![encode(&commands), encode(&snapshot_commands())]
+    vec![encode(&commands), encode(&snapshot_commands()), encode(&setting_commands())]
+}
+
+fn setting_commands() -> Vec<Command> {
+    let (server, duration) = (ServerId(1), std::time::Duration::from_secs(9));
+    let settings = [
+        Setting::WeighBySize,
+        Setting::AddServer { server: ServerId(4), domain: "a".into() },
+        Setting::AutomaticWeight(server),
+        Setting::RepairRate(Some(1)),
+        Setting::ScrubRate(None),
+        Setting::BeginMaintenance { machine: 1, servers: vec![server], duration },
+        Setting::EndMaintenance(2),
+    ];
+    let reweight = Command::Reweight(vec![NewWeight { server, weight: 30, adjustment: Some(500) }]);
+    let commands = settings.map(|setting| Command::Configure { setting, now: 1 });
+    commands.into_iter().chain([reweight]).collect()
 }
 
 fn snapshot_commands() -> Vec<Command> {

@@ -5,6 +5,7 @@
 //! [`MapClient`] finds that leader. The map is never on the data path.
 
 pub(crate) mod api;
+mod capacity;
 mod client;
 pub(crate) mod codec;
 pub(crate) mod log;
@@ -13,6 +14,7 @@ mod replicas;
 mod rpc;
 mod service;
 pub(crate) mod solo_log;
+mod weights;
 
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ mod tests;
 pub use api::{
     Change, MapError, MapService, MapView, Publication, ServerInfo, ServerState, ViewUpdate,
 };
+pub use capacity::volume_space;
 pub use client::MapClient;
 pub use log::Log;
 pub use machine::{MAIN, Map};
@@ -27,7 +30,11 @@ pub use replicas::{MAX_HELD_SNAPSHOTS, ReplicaActivity, ReplicaReport};
 pub use rpc::{MapRpc, RecoveringNode, RemoteMap, rules};
 pub use service::{MapConfig, MapServer};
 
-pub use crate::protocol::journal_loss::{JournalLoss, LossRequest};
+pub use crate::protocol::{
+    journal_loss::{JournalLoss, LossRequest},
+    machines::{MachineReport, MachineStatus, RefusedClone, ServerFailure},
+    settings::{Maintenance, Rates, ReweightedServer, Reweighting, Setting},
+};
 
 #[doc(hidden)]
 pub use crate::compat::map::*;

@@ -10,6 +10,8 @@
 //! - `map_file`: how a block server stores that evidence.
 //! - [`empty_disk`]: how a block server learns whether it may format an empty directory.
 //! - [`inventory`]: what a block server reports when the volume map is rebuilt.
+//! - `settings`: what an operator sets for the whole cluster while it serves.
+//! - `machines`: what the supervisor of a machine reports and learns.
 //! - `journal_loss`: journals without a read quorum, and the consent to recover them.
 
 pub mod bulk;
@@ -21,9 +23,11 @@ pub mod identity;
 pub mod inventory;
 pub(crate) mod journal_loss;
 pub mod link;
+pub(crate) mod machines;
 pub(crate) mod map_file;
 pub mod message;
 pub(crate) mod mutation;
 pub(crate) mod request;
+pub(crate) mod settings;
 
 pub use message::extended;

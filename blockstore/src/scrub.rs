@@ -6,6 +6,7 @@ mod status;
 
 use std::{
     path::PathBuf,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -13,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::select;
 use metrics::{Counter, Snapshot, catalog};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -37,7 +39,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct ScrubConfig {
     /// The time from the start of one pass to that of the next. Zero turns the schedule off.
     pub period: Duration,
-    /// The most bytes per second to read. Zero means no limit.
+    /// The most bytes per second to read, unless the cluster has a limit. Zero means no limit.
     pub rate: u64,
     /// The file that keeps the progress and the results across restarts.
     pub file: PathBuf,
@@ -192,8 +194,10 @@ impl Scrubber {
             pass.add(batch);
             pass.is_requested
         });
+        let rate = self.server.scrub_rate().borrow().unwrap_or(self.config.rate);
+        let config = ScrubConfig { rate, ..self.config.clone() };
         is_requested.map_or(Duration::ZERO, |is_requested| {
-            self.config.duration_of(batch.blocks * BLOCK, total_bytes, is_requested)
+            config.duration_of(batch.blocks * BLOCK, total_bytes, is_requested)
         })
     }
 
@@ -202,9 +206,11 @@ impl Scrubber {
         self.status.lock().running.as_mut().filter(|pass| pass.number == number).map(change)
     }
 
-    /// Returns whether a command ended the pause early.
+    /// Returns whether a command or a new rate ended the pause early.
     async fn pause_until(&self, deadline: Time) -> bool {
-        self.world.until(deadline, self.changed.notified()).await.is_ok()
+        let mut rate = self.server.scrub_rate();
+        let (command, new_rate) = (pin!(self.changed.notified()), pin!(rate.changed()));
+        self.world.until(deadline, select(command, new_rate)).await.is_ok()
     }
 
     /// The wall time in seconds since 1970.

@@ -8,7 +8,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | assembly, dispatch, life cycle | `core`, `handover`, `disk_check` |
-//! | following the map | `heartbeat`, `updates` |
+//! | following the map | `heartbeat`, `updates`, `usage_reports` |
 //! | background work | `resync`, `backfill`, `collect`, `verify`, `confirm`, `slow_peers`, `ended_sessions` |
 //! | client requests | `replication`, `reads`, `journals`, `changes`, `snapshot_usage` |
 //! | calls | `members`, `local_member`, `peers`, `map_session` |
@@ -79,6 +79,7 @@ mod sync_latency;
 #[cfg(test)]
 mod tests;
 mod updates;
+mod usage_reports;
 mod verify;
 mod volume_usage;
 
@@ -224,6 +225,11 @@ impl Server {
     /// How often a read has found damage that the other replicas could not repair.
     pub(crate) fn failed_repairs(&self) -> u64 {
         self.core.context.metrics.failed_repairs.get()
+    }
+
+    /// Follows [`crate::map::Rates::scrub`].
+    pub(crate) fn scrub_rate(&self) -> tokio::sync::watch::Receiver<Option<u64>> {
+        self.core.scrub_rate.subscribe()
     }
 
     /// See [`GroupVerifier::first`].

@@ -11,7 +11,7 @@ use world::{File, OpenMode, World};
 
 use super::{EngineConfig, foreign, probe};
 use crate::bug::{self, Bug};
-use crate::store::StoreError;
+use crate::{ids::ServerId, store::StoreError};
 
 /// The names that a block server creates in its directory.
 const ENTRIES: [&str; 18] = [
@@ -72,6 +72,31 @@ impl Contents {
             Err(_) if disk.exists(path) => Self::Empty,
             Err(error) => Self::Absent(error),
         }
+    }
+}
+
+/// The owner of a formatted data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskLabel {
+    /// The cluster's ID.
+    pub cluster: u128,
+    /// The block server.
+    pub server: ServerId,
+    /// The random id of the directory.
+    pub directory: u128,
+}
+
+impl DiskLabel {
+    /// Reads the label of `dir`, if a block server has formatted that. Blocks.
+    #[must_use]
+    pub fn read(world: &World, dir: &Path) -> Option<Self> {
+        let text = String::from_utf8(world.disk.read(&dir.join("format")).ok()?).ok()?;
+        Some(Self {
+            cluster: u128::from_str_radix(format_field(&text, "cluster"), 16).ok()?,
+            server: ServerId(format_field(&text, "server").parse().ok()?),
+            directory: directory_id(&text)?,
+        })
     }
 }
 

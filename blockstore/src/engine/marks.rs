@@ -64,8 +64,7 @@ impl Mark {
     }
 }
 
-/// The file of the marks. The default has no file, and records nothing.
-#[derive(Default)]
+/// The file of the marks, unless it could not be created.
 pub(super) struct Marks(Option<Arc<dyn File>>);
 
 impl Marks {

@@ -17,6 +17,8 @@ use crate::{
             Answer, Call, Chain, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice,
             Registration, Verdict,
         },
+        machines::{MachineReport, MachineStatus},
+        settings::{Rates, Setting},
     },
     snapshot::{self, Catalog},
 };
@@ -158,7 +160,7 @@ pub enum Change {
     Add {
         /// The server's number.
         server: ServerId,
-        /// The relative share of the replicas; not zero.
+        /// The relative share of the replicas; not zero. It does not follow the disk's size.
         weight: u32,
         /// The failure domain; if empty, the server fails independently.
         domain: String,
@@ -323,6 +325,41 @@ pub trait MapService: Send + Sync {
         Err(no_disk_replacement())
     }
 
+    /// Changes the settings of the cluster.
+    async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
+        configure_before_version_6(self, setting, deadline).await
+    }
+
+    /// Records the bytes that a block server stores, and returns the cluster's limits.
+    async fn report_usage(
+        &self,
+        _sender: (ServerId, Incarnation),
+        _stored: u64,
+        _deadline: Time,
+    ) -> Result<Rates, MapError> {
+        Ok(Rates::default())
+    }
+
+    /// Records the report of a machine's supervisor for a few seconds.
+    async fn report_machine(
+        &self,
+        _report: MachineReport,
+        _deadline: Time,
+    ) -> Result<MachineStatus, MapError> {
+        Ok(MachineStatus::default())
+    }
+
+    /// Checks that `directory` is the id of the registered directory of `server`, and that the
+    /// server is not running.
+    async fn check_adoption(
+        &self,
+        _server: ServerId,
+        _directory: u128,
+        _deadline: Time,
+    ) -> Result<(), MapError> {
+        Err(needs_version_6("adopting a disk"))
+    }
+
     /// Reports, accepts or acknowledges the loss of a journal's last commits. Returns whether the
     /// loss is accepted now.
     async fn journal_loss(&self, _request: LossRequest, _deadline: Time) -> Result<bool, MapError> {
@@ -380,6 +417,27 @@ pub trait MapService: Send + Sync {
 /// The error of a coordinator that does not support snapshots.
 pub(crate) fn no_snapshots() -> MapError {
     MapError::Refused("a snapshot needs all coordinators to be upgraded and running".to_owned())
+}
+
+/// The error for a `feature` that some coordinator does not support.
+pub(crate) fn needs_version_6(feature: &str) -> MapError {
+    MapError::Refused(format!("{feature} needs all coordinators to be upgraded and running"))
+}
+
+/// [`MapService::configure`] while a coordinator runs version 5 or older.
+pub(crate) async fn configure_before_version_6(
+    service: &(impl MapService + ?Sized),
+    setting: Setting,
+    deadline: Time,
+) -> Result<(), MapError> {
+    /// The weight that every new server got in those versions.
+    const WEIGHT: u32 = 100;
+    let Setting::AddServer { server, domain } = setting else {
+        // A follower redirects the caller here.
+        service.servers(deadline).await?;
+        return Err(needs_version_6("this setting"));
+    };
+    service.change(Change::Add { server, weight: WEIGHT, domain }, deadline).await
 }
 
 /// The error of a leader that runs version 5 or older.

@@ -20,6 +20,8 @@ use crate::{
             Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, LinkError, MapLink,
             MapUpdate, Notice, Registration, Verdict,
         },
+        machines::{MachineReport, MachineStatus},
+        settings::{Rates, Setting},
     },
     snapshot::{self, Catalog},
 };
@@ -269,6 +271,51 @@ impl MapClient {
         .await
     }
 
+    /// Changes the settings of the cluster.
+    ///
+    /// # Errors
+    /// When no leader answered, [`MapError::NotYet`] if other servers must return first, or
+    /// [`MapError::Refused`] if the change is not allowed.
+    pub async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
+            let setting = setting.clone();
+            async move { peer.configure(setting, limit).await }
+        })
+        .await
+    }
+
+    /// See [`MapService::report_machine`].
+    ///
+    /// # Errors
+    /// When no leader answered, or [`MapError::Refused`] by one that is older than version 6.
+    pub async fn report_machine(
+        &self,
+        report: &MachineReport,
+        deadline: Time,
+    ) -> Result<MachineStatus, MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.report_machine(report.clone(), limit).await
+        })
+        .await
+    }
+
+    /// See [`MapService::check_adoption`].
+    ///
+    /// # Errors
+    /// When no leader answered, [`MapError::NotYet`] while the server runs, or
+    /// [`MapError::Refused`] if the directory is not the server's.
+    pub async fn check_adoption(
+        &self,
+        server: ServerId,
+        directory: u128,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.check_adoption(server, directory, limit).await
+        })
+        .await
+    }
+
     /// See [`MapService::replace_disk`].
     ///
     /// # Errors
@@ -478,6 +525,19 @@ impl MapLink for MapClient {
     ) -> Result<Verdict, LinkError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.notify(sender, notice, limit).await
+        })
+        .await
+        .map_err(link_error)
+    }
+
+    async fn report_usage(
+        &self,
+        sender: (ServerId, Incarnation),
+        stored: u64,
+        deadline: Time,
+    ) -> Result<Rates, LinkError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.report_usage(sender, stored, limit).await
         })
         .await
         .map_err(link_error)

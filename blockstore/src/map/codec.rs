@@ -6,6 +6,8 @@ mod command;
 pub(crate) mod empty_disk;
 pub(crate) mod identity;
 pub(crate) mod loss;
+pub(crate) mod machines;
+pub(crate) mod settings;
 
 use std::time::Duration;
 

@@ -10,6 +10,7 @@ mod history;
 mod placement;
 mod rows;
 mod servers;
+mod settings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,10 @@ use super::{
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
-    protocol::link::{FenceWatermark, KnownVersions, MapUpdate, Registration, RestartState},
+    protocol::{
+        link::{FenceWatermark, KnownVersions, MapUpdate, Registration, RestartState},
+        settings::Setting,
+    },
     snapshot::{self, Catalog},
 };
 
@@ -33,11 +37,14 @@ pub(crate) use fences::Fences;
 pub(crate) use grants::Grants;
 pub(crate) use history::{Epoch, History, Mismatch};
 pub(crate) use rows::{Replica, Row};
+pub(crate) use settings::{NewWeight, Settings};
 
 /// The volume that every cluster has.
 pub const MAIN: Volume = Volume(1);
-/// The weight of a cluster's initial servers.
+/// The weight of a new server, and of a disk of the median size.
 pub(crate) const DEFAULT_WEIGHT: u32 = 100;
+/// The [`Server::adjustment`] that leaves a weight as it is.
+pub(crate) const NO_ADJUSTMENT: u32 = 1000;
 
 /// A change of the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +111,10 @@ pub(crate) enum Command {
     AcceptLoss(JournalLoss),
     /// Deletes the record of a session's loss. Needs version 6.
     AcknowledgeLoss(Fence),
+    /// Changes the settings. `now` is the leader's time in seconds since 1970. Needs version 6.
+    Configure { setting: Setting, now: i64 },
+    /// Sets the weights that the leader has derived from the disks. Needs version 6.
+    Reweight(Vec<NewWeight>),
 }
 
 /// The map's record of a block server.
@@ -121,6 +132,11 @@ pub(crate) struct Server {
     /// The space at the last registration.
     pub(crate) space: Space,
     pub(crate) weight: u32,
+    /// An operator has set the weight. Recorded only while the cluster weighs by size.
+    pub(crate) has_fixed_weight: bool,
+    /// The factor by which placement multiplies the weight, in thousandths. It is lower for a disk
+    /// that is fuller than the others.
+    pub(crate) adjustment: Option<u32>,
     /// The failure domain; empty if the server fails independently.
     pub(crate) domain: String,
     pub(crate) draining: bool,
@@ -150,6 +166,7 @@ pub struct Map {
     pub(crate) catalog: Arc<Catalog>,
     /// The losses that an operator has accepted and not acknowledged.
     pub(crate) losses: BTreeMap<Fence, JournalLoss>,
+    pub(crate) settings: Settings,
 }
 
 impl Map {
@@ -189,7 +206,7 @@ impl Map {
             Command::Abandon { server, incarnation } => Ok(self.abandon(server, incarnation)),
             Command::Replace { server, incarnation } => Ok(self.replace(server, incarnation)),
             Command::Change(Change::Add { server, weight, domain }) => {
-                self.add(server, weight, domain)
+                self.add(server, Some(weight), domain)
             }
             Command::Change(Change::Set { server, weight, domain }) => {
                 self.set(server, weight, domain)
@@ -229,6 +246,8 @@ impl Map {
                 self.losses.remove(&session);
                 Ok(self.version)
             }
+            Command::Configure { setting, now } => self.configure(setting, now),
+            Command::Reweight(weights) => Ok(self.reweight(&weights)),
         }
     }
 
@@ -363,6 +382,12 @@ impl Map {
         Ok((server.incarnation.0 > 0).then_some(server.directory))
     }
 
+    /// Whether `new` comes from the server's registered directory, and is not a retry.
+    pub(crate) fn is_next_start(&self, new: &Registration) -> bool {
+        let old = self.servers.get(&new.server);
+        old.is_some_and(|old| old.directory == new.directory && old.start != new.start)
+    }
+
     /// Fails while the incarnation on the server's registered directory may still be serving.
     pub(crate) fn check_expired(&self, id: ServerId) -> Result<(), MapError> {
         if self.servers.get(&id).is_some_and(|server| server.up) {
@@ -455,29 +480,19 @@ impl Map {
     }
 }
 
-impl Map {
-    /// The user data that the servers can still take, given the `space` of each.
-    ///
-    /// A server gets replicas in proportion to its weight, and at most one per group, so the first
-    /// server to fill up sets the limit. A server that is down counts with its last report, because
-    /// it will return or be replaced.
-    pub(crate) fn available_space(&self, space: impl Fn(ServerId, &Server) -> Space) -> u64 {
-        let stays = |server: &Server| !server.draining && server.incarnation.0 > 0;
-        let staying: Vec<_> = self.servers.iter().filter(|(_, server)| stays(server)).collect();
-        let weights: u128 = staying.iter().map(|(_, server)| u128::from(server.weight)).sum();
-        let copies = u128::from(self.replication).min(staying.len() as u128);
-        let available = |(id, server): &(&ServerId, &Server)| {
-            let (free, weight) = (space(**id, server).grantable(), u128::from(server.weight));
-            let share = u128::from(free) * weights / (weight * copies).max(1);
-            u64::try_from(share).unwrap_or(u64::MAX).max(free)
-        };
-        staying.iter().map(available).min().unwrap_or(0)
-    }
-}
-
 impl Server {
     /// Whether new replicas may be placed on the server.
     pub(crate) fn accepts_replicas(&self) -> bool {
         self.up && !self.draining
+    }
+
+    /// The weight that placement uses, in thousandths. Never zero.
+    pub(crate) fn placement_weight(&self) -> u64 {
+        (u64::from(self.weight) * u64::from(self.adjustment.unwrap_or(NO_ADJUSTMENT))).max(1)
+    }
+
+    /// The load of `replicas` on this server, in a unit that is the same for all servers.
+    fn usage(&self, replicas: u64) -> u64 {
+        replicas * (1 << 20) * u64::from(NO_ADJUSTMENT) / self.placement_weight()
     }
 }

@@ -14,9 +14,10 @@ use world::{Address, Time, World};
 use super::{
     api::{
         Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate,
-        check_disk_from_servers, no_disk_replacement, no_snapshots, status_from_view,
+        check_disk_from_servers, configure_before_version_6, needs_version_6, no_disk_replacement,
+        no_snapshots, status_from_view,
     },
-    codec::{self, Malformed, empty_disk},
+    codec::{self, Malformed, empty_disk, machines, settings},
 };
 use crate::{
     disk::{Fence, SpaceRequest},
@@ -36,6 +37,8 @@ use crate::{
             Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
             Verdict,
         },
+        machines::{MachineReport, MachineStatus},
+        settings::{Rates, Setting},
     },
     snapshot::{self, Catalog, SPARE_EPOCHS_VERSION, shared_bounds},
 };
@@ -191,6 +194,22 @@ impl MapRpc {
             }
             RequestBody::ReplaceDisk(id) => {
                 map.replace_disk(ServerId(id), deadline).await.map(|()| None)?
+            }
+            RequestBody::Configure(x) => {
+                map.configure(settings::from_setting(x)?, deadline).await.map(|()| None)?
+            }
+            RequestBody::ReportUsage(x) => {
+                let sender = (ServerId(x.server), Incarnation(x.incarnation));
+                let rates = map.report_usage(sender, x.stored_bytes, deadline).await?;
+                Some(ReplyBody::Rates(settings::rates(rates)))
+            }
+            RequestBody::ReportMachine(x) => {
+                let status = map.report_machine(machines::from_report(&x)?, deadline).await?;
+                Some(ReplyBody::MachineStatus(machines::status(&status)))
+            }
+            RequestBody::CheckAdoption(x) => {
+                let (server, directory) = machines::from_adoption(x);
+                map.check_adoption(server, directory, deadline).await.map(|()| None)?
             }
             RequestBody::Loss(x) => Some(self.journal_loss(x, deadline).await?),
             RequestBody::Follow(x) => Some(follow::serve(&**map, x, deadline).await?),
@@ -498,6 +517,55 @@ impl MapService for RemoteMap {
             // A follower redirects the caller here.
             self.servers(deadline).await?;
             return Err(no_disk_replacement());
+        }
+        unpack(answer).map(drop)
+    }
+
+    async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
+        let body = RequestBody::Configure(settings::setting(&setting));
+        let answer = self.send(body, deadline).await?;
+        if !answer.checks_disks {
+            return configure_before_version_6(self, setting, deadline).await;
+        }
+        unpack(answer).map(drop)
+    }
+
+    async fn report_usage(
+        &self,
+        (server, incarnation): (ServerId, Incarnation),
+        stored_bytes: u64,
+        deadline: Time,
+    ) -> Result<Rates, MapError> {
+        let report = pb::UsageReport { server: server.0, incarnation: incarnation.0, stored_bytes };
+        match self.request(RequestBody::ReportUsage(report), deadline).await? {
+            Some(ReplyBody::Rates(x)) => Ok(settings::from_rates(x)),
+            _ => unexpected_reply(),
+        }
+    }
+
+    async fn report_machine(
+        &self,
+        report: MachineReport,
+        deadline: Time,
+    ) -> Result<MachineStatus, MapError> {
+        match self.request(RequestBody::ReportMachine(machines::report(&report)), deadline).await? {
+            Some(ReplyBody::MachineStatus(x)) => Ok(machines::from_status(x)),
+            _ => unexpected_reply(),
+        }
+    }
+
+    async fn check_adoption(
+        &self,
+        server: ServerId,
+        directory: u128,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        let body = RequestBody::CheckAdoption(machines::adoption(server, directory));
+        let answer = self.send(body, deadline).await?;
+        if !answer.checks_disks {
+            // A follower redirects the caller here.
+            self.servers(deadline).await?;
+            return Err(needs_version_6("adopting a disk"));
         }
         unpack(answer).map(drop)
     }

@@ -4,6 +4,7 @@
 //! expires any.
 
 mod admission;
+mod balancer;
 mod changes;
 mod disks;
 mod duplicates;
@@ -13,6 +14,8 @@ mod initial;
 mod journals;
 mod leases;
 mod losses;
+mod machines;
+mod maintenance;
 mod monitor;
 mod pending_fence;
 mod polls;
@@ -59,6 +62,8 @@ use crate::{
             Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
             Verdict,
         },
+        machines::{MachineReport, MachineStatus},
+        settings::{Rates, Setting},
     },
     snapshot::{self, Catalog},
 };
@@ -82,7 +87,8 @@ pub struct MapConfig {
     pub lease: Duration,
     /// How long a server may be down before its replicas are reassigned.
     pub replace: Duration,
-    /// Each server's backfill rate limit in bytes per second. Zero means unlimited.
+    /// Each server's backfill rate limit in bytes per second, unless [`Rates::repair`] is set. Zero
+    /// means unlimited.
     pub rate: u64,
 }
 
@@ -106,6 +112,9 @@ const GRANT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The version from which on commands carry the leadership, and the map has an id.
 const MAP_ID_VERSION: wire::Version = wire::Version(5);
+
+/// The version from which on the map has settings.
+const SETTINGS_VERSION: wire::Version = wire::Version(6);
 
 /// The volume map's service on one coordinator.
 pub struct MapServer {
@@ -166,8 +175,8 @@ impl MapServer {
         self.config.lease
     }
 
-    /// Runs one round of the leader's background work: expiry, splits, abandoned grants and fence
-    /// pruning.
+    /// Runs one round of the leader's background work: expiry, weights, splits, abandoned grants
+    /// and fence pruning.
     pub(super) async fn run_monitor(&self) -> Result<(), MapError> {
         let deadline = self.world.clock.now() + self.config.lease;
         self.check_leader(deadline).await?;
@@ -175,6 +184,7 @@ impl MapServer {
             monitor::log_command(&command);
             self.propose(&command, deadline).await?;
         }
+        self.balance(false, deadline).await?;
         let unsettled = self.with_map(monitor::unsettled_groups);
         self.leader.lock().repair.update(unsettled, self.world.clock.now());
         if let Some(bits) = self.with_map(|map| map.next_split(self.config.spread)) {
@@ -230,8 +240,9 @@ impl MapServer {
             })
             .collect();
         let (since, mut down) = (leader.since, std::mem::take(&mut leader.down));
-        let due =
+        let mut due =
             self.with_map(|map| monitor::due(map, &active, &mut down, now, since, lease, replace));
+        due.extend(self.with_map(|map| maintenance::end_expired(map, &self.world)));
         leader.down = down;
         for command in &due {
             if let Command::Expire(incarnations) = command {
@@ -272,9 +283,12 @@ impl MapServer {
         }
         let (cluster, has_id) = self.with_map(|map| (map.cluster, map.history.is_some()));
         if cluster == Some(self.config.cluster) && (has_id || self.log.version() < MAP_ID_VERSION) {
-            return Ok(());
+            return self.enable_weights_of_new_map(deadline).await;
         }
-        self.propose(&self.initial_command(cluster.is_some())?, deadline).await.map(drop)
+        let command = self.initial_command(cluster.is_some())?;
+        self.leader.lock().creates_map |= cluster.is_none();
+        self.propose(&command, deadline).await?;
+        self.enable_weights_of_new_map(deadline).await
     }
 
     /// The reason why `feature` cannot be used yet, if a coordinator still runs version 4.
@@ -375,9 +389,10 @@ impl MapService for MapServer {
         {
             return Err(MapError::NotYet(reason));
         }
-        self.check_not_running(&registration)?;
+        self.with_processes(|processes| processes.check_not_running(&registration))?;
         self.check_new_directory(&registration)?;
         self.check_not_slow(&registration, deadline).await?;
+        self.check_not_in_maintenance(&registration, deadline).await?;
         let (server, space) = (registration.server, registration.space);
         let address = registration.address.clone();
         let number = self.propose(&Command::Register(registration), deadline).await?;
@@ -430,7 +445,8 @@ impl MapService for MapServer {
         // Read the map after renewing the lease, so that the lease comes with every earlier fence.
         let news =
             self.with_index(|map, index| index.update_for(map, heartbeat.server, heartbeat.known));
-        Ok(LeaseGrant { lease: self.config.lease, news, rate: self.config.rate })
+        let rate = self.with_map(|map| map.settings.rates.repair).unwrap_or(self.config.rate);
+        Ok(LeaseGrant { lease: self.config.lease, news, rate })
     }
 
     async fn news(
@@ -444,7 +460,10 @@ impl MapService for MapServer {
         self.update_lease(server, incarnation, |lease| {
             (lease.known, lease.report.polls_until) = (known, deadline);
         })?;
-        self.wait_for_update(server, incarnation, known, deadline).await
+        let poll = duplicates::OpenPoll { leader: &self.leader, server, deadline };
+        let update = self.wait_for_update(server, incarnation, known, deadline).await;
+        poll.finish();
+        update
     }
 
     async fn confirm(
@@ -539,6 +558,43 @@ impl MapService for MapServer {
 
     async fn replace_disk(&self, server: ServerId, deadline: Time) -> Result<(), MapError> {
         self.record_consent(server, deadline).await
+    }
+
+    async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
+        self.apply_setting(setting, deadline).await
+    }
+
+    async fn report_usage(
+        &self,
+        (server, incarnation): (ServerId, Incarnation),
+        stored: u64,
+        deadline: Time,
+    ) -> Result<Rates, MapError> {
+        self.check_leader(deadline).await?;
+        self.check(server, incarnation)?;
+        let until = self.world.clock.now() + self.config.lease;
+        self.leader.lock().lease_mut(server, incarnation, until).stored = Some(stored);
+        Ok(self.with_map(|map| map.settings.rates))
+    }
+
+    async fn report_machine(
+        &self,
+        report: MachineReport,
+        deadline: Time,
+    ) -> Result<MachineStatus, MapError> {
+        self.init_leader(deadline).await?;
+        let status = self.with_map(|map| machines::status(map, &report));
+        self.leader.lock().machines.record(report, self.world.clock.now());
+        Ok(status)
+    }
+
+    async fn check_adoption(
+        &self,
+        server: ServerId,
+        directory: u128,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        self.judge_adoption(server, directory, deadline).await
     }
 
     async fn journal_loss(&self, request: LossRequest, deadline: Time) -> Result<bool, MapError> {

@@ -5,10 +5,12 @@ mod disks;
 mod identity;
 mod journals;
 mod machine;
+mod machines;
 mod placement;
 mod service;
 mod snapshots;
 mod space;
+mod weights;
 
 use std::collections::BTreeSet;
 

@@ -8,7 +8,13 @@ use std::sync::Arc;
 
 use crate::{
     ids::{ChainVersion, ServerId},
-    protocol::{empty_disk::WaitingServer, inventory::Inventory, journal_loss::JournalLoss},
+    protocol::{
+        empty_disk::WaitingServer,
+        inventory::Inventory,
+        journal_loss::JournalLoss,
+        machines::{RefusedClone, ServerFailure},
+        settings::{Maintenance, Rates, Reweighting},
+    },
 };
 
 /// One version of one volume map.
@@ -81,6 +87,20 @@ pub struct MapStatus {
     pub waiting: Vec<WaitingServer>,
     /// The recoveries that wait for a consent, and the accepted losses that are not acknowledged.
     pub journal_losses: Vec<JournalLoss>,
+    /// The copies of running block servers that were refused.
+    pub clones: Vec<RefusedClone>,
+    /// The servers of any role that do not stay running.
+    pub failures: Vec<ServerFailure>,
+    /// The machines that are in maintenance.
+    pub maintenance: Vec<Maintenance>,
+    /// The limits that an operator has set for all block servers.
+    pub rates: Rates,
+    /// Weights follow the sizes of the disks.
+    pub weighs_by_size: bool,
+    /// The servers whose weights an operator has set, if the others follow their sizes.
+    pub fixed_weights: Vec<ServerId>,
+    /// What weighing by size would do, until the cluster does that.
+    pub reweighting: Option<Reweighting>,
 }
 
 impl MapStatus {

@@ -3,8 +3,9 @@
 //!
 //! The map guarantees the following:
 //!
-//! - A registration from the same data directory proves that the previous incarnation is dead,
-//!   because a running server locks its directory. The map does not wait for the old lease.
+//! - A registration from the same data directory replaces the previous incarnation without waiting
+//!   for its lease, because a running server locks its directory. The directory may be a copy, so
+//!   the leader first checks that the previous incarnation no longer answers.
 //! - A registration increments the version of every chain that the server is a member of.
 //! - [`Chain::equal`] is set only if all members registered for the first time, or the head has
 //!   reported a completed resync.
@@ -25,6 +26,7 @@ use crate::{
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, Stamp},
+        settings::Rates,
     },
     snapshot::Catalog,
 };
@@ -271,6 +273,16 @@ pub trait MapLink: Send + Sync {
         _deadline: Time,
     ) -> Result<Verdict, LinkError> {
         Ok(Verdict::Declined)
+    }
+
+    /// Reports the bytes that the server stores, and returns the cluster's limits.
+    async fn report_usage(
+        &self,
+        _sender: (ServerId, Incarnation),
+        _stored: u64,
+        _deadline: Time,
+    ) -> Result<Rates, LinkError> {
+        Ok(Rates::default())
     }
 
     /// Executes a call if the map satisfies the claim. The default suits a link that never returns

@@ -119,7 +119,7 @@ impl Plan {
         let groups: Vec<Replicas> = (0..bits.groups()).map(choose).collect();
         let replication = replication(&groups, reports.len(), survivor, assumed_copies);
         let ids: Vec<ServerId> = by_server.keys().copied().collect();
-        let map = Map {
+        let mut map = Map {
             cluster: Some(settings.config.cluster),
             bits: bits.0,
             replication,
@@ -136,6 +136,8 @@ impl Plan {
             catalog: newest_catalog(reports),
             ..survivor.cloned().unwrap_or_default()
         };
+        // Equal weights would move data onto small disks.
+        map.settings.weighs_by_size |= survivor.is_none();
         let versions = reports.iter().map(Report::highest_version);
         Ok(Self {
             servers: by_server.values().map(|report| summarize(report, &groups)).collect(),

@@ -25,6 +25,8 @@ use crate::{
             Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice,
             Registration, Verdict,
         },
+        machines::{MachineReport, MachineStatus},
+        settings::{Rates, Setting},
     },
     snapshot::{self, Catalog},
 };
@@ -195,6 +197,27 @@ impl MapService for Survey {
     }
 
     async fn replace_disk(&self, _: ServerId, _: Time) -> Result<(), MapError> {
+        unavailable()
+    }
+
+    async fn configure(&self, _: Setting, _: Time) -> Result<(), MapError> {
+        unavailable()
+    }
+
+    async fn report_usage(
+        &self,
+        _: (ServerId, Incarnation),
+        _: u64,
+        _: Time,
+    ) -> Result<Rates, MapError> {
+        unavailable()
+    }
+
+    async fn report_machine(&self, _: MachineReport, _: Time) -> Result<MachineStatus, MapError> {
+        unavailable()
+    }
+
+    async fn check_adoption(&self, _: ServerId, _: u128, _: Time) -> Result<(), MapError> {
         unavailable()
     }
 

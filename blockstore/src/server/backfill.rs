@@ -5,16 +5,13 @@
 //! receives only what it missed. One rate limit covers all backfills of a head.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::{Arc, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
 use futures_util::{FutureExt, TryStreamExt, future::try_join_all, stream};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use world::Time;
 
 use super::{
@@ -66,7 +63,7 @@ pub(super) struct Backfills {
     /// Permits for windows in flight.
     window_permits: Semaphore,
     /// The rate limit in bytes per second. Zero means unlimited.
-    rate: AtomicU64,
+    rate: watch::Sender<u64>,
     /// When the rate limit allows the next block.
     next_send: Mutex<Time>,
 }
@@ -86,13 +83,16 @@ impl Backfills {
             count_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
             copy_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
             window_permits: Semaphore::new(MAX_WINDOWS),
-            rate: AtomicU64::new(0),
+            rate: watch::Sender::new(0),
             next_send: Mutex::default(),
         })
     }
 
     pub(super) fn set_rate(&self, bytes_per_second: u64) {
-        self.rate.store(bytes_per_second, SeqCst);
+        if *self.rate.borrow() != bytes_per_second {
+            *self.next_send.lock() = Time::ZERO;
+            self.rate.send_replace(bytes_per_second);
+        }
     }
 
     /// Makes the next [`Self::start`] of each chain begin its backfill again.
@@ -327,9 +327,10 @@ impl Backfills {
         Ok(())
     }
 
-    /// Waits until the rate limit allows `bytes` more.
+    /// Waits until the rate limit allows `bytes` more, or changes.
     async fn throttle(&self, bytes: u64) {
-        let rate = self.rate.load(SeqCst);
+        let mut limit = self.rate.subscribe();
+        let rate = *limit.borrow_and_update();
         if rate == 0 {
             return;
         }
@@ -339,7 +340,7 @@ impl Backfills {
             *next = from + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
             from
         };
-        self.context.world.clock.sleep_until(until).await;
+        let _ = self.context.world.until(until, limit.changed()).await;
     }
 
     /// The backlog in bytes of each joiner of the chains that this server heads.

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::sync::watch;
 use world::{Task, Time, World};
 
 use super::{
@@ -29,6 +30,7 @@ use super::{
     stamps::Stamps,
     sync_latency::SyncLatency,
     updates::MapUpdates,
+    usage_reports,
 };
 use crate::{
     bug::{self, Bug},
@@ -59,6 +61,7 @@ pub(super) struct ServerCore {
     reports: Arc<Reports>,
     space: Arc<SpaceAdmission>,
     sync_latency: Arc<SyncLatency>,
+    pub(super) scrub_rate: watch::Sender<Option<u64>>,
 }
 
 /// What the last stop has left in `store`.
@@ -135,6 +138,7 @@ impl ServerCore {
             reports,
             space,
             sync_latency,
+            scrub_rate: watch::Sender::new(None),
         })
     }
 
@@ -154,12 +158,15 @@ impl ServerCore {
         };
         let confirmer = FenceConfirmer::new(&self.context, &self.fences, &self.members, &self.map);
         let prober = PeerProber::new(&self.context, &self.peers, &self.map, &self.sync_latency);
+        let (context, link) = (Arc::clone(&self.context), Arc::clone(&self.link));
+        let usage_reports = usage_reports::run(context, link, self.scrub_rate.clone());
         let world = &self.context.world;
         Ok(vec![
             world.spawn("block-lease", heartbeats.run(restart_state)),
             world.spawn("block-updates", Arc::clone(&self.updates).poll(Arc::clone(&self.map))),
             world.spawn("block-fence", confirmer.run()),
             world.spawn("block-probe", prober.run()),
+            world.spawn("block-usage", usage_reports),
         ])
     }
 

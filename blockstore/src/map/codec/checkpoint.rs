@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::{
     Malformed, Result, from_bits, from_copies, from_replica_state, from_space, from_uuid,
-    from_watermark, identity, loss, optional_address, replica_state, space, unversioned, uuid,
-    versioned, watermark,
+    from_watermark, identity, loss, optional_address, replica_state, settings, space, unversioned,
+    uuid, versioned, watermark,
 };
 use crate::{
     disk::Fence,
     ids::{ChainVersion, Incarnation, ServerId, Volume},
-    map::machine::{Fences, Map, Replica, Row, Server},
+    map::machine::{Fences, Map, Replica, Row, Server, Settings},
     pb,
 };
 
@@ -26,6 +26,8 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         weight: x.weight,
         domain: x.domain.clone(),
         draining: x.draining,
+        has_fixed_weight: x.has_fixed_weight,
+        adjustment: x.adjustment,
     };
     let replica = |x: &Replica| pb::Seat {
         server: x.server.0,
@@ -62,6 +64,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         removed: map.removed.iter().map(|id| id.0).collect(),
         catalog: (map.catalog.revision() > 0).then(|| map.catalog.to_message()),
         losses: map.losses.values().map(loss::loss).collect(),
+        settings: (map.settings != Settings::default()).then(|| settings::settings(&map.settings)),
     })
 }
 
@@ -80,6 +83,8 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
                 weight: x.weight,
                 domain: x.domain,
                 draining: x.draining,
+                has_fixed_weight: x.has_fixed_weight,
+                adjustment: x.adjustment,
             },
         ))
     };
@@ -132,5 +137,6 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
         removed: x.removed.into_iter().map(ServerId).collect(),
         catalog: super::from_catalog(x.catalog.unwrap_or_default())?,
         losses: x.losses.into_iter().map(|x| (Fence(x.session), loss::from_loss(x))).collect(),
+        settings: settings::from_settings(x.settings.unwrap_or_default()),
     })
 }

@@ -6,7 +6,7 @@ use prost::Message;
 use super::{
     Malformed, Result, change, failure, from_bits, from_change, from_copies, from_failure,
     from_joined, from_registration, from_uuid, from_versions, from_watermark, joined, loss,
-    registration, unversioned, uuid, versioned, versions, watermark,
+    registration, settings, unversioned, uuid, versioned, versions, watermark,
 };
 use crate::{
     disk::{Fence, SpaceRequest},
@@ -75,6 +75,10 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
         Command::Snapshot(volume, x) => What::Snapshot(x.to_message(*volume)),
         Command::AcceptLoss(x) => What::AcceptLoss(loss::loss(x)),
         Command::AcknowledgeLoss(session) => What::AcknowledgeLoss(session.0),
+        Command::Configure { setting, now } => {
+            What::Configure(pb::Configure { setting: Some(settings::setting(setting)), now: *now })
+        }
+        Command::Reweight(weights) => What::Reweight(settings::reweight(weights)),
     };
     versioned(&pb::Command { what: Some(what), leadership: leadership.and_then(uuid) })
 }
@@ -134,6 +138,11 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
         What::MarkFormatted(_) => Command::MarkFormatted,
         What::AcceptLoss(x) => Command::AcceptLoss(loss::from_loss(x)),
         What::AcknowledgeLoss(session) => Command::AcknowledgeLoss(Fence(session)),
+        What::Configure(x) => Command::Configure {
+            setting: settings::from_setting(x.setting.unwrap_or_default())?,
+            now: x.now,
+        },
+        What::Reweight(x) => Command::Reweight(settings::from_reweight(&x)),
         What::Snapshot(x) => {
             let (volume, command) = super::from_snapshot_command(x)?;
             Command::Snapshot(volume, command)

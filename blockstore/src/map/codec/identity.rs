@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Malformed, Result, empty_disk, from_address, from_uuid, unversioned, uuid};
+use super::{
+    Malformed, Result, empty_disk, from_address, from_uuid, machines, settings, unversioned, uuid,
+};
 use crate::{
     ids::{ChainVersion, Group, ServerId},
-    map::machine::{Epoch, History},
+    map::machine::{Epoch, History, Settings},
     pb,
     protocol::{
         chain_record::ChainRecord,
@@ -78,7 +80,13 @@ pub(crate) fn status(x: MapStatus) -> pb::MapStatus {
         reason: x.reason,
         suspends: x.suspends,
     };
+    let MapStatus { weighs_by_size, rates, maintenance, .. } = x;
     pb::MapStatus {
+        settings: Some(settings::settings(&Settings { weighs_by_size, rates, maintenance })),
+        fixed_weights: x.fixed_weights.iter().map(|id| id.0).collect(),
+        reweighting: x.reweighting.as_ref().map(settings::reweighting),
+        clones: x.clones.into_iter().map(machines::refused_clone).collect(),
+        failures: x.failures.iter().map(machines::failure).collect(),
         stamp: x.stamp.map(stamp),
         formatted: x.formatted,
         absent: x.absent.iter().map(|id| id.0).collect(),
@@ -95,7 +103,16 @@ pub(crate) fn from_status(x: pb::MapStatus) -> MapStatus {
         reason: x.reason,
         suspends: x.suspends,
     };
+    let Settings { weighs_by_size, rates, maintenance } =
+        settings::from_settings(x.settings.unwrap_or_default());
     MapStatus {
+        weighs_by_size,
+        rates,
+        maintenance,
+        fixed_weights: x.fixed_weights.into_iter().map(ServerId).collect(),
+        reweighting: x.reweighting.as_ref().map(settings::from_reweighting),
+        clones: x.clones.into_iter().map(machines::from_refused_clone).collect(),
+        failures: x.failures.iter().map(machines::from_failure).collect(),
         stamp: x.stamp.map(from_stamp),
         formatted: x.formatted,
         absent: x.absent.into_iter().map(ServerId).collect(),

@@ -17,6 +17,9 @@ use crate::{
 
 /// Limit on the groups that move at a time to separate failure domains, per server.
 const SEPARATING_MOVES_PER_SERVER: usize = 2;
+/// Limit on the moves that one placement starts in a cluster that weighs by size. Each move scans all
+/// groups, and new weights can concern all servers. The next batch starts when all have settled.
+const MAX_REBALANCING_MOVES: usize = 1024;
 
 /// The number of replicas on each server, and of groups that each pair of servers shares.
 struct Load {
@@ -140,11 +143,13 @@ impl Map {
         if self.separate_domains(&mut load) {
             return;
         }
+        let limit = match self.settings.weighs_by_size {
+            true => MAX_REBALANCING_MOVES,
+            false => self.rows.len() * usize::from(self.replication),
+        };
         let mut moves = 0;
         // Each move takes a replica from a server above its share, so the loop terminates.
-        while moves < self.rows.len() * usize::from(self.replication)
-            && self.rebalance_one(&mut load)
-        {
+        while moves < limit && self.rebalance_one(&mut load) {
             moves += 1;
         }
     }
@@ -195,8 +200,7 @@ impl Map {
             let rest: Vec<ServerId> = all.iter().copied().filter(|other| other != id).collect();
             let server = self.servers.get(id);
             let domain = server.map_or("", |server| server.domain.as_str());
-            let weight = u64::from(server.map_or(1, |server| server.weight.max(1)));
-            let usage = load.count(*id) * (1 << 20) / weight;
+            let usage = server.map_or(u64::MAX, |server| server.usage(load.count(*id)));
             let state = row.replica(*id).map(|replica| replica.state);
             (
                 state.is_none(),
@@ -258,9 +262,7 @@ impl Map {
         // A copy in a shared failure domain is better than no copy.
         let eligible = if other.is_empty() { eligible } else { other };
         // Among the least loaded servers, choose the one that spreads partners best.
-        let usage = |id: ServerId, server: &Server, more: u64| {
-            (load.count(id) + more) * (1 << 20) / u64::from(server.weight)
-        };
+        let usage = |id: ServerId, server: &Server, more: u64| server.usage(load.count(id) + more);
         let least = eligible.iter().map(|(id, server)| usage(**id, server, 1)).min()?;
         let least_loaded =
             eligible.into_iter().filter(|(id, server)| usage(**id, server, 0) < least);
@@ -281,9 +283,7 @@ impl Map {
     /// Moves one replica from a server above its share to one below. Returns whether a move was
     /// possible.
     fn rebalance_one(&mut self, load: &mut Load) -> bool {
-        let usage = |id: ServerId, server: &Server, more: u64| {
-            (load.count(id) + more) * (1 << 20) / u64::from(server.weight.max(1))
-        };
+        let usage = |id: ServerId, server: &Server, more: u64| server.usage(load.count(id) + more);
         let targets = || self.servers.iter().filter(|(_, server)| server.accepts_replicas());
         let mut under: Vec<(u64, ServerId)> =
             targets().map(|(id, server)| (usage(*id, server, 1), *id)).collect();
@@ -376,7 +376,7 @@ impl Map {
         let shares = |id: &ServerId| {
             let server = self.servers.get(id)?;
             let shares = self.domains(&rest(*id)).contains(server.domain.as_str());
-            shares.then(|| (load.count(*id) * (1 << 20) / u64::from(server.weight.max(1)), *id))
+            shares.then(|| (server.usage(load.count(*id)), *id))
         };
         let (_, from) = all.iter().filter_map(shares).max()?;
         let rest = rest(from);

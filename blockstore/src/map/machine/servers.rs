@@ -1,18 +1,21 @@
 //! An operator's changes to the set of block servers: adding, configuring, draining and removing.
 
-use super::Map;
+use super::{DEFAULT_WEIGHT, Map};
 use crate::{ids::ServerId, map::api::MapError, protocol::link::ReplicaState};
 
 impl Map {
+    /// Without a `weight`, that follows the server's size if the cluster weighs by size.
     pub(super) fn add(
         &mut self,
         id: ServerId,
-        weight: u32,
+        weight: Option<u32>,
         domain: String,
     ) -> Result<u64, MapError> {
         if id.0 == 0 {
             return Err(MapError::Refused("a block server's number must be above zero".to_owned()));
         }
+        let is_fixed = weight.is_some() && self.settings.weighs_by_size;
+        let weight = weight.unwrap_or(DEFAULT_WEIGHT);
         check_attributes(weight, &domain)?;
         self.check_not_removed(id)?;
         let server = self.servers.entry(id).or_default();
@@ -21,7 +24,7 @@ impl Map {
                 "block server {id} is being drained; cancel that with `plumeria server undrain`"
             )));
         }
-        server.weight = weight;
+        (server.weight, server.has_fixed_weight, server.adjustment) = (weight, is_fixed, None);
         server.domain = domain;
         self.version += 1;
         self.place();
@@ -36,14 +39,15 @@ impl Map {
         domain: Option<String>,
     ) -> Result<u64, MapError> {
         let Some(server) = self.servers.get_mut(&id) else {
-            return Err(MapError::Refused(format!(
-                "there is no block server {id}; `plumeria server ls` lists the servers"
-            )));
+            return Err(no_such_server(id));
         };
+        let is_fixed = weight.is_some() && self.settings.weighs_by_size;
         let weight = weight.unwrap_or(server.weight);
         let domain = domain.unwrap_or_else(|| server.domain.clone());
         check_attributes(weight, &domain)?;
-        if server.weight != weight || server.domain != domain {
+        server.has_fixed_weight |= is_fixed;
+        let was_adjusted = is_fixed && server.adjustment.take().is_some();
+        if was_adjusted || server.weight != weight || server.domain != domain {
             (server.weight, server.domain) = (weight, domain);
             self.version += 1;
             self.place();
@@ -140,12 +144,19 @@ impl Map {
             self.removed.insert(id);
         }
         self.servers.remove(&id);
+        self.settings.forget(id);
         self.version += 1;
         self.remove_from_chains(id);
         self.dismiss_spares(id);
         self.place();
         Ok(self.version)
     }
+}
+
+pub(super) fn no_such_server(id: ServerId) -> MapError {
+    MapError::Refused(format!(
+        "there is no block server {id}; `plumeria server ls` lists the servers"
+    ))
 }
 
 /// Validates a server's weight and failure domain.

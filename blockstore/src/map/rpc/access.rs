@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use wire::{
     NodeId,
-    auth::{Denied, Grant, Principal, Rule, Rules},
+    auth::{Denied, Grant, GrantKind, Principal, Rule, Rules},
     rights::{self, Access, MAIN_VOLUME, OPERATORS, WRITERS},
 };
 use world::World;
@@ -13,7 +13,7 @@ use crate::{
     disk::Fence,
     ids::Volume,
     map::api::MapService,
-    pb::{self, ask::What, checked_ask::Call, map_server::SERVICE_NAME},
+    pb::{self, ask::What, change::What as Change, checked_ask::Call, map_server::SERVICE_NAME},
 };
 
 /// How long a fence waits for this coordinator to learn who recovers the session.
@@ -45,8 +45,18 @@ pub(super) async fn check(
         Some(What::Confirm(x)) => x.server,
         Some(What::Notice(x)) => x.server,
         Some(What::CheckDisk(x)) => x.server,
-        Some(What::ReplaceDisk(_)) if principal.has_any(OPERATORS) => return Ok(()),
-        Some(What::ReplaceDisk(server)) => *server,
+        Some(What::ReportUsage(x)) => x.server,
+        Some(What::ReportMachine(x)) => return check_machine(principal, x),
+        Some(What::ReplaceDisk(_) | What::Change(_)) if principal.has_any(OPERATORS) => {
+            return Ok(());
+        }
+        // A machine manages its own disks.
+        Some(
+            What::ReplaceDisk(server)
+            | What::Change(pb::Change {
+                what: Some(Change::Drain(server) | Change::Undrain(server) | Change::Remove(server)),
+            }),
+        ) => *server,
         Some(What::Checked(pb::CheckedAsk { call: Some(call), .. })) => match call {
             Call::Register(x) => x.server,
             Call::Heartbeat(x) => x.server,
@@ -84,10 +94,25 @@ pub(super) async fn check(
         }
         _ => return principal.require(OPERATORS, "change the volume map"),
     };
+    check_server(principal, server)
+}
+
+fn check_server(principal: &Principal, server: u64) -> Result<(), Denied> {
     if principal.grants.contains(&Grant::Block(NodeId(server))) {
         return Ok(());
     }
     Err(Denied(format!("{principal} may not act as block server {server}")))
+}
+
+/// A machine with servers reports only on itself.
+fn check_machine(principal: &Principal, report: &pb::MachineReport) -> Result<(), Denied> {
+    const SERVERS: &[GrantKind] = &[GrantKind::Coordinator, GrantKind::Block, GrantKind::Worker];
+    principal.require(SERVERS, "report on servers")?;
+    if principal.node != report.machine {
+        return Err(Denied(format!("{principal} may not report on node {}", report.machine)));
+    }
+    let mut servers = report.failures.iter().filter_map(|failure| failure.server);
+    servers.try_for_each(|server| check_server(principal, server))
 }
 
 /// Any writer may take a snapshot that the schedule wants. All other changes need an operator, so a

@@ -145,7 +145,19 @@ impl MapServer {
         let slow = self.leader.lock().slow.excluded(now);
         let journal_losses = self.journal_losses();
         let waiting = self.waiting_servers();
+        let (clones, failures) = self.with_processes(|processes| processes.clones_and_failures());
+        let reweighting = {
+            let mut leader = self.leader.lock();
+            self.with_map(|map| leader.estimate_reweighting(map, now, self.lease()))
+        };
         Ok(self.with_map(|map| MapStatus {
+            clones,
+            failures,
+            reweighting,
+            maintenance: map.settings.maintenance.clone(),
+            rates: map.settings.rates,
+            weighs_by_size: map.settings.weighs_by_size,
+            fixed_weights: map.fixed_weights().collect(),
             slow,
             waiting,
             journal_losses,

@@ -1,10 +1,11 @@
-//! The leader's side of an operator's changes to the block servers.
+//! The leader's side of an operator's changes to the block servers and to the settings.
 
 use world::Time;
 
-use super::MapServer;
+use super::{LeaderState, MapServer, SETTINGS_VERSION};
 use crate::map::{
-    api::{Change, MapError},
+    Setting,
+    api::{Change, MapError, configure_before_version_6},
     machine::Command,
 };
 
@@ -29,6 +30,40 @@ impl MapServer {
             // A version 4 map lets the server be added again, with incarnations from 1.
             self.leader.lock().servers.remove(&server);
         }
+        Ok(())
+    }
+
+    /// See [`crate::map::MapService::configure`].
+    pub(super) async fn apply_setting(
+        &self,
+        setting: Setting,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        self.check_leader_or_refuse(deadline).await?;
+        if self.log.version() < SETTINGS_VERSION {
+            return configure_before_version_6(self, setting, deadline).await;
+        }
+        let leaving = match &setting {
+            Setting::BeginMaintenance { servers, .. } => servers.clone(),
+            _ => Vec::new(),
+        };
+        let check_can_leave = |leader: &LeaderState| {
+            let now = self.world.clock.now();
+            self.with_index(|map, index| leader.check_can_leave(map, index, &leaving, now))
+        };
+        check_can_leave(&self.leader.lock())?;
+        let changes_weights = matches!(setting, Setting::WeighBySize | Setting::AutomaticWeight(_));
+        tracing::info!(?setting, "applying an operator's change to the settings");
+        let now = self.world.clock.wall().seconds;
+        self.propose(&Command::Configure { setting, now }, deadline).await?;
+        if changes_weights {
+            self.balance(true, deadline).await?;
+        }
+        // Another server may have left its chains meanwhile.
+        let mut leader = self.leader.lock();
+        check_can_leave(&leader)?;
+        let running = self.active_servers().into_iter().filter(|(id, _)| leaving.contains(id));
+        running.for_each(|incarnation| self.end_lease(&mut leader, incarnation));
         Ok(())
     }
 }

@@ -74,7 +74,8 @@ impl MapServer {
         if registered?.is_none() && policy != EmptyDiskPolicy::Wait {
             return Ok(DiskVerdict::Start);
         }
-        if let Err(refusal @ MapError::Refused(_)) = self.check_newcomer(server, process) {
+        let newcomer = self.with_processes(|processes| processes.check_newcomer(server, process));
+        if let Err(refusal @ MapError::Refused(_)) = newcomer {
             return Err(refusal);
         }
         let is_automatic = policy == EmptyDiskPolicy::ReplaceIfSafe
@@ -102,7 +103,7 @@ impl MapServer {
         let now = self.world.clock.now();
         let is_waiting = self.leader.lock().waiting.current(now).contains_key(&server);
         if !is_waiting {
-            return Err(match self.last_renewal(server) {
+            return Err(match self.with_processes(|processes| processes.last_renewal(server)) {
                 Some((address, _)) => MapError::Refused(format!(
                     "block server {server} is running on its disk at {address}; stop it, mount the \
                      empty disk, and start it again first"
@@ -121,6 +122,28 @@ impl MapServer {
             tracing::info!(%server, "an operator has consented to the replacement of a disk");
         }
         Ok(())
+    }
+
+    /// See [`crate::map::MapService::check_adoption`].
+    pub(super) async fn judge_adoption(
+        &self,
+        server: ServerId,
+        directory: u128,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        self.init_leader(deadline).await?;
+        self.log.barrier(deadline).await?;
+        if self.with_map(|map| map.registered_directory(server))? != Some(directory) {
+            return Err(MapError::Refused(format!(
+                "the disk of block server {server} was replaced, so this one is out of date; empty it"
+            )));
+        }
+        match self.with_processes(|processes| processes.last_renewal(server)) {
+            Some((address, _)) => Err(MapError::NotYet(format!(
+                "block server {server} is running at {address}, so this disk is a copy"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Delays a registration from a new, empty directory while the old one is needed. The server may

@@ -24,12 +24,7 @@ const GATHER_TIME: Duration = Duration::from_millis(150);
 impl LeaderState {
     /// Whether the chain of `row` can continue without `server`, now or after a pending backfill.
     fn can_spare(&self, map: &Map, row: &Row, server: ServerId, now: Time) -> Verdict {
-        let is_running = |id: ServerId| {
-            let lease = self.servers.get(&id);
-            id != server
-                && map.servers.get(&id).is_some_and(|it| it.up)
-                && lease.is_some_and(|it| it.stop.is_none() && !it.revoked && now < it.until)
-        };
+        let is_running = |id: ServerId| id != server && self.is_running(map, id, now);
         let members = || row.chain.iter().filter(|replica| is_running(replica.server));
         let serving = members().filter(|replica| replica.state == ReplicaState::Serving).count();
         let returning = row.spare.iter().filter(|spare| is_running(**spare)).count();

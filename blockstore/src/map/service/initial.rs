@@ -1,12 +1,13 @@
-//! Chooses the command that creates the map.
+//! Chooses the command that creates the map, and the settings of a new map.
 
 use std::sync::Arc;
 
 use replica::Host;
-use world::World;
+use world::{Time, World};
 
-use super::{MapConfig, MapServer, monitor};
+use super::{MapConfig, MapServer, SETTINGS_VERSION, monitor};
 use crate::map::{
+    Setting,
     api::MapError,
     log::Replicated,
     machine::{Command, Map},
@@ -27,6 +28,18 @@ impl MapServer {
         let map = Arc::new(Self { initial_domain: Some(domain), ..map });
         monitor::spawn(world, &map);
         map
+    }
+
+    /// Makes a map that this leader has created weigh by size. A new Raft group reaches the necessary
+    /// version only after its first commands. An existing cluster must opt in, because data moves.
+    pub(super) async fn enable_weights_of_new_map(&self, deadline: Time) -> Result<(), MapError> {
+        if !self.leader.lock().creates_map || self.log.version() < SETTINGS_VERSION {
+            return Ok(());
+        }
+        let (setting, now) = (Setting::WeighBySize, self.world.clock.wall().seconds);
+        self.propose(&Command::Configure { setting, now }, deadline).await?;
+        self.leader.lock().creates_map = false;
+        Ok(())
     }
 
     /// The command that creates the map. If the map `exists`, the command only gives it an id.

@@ -8,8 +8,9 @@ use std::{
 use world::Time;
 
 use super::{
-    admission, disks, duplicates,
+    admission, balancer, disks, duplicates,
     followers::Followers,
+    machines,
     monitor::{Backlog, DownServers, RepairLog},
     row_index::ServerLoad,
     slow,
@@ -33,7 +34,12 @@ pub(super) struct LeaderState {
     pub(super) leadership: u128,
     pub(super) refusals: admission::Refusals,
     pub(super) newcomers: duplicates::Newcomers,
+    pub(super) clones: duplicates::Clones,
     pub(super) waiting: disks::Waiting,
+    pub(super) machines: machines::Machines,
+    pub(super) balancer: balancer::Balancer,
+    /// This leader has proposed the creation of the map, and has yet to give it its settings.
+    pub(super) creates_map: bool,
     /// When this leadership began.
     pub(super) since: Time,
     pub(super) servers: BTreeMap<ServerId, Lease>,
@@ -71,6 +77,8 @@ pub(super) struct Lease {
     pub(super) space: Option<Space>,
     pub(super) report: SpaceReport,
     pub(super) dirty: u64,
+    /// The bytes of the server's blocks. `None` until it reports them, which version 5 never does.
+    pub(super) stored: Option<u64>,
     /// The server has contacted this leader.
     pub(super) contacted: bool,
     /// A heartbeat has said that the incarnation supports snapshots.
@@ -95,7 +103,7 @@ pub(super) struct Stop {
 pub(super) struct SpaceReport {
     /// When the last heartbeat arrived.
     pub(super) received: Time,
-    /// The deadline of the server's latest poll for news.
+    /// The deadline of the server's latest poll for news. Zero if the server has abandoned it.
     pub(super) polls_until: Time,
     /// The poll should end, so that the server sends a heartbeat.
     pub(super) requested: bool,
@@ -125,10 +133,21 @@ impl LeaderState {
         }
     }
 
+    /// The lease record of the server's current incarnation.
+    pub(super) fn current_lease(&self, id: ServerId, server: &Server) -> Option<&Lease> {
+        self.servers.get(&id).filter(|lease| lease.incarnation == server.incarnation)
+    }
+
+    /// Whether the server has a lease, and is not about to stop.
+    pub(super) fn is_running(&self, map: &Map, id: ServerId, now: Time) -> bool {
+        let lease = self.servers.get(&id);
+        map.servers.get(&id).is_some_and(|it| it.up)
+            && lease.is_some_and(|it| it.stop.is_none() && !it.revoked && now < it.until)
+    }
+
     /// The space that the server last reported.
     pub(super) fn space(&self, id: ServerId, server: &Server) -> Space {
-        let lease = self.servers.get(&id).filter(|lease| lease.incarnation == server.incarnation);
-        lease.and_then(|lease| lease.space).unwrap_or(server.space)
+        self.current_lease(id, server).and_then(|lease| lease.space).unwrap_or(server.space)
     }
 
     /// Describes a server for operators.

@@ -12,9 +12,12 @@ use world::{Time, World};
 
 use super::MapServer;
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     ids::{Incarnation, ServerId},
-    map::machine::{Command, Map},
+    map::{
+        Setting,
+        machine::{Command, Map},
+    },
 };
 
 /// How many leases a chain waits for a member that is down while all others have restarted. That
@@ -77,6 +80,8 @@ pub(super) struct DownServers(BTreeMap<(ServerId, Incarnation), Absence>);
 struct Absence {
     /// When this leader first saw the server down.
     since: Time,
+    /// The same, or the end of the server's maintenance if that is later.
+    unplanned_since: Time,
     /// Since when a chain with a running, up-to-date member has been waiting for the server.
     blocking_since: Option<Time>,
 }
@@ -109,11 +114,17 @@ pub(super) fn due(
     for (id, row) in map.servers.iter().filter(|(_, row)| !row.up) {
         let (server, incarnation) = (*id, row.incarnation);
         let known = down.0.get(&(server, incarnation)).copied();
-        let Absence { since: from, blocking_since } =
-            known.unwrap_or(Absence { since: now, blocking_since: None });
+        let Absence { since: from, unplanned_since, blocking_since } =
+            known.unwrap_or(Absence { since: now, unplanned_since: now, blocking_since: None });
+        let is_planned = map.settings.is_in_maintenance(server)
+            && !InternalBug::ReplaceInMaintenance.is_enabled();
+        let unplanned_since = if is_planned { now } else { unplanned_since };
         let is_blocking = map.rows.iter().any(|row| row.can_skip(server, &map.servers));
         let blocking_since = is_blocking.then(|| blocking_since.unwrap_or(now));
-        still_down.insert((server, incarnation), Absence { since: from, blocking_since });
+        still_down.insert(
+            (server, incarnation),
+            Absence { since: from, unplanned_since, blocking_since },
+        );
         let can_leave = || map.rows.iter().any(|row| row.can_lose(server, &map.servers));
         if incarnation.0 == 0 {
             if now >= since + lease * (FIRST_CONTACT_LEASES + 1) && can_leave() {
@@ -124,7 +135,7 @@ pub(super) fn due(
         } else if blocking_since.is_some_and(|blocking_since| now >= blocking_since + lease / 2) {
             due.push(Command::Skip { server, incarnation });
         }
-        if now >= from + replace && map.has_replaceable(server) {
+        if !is_planned && now >= unplanned_since + replace && map.has_replaceable(server) {
             due.push(Command::Replace { server, incarnation });
         }
     }
@@ -233,6 +244,9 @@ pub(super) fn log_command(command: &Command) {
         }
         Command::Replace { server, .. } => {
             tracing::warn!(%server, "block server has been down too long; moving its replicas to other servers");
+        }
+        Command::Configure { setting: Setting::EndMaintenance(node), .. } => {
+            tracing::warn!(node, "the time for a machine's maintenance is up; ending it");
         }
         _ => {}
     }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::MapServer;
+use super::{LeaderState, MapServer};
 use crate::{
     ids::{Incarnation, ServerId},
     map::{MapError, machine::Command},
@@ -79,10 +79,7 @@ impl MapServer {
             .slow
             .exclusions
             .insert(suspect, Exclusion { incarnation, until: now + duration, repeats });
-        leader.revoke(&[(suspect, incarnation)]);
-        // The end of the poll makes the server send a heartbeat, which is refused.
-        leader.lease_mut(suspect, incarnation, now).report.requested = true;
-        self.polls.wake_server(suspect);
+        self.end_lease(&mut leader, (suspect, incarnation));
         tracing::warn!(
             server = %suspect,
             seconds = duration.as_secs(),
@@ -90,6 +87,38 @@ impl MapServer {
              processor and network"
         );
         Ok(Verdict::Accepted)
+    }
+
+    /// Makes an incarnation stop serving and register again.
+    pub(super) fn end_lease(
+        &self,
+        leader: &mut LeaderState,
+        (server, incarnation): (ServerId, Incarnation),
+    ) {
+        // Without a record, the server may hold a lease of the previous leader.
+        let until = self.world.clock.now() + self.config.lease;
+        // The end of the poll makes the server send a heartbeat, which is refused.
+        leader.lease_mut(server, incarnation, until).report.requested = true;
+        leader.revoke(&[(server, incarnation)]);
+        self.polls.wake_server(server);
+    }
+
+    /// Expires an incarnation that no longer uses its lease. Returns whether all of its chains have
+    /// enough members without the server.
+    pub(super) async fn expire_and_check_chains(
+        &self,
+        server: ServerId,
+        incarnation: Incarnation,
+        deadline: Time,
+    ) -> Result<bool, MapError> {
+        if self.check(server, incarnation).is_ok() {
+            self.propose(&Command::Expire(vec![(server, incarnation)]), deadline).await?;
+        }
+        Ok(self.with_index(|map, index| {
+            let majority = usize::from(map.replication).div_ceil(2);
+            let mut rows = index.rows(map, server);
+            rows.all(|row| row.chain.len() >= majority && row.replica(server).is_none())
+        }))
     }
 
     /// Delays the registration of an excluded server, unless it was restarted or a chain needs it.
@@ -106,24 +135,10 @@ impl MapServer {
             self.leader.lock().slow.exclusions.remove(&server);
             return Ok(());
         }
-        let is_same_process = self.with_map(|map| {
-            map.servers
-                .get(&server)
-                .is_some_and(|old| old.directory == new.directory && old.start != new.start)
-        });
-        if now >= exclusion.until || !is_same_process {
+        if now >= exclusion.until || !self.with_map(|map| map.is_next_start(new)) {
             return Ok(());
         }
-        if self.check(server, exclusion.incarnation).is_ok() {
-            self.propose(&Command::Expire(vec![(server, exclusion.incarnation)]), deadline).await?;
-        }
-        let is_needed = self.with_index(|map, index| {
-            let majority = usize::from(map.replication).div_ceil(2);
-            index
-                .rows(map, server)
-                .any(|row| row.chain.len() < majority || row.replica(server).is_some())
-        });
-        if is_needed {
+        if !self.expire_and_check_chains(server, exclusion.incarnation, deadline).await? {
             self.leader
                 .lock()
                 .slow

@@ -4,26 +4,57 @@
 //!
 //! The request needs no message of its own: the leader ends the server's long poll for news early,
 //! and a server sends a heartbeat whenever a poll ends.
+//!
+//! While groups move off the server that is full, a refusal is delayed for a limited time.
 
 use std::time::Duration;
 
 use world::{Address, Time};
 
-use super::{LeaderState, MapServer, space_account::Total};
+use super::{LeaderState, MapServer, row_index::RowIndex, space_account::Total};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::ServerId,
-    map::{Map, MapError, machine::Command},
+    map::{
+        Map, MapError,
+        capacity::safe_headroom,
+        machine::{Command, Row},
+    },
 };
 
 /// How long a refusal waits for new heartbeats.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before a writer that waits for groups to move is told to ask again.
+const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 /// The servers' space is summed again once this fraction of the servers has reported, so that a
 /// grant costs the same in a cluster of any size.
 const RECOUNT_FRACTION: usize = 16;
 
 impl LeaderState {
-    fn total_space(&mut self, map: &Map) -> Total {
+    /// The user data that can be granted before the first server is full, and that server.
+    fn fullest_server(&self, map: &Map, index: &mut RowIndex) -> Option<(u64, ServerId)> {
+        let staying = map.servers.iter().filter(|(_, it)| !it.draining && it.incarnation.0 > 0);
+        let limits = staying.filter_map(|(id, server)| {
+            let (free, load) = (self.space(*id, server).grantable(), index.load(map, *id));
+            Some((safe_headroom(free, load.groups + load.missing, map.rows.len() as u32)?, *id))
+        });
+        limits.min()
+    }
+
+    /// Whether groups are leaving the fullest server, and all servers together can take `bytes`.
+    fn will_have_space(&self, map: &Map, index: &mut RowIndex, bytes: u64) -> bool {
+        let Some((_, fullest)) = self.fullest_server(map, index) else { return false };
+        let is_leaving = |row: &Row| {
+            row.former.contains(&fullest) || row.replica(fullest).is_some_and(|it| it.leaving)
+        };
+        let free = map.servers.iter().map(|(id, it)| u128::from(self.space(*id, it).grantable()));
+        map.settings.weighs_by_size
+            && free.sum::<u128>() > u128::from(bytes) * u128::from(map.replication)
+            && map.servers.get(&fullest).is_some_and(|server| server.up)
+            && index.rows(map, fullest).any(is_leaving)
+    }
+
+    fn total_space(&mut self, map: &Map, index: &mut RowIndex) -> Total {
         let is_current = |total: &Total| {
             total.map_version == map.version
                 && self.space.reports < map.servers.len() / RECOUNT_FRACTION
@@ -33,7 +64,7 @@ impl LeaderState {
         }
         let reports = map.active_servers().into_iter().map(|(id, _)| self.report_received(id));
         let oldest_report = reports.min().unwrap_or(Time::ZERO);
-        let bytes = map.available_space(|id, server| self.space(id, server));
+        let bytes = self.fullest_server(map, index).map_or(0, |(bytes, _)| bytes);
         self.space.reports = 0;
         *self.space.total.insert(Total { map_version: map.version, bytes, oldest_report })
     }
@@ -59,12 +90,42 @@ impl MapServer {
     ) -> Result<u64, MapError> {
         self.check_leader(deadline).await?;
         self.wait_for_space_reports(deadline).await?;
-        let granted = self.grant(session, request, deadline).await?;
-        if granted >= request.least || !self.refresh_reports(deadline).await? {
-            return Ok(granted);
+        let mut granted = self.grant(session, request, deadline).await?;
+        if granted < request.least && self.refresh_reports(deadline).await? {
+            self.leader.lock().space.total = None;
+            granted = self.grant(session, SpaceRequest { spent: 0, ..request }, deadline).await?;
         }
-        self.leader.lock().space.total = None;
-        self.grant(session, SpaceRequest { spent: 0, ..request }, deadline).await
+        if granted < request.least {
+            self.delay_refusal(session, request.least, deadline).await?;
+        } else if granted > request.holds {
+            self.leader.lock().balancer.end_wait(session);
+        }
+        Ok(granted)
+    }
+
+    /// Makes a session that lacks `bytes` ask again while groups move off the fullest server.
+    async fn delay_refusal(
+        &self,
+        session: Fence,
+        bytes: u64,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        let now = self.world.clock.now();
+        let may_plan = self.leader.lock().balancer.take_turn(now);
+        if may_plan {
+            self.balance(true, deadline).await?;
+        }
+        let waits = {
+            let mut leader = self.leader.lock();
+            self.with_index(|map, index| {
+                !map.fences.contains(session) && leader.will_have_space(map, index, bytes)
+            }) && leader.balancer.may_wait(session, now)
+        };
+        if !waits {
+            return Ok(());
+        }
+        self.world.clock.sleep_until(deadline.min(now + WAIT_INTERVAL)).await;
+        Err(MapError::NotYet("data is moving off a full block server".to_owned()))
     }
 
     /// Waits until all active servers have reported their space to this leader, at most for its
@@ -109,7 +170,7 @@ impl MapServer {
             let mut leader = self.leader.lock();
             let (now, lease) = (self.world.clock.now(), self.config.lease);
             leader.last_grant_request.insert(session, now);
-            let total = self.with_map(|map| leader.total_space(map));
+            let total = self.with_index(|map, index| leader.total_space(map, index));
             leader.space.available(total, request.spent, now, lease)
         };
         self.propose(&Command::Grant { session, request, available }, deadline).await

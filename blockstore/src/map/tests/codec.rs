@@ -1,5 +1,7 @@
 //! Tests of encoding round trips and malformed input.
 
+use std::time::Duration;
+
 use proptest::prelude::{Just, Strategy, any, prop, prop_oneof, proptest};
 use prost::Message;
 
@@ -8,12 +10,13 @@ use crate::{
     disk::{Fence, SpaceRequest},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     map::{
+        Setting,
         api::{Change, MapError},
         codec::{
             decode_command, decode_map, decode_outcome, encode_command, encode_map, encode_outcome,
         },
         log::apply,
-        machine::{Command, Map},
+        machine::{Command, Map, NewWeight},
     },
     protocol::link::FenceWatermark,
 };
@@ -52,6 +55,23 @@ fn commands() -> impl Strategy<Value = Command> {
         (0..9_u64, prop::collection::btree_set((0..9_u64).prop_map(Fence), 0..4))
             .prop_map(|(below, but)| Command::EndSessions(FenceWatermark { below, but })),
         (0..9_u64).prop_map(|volume| Command::ReserveEpochs(crate::ids::Volume(volume))),
+        (0..5_u64, 0..6_u8, prop::option::of(0..9_u64)).prop_map(|(number, what, rate)| {
+            let (server, duration) = (ServerId(number), Duration::from_secs(number));
+            let setting = match what {
+                0 => Setting::WeighBySize,
+                1 => Setting::AddServer { server, domain: "a".to_owned() },
+                2 => Setting::AutomaticWeight(server),
+                3 => Setting::ScrubRate(rate),
+                4 => Setting::BeginMaintenance { machine: 1, servers: vec![server], duration },
+                _ => Setting::EndMaintenance(number),
+            };
+            Command::Configure { setting, now: 7 }
+        }),
+        (0..5_u64, 0..300_u32, prop::option::of(0..2000_u32)).prop_map(
+            |(server, weight, adjustment)| {
+                Command::Reweight(vec![NewWeight { server: ServerId(server), weight, adjustment }])
+            }
+        ),
         (0..9_u8).prop_map(|bits| Command::Split(GroupBits(bits))),
         (0..9_u64, 0..99_u64, 0..999_u64, 0..9999_u64).prop_map(
             |(session, least, more, available)| {

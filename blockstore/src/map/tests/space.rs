@@ -10,8 +10,8 @@ use super::{registration, running, service};
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{Incarnation, ServerId},
-    map::{MapService, machine::Command},
-    protocol::link::{FenceWatermark, KnownVersions},
+    map::{MapService, ServerState, capacity::safe_headroom, machine::Command, volume_space},
+    protocol::link::{FenceWatermark, Heartbeat, KnownVersions},
 };
 
 fn request(least: u64, most: u64) -> SpaceRequest {
@@ -78,25 +78,38 @@ fn fenced_session_loses_its_grant() {
     assert_eq!(map.handle(grant(1, 5)), Ok(0));
 }
 
-#[test]
-fn first_full_server_limits_space() {
-    let mut map = running();
-    let free = |bytes: [u64; 3]| {
-        move |id: ServerId, _: &_| Space { total: 0, free: bytes[id.0 as usize - 1] }
+#[tokio::test]
+async fn first_full_server_limits_space() {
+    const MIB: u64 = 1 << 20;
+    let (_, map) = service::solo();
+    service::register_three(&map).await;
+    for (server, free) in [(1, 500), (2, 400), (3, 900)] {
+        let space = Space { total: 0, free: free * MIB };
+        let report = service::heartbeat(server, 1, KnownVersions::default(), 0);
+        map.heartbeat(Heartbeat { space, ..report }, Time::NEVER).await.unwrap();
+    }
+    let view = map.chart(0, Time::NEVER).await.unwrap().unwrap();
+    let mut servers = map.servers(Time::NEVER).await.unwrap();
+    let mut free_with = |groups: [u32; 3], state| {
+        servers.iter_mut().zip(groups).for_each(|(server, groups)| server.groups = groups);
+        servers[0].state = state;
+        volume_space(&servers, &view).free / MIB
     };
-    assert_eq!(map.available_space(free([500, 400, 900])), 400, "each has a copy of all");
-    map.replication = 1;
-    assert_eq!(map.available_space(free([500, 400, 900])), 1200, "each gets a third");
-    map.servers.values_mut().next().unwrap().weight *= 2;
-    assert_eq!(map.available_space(free([500, 400, 900])), 1000, "the first gets a half");
-    map.servers.values_mut().next().unwrap().up = false;
+    assert_eq!(free_with([8, 8, 8], ServerState::Up), 400, "each has a copy of all");
+    assert_eq!(free_with([2, 2, 4], ServerState::Up), 1600, "the second gets a quarter");
+    assert_eq!(free_with([4, 2, 2], ServerState::Up), 1000, "the first gets a half");
+    assert_eq!(free_with([4, 2, 2], ServerState::Down), 1000, "a server that is down comes back");
     assert_eq!(
-        map.available_space(free([500, 400, 900])),
-        1000,
-        "a server that is down comes back"
+        free_with([4, 2, 2], ServerState::Draining),
+        1600,
+        "a draining server takes nothing"
     );
-    map.servers.values_mut().next().unwrap().draining = true;
-    assert_eq!(map.available_space(free([500, 400, 900])), 800, "a draining server takes nothing");
+    assert_eq!(free_with([4, 0, 4], ServerState::Up), 1000, "a server without groups is no limit");
+
+    let reserve = |mib: u64| map.reserve(Fence(1), request(mib * MIB, mib * MIB), Time::NEVER);
+    assert_eq!(reserve(401).await, Ok(0));
+    assert_eq!(reserve(400).await, Ok(400 * MIB));
+    assert_eq!(safe_headroom(100 * MIB, 2, 8), Some(208 * MIB), "the next chunk may go here");
 }
 
 #[tokio::test]

@@ -1,0 +1,117 @@
+//! The leader's side of weighing by size: when new weights are proposed, and how long a writer waits
+//! while groups move off a full disk.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use world::Time;
+
+use super::{LeaderState, MapServer};
+use crate::{
+    disk::Fence,
+    ids::ServerId,
+    map::{
+        Map, MapError, Reweighting,
+        machine::{Command, Server},
+        weights::{DiskUsage, Disks},
+    },
+};
+
+/// For how many leases new weights must stay due. Servers that share a file system report other
+/// sizes while one of them starts or stops.
+const SETTLE_LEASES: u32 = 2;
+/// The shortest time between two plans for writers that lack space.
+const MIN_PLAN_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a writer waits for groups to move before it is refused. Far below a mount's deadline.
+const MAX_WRITER_WAIT: Duration = Duration::from_secs(20);
+/// After this time, a writer that was refused may wait again.
+const WRITER_WAIT_PERIOD: Duration = Duration::from_secs(120);
+
+/// The volatile state of weighing by size.
+#[derive(Default)]
+pub(super) struct Balancer {
+    /// Since when new weights have been due.
+    due_since: Option<Time>,
+    next_plan_for_writers: Time,
+    /// When each session began to wait for space.
+    waiting: BTreeMap<Fence, Time>,
+    /// The estimate for a cluster that has not opted in, and until when it is used.
+    estimate: Option<(Option<Reweighting>, Time)>,
+}
+
+impl Balancer {
+    /// Whether `session`, which lacks space, may still wait.
+    pub(super) fn may_wait(&mut self, session: Fence, now: Time) -> bool {
+        self.waiting.retain(|_, since| now.since(*since) < WRITER_WAIT_PERIOD);
+        now.since(*self.waiting.entry(session).or_insert(now)) < MAX_WRITER_WAIT
+    }
+
+    pub(super) fn end_wait(&mut self, session: Fence) {
+        self.waiting.remove(&session);
+    }
+
+    /// Whether a writer that lacks space may cause a plan now.
+    pub(super) fn take_turn(&mut self, now: Time) -> bool {
+        let is_due = now >= self.next_plan_for_writers;
+        if is_due {
+            self.next_plan_for_writers = now + MIN_PLAN_INTERVAL;
+        }
+        is_due
+    }
+}
+
+impl LeaderState {
+    fn disk_usage(&self, id: ServerId, server: &Server) -> Option<DiskUsage> {
+        let lease = self.current_lease(id, server)?;
+        Some(DiskUsage { space: lease.space?, stored: lease.stored? })
+    }
+
+    /// What weighing by size would do, if the cluster does not do that.
+    pub(super) fn estimate_reweighting(
+        &mut self,
+        map: &Map,
+        now: Time,
+        lease: Duration,
+    ) -> Option<Reweighting> {
+        if map.settings.weighs_by_size {
+            return None;
+        }
+        if self.balancer.estimate.as_ref().is_none_or(|(_, until)| now >= *until) {
+            let usage = |id: ServerId, server: &Server| {
+                let space = self.space(id, server);
+                let whole_disk =
+                    DiskUsage { space, stored: space.total.saturating_sub(space.free) };
+                Some(self.disk_usage(id, server).unwrap_or(whole_disk))
+            };
+            let estimate = Disks::of(map, usage).map(|disks| disks.estimate());
+            self.balancer.estimate = Some((estimate, now + lease / 4));
+        }
+        self.balancer.estimate.as_ref()?.0.clone()
+    }
+}
+
+impl MapServer {
+    /// Proposes new weights if they are due. With `at_once`, they need not have been due before.
+    pub(super) async fn balance(&self, at_once: bool, deadline: Time) -> Result<(), MapError> {
+        let now = self.world.clock.now();
+        let weights = {
+            let mut leader = self.leader.lock();
+            let plan = self.with_map(|map| {
+                let disks = || Disks::of(map, |id, server| leader.disk_usage(id, server));
+                map.settings.weighs_by_size.then(disks)??.plan()
+            });
+            let due_since = leader.balancer.due_since.take().unwrap_or(now);
+            let Some(plan) = plan else { return Ok(()) };
+            let has_settled = now.since(due_since) >= self.config.lease * SETTLE_LEASES;
+            if !(at_once || plan.is_urgent || has_settled) {
+                leader.balancer.due_since = Some(due_since);
+                return Ok(());
+            }
+            plan.weights
+        };
+        tracing::info!(
+            servers = weights.len(),
+            "adapting the weights of block servers to the size and the free space of their disks"
+        );
+        self.propose(&Command::Reweight(weights), deadline).await.map(drop)
+    }
+}
