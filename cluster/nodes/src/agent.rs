@@ -3,6 +3,7 @@
 //! Every process of a machine runs an agent, so a machine that only mounts needs no other daemon.
 //! A lock file ensures that only one of them renews; the others reload the certificate.
 
+mod disks;
 mod renewal;
 
 use std::{sync::Arc, time::Duration};

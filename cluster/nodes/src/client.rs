@@ -14,6 +14,7 @@ use wire::{
 use world::{Address, Time, World};
 
 use crate::{
+    adoption::Adoption,
     backups::BackupAction,
     error::Error,
     proto::{self, backup_request::Action, enrollment_client},
@@ -107,21 +108,40 @@ impl EnrollmentClient {
         application: &Application<'_>,
         deadline: Time,
     ) -> Result<Joined, Error> {
-        let message = proto::JoinRequest {
+        Ok(self.join_adopting(token, application, None, deadline).await?.0)
+    }
+
+    /// As [`Self::join`], and claims the node of an `adoption`. Also returns the failure domain that
+    /// was recorded. A coordinator before version 6 ignores the claim.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`] at `deadline`.
+    pub async fn join_adopting(
+        &mut self,
+        token: &Token,
+        application: &Application<'_>,
+        adoption: Option<&Adoption>,
+        deadline: Time,
+    ) -> Result<(Joined, String), Error> {
+        let mut message = proto::JoinRequest {
             secret: token.secret.to_vec(),
             signing_request: application.key.signing_request()?,
             machine: Some(application.machine.encode()),
             disks: u32::try_from(application.disks).unwrap_or(u32::MAX),
             addresses: application.addresses.iter().map(ToString::to_string).collect(),
             time: self.world.clock.wall().seconds,
+            ..proto::JoinRequest::default()
         };
+        if let Some(adoption) = adoption {
+            adoption.encode(&mut message);
+        }
         let method = |mut stub: Stub, request| async move { stub.join(request).await };
         let reply = self.call(message, method, JOIN_TIMEOUT, Some(deadline)).await?;
         let coordinator = |entry: &proto::Coordinator| match entry.address.parse::<Address>() {
             Ok(address) => Ok((entry.id, address)),
             Err(error) => Err(Error::Invalid(error.to_string())),
         };
-        Ok(Joined {
+        let joined = Joined {
             settings: ClusterSettings {
                 coordinators: reply
                     .coordinators
@@ -136,7 +156,9 @@ impl EnrollmentClient {
             ca: reply.ca,
             ca_key: Some(reply.ca_key).filter(|key| !key.is_empty()),
             revoked: reply.revoked.into_iter().collect(),
-        })
+        };
+        let domain = Some(reply.domain).filter(|domain| !domain.is_empty());
+        Ok((joined, domain.unwrap_or_else(|| application.machine.domain.clone())))
     }
 
     /// Asks the cluster to admit the coordinator or block server that `grant` names. A coordinator
@@ -149,6 +171,25 @@ impl EnrollmentClient {
             proto::AdmitRequest { grant: grant.to_string(), machine: Some(machine.encode()) };
         let method = |mut stub: Stub, request| async move { stub.admit(request).await };
         self.call(message, method, ADMIT_TIMEOUT, None).await.map(drop)
+    }
+
+    /// Has the cluster record the name and place of this machine. Tries each coordinator once.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`].
+    pub async fn update_machine(&mut self, machine: &Machine) -> Result<(), Error> {
+        let method = |mut stub: Stub, request| async move { stub.update_machine(request).await };
+        self.call(machine.encode(), method, RENEW_TIMEOUT, None).await.map(drop)
+    }
+
+    /// Returns a successor of the certificate in `message`, with one more block server.
+    pub(crate) async fn add_disk(
+        &mut self,
+        message: proto::AddDiskRequest,
+        deadline: Time,
+    ) -> Result<String, Error> {
+        let method = |mut stub: Stub, request| async move { stub.add_disk(request).await };
+        Ok(self.call(message, method, JOIN_TIMEOUT, Some(deadline)).await?.certificate)
     }
 
     /// Has a coordinator execute `action` on `volume`, for a node with the role `backup`. Tries each

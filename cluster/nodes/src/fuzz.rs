@@ -9,6 +9,7 @@ use wire::{
 use world::fuzz::Decoder;
 
 use crate::{
+    adoption::{Adoption, UsedDisk},
     ca_record::CaRecord,
     proto,
     record::{Machine, NodeRecord},
@@ -29,6 +30,11 @@ pub const DECODERS: &[Decoder] = &[
     },
     Decoder { name: "node record", decode: node_record, samples: node_records },
     Decoder { name: "CA record", decode: ca_record, samples: ca_records },
+    Decoder {
+        name: "adoption",
+        decode: |input| Adoption::decode(&proto::JoinRequest::decode(input).ok()?).ok()?.map(drop),
+        samples: adoptions,
+    },
 ];
 
 fn tokens() -> Vec<Vec<u8>> {
@@ -41,6 +47,13 @@ fn tokens() -> Vec<Vec<u8>> {
         secret: [2; 16],
     };
     vec![token.encode()]
+}
+
+fn adoptions() -> Vec<Vec<u8>> {
+    let mut request = proto::JoinRequest::default();
+    Adoption { node: 3, disks: vec![UsedDisk::new(301, 7)], keeps_domain: true }
+        .encode(&mut request);
+    vec![request.encode_to_vec()]
 }
 
 fn sample_machine() -> Machine {

@@ -13,6 +13,7 @@
 //! | [`Agent`] | Renews a process's certificate and polls for revocations |
 //! | [`start_ca_replacement`] | Replaces the CA while the cluster serves |
 
+mod adoption;
 mod agent;
 mod backups;
 mod ca_record;
@@ -32,6 +33,7 @@ mod text;
 mod tls_dir;
 mod token;
 
+pub use adoption::{Adoption, UsedDisk};
 pub use agent::Agent;
 pub use backups::{BackupAction, BackupSnapshots, MAX_BACKUPS_OF_ROLE, is_backup_snapshot};
 pub use ca_record::CA_EXPIRY_WARNING;
@@ -40,7 +42,7 @@ pub use catalog::Catalog;
 pub use client::{Application, EnrollmentClient, Joined};
 pub use error::Error;
 pub use node_dir::{NodeDir, NodeSettings};
-pub use record::{ClusterSettings, MAX_DISKS, Machine, NodeRecord, block_id, grants_for};
+pub use record::{ClusterSettings, MAX_DISKS, Machine, NodeRecord, block_id, disk_of, grants_for};
 pub use service::{Enrollment, Membership};
 pub use tls_dir::TlsDir;
 pub use token::{Token, TokenRecord};

@@ -3,6 +3,7 @@
 //! | Entry | Contents |
 //! |---|---|
 //! | `node.lock` | Created first; locked while a command changes or runs the node |
+//! | `settings.lock` | Locked while a process changes `node.toml` |
 //! | `tls/` | See [`TlsDir`] |
 //! | `client.toml`, `ROLE-ID.toml` | Ordinary configuration files |
 //! | `ROLE-ID.formatted` | Exists once that server has formatted its data directory |
@@ -20,10 +21,16 @@ use serde::{Deserialize, Serialize};
 use wire::{NodeId, auth::Grant};
 use world::{File, OpenMode, World};
 
-use crate::{error::Error, record::Machine, text, tls_dir::TlsDir};
+use crate::{
+    error::Error,
+    record::{Machine, block_id, disk_of},
+    text,
+    tls_dir::TlsDir,
+};
 
 const SETTINGS_FILE: &str = "node.toml";
 const LOCK_FILE: &str = "node.lock";
+const SETTINGS_LOCK_FILE: &str = "settings.lock";
 
 /// The contents of `node.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +41,8 @@ pub struct NodeSettings {
     pub token: Option<String>,
     /// The IP address that the servers listen on.
     pub listen: IpAddr,
-    /// The directories of the block servers, in the order of their IDs.
+    /// The directories of the block servers, in the order of their IDs. An empty path stands for an
+    /// ID that is not in use. [`Self::block_servers`] omits those.
     pub disks: Vec<PathBuf>,
     /// The grants for which configuration files were generated.
     #[serde(with = "text")]
@@ -44,6 +52,14 @@ pub struct NodeSettings {
     pub pending: BTreeSet<Grant>,
     /// The name and place of the machine.
     pub machine: Machine,
+}
+
+impl NodeSettings {
+    /// The ID and the directory of each block server.
+    pub fn block_servers(&self) -> impl Iterator<Item = (NodeId, &Path)> {
+        let used = self.disks.iter().enumerate().filter(|(_, path)| !path.as_os_str().is_empty());
+        used.map(|(disk, path)| (block_id(self.node, disk), path.as_path()))
+    }
 }
 
 /// A node directory.
@@ -146,15 +162,30 @@ impl NodeDir {
     /// [`Error::Refused`] if another process holds the lock.
     pub fn lock(&self) -> Result<Arc<dyn File>, Error> {
         self.world.disk.create_dir_all(&self.path).map_err(Error::io("create", &self.path))?;
-        let path = self.path.join(LOCK_FILE);
+        self.try_lock(LOCK_FILE)?.ok_or_else(|| {
+            Error::Refused(format!(
+                "{} is in use by another `plumeria run`, `init` or `join`: stop that one first",
+                self.path.display()
+            ))
+        })
+    }
+
+    /// Excludes other changes of the settings until the result is dropped. Returns `None` if another
+    /// process is changing them. A running node holds this lock only briefly.
+    ///
+    /// # Errors
+    /// If the lock file cannot be opened.
+    pub fn try_lock_settings(&self) -> Result<Option<Arc<dyn File>>, Error> {
+        self.try_lock(SETTINGS_LOCK_FILE)
+    }
+
+    fn try_lock(&self, name: &str) -> Result<Option<Arc<dyn File>>, Error> {
+        let path = self.path.join(name);
         let opened = self.world.with_private_files().disk.open(&path, OpenMode::Create);
         let file = opened.map_err(Error::io("open", &path))?;
         match file.lock() {
-            Ok(()) => Ok(file),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Refused(format!(
-                "{} is in use by another `plumeria run`, `init` or `join`: stop that one first",
-                self.path.display()
-            ))),
+            Ok(()) => Ok(Some(file)),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
             Err(error) => Err(Error::io("lock", &path)(error)),
         }
     }
@@ -173,9 +204,12 @@ impl NodeDir {
             }
             read => read.map_err(Error::io("read", &path))?,
         };
-        toml::from_slice(&bytes)
-            .map(Some)
-            .map_err(|error| Error::Invalid(format!("{} is damaged: {error}", path.display())))
+        let mut settings: NodeSettings = toml::from_slice(&bytes)
+            .map_err(|error| Error::Invalid(format!("{} is damaged: {error}", path.display())))?;
+        for disk in settings.disks.iter_mut().filter(|disk| !disk.as_os_str().is_empty()) {
+            *disk = self.path.join(&*disk);
+        }
+        Ok(Some(settings))
     }
 
     /// Replaces the settings.
@@ -183,7 +217,39 @@ impl NodeDir {
     /// # Errors
     /// If the file cannot be written.
     pub fn store_settings(&self, settings: &NodeSettings) -> Result<(), Error> {
-        self.store(&self.path.join(SETTINGS_FILE), settings)
+        let disks = settings.disks.iter().map(|disk| self.relative(disk).to_owned()).collect();
+        self.store(&self.path.join(SETTINGS_FILE), &NodeSettings { disks, ..settings.clone() })
+    }
+
+    /// The form of `path` for the files of this directory. A path inside the directory is relative,
+    /// so that the directory can be moved or copied.
+    #[must_use]
+    pub fn relative<'a>(&self, path: &'a Path) -> &'a Path {
+        let inside = path.strip_prefix(&self.path).ok();
+        inside.filter(|rest| !rest.as_os_str().is_empty()).unwrap_or(path)
+    }
+
+    /// Deletes the files and settings of a block server that has left the cluster, and leaves its
+    /// disk as it is. The caller has locked the settings.
+    ///
+    /// # Errors
+    /// If a file cannot be read or changed.
+    pub fn forget_block_server(&self, server: NodeId) -> Result<(), Error> {
+        let grant = Grant::Block(server);
+        // The settings change last, so that an interrupted call is repeated.
+        for file in [self.role_file(&grant), self.formatted_file(&grant)].iter().flatten() {
+            if self.world.disk.exists(file) {
+                self.world.disk.remove(file).map_err(Error::io("remove", file))?;
+            }
+        }
+        let Some(mut settings) = self.settings()? else { return Ok(()) };
+        settings.grants.remove(&grant);
+        settings.pending.remove(&grant);
+        let own = disk_of(server).filter(|(node, _)| *node == settings.node);
+        if let Some(path) = own.and_then(|(_, disk)| settings.disks.get_mut(disk)) {
+            *path = PathBuf::new();
+        }
+        self.store_settings(&settings)
     }
 
     /// Atomically and durably replaces a TOML file.

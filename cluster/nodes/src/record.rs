@@ -167,6 +167,14 @@ pub fn block_id(node: u64, disk: usize) -> NodeId {
     NodeId(node.saturating_mul(BLOCK_IDS_PER_NODE).saturating_add(disk as u64 + 1))
 }
 
+/// The inverse of [`block_id`]: the node and the disk. `None` if no node can have this ID.
+#[must_use]
+pub fn disk_of(server: NodeId) -> Option<(u64, usize)> {
+    let (node, disk) = (server.0 / BLOCK_IDS_PER_NODE, server.0 % BLOCK_IDS_PER_NODE);
+    let disk = (disk as usize).checked_sub(1)?;
+    (1..=wire::rights::MAX_NODE).contains(&node).then_some((node, disk))
+}
+
 /// The grants of node number `node`. `user` limits the jobs role.
 ///
 /// A coordinator is also an administrator, because it holds the CA's key.

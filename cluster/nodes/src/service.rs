@@ -3,6 +3,7 @@
 mod backup;
 mod ca;
 mod join;
+mod machine;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,6 +17,7 @@ use wire::{
 use world::{Address, World};
 
 use crate::{
+    adoption::Adoption,
     backups::BackupSnapshots,
     ca_record::CaRecord,
     catalog::{Catalog, NODES},
@@ -44,6 +46,11 @@ pub trait Membership: Send + Sync {
     async fn add_coordinator(&self, id: u64, address: &Address) -> Result<(), Error>;
     /// Allows a block server to register.
     async fn add_block_server(&self, id: u64, domain: &str) -> Result<(), Error>;
+    /// Checks that a machine may join now. For an `adoption`, checks that the node has stopped, and
+    /// that the disks are its current ones.
+    async fn check_join(&self, adoption: Option<&Adoption>) -> Result<(), Error> {
+        adoption.map_or(Ok(()), |_| Err(Error::Refused("disks cannot be adopted".to_owned())))
+    }
 }
 
 /// The state of the service.
@@ -87,6 +94,12 @@ impl Enrollment {
             )
             .allow(SERVICE_NAME, &["PrepareCa"], Rule::AnyOf(&[GrantKind::Admin]))
             .allow(SERVICE_NAME, &["FetchCaKey"], Rule::AnyOf(&[GrantKind::Coordinator]))
+            .allow(SERVICE_NAME, &["AddDisk"], Rule::AnyOf(&[GrantKind::Admin, GrantKind::Block]))
+            .allow(
+                SERVICE_NAME,
+                &["UpdateMachine"],
+                Rule::AnyOf(&[GrantKind::Coordinator, GrantKind::Block, GrantKind::Worker]),
+            )
             .allow(SERVICE_NAME, &["Backup"], Rule::AnyNode)
     }
 
@@ -182,6 +195,10 @@ impl Enrollment {
     }
 }
 
+fn caller_of<T>(request: &Request<T>) -> Result<Arc<Principal>, Error> {
+    wire::principal(request).ok_or_else(|| Error::Refused("the request needs TLS".to_owned()))
+}
+
 fn revoked_error(node: u64) -> Error {
     Error::Refused(format!(
         "this machine is node {node}, which was revoked: join with a new directory"
@@ -252,6 +269,24 @@ impl enrollment_server::Enrollment for Enrollment {
     ) -> Result<Response<proto::BackupReply>, Status> {
         let caller = wire::principal(&request).map(|caller| Principal::clone(&caller));
         Ok(Response::new(self.serve_backup(caller, request.into_inner()).await?))
+    }
+
+    async fn add_disk(
+        &self,
+        request: Request<proto::AddDiskRequest>,
+    ) -> Result<Response<proto::AddDiskReply>, Status> {
+        let caller = caller_of(&request)?;
+        let certificate = self.grant_disk(&caller, request.into_inner()).await?;
+        Ok(Response::new(proto::AddDiskReply { certificate }))
+    }
+
+    async fn update_machine(
+        &self,
+        request: Request<proto::Machine>,
+    ) -> Result<Response<proto::UpdateMachineReply>, Status> {
+        let node = caller_of(&request)?.node;
+        self.record_machine(node, Machine::decode(Some(request.into_inner()))?).await?;
+        Ok(Response::new(proto::UpdateMachineReply {}))
     }
 
     async fn admit(

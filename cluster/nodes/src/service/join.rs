@@ -1,7 +1,8 @@
 //! Exchanges a token for a node number and a certificate.
 //!
 //! All checks precede the first change, so a refusal does not use up the token. The machine's key
-//! identifies a retry, which gets the same number.
+//! identifies a retry, which gets the same number. A machine that has the disks of a node that has
+//! stopped gets the number of that node.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,6 +15,7 @@ use world::Address;
 
 use super::{Enrollment, revoked_error};
 use crate::{
+    adoption::Adoption,
     ca_replacement::ISSUERS,
     catalog::{COUNTERS, KEYS, NODES, TOKENS, Writer},
     error::Error,
@@ -36,10 +38,23 @@ impl Enrollment {
         let token_id = token::id_of(&request.secret);
         let redeem = |stored| TokenRecord::redeem(stored, &request.secret, &key, now);
         let token = redeem(self.catalog.get(TOKENS, &token_id).await?)?;
-        let (machine, disks) = (Machine::decode(request.machine.clone())?, request.disks as usize);
+        let (mut machine, disks) =
+            (Machine::decode(request.machine.clone())?, request.disks as usize);
         check_request(&request, &token, now.seconds)?;
         let (nodes, revoked) = (self.catalog.nodes().await?, self.revoked().await?);
-        check_conflicts(&nodes, &revoked, &key, &machine)?;
+        let known = nodes.iter().find(|record| record.key == key);
+        let adoption = Adoption::decode(&request)?;
+        let adopted = adoption.as_ref().map(|adoption| adoption.node);
+        check_conflicts(&nodes, &revoked, (&key, adopted), &machine)?;
+        // A node that joins again has proved its identity with its key.
+        let claim = adoption.as_ref().filter(|_| known.is_none());
+        self.membership.check_join(claim).await?;
+        let predecessor = nodes.iter().find(|record| Some(record.node) == adopted);
+        if let Some(old) =
+            predecessor.filter(|old| request.keep_domain && !old.machine.domain.is_empty())
+        {
+            machine.domain.clone_from(&old.machine.domain);
+        }
         self.probe(&request.addresses).await?;
         let (issuer, settings) = (self.issuer().await?, self.membership.settings().await?);
         let (own_pem, me) = self.with_dir(|dir| dir.certificate()).await?;
@@ -49,15 +64,20 @@ impl Enrollment {
             settings.coordinators.iter().map(|(id, _)| Grant::Coordinator(NodeId(*id)));
         let servers: Vec<Grant> = blocks.chain(coordinators).collect();
         let taken = highest_number(&nodes, &revoked, me.principal.node, &servers);
+        if let Some(claim) = claim {
+            check_roles(claim.node, &token, &servers)?;
+        }
 
         let writer = self.catalog.writer().await?;
         writer.update(TOKENS, &token_id, redeem).await?;
-        let known = nodes.iter().find(|record| record.key == key);
-        let node = match known {
-            Some(record) => record.node,
+        let node = match known.map(|record| record.node).or(adopted) {
+            Some(node) => node,
             None => self.assign_number(&writer, &key, taken).await?,
         };
-        let grants = grants_after_join(node, &token, disks, known);
+        let mut grants = grants_after_join(node, &token, disks, known);
+        // The machine may lack some of the node's disks, and must be able to remove their servers.
+        let old_servers = predecessor.into_iter().flat_map(NodeRecord::block_servers);
+        grants.extend(old_servers.map(|id| Grant::Block(NodeId(id))));
         let principal = Principal::new(me.principal.cluster, node, grants);
         let lifetime = pki::requested_lifetime(&own_pem)?;
         let certificate = issuer.issue(&signing_request, &principal, now, lifetime)?;
@@ -87,6 +107,7 @@ impl Enrollment {
             lease_ms: settings.lease.as_millis() as u64,
             lock_shards: settings.lock_shards,
             replicas: settings.replicas.into(),
+            domain: record.machine.domain,
         })
     }
 
@@ -109,7 +130,7 @@ impl Enrollment {
     }
 
     /// Checks that this coordinator can connect to the joining machine.
-    async fn probe(&self, addresses: &[String]) -> Result<(), Error> {
+    pub(super) async fn probe(&self, addresses: &[String]) -> Result<(), Error> {
         for text in addresses {
             let address = text.parse().ok().filter(|address| !matches!(address, Address::Unix(_)));
             let address =
@@ -168,21 +189,49 @@ fn check_request(request: &proto::JoinRequest, token: &TokenRecord, now: i64) ->
     Ok(())
 }
 
-/// Refuses a revoked key, and the address of another node.
+/// Checks that `token` lets a machine run the servers of `node`. `servers` are the cluster's.
+fn check_roles(node: u64, token: &TokenRecord, servers: &[Grant]) -> Result<(), Error> {
+    if !token.roles.contains(&GrantKind::Block) {
+        return Err(Error::Invalid("disks need a token with the block role".to_owned()));
+    }
+    let has_coordinator = servers.contains(&Grant::Coordinator(NodeId(node)));
+    if has_coordinator && !token.roles.contains(&GrantKind::Coordinator) {
+        return Err(Error::Refused(format!(
+            "the disks belong to node {node}, which has a coordinator: use a token with that role \
+             too, or remove the coordinator with `plumeria raft remove`"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a revoked key or node, and the address of another node. `adopted` is the node whose disks
+/// the machine has.
 fn check_conflicts(
     nodes: &[NodeRecord],
     revoked: &BTreeSet<u64>,
-    key: &str,
+    (key, adopted): (&str, Option<u64>),
     machine: &Machine,
 ) -> Result<(), Error> {
+    if let Some(node) = adopted.filter(|node| revoked.contains(node)) {
+        return Err(Error::Refused(format!(
+            "the disks belong to node {node}, which was revoked or removed: empty them, and join \
+             with a new directory"
+        )));
+    }
     for record in nodes {
         let (node, other) = (record.node, &record.machine);
+        if let Some(owner) = adopted.filter(|owner| record.key == key && *owner != node) {
+            return Err(Error::Refused(format!(
+                "this machine is node {node}, but the disks belong to node {owner}: join with a \
+                 new directory"
+            )));
+        }
         if record.key == key && revoked.contains(&node) {
             return Err(revoked_error(node));
         }
         let same_address =
             !machine.host.is_empty() && (&other.host, other.port) == (&machine.host, machine.port);
-        if record.key != key && same_address && !record.removed {
+        if record.key != key && adopted != Some(node) && same_address && !record.removed {
             return Err(Error::Refused(format!(
                 "node {node} already uses port {} of {}: remove it with `plumeria node remove \
                  {node}`, or choose another --port",
