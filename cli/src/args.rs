@@ -13,6 +13,7 @@ pub(crate) mod quota;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
+pub(crate) mod settings;
 mod size;
 pub(crate) mod snapshot;
 pub(crate) mod volume;
@@ -63,10 +64,10 @@ pub(crate) enum Command {
     /// Create, list and revoke the tokens with which machines join.
     #[command(subcommand)]
     Token(node::TokenCommand),
-    /// List, remove and revoke machines.
+    /// List, maintain, change, remove and revoke machines.
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Replace a disk while its machine serves.
+    /// List, add, replace and remove the disks of a machine while it serves.
     #[command(subcommand)]
     Disk(disk::DiskCommand),
     /// Show and renew certificates, or issue them without a running cluster.
@@ -409,6 +410,13 @@ pub(crate) enum ServerCommand {
     Add(ServerAdd),
     /// Change a block server's weight or failure domain. Replicas are rebalanced in the background.
     Set(ServerSet),
+    /// Let the weights follow the sizes of the disks, in a cluster from an earlier release.
+    ///
+    /// Shows what will move. From then on, data also moves off a disk that is filling up. A weight
+    /// other than 100 counts as set by you, and stays. A new cluster does all this by itself.
+    Reweight(settings::Reweight),
+    /// Show or set the rates of repair and scrub for all block servers. They apply at once.
+    Rates(settings::Rates),
     /// Move all replicas off a block server and wait until it is empty.
     Drain(ServerTarget),
     /// Cancel a drain. The block server gets its share of the replicas back in the background.
@@ -433,9 +441,10 @@ pub(crate) struct ServerAdd {
     /// Node ID of the block server.
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) server: u64,
-    /// Share of the replicas, relative to the weights of the other servers.
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) weight: u32,
+    /// Share of the replicas, relative to the weights of the other servers [default: follows the
+    /// size of the disk].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) weight: Option<u32>,
     /// Failure domain, such as a host or rack. Replicas of a block are spread across domains.
     #[arg(long, value_name = "NAME", default_value = "")]
     pub(crate) domain: String,
@@ -450,9 +459,10 @@ pub(crate) struct ServerSet {
     /// Node ID of the block server.
     #[arg(value_name = "ID")]
     pub(crate) server: u64,
-    /// Share of the replicas, relative to the weights of the other servers.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) weight: Option<u32>,
+    /// Share of the replicas, relative to the weights of the other servers, or `auto` for one that
+    /// follows the size of the disk.
+    #[arg(long, value_name = "N", value_parser = settings::parse_weight)]
+    pub(crate) weight: Option<settings::Weight>,
     /// Failure domain, such as a host or rack. Replicas of a block are spread across domains. An
     /// empty name puts the server in a domain of its own.
     #[arg(long, value_name = "NAME")]

@@ -7,6 +7,7 @@ pub(crate) mod default_cluster;
 pub(crate) mod dev;
 pub(crate) mod disk;
 pub(crate) mod doctor;
+mod drain_progress;
 pub(crate) mod fsck;
 pub(crate) mod info;
 pub(crate) mod lock_groups;

@@ -28,7 +28,7 @@ fn parse_mib(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a rate in bytes per second. The suffix `/s` is optional.
-fn parse_rate(text: &str) -> Result<u64, String> {
+pub fn parse_rate(text: &str) -> Result<u64, String> {
     let size = text.trim().strip_suffix("/s").unwrap_or(text).trim();
     if ["Kb", "Mb", "Gb", "bit", "bits", "bps"].iter().any(|unit| size.ends_with(unit)) {
         return Err(format!("{text:?} is in bits: write the rate in bytes, such as \"50MB/s\""));

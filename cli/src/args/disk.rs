@@ -8,20 +8,44 @@ use super::node::DefaultCluster;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum DiskCommand {
-    /// Let a server that waits for its disk start on an empty one. The old disk is given up.
+    /// List this machine's disks with their block servers.
+    Ls(DefaultCluster),
+    /// Add a disk of any size to this machine. It gets its share of the data in the background.
+    ///
+    /// Needs no token and no restart. The block server listens on the machine's next port.
+    #[command(allow_missing_positional = true)]
+    Add {
+        #[command(flatten)]
+        cluster: DefaultCluster,
+        /// Empty directory, usually the mount point of the disk.
+        path: PathBuf,
+    },
+    /// Let a server start on an empty disk in place of its own. The old disk is given up.
     ///
     /// Mount the new disk at the old path first, and leave the machine's servers running. The server
     /// gets its data back from the others in the background. While the old disk may hold the only
     /// copy of anything, the command waits, and fails after --timeout.
     #[command(allow_missing_positional = true)]
-    Replace(DiskTarget),
+    Replace {
+        #[command(flatten)]
+        target: DiskTarget,
+        /// Add the disk at this other path, move the old disk's data away, and remove the old disk.
+        /// No data has fewer copies meanwhile. Run this on the disk's own machine.
+        #[arg(long, value_name = "PATH")]
+        with: Option<PathBuf>,
+    },
+    /// Move a disk's data to the other disks, and remove its block server for good.
+    ///
+    /// Also works for a dead disk, and continues if repeated. Refuses to lose data.
+    #[command(allow_missing_positional = true)]
+    Remove(DiskTarget),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct DiskTarget {
     #[command(flatten)]
     pub(crate) cluster: DefaultCluster,
-    /// Number of a block server. On the disk's own node, also the directory of a block server or of
-    /// the coordinator.
+    /// Number of a block server. On the disk's own node, also the directory of a block server, or for
+    /// `replace` that of the coordinator.
     pub(crate) disk: PathBuf,
 }

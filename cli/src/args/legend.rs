@@ -19,6 +19,7 @@ Columns:
   backfilling  chunk groups that are still being copied to the server
   backlog      bytes that remain to be copied to the server
   eta          estimated time until the backlog is copied
+  weight       relative share of the replicas; unless you have set it, 100 for the median disk size
 States:
   up           serving
   resyncing    making replicas identical after a change (`equalizing` in JSON)

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand, value_parser};
+use clap::{ArgGroup, Args, Subcommand, value_parser};
 use wire::{
     ClusterId,
     auth::{Grant, GrantKind, JobUser, VolumeRight},
@@ -19,7 +19,8 @@ pub(crate) struct MachineFlags {
     /// Host name or IP address at which other machines reach this one [default: the host name].
     #[arg(long, value_name = "HOST")]
     pub(crate) advertise: Option<String>,
-    /// Empty directory for a block server. Repeat the flag for each disk [default: DIR/block].
+    /// Empty directory for a block server, or a disk that this machine used before it was
+    /// reinstalled. Repeat the flag for each disk [default: DIR/block].
     #[arg(long = "disk", value_name = "PATH")]
     pub(crate) disks: Vec<PathBuf>,
     /// Name of the node [default: the advertised host].
@@ -64,6 +65,10 @@ pub(crate) struct Init {
     /// Unencrypted PKCS#8 key of that CA, in PEM. Every coordinator gets a copy.
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     pub(crate) ca_key: Option<PathBuf>,
+    /// Keep the data on the disks, whose cluster has lost the node directories of all coordinators.
+    /// Then join the other machines with their disks, and run `plumeria recover from-blocks`.
+    #[arg(long)]
+    pub(crate) adopt: bool,
 }
 
 #[derive(Args, Debug)]
@@ -162,6 +167,30 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         all: bool,
     },
+    /// Hand a machine's work to the others, and say whether it is safe to switch it off.
+    ///
+    /// Moves leadership away, takes its block servers out of their chains, and stops its worker. Its
+    /// data is not copied elsewhere until `plumeria node resume`, or until the time is up. Exits with
+    /// 1 if the machine must not be switched off.
+    #[command(allow_missing_positional = true)]
+    Maintain {
+        #[command(flatten)]
+        target: NodeTarget,
+        /// End the maintenance after this time. Repeat the command to extend it.
+        #[arg(long = "for", value_name = "D", value_parser = parse_ttl, default_value = "2h")]
+        duration: Duration,
+    },
+    /// End a machine's maintenance, and wait until its servers have caught up.
+    #[command(allow_missing_positional = true)]
+    Resume {
+        #[command(flatten)]
+        target: NodeTarget,
+        /// Return without waiting for the servers.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Change this machine's name, address or failure domain. Stop its servers first.
+    Set(NodeSet),
     /// Move a machine's data away, remove its servers from the cluster, and revoke it.
     ///
     /// Also works for a dead machine, and continues if repeated. Refuses to lose data or the
@@ -183,6 +212,32 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         force: bool,
     },
+}
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["advertise", "name", "domain", "port", "listen", "relocate"]))]
+pub(crate) struct NodeSet {
+    /// Node directory [default: /var/lib/plumeria, or else /etc/plumeria].
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Host name or IP address at which other machines reach this one.
+    #[arg(long, value_name = "HOST")]
+    pub(crate) advertise: Option<String>,
+    /// Name of the node.
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Failure domain, such as a rack. Replicas are rebalanced in the background.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) domain: Option<String>,
+    /// Port of the coordinator. The worker uses the next port, and the disks those after it.
+    #[arg(long, value_parser = value_parser!(u16).range(1..))]
+    pub(crate) port: Option<u16>,
+    /// IP address to listen on.
+    #[arg(long, value_name = "IP")]
+    pub(crate) listen: Option<IpAddr>,
+    /// Make a copied or moved node directory of an earlier release use its own files.
+    #[arg(long)]
+    pub(crate) relocate: bool,
 }
 
 #[derive(Args, Debug)]

@@ -1,26 +1,20 @@
-//! `plumeria node`: lists, removes and revokes the machines of a secured cluster.
+//! `plumeria node`: lists, maintains, changes, removes and revokes the machines of a secured cluster.
 
 mod list;
+mod maintenance;
 
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
 
 use client::failure::Outcome;
-use indicatif::{HumanDuration, ProgressBar};
 use serde_json::json;
-use server::{
-    drain::{Step, describe_backlog},
-    node::removal::Target,
-};
+use server::node::removal::Target;
 use world::World;
 
-use super::default_cluster;
+use super::{default_cluster, drain_progress::DrainProgress};
 use crate::{
     args::node::{NodeCommand, NodeTarget},
-    output::{self, Output},
+    output::Output,
 };
-
-/// The minimum time between two lines of progress, when there is no terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(
     world: &World,
@@ -33,6 +27,13 @@ pub(crate) async fn run(
             let (client, _) = default_cluster::connect(world, cluster)?;
             list::run(world, &client, *all, timeout, output).await
         }
+        NodeCommand::Maintain { target, duration } => {
+            maintenance::begin(world, target, *duration, timeout, output).await
+        }
+        NodeCommand::Resume { target, no_wait } => {
+            maintenance::end(world, target, *no_wait, timeout, output).await
+        }
+        NodeCommand::Set(set) => super::setup::change(world, set, output).await,
         NodeCommand::Remove { target, force } => {
             remove(world, &find(world, target, timeout).await?, *force, output).await
         }
@@ -48,41 +49,15 @@ async fn find<'a>(world: &'a World, target: &NodeTarget, timeout: Duration) -> O
 }
 
 async fn remove(world: &World, target: &Target<'_>, force: bool, output: Output) -> Outcome {
-    let spinner = if output.json { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
-    let print = |text: &str| spinner.suspend(|| output.line(text));
-    let print_at = Cell::new(world.clock.now());
-    let on_step = |step: Step<'_>| match step {
-        Step::Draining { groups, bytes, rate } => {
-            let text = describe(groups, bytes, rate);
-            if !spinner.is_hidden() {
-                spinner.set_message(text);
-            } else if world.clock.now() >= print_at.get() {
-                output.line(&text);
-                print_at.set(world.clock.now() + LINE_INTERVAL);
-            }
-        }
-        Step::Waiting(reason) => print(&format!("waiting: {}", output::printable(reason))),
-        Step::RemovedBlockServer(id) => print(&format!("removed block server {id}")),
-        Step::RemovedCoordinator(id) => print(&format!("removed coordinator {id}")),
-        _ => {}
-    };
-    target.remove(force, on_step).await?;
-    spinner.finish_and_clear();
+    let progress = DrainProgress::new(world, output);
+    target.remove(force, |step| progress.show(step)).await?;
+    drop(progress);
     let Target { record, title, .. } = target;
     output.json(&json!({ "node": record.node, "name": record.machine.name, "state": "removed" }));
     let key = if record.coordinator().is_some() { ", which holds the CA's key," } else { "" };
     let disks = if record.block_servers().is_empty() { "" } else { " and its disks" };
     output.line(&format!("removed {title}; its node directory{key}{disks} can be deleted"));
     Ok(())
-}
-
-fn describe(groups: u32, bytes: u64, rate: u64) -> String {
-    let mut text = format!("draining: {}", describe_backlog(groups, bytes));
-    if let Some(seconds) = bytes.checked_div(rate).filter(|_| bytes > 0) {
-        let left = HumanDuration(Duration::from_secs(seconds));
-        text += &format!(" at {}/s, about {left} left", output::bytes(rate));
-    }
-    text
 }
 
 async fn revoke(target: &Target<'_>, force: bool, output: Output) -> Outcome {

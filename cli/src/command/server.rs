@@ -1,8 +1,13 @@
 //! `plumeria server`: lists, adds, configures, drains and removes block servers.
 
+mod settings;
+
 use std::{path::Path, time::Duration};
 
-use blockstore::{ids::ServerId, map::Change};
+use blockstore::{
+    ids::ServerId,
+    map::{Change, Setting},
+};
 use client::{
     ActiveJournal,
     config::Client,
@@ -16,7 +21,7 @@ use server::{
 use world::World;
 
 use crate::{
-    args::{ServerAdd, ServerCommand, ServerName, ServerSet, ServerTarget},
+    args::{ServerAdd, ServerCommand, ServerName, ServerSet, ServerTarget, settings::Weight},
     cells,
     output::{self, Output},
 };
@@ -38,10 +43,17 @@ pub(crate) async fn run(
                 "block_servers": servers.iter().map(ServerRow::json).collect::<Vec<_>>(),
             }));
             table(output, &servers);
+            if !output.json {
+                settings::suggest_reweighting(world, &client, timeout, output).await;
+            }
             Ok(())
         }
         ServerCommand::Add(add) => self::add(world, add, timeout, output).await,
         ServerCommand::Set(set) => self::set(world, set, timeout, output).await,
+        ServerCommand::Reweight(request) => {
+            settings::reweight(world, request, timeout, output).await
+        }
+        ServerCommand::Rates(request) => settings::rates(world, request, timeout, output).await,
         ServerCommand::Drain(target) => drain(world, target, timeout, output).await,
         ServerCommand::Undrain(target) => undrain(world, target, timeout, output).await,
         ServerCommand::Remove(target) => remove(world, target, timeout, output).await,
@@ -91,8 +103,18 @@ async fn add(world: &World, add: &ServerAdd, timeout: Duration, output: Output) 
 /// Changes a server's weight or domain, without waiting for the rebalance.
 async fn set(world: &World, set: &ServerSet, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&set.cluster)?;
-    let (server, weight, domain) = (ServerId(set.server), set.weight, set.domain.clone());
-    admin::change(world, &client, Change::Set { server, weight, domain }, timeout).await?;
+    let (server, domain) = (ServerId(set.server), set.domain.clone());
+    let weight = match set.weight {
+        Some(Weight::Fixed(weight)) => Some(weight),
+        Some(Weight::BySize) => {
+            admin::configure(world, &client, Setting::AutomaticWeight(server), timeout).await?;
+            None
+        }
+        None => None,
+    };
+    if weight.is_some() || domain.is_some() {
+        admin::change(world, &client, Change::Set { server, weight, domain }, timeout).await?;
+    }
     let servers = admin::servers(world, &client, timeout).await?;
     let Some(row) = servers.iter().map(|row| &row.0).find(|row| row.server == server) else {
         return Err(Failure::new(Kind::Failed, format!("block server {server} was removed")));

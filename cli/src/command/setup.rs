@@ -1,4 +1,4 @@
-//! `plumeria init` and `plumeria join`: create a node directory.
+//! `plumeria init`, `plumeria join` and `plumeria node set`: create or change a node directory.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,9 +15,9 @@ use server::{
 use wire::{auth::GrantKind, rights::Access};
 use world::World;
 
-use super::cert::read_input;
+use super::{cert::read_input, default_cluster};
 use crate::{
-    args::node::{Init, Join, MachineFlags},
+    args::node::{Init, Join, MachineFlags, NodeSet},
     output::Output,
 };
 
@@ -28,6 +28,7 @@ pub(crate) async fn init(world: &World, init: &Init, output: Output) -> Outcome 
     let mut request =
         setup::Init::new(init.dir.clone(), machine(&init.machine), init.cert_lifetime);
     request.no_worker = init.no_worker;
+    request.adopt = init.adopt;
     request.replicas = init.replicas;
     request.lease = init.lease;
     request.lock_shards = init.lock_shards;
@@ -49,6 +50,36 @@ pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: 
     report(&node, output)
 }
 
+pub(super) async fn change(world: &World, set: &NodeSet, output: Output) -> Outcome {
+    let mut flags = MachineOptions::default();
+    flags.advertise.clone_from(&set.advertise);
+    flags.name.clone_from(&set.name);
+    flags.domain.clone_from(&set.domain);
+    flags.port = set.port;
+    flags.listen = set.listen;
+    let dir = default_cluster::locate(set.dir.as_deref())?;
+    let Setup { settings, changed, .. } = setup::change(world, &dir, &flags, set.relocate).await?;
+    let NodeSettings { node, machine, .. } = &settings;
+    output.json(&json!({
+        "node": node,
+        "name": machine.name,
+        "host": machine.host,
+        "port": machine.port,
+        "domain": machine.domain,
+        "changed": changed,
+    }));
+    let place = match machine.host.as_str() {
+        "" => String::new(),
+        host => format!(" at {host}, port {}, in failure domain {}", machine.port, machine.domain),
+    };
+    let when = if changed { "now" } else { "already" };
+    output.line(&format!("node {node} is {when} {}{place}", machine.name));
+    if changed && !machine.host.is_empty() {
+        output.line("the cluster learns of this when the node's servers start");
+    }
+    Ok(())
+}
+
 fn machine(flags: &MachineFlags) -> MachineOptions {
     let mut machine = MachineOptions::default();
     machine.advertise.clone_from(&flags.advertise);
@@ -62,7 +93,7 @@ fn machine(flags: &MachineFlags) -> MachineOptions {
 
 /// Prints what the directory is, and the next command.
 fn report(node: &Setup, output: Output) -> Outcome {
-    let Setup { dir, settings, changed, .. } = node;
+    let Setup { dir, settings, changed, adopted, .. } = node;
     let principal = dir.tls().certificate()?.1.principal;
     let cluster = principal.cluster;
     let grants: Vec<String> = settings.grants.iter().map(ToString::to_string).collect();
@@ -74,7 +105,8 @@ fn report(node: &Setup, output: Output) -> Outcome {
         "name": settings.machine.name,
         "dir": dir.path(),
         "grants": grants,
-        "disks": settings.disks,
+        "disks": settings.block_servers().map(|(_, path)| path).collect::<Vec<_>>(),
+        "adopted": adopted,
         "changed": changed,
         "next": next,
     }));
@@ -85,11 +117,21 @@ fn report(node: &Setup, output: Output) -> Outcome {
         settings.node,
         grants.join(", ")
     ));
+    for (id, path) in settings.block_servers().filter(|(id, _)| adopted.contains(&id.0)) {
+        output.line(&format!("block server {id} keeps its data on {}", path.display()));
+    }
     output.line(&format!("next: {next}"));
     if settings.token.is_none() {
         let dir = if dir.path() == Path::new(UNIT_DIR) { "" } else { &quoted(dir.path()) };
         let create = format!("plumeria token create {dir}");
         output.line(&format!("then: {} --roles coordinator,block,worker", create.trim_end()));
+    }
+    if node.awaits_recovery() {
+        output.line(&format!(
+            "then: join and start every other machine with its used disks, stop this one, and run \
+             `plumeria recover from-blocks {}`",
+            quoted(dir.path())
+        ));
     }
     Ok(())
 }

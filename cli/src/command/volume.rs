@@ -47,8 +47,7 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let view = admin::map_view(world, client, timeout).await?;
     let servers = admin::servers(world, client, timeout).await?;
     let copies = u64::from(view.replication.max(1));
-    let stored = copies.min(servers.len() as u64).max(1);
-    let free = servers.iter().map(|row| row.0.space.free).sum::<u64>() / stored;
+    let free = blockstore::map::volume_space(servers.iter().map(|row| &row.0), &view).free;
     let is_up = |id| servers.iter().any(|row| row.0.server == id && admin::is_up(&row.0));
     let (groups, incomplete) =
         (view.bits.groups(), redundancy::count_incomplete(&view, |id| is_up(id).then_some(id)));

@@ -77,6 +77,7 @@ fn check_client(client: &mut Client, table: &str, paths: &Paths) -> Result<(), S
     }
     if let Some(tls) = &mut client.tls {
         paths.resolve(&key("tls.dir"), &mut tls.dir)?;
+        paths.check_own_keys(&tls.dir);
     }
     if let Some(file) = &mut client.members_file {
         paths.resolve(&key("members_file"), file)?;

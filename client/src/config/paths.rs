@@ -22,6 +22,11 @@ pub struct Paths {
     pub(super) home: Option<PathBuf>,
 }
 
+/// Whether `init` or `join` has created `dir`. Release 0.1.0 had no such directories.
+fn is_node_dir(dir: &Path) -> bool {
+    dir.join("node.toml").exists()
+}
+
 impl Paths {
     pub(super) fn of_file(file: &Path) -> Self {
         let working_dir = std::env::current_dir().unwrap_or_default();
@@ -37,13 +42,32 @@ impl Paths {
         Ok(())
     }
 
+    /// Warns if the file belongs to a node directory that was copied or moved, and `tls_dir` still
+    /// refers to the original. Earlier releases wrote absolute paths.
+    pub(super) fn check_own_keys(&self, tls_dir: &Path) {
+        let own = self.base.join("tls");
+        if tls_dir == own || !is_node_dir(&self.base) || !own.is_dir() {
+            return;
+        }
+        let is_same = tls_dir.canonicalize().ok() == own.canonicalize().ok();
+        if !is_same && (!tls_dir.exists() || tls_dir.parent().is_some_and(is_node_dir)) {
+            let base = self.base.display();
+            tracing::warn!(
+                "{base} was copied or moved, and still uses the key in {}; `plumeria node set \
+                 {base} --relocate` makes it use its own files",
+                tls_dir.display()
+            );
+        }
+    }
+
     /// Resolves the directory of a server.
     pub(super) fn resolve_dir(&self, key: &str, path: &mut PathBuf) -> Result<(), String> {
         // Every server creates this file in its directory.
         let has_state = |dir: &Path| dir.join("lock").exists();
         let (previous, current) = (self.working_dir.join(&*path), self.expand(key, path));
         let has_moved = current.as_ref().is_ok_and(|dir| has_state(dir)) && !has_state(&previous);
-        let keep_previous = !path.as_os_str().is_empty() && previous.is_dir() && !has_moved;
+        let may_be_previous = !path.as_os_str().is_empty() && !is_node_dir(&self.base);
+        let keep_previous = may_be_previous && previous.is_dir() && !has_moved;
         *path = if keep_previous { Self::keep(key, previous, current) } else { current? };
         Ok(())
     }

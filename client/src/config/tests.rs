@@ -124,6 +124,9 @@ fn relative_directory_counts_from_the_file_unless_it_exists_from_the_working_dir
     assert_eq!(resolve("data"), "cwd/data");
     create("cwd/~/data");
     assert_eq!(resolve("~/data"), "cwd/~/data");
+    fs::create_dir_all(root.path().join("etc")).unwrap();
+    fs::write(root.path().join("etc/node.toml"), "").unwrap();
+    assert_eq!(resolve("data"), "etc/data", "a node never uses the working directory");
 }
 
 #[test]

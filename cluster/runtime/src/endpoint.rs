@@ -131,7 +131,7 @@ async fn own_ip(wildcard: SocketAddr, mut targets: Vec<Address>) -> IpAddr {
 }
 
 /// The source address that the kernel chooses for `target`. Connecting a UDP socket sends nothing.
-fn source_ip(target: SocketAddr) -> Option<IpAddr> {
+pub fn source_ip(target: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use blockstore::{
     ids::ServerId,
-    map::{Change, MapError, MapView, ServerInfo, ServerState},
+    map::{Change, MapError, MapStatus, MapView, ServerInfo, ServerState, Setting},
 };
 use client::{
     config::{Client, Peer},
@@ -74,6 +74,30 @@ pub async fn map_view(world: &World, client: &Client, timeout: Duration) -> Outc
     view.ok_or_else(|| Failure::new(Kind::Unreachable, UNREACHABLE))
 }
 
+/// Reads the settings of the volume map, and what its leader has refused or waits for.
+pub async fn map_status(
+    world: &World,
+    cluster: &dyn Connect,
+    timeout: Duration,
+) -> Outcome<MapStatus> {
+    let status = cluster.map(world)?.status(world.clock.now() + timeout).await;
+    status.or_fail(Kind::Unreachable, || UNREACHABLE.into())
+}
+
+/// Changes a setting of the whole cluster.
+pub async fn configure(
+    world: &World,
+    cluster: &dyn Connect,
+    setting: Setting,
+    timeout: Duration,
+) -> Outcome {
+    let map = cluster.map(world)?;
+    map.configure(setting, world.clock.now() + timeout).await.map_err(|error| match error {
+        MapError::Refused(reason) | MapError::NotYet(reason) => Failure::new(Kind::Failed, reason),
+        _ => Failure::new(Kind::Unreachable, UNREACHABLE),
+    })
+}
+
 /// Changes the set of block servers or the number of replicas.
 pub async fn change(
     world: &World,
@@ -117,12 +141,13 @@ pub async fn remove_block_server(
 }
 
 /// Allows a block server to join, or sets the weight and domain of one that has. Refuses a
-/// coordinator's number, and that of a removed server.
+/// coordinator's number, and that of a removed server. Without a `weight`, a new server's follows
+/// its size, and a known server keeps its own.
 pub async fn add_block_server(
     world: &World,
     cluster: &dyn Connect,
     node: u64,
-    weight: u32,
+    weight: Option<u32>,
     domain: &str,
     timeout: Duration,
 ) -> Outcome {
@@ -133,7 +158,15 @@ pub async fn add_block_server(
             format!("{node} is the number of a coordinator; give the block server another");
         return Err(Failure::new(Kind::Failed, message));
     }
-    change(world, cluster, Change::Add { server, weight, domain: domain.to_owned() }, timeout).await
+    let domain = domain.to_owned();
+    let request = match weight {
+        Some(weight) => Change::Add { server, weight, domain },
+        None if is_known => Change::Set { server, weight, domain: Some(domain) },
+        None => {
+            return configure(world, cluster, Setting::AddServer { server, domain }, timeout).await;
+        }
+    };
+    change(world, cluster, request, timeout).await
 }
 
 /// A copy of `client` with the cluster's current coordinators, lease and number of lock shards.

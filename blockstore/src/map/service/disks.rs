@@ -105,8 +105,8 @@ impl MapServer {
         if !is_waiting {
             return Err(match self.with_processes(|processes| processes.last_renewal(server)) {
                 Some((address, _)) => MapError::Refused(format!(
-                    "block server {server} is running on its disk at {address}; stop it, mount the \
-                     empty disk, and start it again first"
+                    "block server {server} is running on its disk at {address}; mount an empty disk \
+                     in its place first, or move its data with `plumeria disk replace --with`"
                 )),
                 None => MapError::NotYet(format!(
                     "block server {server} is not running; start it with the empty disk"

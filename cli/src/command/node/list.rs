@@ -26,11 +26,15 @@ pub(super) async fn run(
     let (records, revoked, backup_nodes) =
         tokio::try_join!(catalog.nodes(), catalog.revoked(), catalog.backup_nodes())?;
     let cluster = ClusterState::read(world, client, timeout).await?;
+    let maintenance = admin::map_status(world, client, timeout).await?.maintenance;
     let (mut rows, mut values) = (Vec::new(), Vec::new());
     for record in records.iter().filter(|record| all || !record.removed) {
         let state = match (record.removed, revoked.contains(&record.node)) {
             (true, _) => "removed",
             (false, true) => "revoked",
+            (false, false) if maintenance.iter().any(|it| it.machine == record.node) => {
+                "maintenance"
+            }
             (false, false) => state(record, &cluster),
         };
         let (machine, mounts) = (&record.machine, cluster.mounts_of(record.node));

@@ -137,7 +137,7 @@ fn print_plan(proposal: &Proposal, target: &Target, survivor: Option<u64>, outpu
             Some(node) => {
                 format!("- Keep the registry, weights and failure domains as coordinator {node} last saw them.")
             }
-            None => "- Start with an empty registry, equal weights and no failure domains.".to_owned(),
+            None => "- Start with an empty registry, weights by size and no failure domains.".to_owned(),
         });
     for config in &target.coordinators {
         let backup =

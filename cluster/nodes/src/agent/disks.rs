@@ -18,6 +18,8 @@ impl Agent {
         address: &Address,
         deadline: Time,
     ) -> Result<(), Error> {
+        // The machine must know a new CA before it gets a certificate from it.
+        self.renew(false, deadline).await?;
         // A concurrent renewal would replace the certificate with one that lacks the grant.
         let _lock = self.lock(deadline).await?;
         let read = |dir: TlsDir| Ok((dir.certificate()?.0, dir.key()?.signing_request()?));

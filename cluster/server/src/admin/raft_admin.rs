@@ -109,21 +109,31 @@ impl<'a> RaftAdmin<'a> {
 
     /// Removes `node`. A leader hands over first, which saves the group an election timeout.
     pub async fn remove(&self, group: &Group, node: NodeId) -> Outcome {
-        let hand_over = |survey: &Survey, leader: &Status| {
-            let followers = leader.followers.iter().filter(|follower| {
-                follower.voter && !follower.rebuilding && survey.has_replied(follower.node)
-            });
-            let successor = followers.max_by_key(|follower| follower.matched);
-            let successor = successor.filter(|_| leader.me == node);
-            Ok(successor.map(|follower| AdminCommand::Transfer(follower.node)))
-        };
         let now = self.world.clock.now();
         let limit = now + HANDOVER_TIMEOUT.min(self.deadline.since(now) / 2);
-        if let Err(failure) = self.execute(group, limit, hand_over).await {
+        if let Err(failure) = self.move_leader(group, &[node], limit).await {
             tracing::debug!(error = %failure, "leadership transfer before a removal failed");
         }
         let remove = |_: &Survey, _: &Status| Ok(Some(AdminCommand::Change(Change::Remove(node))));
         self.execute(group, self.deadline, remove).await
+    }
+
+    /// Moves the leadership of `group` off the `leaving` coordinators, if another one can take it.
+    pub async fn hand_over(&self, group: &Group, leaving: &[NodeId]) -> Outcome {
+        self.move_leader(group, leaving, self.deadline).await
+    }
+
+    async fn move_leader(&self, group: &Group, leaving: &[NodeId], deadline: Time) -> Outcome {
+        let request = |survey: &Survey, leader: &Status| {
+            let followers = leader.followers.iter().filter(|follower| {
+                let is_up = survey.has_replied(follower.node) && !follower.rebuilding;
+                follower.voter && is_up && !leaving.contains(&follower.node)
+            });
+            let successor = followers.max_by_key(|follower| follower.matched);
+            let successor = successor.filter(|_| leaving.contains(&leader.me));
+            Ok(successor.map(|follower| AdminCommand::Transfer(follower.node)))
+        };
+        self.execute(group, deadline, request).await
     }
 
     /// Makes `node` the leader of `group`.

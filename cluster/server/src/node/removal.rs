@@ -104,7 +104,7 @@ fn refusal(message: String) -> Failure {
 }
 
 /// Finds a node by number, or else by name. A removed node yields its name to a later one.
-fn select(nodes: Vec<NodeRecord>, wanted: &str) -> Outcome<NodeRecord> {
+pub(super) fn select(nodes: Vec<NodeRecord>, wanted: &str) -> Outcome<NodeRecord> {
     if let Some(record) = nodes.iter().find(|record| wanted.parse() == Ok(record.node)) {
         return Ok(record.clone());
     }

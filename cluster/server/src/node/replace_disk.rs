@@ -34,8 +34,10 @@ pub async fn block(
         let servers = servers.or_fail(Kind::Unreachable, || "the cluster is unreachable".into())?;
         let info = servers.iter().find(|info| info.server == server);
         info.map(|info| info.incarnation).ok_or_else(|| {
-            let message =
-                format!("there is no block server {server}; `plumeria server ls` lists them");
+            let message = format!(
+                "there is no block server {server}; `plumeria server ls` lists them, and `plumeria \
+                 disk add` adds a disk in place of one that was removed"
+            );
             Failure::new(Kind::Failed, message)
         })
     };

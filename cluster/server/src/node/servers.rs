@@ -1,12 +1,19 @@
 //! Supervises the servers of a node directory, one child process for each role
 //! file, and has the cluster admit those that are new.
+//!
+//! While it runs, it starts the servers of disks that are added, forgets those that are removed, and
+//! keeps the worker stopped during maintenance.
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
+use blockstore::{
+    ids::ServerId,
+    map::{MachineReport, MachineStatus, ServerFailure},
+};
 use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
@@ -15,17 +22,20 @@ use client::{
 };
 use nodes::{Agent, EnrollmentClient, Machine, NodeDir, NodeSettings};
 use runtime::{parent, signals::Shutdown};
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use wire::{
-    ClusterId,
+    ClusterId, NodeId,
     auth::{Grant, GrantKind},
 };
-use world::World;
+use world::{Time, World};
 
+use super::{disks::settings_of, status_reports::StatusReports};
 use crate::process::supervisor::{self, Restart, Service, Spec, Tier};
 
 /// How often the children are checked.
 const TICK: Duration = Duration::from_millis(100);
+/// How often the node directory is checked for changes.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// The limits on the pause between two attempts at an admission or at the first renewal.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,17 +55,13 @@ pub async fn run(
 ) -> Outcome {
     let dir = NodeDir::new(world, dir);
     let shown = dir.path().display();
-    let incomplete = || {
-        Failure::usage(format!(
-            "{shown} is not a complete node directory: run `plumeria init` or `plumeria join` first"
-        ))
-    };
-    dir.settings()?.ok_or_else(incomplete)?;
+    settings_of(&dir)?;
     let _lock = dir.lock()?;
-    let settings = dir.settings()?.ok_or_else(incomplete)?;
+    let settings = settings_of(&dir)?;
     let children: Vec<Child> =
         dir.roles()?.into_iter().map(|(grant, file)| service(grant, file, timeout)).collect();
-    if children.is_empty() {
+    // A node whose last disk was removed may get another.
+    if children.is_empty() && settings.disks.is_empty() {
         return Err(Failure::usage(format!(
             "node {} has no server role, so there is nothing to run: a client only needs \
              `plumeria mount {shown} MOUNTPOINT`",
@@ -64,8 +70,16 @@ pub async fn run(
     }
     let client = Client::find(dir.client_file())?;
     let mut shutdown = Shutdown::listen()?;
-    let admissions = BTreeMap::new();
-    let mut node = Node { world: world.clone(), dir, client, settings, children, admissions };
+    let mut node = Node {
+        world: world.clone(),
+        dir,
+        client,
+        settings,
+        children,
+        admissions: BTreeMap::new(),
+        stopping: BTreeMap::new(),
+        modified: BTreeMap::new(),
+    };
     let result = tokio::select! {
         biased;
         () = shutdown.requested() => Ok(()),
@@ -75,6 +89,28 @@ pub async fn run(
     result.and(node.stop().await)
 }
 
+/// Work in the background.
+struct Task(watch::Receiver<bool>);
+
+impl Task {
+    fn spawn(
+        world: &World,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
+        let (done, receiver) = watch::channel(false);
+        world.spawn(name, async move {
+            work.await;
+            done.send_replace(true);
+        });
+        Self(receiver)
+    }
+
+    fn is_done(&self) -> bool {
+        *self.0.borrow()
+    }
+}
+
 /// A running node.
 struct Node {
     world: World,
@@ -82,8 +118,12 @@ struct Node {
     client: Client,
     settings: NodeSettings,
     children: Vec<Child>,
-    /// The admissions in progress. Each channel receives a message on success.
-    admissions: BTreeMap<Grant, oneshot::Receiver<()>>,
+    /// The admissions that this process has started.
+    admissions: BTreeMap<Grant, Task>,
+    /// The servers that are being stopped while the node keeps running.
+    stopping: BTreeMap<Grant, Task>,
+    /// When each role file was last modified.
+    modified: BTreeMap<Grant, SystemTime>,
 }
 
 impl Node {
@@ -96,16 +136,27 @@ impl Node {
         self.enable_tls().await?;
         // Keeps the node's list of the coordinators current, for servers that have lost their own.
         let _members = Remote::new(&self.world, &self.client, wire::Role::Tool, 0)?;
+        let reports = StatusReports::start(&self.world, &self.client, &self.settings);
+        let mut scan_at = Time::ZERO;
         let ready_by = self.world.clock.now() + timeout;
         let (mut last_status, mut notified, mut announced) = (String::new(), false, false);
         loop {
             renewal::agent()?.check_not_revoked().map_err(|e| Failure::usage(e.to_string()))?;
-            self.tick()?;
+            let cluster = reports.status();
+            if self.world.clock.now() >= scan_at {
+                scan_at = self.world.clock.now() + SCAN_INTERVAL;
+                if let Err(error) = self.follow_directory(cluster.as_ref(), timeout) {
+                    tracing::debug!(%error, "cannot apply the changes of the node directory");
+                }
+                reports.update(|report| self.describe(report));
+            }
+            self.tick(cluster.as_ref())?;
             let is_running =
                 |child: &&Child| child.is_ready() && !self.settings.pending.contains(&child.id);
             let (running, waiting): (Vec<&Child>, Vec<&Child>) =
                 self.children.iter().partition(is_running);
             let status = match waiting[..] {
+                [] if running.is_empty() => "running no server".to_owned(),
                 [] => format!("running {}", names(&running)),
                 _ => format!("waiting for {}", names(&waiting)),
             };
@@ -146,39 +197,141 @@ impl Node {
         }
     }
 
-    /// Starts the children that are due, and advances their admission.
-    fn tick(&mut self) -> Outcome {
+    /// Starts the children that are due, and advances their admission. `cluster` is `None` until the
+    /// cluster has been asked about this machine.
+    fn tick(&mut self, cluster: Option<&MachineStatus>) -> Outcome {
         for child in &mut self.children {
             let grant = child.id.clone();
             let is_pending = self.settings.pending.contains(&grant);
-            // A block server may register only after its admission, whereas a coordinator must be
-            // running to be admitted.
+            // A new block server may register only after its admission, whereas a coordinator must
+            // be running to be admitted.
             let is_block = grant.kind() == GrantKind::Block;
-            if !(is_pending && is_block) {
+            let may_run = match grant.kind() {
+                GrantKind::Block => !is_pending || self.dir.is_formatted(&grant),
+                GrantKind::Worker => cluster.is_some_and(|status| !status.in_maintenance),
+                _ => true,
+            };
+            if may_run {
                 child.tick(self.world.clock.now());
             }
-            if !is_pending || !(is_block || child.is_ready()) {
-                continue;
-            }
-            let admission = self.admissions.entry(grant.clone()).or_insert_with(|| {
-                spawn_admission(&self.world, &self.client, grant.clone(), &self.settings.machine)
-            });
-            if admission.try_recv().is_ok() {
-                self.settings.pending.remove(&grant);
-                // A stale file only repeats the admission at the next start.
-                if let Err(error) = self.dir.store_settings(&self.settings) {
-                    tracing::warn!(%error, "cannot record the admission of {grant}");
-                }
+            if is_pending && (is_block || child.is_ready()) {
+                self.admissions.entry(grant.clone()).or_insert_with(|| {
+                    spawn_admission(&self.world, &self.client, grant, &self.settings.machine)
+                });
             }
         }
-        if self.children.iter().all(Child::has_ended) {
+        if let Err(error) = self.record_admissions() {
+            tracing::warn!(%error, "cannot record an admission; the next start repeats it");
+        }
+        if !self.children.is_empty() && self.children.iter().all(Child::has_ended) {
             return Err(Failure::usage("no server of this node can start: see the errors above"));
         }
         Ok(())
     }
 
+    /// Takes the servers that were admitted off the pending ones.
+    fn record_admissions(&mut self) -> Outcome {
+        let is_admitted = |grant: &&Grant| self.admissions.get(*grant).is_some_and(Task::is_done);
+        let admitted: Vec<Grant> =
+            self.settings.pending.iter().filter(is_admitted).cloned().collect();
+        if admitted.is_empty() {
+            return Ok(());
+        }
+        let lock = self.dir.try_lock_settings();
+        if matches!(lock, Ok(None)) {
+            return Ok(());
+        }
+        self.settings.pending.retain(|grant| !admitted.contains(grant));
+        let _lock = lock?;
+        let mut stored = settings_of(&self.dir)?;
+        stored.pending.retain(|grant| !admitted.contains(grant));
+        Ok(self.dir.store_settings(&stored)?)
+    }
+
+    /// Adapts the children to the node directory and to what the `cluster` says.
+    fn follow_directory(&mut self, cluster: Option<&MachineStatus>, timeout: Duration) -> Outcome {
+        let in_maintenance = cluster.is_some_and(|status| status.in_maintenance);
+        if in_maintenance {
+            self.stop_children(|grant| grant.kind() == GrantKind::Worker);
+        }
+        for server in cluster.iter().flat_map(|status| &status.removed) {
+            let id = NodeId(server.0);
+            if self.settings.grants.contains(&Grant::Block(id))
+                && let Some(_lock) = self.dir.try_lock_settings()?
+            {
+                tracing::info!("block server {id} was removed; its disk is no longer used");
+                self.dir.forget_block_server(id)?;
+            }
+        }
+        // A new server is in the settings before it has a file.
+        let roles: BTreeMap<Grant, PathBuf> = self.dir.roles()?.into_iter().collect();
+        let mut settings = settings_of(&self.dir)?;
+        // The record of an admission may have failed.
+        let is_admitted = |grant: &Grant| {
+            self.admissions.contains_key(grant) && !self.settings.pending.contains(grant)
+        };
+        settings.pending.retain(|grant| !is_admitted(grant));
+        let grants = settings.grants.clone();
+        self.settings = settings;
+        self.stop_children(|grant| !roles.contains_key(grant) && !grants.contains(grant));
+        self.stopping.retain(|_, task| !task.is_done());
+        for (grant, file) in roles {
+            let modified = file.metadata().and_then(|it| it.modified()).ok();
+            let before = modified.and_then(|time| self.modified.insert(grant.clone(), time));
+            let is_worker = grant.kind() == GrantKind::Worker;
+            let is_wanted = if is_worker { !in_maintenance } else { grants.contains(&grant) };
+            if let Some(child) = self.children.iter_mut().find(|child| child.id == grant) {
+                if before.is_some() && before != modified {
+                    child.restart_now();
+                }
+            } else if is_wanted && !self.stopping.contains_key(&grant) {
+                // The admission of a new disk needs the certificate that covers it.
+                if let Some(credentials) = wire::tls::credentials(&self.world) {
+                    credentials.reload().map_err(nodes::Error::from)?;
+                }
+                self.children.push(service(grant, file, timeout));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops some children in the background.
+    fn stop_children(&mut self, is_unwanted: impl Fn(&Grant) -> bool) {
+        for child in self.children.extract_if(.., |child| is_unwanted(&child.id)) {
+            tracing::info!("stopping {}", child.spec.name);
+            let (grant, world) = (child.id.clone(), self.world.clone());
+            let stop = async move {
+                supervisor::stop_all(&world, &mut [child], STOP_TIMEOUT).await;
+            };
+            self.stopping.insert(grant, Task::spawn(&self.world, "stop server", stop));
+        }
+    }
+
+    /// Enters the node's block servers, and the servers that keep failing, into `report`.
+    fn describe(&self, report: &mut MachineReport) {
+        report.servers = self.settings.block_servers().map(|(id, _)| ServerId(id.0)).collect();
+        let describe = |child: &Child| {
+            let mut failure = ServerFailure::default();
+            child.failure(self.world.clock.now())?.clone_into(&mut failure.error);
+            failure.machine = self.settings.node;
+            failure.name.clone_from(&child.spec.name);
+            failure.is_restarted = !child.has_ended();
+            // The cluster refuses a report on a server that the certificate does not cover.
+            if let Grant::Block(id) = child.id
+                && self.settings.grants.contains(&child.id)
+            {
+                failure.server = Some(ServerId(id.0));
+            }
+            Some(failure)
+        };
+        report.failures = self.children.iter().filter_map(describe).collect();
+    }
+
     /// Stops the worker first, so that it can still write back, and the coordinator last.
     async fn stop(&mut self) -> Outcome {
+        for task in self.stopping.values_mut() {
+            let _ = task.0.wait_for(|is_done| *is_done).await;
+        }
         let killed = supervisor::stop_all(&self.world, &mut self.children, STOP_TIMEOUT).await;
         if killed.is_empty() {
             return Ok(());
@@ -219,16 +372,10 @@ fn names(children: &[&Child]) -> String {
 }
 
 /// Asks the cluster to admit a server, until it does.
-fn spawn_admission(
-    world: &World,
-    client: &Client,
-    grant: Grant,
-    machine: &Machine,
-) -> oneshot::Receiver<()> {
-    let (done, admitted) = oneshot::channel();
+fn spawn_admission(world: &World, client: &Client, grant: Grant, machine: &Machine) -> Task {
     let (task_world, machine) = (world.clone(), machine.clone());
     let cluster_id = ClusterId(client.cluster);
-    world.spawn("admission", async move {
+    Task::spawn(world, "admission", async move {
         let mut pause = MIN_RETRY_INTERVAL;
         loop {
             let addresses = renewal::agent().map(Agent::coordinators).unwrap_or_default();
@@ -240,7 +387,5 @@ fn spawn_admission(
             task_world.clock.sleep(pause).await;
             pause = (pause * 2).min(MAX_RETRY_INTERVAL);
         }
-        let _ = done.send(());
-    });
-    admitted
+    })
 }

@@ -15,6 +15,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// A process that was ready and has run this long restarts with the minimum pause.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
+/// A service is reported after this many failures in a row, until it has been ready for a while.
+const REPORTED_FAILURES: u32 = 2;
+const RECOVERED_AFTER: Duration = Duration::from_secs(3);
+
 /// The position of a service in the order of stopping.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tier {
@@ -51,6 +55,9 @@ pub(crate) struct Service<Id> {
     pub(crate) id: Id,
     pub(crate) spec: Spec,
     backoff: Duration,
+    /// The failures since the process last ran for [`STABLE_AFTER`], and the reason of the last.
+    failures: u32,
+    last_error: String,
     state: State,
 }
 
@@ -67,14 +74,16 @@ enum State {
 
 /// Why a service has no process.
 enum End {
-    Exited(ExitStatus),
+    /// With the error that the process has reported, if it failed to start.
+    Exited(ExitStatus, Option<String>),
     NotStarted(Failure),
 }
 
 impl<Id> Service<Id> {
     /// A service that starts at its first [`tick`](Self::tick).
     pub(crate) const fn new(id: Id, spec: Spec) -> Self {
-        Self { id, spec, backoff: MIN_BACKOFF, state: State::Waiting(Time::ZERO) }
+        let state = State::Waiting(Time::ZERO);
+        Self { id, spec, backoff: MIN_BACKOFF, failures: 0, last_error: String::new(), state }
     }
 
     fn progress(&self) -> Option<Progress> {
@@ -94,6 +103,27 @@ impl<Id> Service<Id> {
 
     pub(crate) const fn has_ended(&self) -> bool {
         matches!(self.state, State::Ended)
+    }
+
+    /// Why the service does not stay running, if it keeps failing or was given up.
+    pub(crate) fn failure(&self, now: Time) -> Option<&str> {
+        let is_failing = match &self.state {
+            State::Ended => self.failures > 0,
+            State::Running { since, .. }
+                if self.is_ready() && now.since(*since) >= RECOVERED_AFTER =>
+            {
+                false
+            }
+            _ => self.failures >= REPORTED_FAILURES && !self.waits_for_disk(),
+        };
+        is_failing.then_some(self.last_error.as_str())
+    }
+
+    /// Ends the pause before a restart.
+    pub(crate) fn restart_now(&mut self) {
+        if let State::Waiting(until) = &mut self.state {
+            (*until, self.backoff) = (Time::ZERO, MIN_BACKOFF);
+        }
     }
 
     /// Notices the end of the process, and starts a new one if that is due. Never waits, because one
@@ -135,12 +165,22 @@ impl<Id> Service<Id> {
         let State::Running { process, since } = &mut self.state else { return None };
         let status = process.exit_status()?;
         if process.progress() == Progress::Ready && now.since(*since) >= STABLE_AFTER {
-            self.backoff = MIN_BACKOFF;
+            (self.backoff, self.failures) = (MIN_BACKOFF, 0);
         }
-        Some(End::Exited(status))
+        let error = match process.progress() {
+            Progress::Failed(_, message) => Some(message),
+            _ => None,
+        };
+        Some(End::Exited(status, error))
     }
 
     fn state_after(&mut self, end: &End, now: Time) -> State {
+        self.failures = self.failures.saturating_add(1);
+        self.last_error = match end {
+            End::Exited(_, Some(error)) => error.clone(),
+            End::Exited(status, None) => format!("its process has exited ({status})"),
+            End::NotStarted(failure) => format!("{failure:#}"),
+        };
         let name = &self.spec.name;
         let usage_code = i32::from(parent::exit_code(Kind::Usage));
         match (&self.spec.restart, end) {
@@ -152,7 +192,7 @@ impl<Id> Service<Id> {
                 tracing::warn!("{name} has exited; restarting it");
                 State::Waiting(now)
             }
-            (Restart::WithBackoff(config), End::Exited(status))
+            (Restart::WithBackoff(config), End::Exited(status, _))
                 if status.code() == Some(usage_code) =>
             {
                 tracing::error!(
@@ -164,7 +204,7 @@ impl<Id> Service<Id> {
             }
             (Restart::WithBackoff(_), _) => {
                 let reason = match end {
-                    End::Exited(status) => format!("has exited ({status})"),
+                    End::Exited(status, _) => format!("has exited ({status})"),
                     End::NotStarted(failure) => format!("cannot start: {failure:#}"),
                 };
                 let pause = self.backoff;

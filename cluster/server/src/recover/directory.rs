@@ -33,6 +33,7 @@ use super::{
 };
 use crate::{
     admin::raft_groups::{self, LOCKS, MAP},
+    node::adoption,
     role::{disk::COORDINATOR_STATE as STATE, generation::UNFINISHED_RECOVERY},
 };
 
@@ -137,6 +138,7 @@ pub(super) fn install(
             })
         };
         create().or_fail(Kind::Failed, || "cannot write the new state".into())?;
+        written(adoption::record_recovered(world, &config.dir), &config.dir)?;
         written(swap(world, &config.dir, &new), &config.dir)?;
     }
     Ok(())

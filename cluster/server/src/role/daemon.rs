@@ -1,8 +1,13 @@
 //! Runs one role from a configuration file in this process, until a shutdown signal arrives.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
-use client::{coordinators::members_file::stored_in, failure::Outcome, remote::Remote, tls};
+use client::{
+    coordinators::members_file::stored_in,
+    failure::{Failure, Outcome},
+    remote::Remote,
+    tls,
+};
 use runtime::{parent, reporting::Endpoints, signals::Shutdown};
 use world::World;
 
@@ -11,6 +16,9 @@ use crate::role::{
     disk::{self, NodeServer},
     exit_watcher::ExitWatcher,
 };
+
+/// How long a block server that cannot start tries to learn whether it is a clone.
+const CLONE_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a coordinator. With `exposed`, it may listen on any address without TLS.
 pub async fn coordinator(world: &World, file: &Path, exposed: bool) -> Outcome {
@@ -40,8 +48,15 @@ pub async fn block(world: &World, file: &Path, exposed: bool) -> Outcome {
     disk::wait_for_block_disk(world, &config, node.as_ref(), &endpoint).await?;
     let remote = Remote::new(world, &client, wire::Role::Block, config.node)?;
     let block_pool = blockstore::protocol::bulk::ConnectionPool::new(world, remote.me);
-    let server =
-        BlockServer::start(world, &config, remote.link(world), &block_pool, endpoint).await?;
+    let started =
+        BlockServer::start(world, &config, remote.link(world), &block_pool, endpoint).await;
+    let server = match started {
+        // The supervisor does not restart a server after a usage error.
+        Err(failure) if node.is_some() && is_clone(world, &remote, config.node).await => {
+            return Err(Failure::usage(format!("{failure:#}")));
+        }
+        started => started?,
+    };
     node.iter().for_each(NodeServer::record_formatted);
     endpoints.attach(&server.reporter);
     let mut shutdown = Shutdown::listen()?;
@@ -51,9 +66,21 @@ pub async fn block(world: &World, file: &Path, exposed: bool) -> Outcome {
         biased;
         () = shutdown.requested() => {}
         failure = server.failed() => return Err(failure),
+        failure = disk::wait_until_unmounted(world, &config), if node.is_some() => return Err(failure),
         () = watcher.follow(world, || server.incarnation()) => {}
     }
     watcher.dismiss();
     server.hand_over().await;
     server.stop().await
+}
+
+/// Whether the map has refused a clone of block server `node`, whose original is running.
+async fn is_clone(world: &World, remote: &Remote, node: u64) -> bool {
+    let (map, deadline) = (remote.map(world), world.clock.now() + CLONE_QUERY_TIMEOUT);
+    let Ok((status, servers)) = tokio::try_join!(map.status(deadline), map.servers(deadline))
+    else {
+        return false;
+    };
+    status.clones.iter().any(|clone| clone.server.0 == node)
+        && servers.iter().any(|info| info.server.0 == node && crate::admin::is_up(info))
 }

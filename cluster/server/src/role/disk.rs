@@ -3,13 +3,13 @@
 //! A node directory records which of its servers have formatted their directories. Such a server
 //! starts on an empty one only after `plumeria disk replace`.
 
-use std::{path::Path, time::Duration};
+use std::{io::ErrorKind, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use blockstore::{ids::ServerId, protocol::empty_disk::EmptyDiskPolicy, server::DiskCheck};
 use client::{
     config::{self, Client},
     coordinators::members_file::{self, known_coordinators},
-    failure::{Kind, OrFail as _, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
     tls,
 };
@@ -26,6 +26,8 @@ use crate::shell::quoted;
 pub(crate) const COORDINATOR_STATE: &str = "raft";
 /// How often a waiting coordinator checks its directory.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a running block server checks that its disk is mounted.
+const UNMOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A server whose configuration file belongs to a node directory.
 pub(crate) struct NodeServer {
@@ -63,9 +65,8 @@ impl NodeServer {
         if client.is_ok_and(|client| members_file::load(world, &client).is_some()) {
             return Ok(true);
         }
-        Ok(settings.disks.iter().enumerate().any(|(index, disk)| {
-            let id = nodes::block_id(settings.node, index);
-            let check = DiskCheck::new(ServerId(id.0), disk.clone(), EmptyDiskPolicy::Wait);
+        Ok(settings.block_servers().any(|(id, disk)| {
+            let check = DiskCheck::new(ServerId(id.0), disk.to_owned(), EmptyDiskPolicy::Wait);
             self.dir.is_formatted(&Grant::Block(id)) || check.is_formatted(world)
         }))
     }
@@ -123,6 +124,28 @@ pub(crate) async fn wait_for_block_disk(
         .wait(world, &*link, parent::report_started_but_waiting)
         .await
         .or_fail(Kind::Failed, cannot)
+}
+
+/// Waits until the directory of a node's running block server is no longer the one that it opened,
+/// as after `umount --lazy`. The server must stop then, and wait for its disk.
+pub(crate) async fn wait_until_unmounted(world: &World, config: &config::Block) -> Failure {
+    let identity = async || {
+        let dir = config.dir.clone();
+        world.blocking(move || dir.metadata().map(|it| (it.dev(), it.ino()))).await
+    };
+    let opened = identity().await.ok();
+    loop {
+        world.clock.sleep(UNMOUNT_CHECK_INTERVAL).await;
+        let is_gone = match identity().await {
+            Ok(found) => opened.is_some_and(|opened| opened != found),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        };
+        if is_gone {
+            let (node, dir) = (config.node, config.dir.display());
+            let message = format!("block server {node} stops: {dir} was unmounted or replaced");
+            return Failure::new(Kind::Failed, message);
+        }
+    }
 }
 
 /// Whether a coordinator's directory has state, or an operator's consent to start without.

@@ -9,12 +9,13 @@ use client::{
     coordinators::follower::Follower,
     failure::{Failure, Kind, Outcome},
 };
-use nodes::{BackupSnapshots, ClusterSettings, Enrollment, Error, Membership, TlsDir};
+use nodes::{Adoption, BackupSnapshots, ClusterSettings, Enrollment, Error, Membership, TlsDir};
 use wire::{Identity, tls::Credentials};
 use world::{Address, World};
 
 use crate::{
     admin::{self, raft_admin},
+    node::adoption,
     session::{backup_source, snapshots::Target},
 };
 
@@ -22,8 +23,6 @@ use crate::{
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a new coordinator may take to copy the replicated state in one attempt.
 const ADD_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(80);
-/// The weight of a new block server.
-const DEFAULT_WEIGHT: u32 = 100;
 /// How often known revocations are passed to the lock service.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -128,16 +127,29 @@ impl Membership for Servers {
     }
 
     async fn add_coordinator(&self, id: u64, address: &Address) -> Result<(), Error> {
+        adoption::check_recovered(&self.config.dir).map_err(to_error)?;
         let (world, client) = (&self.world, &self.client());
         let added =
             raft_admin::add_coordinator(world, client, id, address, ADD_COORDINATOR_TIMEOUT);
         added.await.map_err(to_error)
     }
 
+    async fn check_join(&self, claim: Option<&Adoption>) -> Result<(), Error> {
+        let checked = match claim {
+            None => adoption::check_recovered(&self.config.dir),
+            // Only the recovery can check the disks against each other.
+            Some(_) if adoption::awaits_recovery(&self.config.dir) => Ok(()),
+            Some(claim) => {
+                adoption::check_claim(&self.world, &self.client(), claim, REQUEST_TIMEOUT).await
+            }
+        };
+        checked.map_err(to_error)
+    }
+
     async fn add_block_server(&self, id: u64, domain: &str) -> Result<(), Error> {
+        adoption::check_recovered(&self.config.dir).map_err(to_error)?;
         let (world, client) = (&self.world, &self.client());
-        let added =
-            admin::add_block_server(world, client, id, DEFAULT_WEIGHT, domain, REQUEST_TIMEOUT);
+        let added = admin::add_block_server(world, client, id, None, domain, REQUEST_TIMEOUT);
         added.await.map_err(to_error)
     }
 }

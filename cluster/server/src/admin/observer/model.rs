@@ -6,9 +6,8 @@ use std::{
 };
 
 use blockstore::{
-    Space,
     ids::ServerId,
-    map::{MapView, ServerInfo, ServerState},
+    map::{MapView, ServerInfo, ServerState, volume_space},
     protocol::link::{Chain, ReplicaState},
 };
 use client::config::Client;
@@ -215,18 +214,15 @@ fn volume(servers: &[ServerRow], view: &MapView) -> Volume {
         with_data.clone().next().is_none()
             || with_data.any(|it| running_domain(it.server).is_some())
     };
-    let (copies, groups) = (usize::from(view.replication), view.bits.groups());
+    let groups = view.bits.groups();
     let unavailable_groups =
         groups.saturating_sub(view.chains.iter().filter(is_available).count() as u32);
-    let stored = copies.clamp(1, servers.len().max(1)) as u64;
-    let sum = |of: fn(&Space) -> u64| {
-        servers.values().fold(0, |sum: u64, info| sum.saturating_add(of(&info.space))) / stored
-    };
+    let space = volume_space(servers.values().copied(), view);
     Volume {
         copies: view.replication.into(),
         domains: servers.values().map(|info| domain_of(info)).collect::<BTreeSet<_>>().len() as u32,
-        total_bytes: sum(|space| space.total),
-        free_bytes: sum(Space::grantable),
+        total_bytes: space.total,
+        free_bytes: space.free,
         groups,
         degraded_groups: count_incomplete(view, running_domain).saturating_sub(unavailable_groups),
         unavailable_groups,

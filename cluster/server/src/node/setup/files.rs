@@ -8,7 +8,10 @@ use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 use client::{config, failure::Outcome};
 use nodes::{ClusterSettings, NodeDir, NodeSettings};
 use toml::{Table, Value};
-use wire::{ClusterId, auth::Grant};
+use wire::{ClusterId, NodeId, auth::Grant};
+
+/// The coordinator's directory, inside the node directory.
+pub(super) const COORDINATOR_DIR: &str = "coordinator";
 
 /// Writes `client.toml` and a file for each server in `new_grants`, and updates the other files.
 pub(super) fn write(
@@ -44,6 +47,19 @@ pub(super) fn write(
     Ok(dir.store(&file, &table)?)
 }
 
+/// Writes the file of a block server that is added to a complete node, with the node's current
+/// client configuration.
+pub(crate) fn write_block(dir: &NodeDir, node: &NodeSettings, server: NodeId) -> Outcome {
+    let grant = Grant::Block(server);
+    let mut client: Table = config::read(&dir.client_file())?;
+    // A block server keeps its list on its disk.
+    client.remove("members_file");
+    let mut role = endpoint_table(node, &grant)?;
+    role.extend(block_table(dir, node, server));
+    role.insert("client".to_owned(), client.into());
+    Ok(dir.store(&dir.role_file(&grant).unwrap_or_default(), &role)?)
+}
+
 /// The volume of a node that may not use the main one: the first that it may change, if there is one.
 fn default_volume(grants: &BTreeSet<Grant>) -> Option<&str> {
     let rights = grants.iter().filter_map(|grant| match grant {
@@ -63,8 +79,8 @@ fn number(id: u64) -> Value {
     Value::Integer(id.cast_signed())
 }
 
-fn path(path: &Path) -> Value {
-    path.to_string_lossy().as_ref().into()
+fn path(dir: &NodeDir, path: &Path) -> Value {
+    dir.relative(path).to_string_lossy().as_ref().into()
 }
 
 fn client_table(dir: &NodeDir, cluster: ClusterId, settings: &ClusterSettings) -> Table {
@@ -76,8 +92,22 @@ fn client_table(dir: &NodeDir, cluster: ClusterId, settings: &ClusterSettings) -
         ("lease", humantime::format_duration(settings.lease).to_string().into()),
         ("lock_shards", settings.lock_shards.into()),
         ("coordinators", peers.collect::<Vec<_>>().into()),
-        ("tls", table([("dir", path(dir.tls().path()))]).into()),
+        ("tls", table([("dir", path(dir, dir.tls().path()))]).into()),
     ])
+}
+
+/// The keys `listen` and `advertise` of the server that `grant` names.
+pub(super) fn endpoint_table(node: &NodeSettings, grant: &Grant) -> Outcome<Table> {
+    let advertise = node.machine.address_of(grant)?;
+    let listen = SocketAddr::new(node.listen, node.machine.port_of(grant).unwrap_or_default());
+    Ok(table([("listen", listen.to_string().into()), ("advertise", advertise.to_string().into())]))
+}
+
+fn block_table(dir: &NodeDir, node: &NodeSettings, server: NodeId) -> Table {
+    let mut keys = table([("node", number(server.0))]);
+    let disk = node.block_servers().find(|(id, _)| *id == server);
+    keys.extend(disk.map(|(_, disk)| ("dir".to_owned(), path(dir, disk))));
+    keys
 }
 
 /// The keys of a role's file, without the `[client]` table.
@@ -87,35 +117,27 @@ fn role_table(
     grant: &Grant,
     settings: &ClusterSettings,
 ) -> Outcome<Table> {
-    let advertise = node.machine.address_of(grant)?;
-    let listen = SocketAddr::new(node.listen, node.machine.port_of(grant).unwrap_or_default());
-    let mut role =
-        table([("listen", listen.to_string().into()), ("advertise", advertise.to_string().into())]);
-    let blocks = || (0..node.disks.len()).map(|disk| nodes::block_id(node.node, disk));
+    let mut role = endpoint_table(node, grant)?;
     match grant {
         Grant::Coordinator(id) => {
             let joining = node.pending.contains(grant);
             let servers: Vec<Value> =
-                blocks().filter(|_| !joining).map(|id| number(id.0)).collect();
+                node.block_servers().filter(|_| !joining).map(|(id, _)| number(id.0)).collect();
             role.extend(table([
                 ("node", number(id.0)),
-                ("dir", path(&dir.path().join("coordinator"))),
+                ("dir", COORDINATOR_DIR.into()),
                 ("replicas", settings.replicas.into()),
                 ("servers", servers.into()),
                 ("domain", node.machine.domain.as_str().into()),
                 ("joining", joining.into()),
             ]));
         }
-        Grant::Block(id) => {
-            let disk = blocks().zip(&node.disks).find(|(block, _)| block == id);
-            role.insert("node".to_owned(), number(id.0));
-            role.extend(disk.map(|(_, disk)| ("dir".to_owned(), path(disk))));
-        }
+        Grant::Block(id) => role.extend(block_table(dir, node, *id)),
         Grant::Worker(id) => {
             let slots = std::thread::available_parallelism().map_or(1, usize::from);
             role.extend(table([
                 ("node", number(id.0)),
-                ("scratch", path(&dir.path().join("worker"))),
+                ("scratch", "worker".into()),
                 ("slots", number(slots.div_ceil(2) as u64)),
             ]));
         }

@@ -2,15 +2,16 @@
 
 use std::{
     fs,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use blockstore::engine::DiskLabel;
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use nodes::{NodeDir, NodeSettings};
-use wire::auth::GrantKind;
+use nodes::{Machine, NodeDir, NodeSettings};
+use wire::auth::{Grant, GrantKind};
 use world::{Address, Listener, OpenMode, World};
 
 use super::plan::Plan;
@@ -38,7 +39,7 @@ pub(super) fn check_directory(dir: &NodeDir, plan: &Plan) -> Outcome {
              another directory"
         )));
     }
-    let is_disk = |entry: &PathBuf| plan.disks.iter().any(|disk| disk.starts_with(entry));
+    let is_disk = |entry: &PathBuf| plan.present_disks().any(|disk| disk.starts_with(entry));
     if !dir.is_claimed()
         && let Some(entry) = entries(path)?.iter().find(|entry| !is_disk(entry))
     {
@@ -56,28 +57,40 @@ pub(super) async fn check_machine(
     plan: &Plan,
     existing: Option<&NodeSettings>,
 ) -> Outcome<Listeners> {
-    let old_disks = existing.map_or(0, |old| old.disks.len());
-    plan.disks[old_disks..].iter().try_for_each(|disk| check_disk(world, disk))?;
-    check_disks_differ(&plan.disks, old_disks)?;
+    let mut others = existing.map(|old| old.disks.clone()).unwrap_or_default();
+    for (index, disk) in plan.disks.iter().enumerate() {
+        if disk.as_os_str().is_empty() || others.contains(disk) {
+            continue;
+        }
+        if !plan.is_used(index) {
+            check_disk(world, disk)?;
+        }
+        check_differs(disk, &others)?;
+        others.push(disk.clone());
+    }
     check_fuse(plan)?;
     let mut listeners = Listeners { addresses: Vec::new(), open: Vec::new() };
     // The ports do not depend on the node number.
     for grant in nodes::grants_for(0, &plan.roles, plan.disks.len(), None) {
         if super::plan::SERVER_ROLES.contains(&grant.kind()) {
-            let advertised = plan.machine.address_of(&grant)?;
-            let port = plan.machine.port_of(&grant).unwrap_or_default();
-            let listen = Address::Tcp(SocketAddr::new(plan.listen, port));
-            let listener = wire::listen(world, &listen).await.or_fail(Kind::Failed, || {
-                format!(
-                    "the port for the {} role is unusable (see --port and --listen)",
-                    grant.kind()
-                )
-            })?;
-            listeners.open.push(listener);
-            listeners.addresses.push(advertised);
+            listeners.addresses.push(plan.machine.address_of(&grant)?);
+            listeners.open.push(listen(world, &plan.machine, plan.listen, &grant).await?);
         }
     }
     Ok(listeners)
+}
+
+/// Opens the port of the server that `grant` names.
+pub(crate) async fn listen(
+    world: &World,
+    machine: &Machine,
+    ip: IpAddr,
+    grant: &Grant,
+) -> Outcome<Box<dyn Listener>> {
+    let address = Address::Tcp(SocketAddr::new(ip, machine.port_of(grant).unwrap_or_default()));
+    wire::listen(world, &address).await.or_fail(Kind::Failed, || {
+        format!("the port for the {} role is unusable (see --port and --listen)", grant.kind())
+    })
 }
 
 /// Warns if this machine cannot reach itself at its advertised address. That is not an error,
@@ -105,8 +118,16 @@ fn entries(dir: &Path) -> Outcome<Vec<PathBuf>> {
     Ok(entries.flatten().filter(counts).map(|entry| entry.path()).collect())
 }
 
-fn check_disk(world: &World, disk: &Path) -> Outcome {
+/// Checks that a block server can format `disk`, and creates that directory if necessary.
+pub(crate) fn check_disk(world: &World, disk: &Path) -> Outcome {
     let shown = disk.display();
+    if let Some(DiskLabel { cluster, server, .. }) = DiskLabel::read(world, disk) {
+        return Err(Failure::usage(format!(
+            "the disk {shown} is not empty: it holds the data of block server {server} of cluster \
+             {cluster:032x}. To keep the data, `plumeria join` that cluster with this disk, or see \
+             `plumeria init --help` if the cluster has lost all its system disks"
+        )));
+    }
     if let Some(entry) = entries(disk)?.first() {
         return Err(Failure::usage(format!(
             "the disk {shown} is not empty (it contains {}): pass a new directory on it",
@@ -133,20 +154,18 @@ fn check_disk(world: &World, disk: &Path) -> Outcome {
     })
 }
 
-/// Refuses two names of one directory, and warns about a new disk that shares a file system.
-fn check_disks_differ(disks: &[PathBuf], old_disks: usize) -> Outcome {
+/// Refuses a `disk` that overlaps one of the `others`, and warns if they share a file system.
+pub(crate) fn check_differs(disk: &Path, others: &[PathBuf]) -> Outcome {
     let identity = |disk: &Path| Some((disk.canonicalize().ok()?, disk.metadata().ok()?.dev()));
-    for (index, disk) in disks.iter().enumerate().skip(old_disks) {
-        let Some((path, device)) = identity(disk) else { continue };
-        for other in &disks[..index] {
-            let Some((other_path, other_device)) = identity(other) else { continue };
-            let pair = format!("the disks {} and {}", other.display(), disk.display());
-            if path.starts_with(&other_path) || other_path.starts_with(&path) {
-                return Err(Failure::usage(format!("{pair} overlap: pass separate directories")));
-            }
-            if device == other_device {
-                tracing::warn!("{pair} are on one file system, so they share space and failures");
-            }
+    let Some((path, device)) = identity(disk) else { return Ok(()) };
+    for other in others {
+        let Some((other_path, other_device)) = identity(other) else { continue };
+        let pair = format!("the disks {} and {}", other.display(), disk.display());
+        if path.starts_with(&other_path) || other_path.starts_with(&path) {
+            return Err(Failure::usage(format!("{pair} overlap: pass separate directories")));
+        }
+        if device == other_device {
+            tracing::warn!("{pair} are on one file system, so they share space and failures");
         }
     }
     Ok(())

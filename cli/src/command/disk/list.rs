@@ -1,0 +1,66 @@
+//! `plumeria disk ls`.
+
+use blockstore::{
+    ids::ServerId,
+    map::{MapStatus, ServerInfo, ServerState},
+};
+use client::failure::Outcome;
+use serde_json::json;
+use server::node::disks::Disks;
+
+use crate::output::{self, Output};
+
+/// Lists the disks even if the cluster is unreachable, because their paths help to repair it.
+pub(super) async fn run(disks: &Disks<'_>, output: Output) -> Outcome {
+    let local = disks.list()?;
+    let cluster = disks.query().await.inspect_err(|error| {
+        tracing::warn!("the state of the disks is unknown: {error:#}");
+    });
+    let cluster = cluster.ok();
+    let (mut rows, mut values) = (Vec::new(), Vec::new());
+    for disk in local {
+        let mut servers = cluster.iter().flat_map(|(servers, _)| servers);
+        let info = servers.find(|info| info.server == disk.server);
+        let state =
+            cluster.as_ref().map_or("unknown", |(_, status)| state(disk.server, info, status));
+        values.push(json!({
+            "server": disk.server.0,
+            "path": disk.path,
+            "state": state,
+            "total_bytes": info.map(|info| info.space.total),
+            "free_bytes": info.map(|info| info.space.free),
+            "weight": info.map(|info| info.weight),
+            "groups": info.map(|info| info.groups),
+            "missing_groups": info.map(|info| info.missing),
+        }));
+        let cell = |of: fn(&ServerInfo) -> String| info.map_or_else(|| "-".to_owned(), of);
+        rows.push(vec![
+            disk.server.to_string(),
+            state.to_owned(),
+            cell(|info| output::bytes(info.space.total)),
+            cell(|info| output::bytes(info.space.free)),
+            cell(|info| info.weight.to_string()),
+            cell(|info| info.groups.to_string()),
+            cell(|info| info.missing.to_string()),
+            disk.path.display().to_string(),
+        ]);
+    }
+    output.json(&json!({ "disks": values }));
+    output.table(
+        &["server", "state", "total", "free", "weight", "groups", "backfilling", "path"],
+        rows,
+    );
+    Ok(())
+}
+
+fn state(server: ServerId, info: Option<&ServerInfo>, status: &MapStatus) -> &'static str {
+    let Some(info) = info else { return "not admitted" };
+    match info.state {
+        _ if status.waiting.iter().any(|it| it.server == server) => "missing",
+        _ if status.failures.iter().any(|it| it.server == Some(server)) => "failing",
+        _ if status.maintenance.iter().any(|it| it.servers.contains(&server)) => "maintenance",
+        ServerState::Up | ServerState::Equalizing => "up",
+        ServerState::Draining => "draining",
+        ServerState::Expected | ServerState::Suspect | ServerState::Down => "down",
+    }
+}
