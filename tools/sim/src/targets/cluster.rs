@@ -78,7 +78,8 @@ pub const QUORUM_INVARIANTS: [&str; 2] = [check::quorum::SEALED, check::quorum::
 /// The name of the invariant on the lag of read replicas, which only some schedules have.
 pub const READ_REPLICA_INVARIANT: &str = check::replica_reads::LAG;
 
-/// The names of the invariants on the steps of read replicas, a quiet cluster and absent disks.
+/// The names of the invariants on the steps of read replicas, a quiet cluster, absent disks, clones
+/// of servers and maintenance.
 pub const FEATURE_INVARIANTS: &[&str] = &[
     check::replica_reads::STEP,
     check::backups::COMPLETE,
@@ -89,6 +90,8 @@ pub const FEATURE_INVARIANTS: &[&str] = &[
     check::quota::NAME,
     check::session_state::NAME,
     check::empty_disk::NAME,
+    check::cloned_server::NAME,
+    check::maintenance::NAME,
 ];
 
 /// The name of the count of recoverers that were killed after they had read a quorum.

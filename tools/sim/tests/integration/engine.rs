@@ -76,8 +76,9 @@ fn power_cut_keeps_committed_pages() {
         let mut pages = Pages::default();
         machine.disk.cut_after(cut);
         let ended = work(&machine, &mut pages);
+        // The last operation writes a mark, whose failure is ignored.
         assert!(
-            ended.is_err() && machine.disk.is_dead(),
+            (ended.is_err() || cut == all - 1) && machine.disk.is_dead(),
             "the power cut at operation {cut} had no effect"
         );
         let loss = machine.disk.lose_power([0, 50, 100][cut as usize % 3]);
@@ -171,6 +172,24 @@ fn inherited_record_survives_power_loss() {
 #[test]
 fn inherited_extent_survives_power_loss() {
     kill_restart_and_cut_power(|engine| Pages::default().work(engine, commit).unwrap()).unwrap();
+}
+
+#[test]
+fn lost_commit_of_an_only_copy_is_refused() {
+    let machine = Machine::new(1);
+    let (engine, journal) = (machine.open().unwrap(), PathBuf::from("/data/journal.0"));
+    let before = machine.world.disk.read(&journal).unwrap();
+    let (volume, offset, body) = (MAIN, 0, vec![1; PAGE as usize]);
+    let (sums, body) = (page_sums(offset, &body), body.into());
+    let write = Write { volume, offset, durable: false, condition: None, sums, body };
+    let version = BlockVersion { chain: ChainVersion(1), order: Order(1) };
+    engine.apply(HashRange::ALL, &Change::Write(write), version).unwrap();
+    commit(&engine).unwrap();
+    drop(engine);
+    machine.disk.crash();
+    machine.world.disk.replace(&journal, &before).unwrap();
+    let refusal = machine.open().map(drop).unwrap_err().to_string();
+    assert!(refusal.contains("last synced writes"), "{refusal}");
 }
 
 #[test]

@@ -444,6 +444,22 @@ impl MapService for MapConnection {
         self.relay(deadline, |map, until| async move { map.change(change, until).await }).await
     }
 
+    async fn configure(&self, x: blockstore::map::Setting, deadline: Time) -> Result<(), MapError> {
+        self.relay(deadline, |map, until| async move { map.configure(x, until).await }).await
+    }
+
+    async fn report_usage(
+        &self,
+        sender: (ServerId, Incarnation),
+        stored: u64,
+        deadline: Time,
+    ) -> Result<blockstore::map::Rates, MapError> {
+        let ask = move |map: Arc<dyn MapService>, until| async move {
+            map.report_usage(sender, stored, until).await
+        };
+        self.relay(deadline, ask).await
+    }
+
     async fn reserve(
         &self,
         session: Fence,

@@ -11,6 +11,9 @@ pub(super) const REPLACEMENTS_WITHOUT_CLIENTS: &str = "all servers replaced with
 pub(super) const INCREMENTAL_BACKUPS: &str = "incremental backups";
 pub(super) const RESTORES: &str = "restores";
 pub(super) const INTERRUPTED_RESTORES: &str = "restores killed";
+pub(super) const MAINTENANCES: &str = "servers switched off for maintenance";
+pub(super) const WEIGHT_CHANGES: &str = "weights or disk sizes changed";
+pub(super) const RATE_CHANGES: &str = "rates of repair and scrub changed";
 pub(super) const REVERTS: &str = "reverts";
 pub(super) const RECOVERIES_FROM_BLOCKS: &str = "disaster recoveries from the block servers";
 pub(super) const RECOVERIES_FROM_SURVIVOR: &str = "disaster recoveries from a survivor";
@@ -43,6 +46,9 @@ pub const EVENTS: &[&str] = &[
     INCREMENTAL_BACKUPS,
     RESTORES,
     INTERRUPTED_RESTORES,
+    MAINTENANCES,
+    WEIGHT_CHANGES,
+    RATE_CHANGES,
     REVERTS,
     RECOVERIES_FROM_BLOCKS,
     RECOVERIES_FROM_SURVIVOR,

@@ -59,6 +59,7 @@ impl Schedule {
         self.check_snapshots()?;
         if checks_cleanup {
             self.check_idle_servers()?;
+            self.check_clone()?;
         }
         self.stop_services()?;
         let report = self.run_fsck()?;

@@ -6,6 +6,7 @@
 mod disaster;
 mod revert;
 mod servers;
+mod settings;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -145,7 +146,7 @@ impl Operator {
     }
 
     async fn maintain(&mut self) {
-        match self.rng.between(0, 100) {
+        match self.rng.between(0, 125) {
             0..8 => self.grow().await,
             8..16 => self.start_and_cancel_drain().await,
             16..46 => {
@@ -154,7 +155,10 @@ impl Operator {
             }
             46..64 => self.boot_without_disks().await,
             64..82 => self.replace_all_without_clients().await,
-            _ => self.change_and_revert().await,
+            82..100 => self.change_and_revert().await,
+            100..112 => self.switch_off_for_maintenance().await,
+            112..121 => self.change_weight().await,
+            _ => self.change_rates().await,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blockstore::{map::MAIN, snapshot::Command};
+use blockstore::{map::MAIN, protocol::link::ReplicaState, snapshot::Command};
 use client::{Connector, VolumeRef};
 
 use super::Schedule;
@@ -11,13 +11,14 @@ use crate::{
     targets::{
         blocks::net::NodeAddr,
         cluster::check::{
-            quota, session_state,
+            cloned_server, quota, session_state,
             space::{self, Stores},
         },
     },
 };
 
 const CLEANUP_ADDR: NodeAddr = 852;
+const CLONE_ADDR: NodeAddr = 859;
 /// The time within which the cluster must clean up.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,6 +69,31 @@ impl Schedule {
             session_state::violation(&schedule.servers, &schedule.coordinators.known_sessions())
         })?;
         self.eventually(space::NAME, CLEANUP_TIMEOUT, |it| Stores::of(&it.servers).garbage())
+    }
+
+    /// Checks B10 with a server that is serving.
+    pub(super) fn check_clone(&mut self) -> Result<(), Error> {
+        let view = self.servers.map_view();
+        let chain = view.as_ref().and_then(|view| view.chains.first());
+        let is_serving = |id: NodeAddr| {
+            chain.is_some_and(|chain| {
+                chain
+                    .members
+                    .iter()
+                    .any(|member| member.server.0 == id && member.standing == ReplicaState::Serving)
+            })
+        };
+        let Some((id, original)) =
+            self.servers.running().into_iter().find(|(id, _)| is_serving(*id))
+        else {
+            return Ok(());
+        };
+        let (registration, world) =
+            (cloned_server::registration(id, &original), self.servers.helper_machine());
+        let map = self.servers.map_client(CLONE_ADDR, &world);
+        let attempt = cloned_server::violation(world.clone(), map, registration);
+        let violation = self.complete("a clone has tried to register", &world, attempt)?;
+        self.judge(cloned_server::NAME, violation)
     }
 
     fn wait_for_reclaim(&mut self) -> Result<(), Error> {

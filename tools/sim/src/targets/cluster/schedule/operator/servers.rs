@@ -18,7 +18,7 @@ use crate::{
 /// The number of servers above which the cluster does not grow.
 const MAX_SERVERS: usize = 6;
 const WEIGHT: u32 = 100;
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of `disk replace`. It is short, so that the operator notices a server that exits.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the operator waits for the cluster to give up a disk, before it puts the disk back. A
@@ -83,8 +83,9 @@ impl Operator {
     /// Adds a server to the map, or sets its failure domain.
     pub(super) async fn add(&self, server: NodeAddr, domain: &str) {
         let Self { world, cluster, .. } = self;
+        let weight = server.is_multiple_of(2).then_some(WEIGHT);
         let add =
-            || admin::add_block_server(world, cluster, server, WEIGHT, domain, COMMAND_TIMEOUT);
+            || admin::add_block_server(world, cluster, server, weight, domain, COMMAND_TIMEOUT);
         self.insist("server add", server, add).await;
     }
 
@@ -258,12 +259,12 @@ impl Operator {
         self.act_until(move |schedule| schedule.try_take_out(&servers)).await;
     }
 
-    async fn end_outage(&self) {
+    pub(super) async fn end_outage(&self) {
         self.act(|schedule| schedule.operator.has_servers_out = false).await;
     }
 
     /// Repeats the command `name` until it succeeds.
-    async fn insist<T: Send, F: Future<Output = Outcome<T>>>(
+    pub(super) async fn insist<T: Send, F: Future<Output = Outcome<T>>>(
         &self,
         name: &str,
         server: NodeAddr,
@@ -306,7 +307,7 @@ impl Schedule {
     }
 
     /// Restarts a server, on `disk` if there is one. Returns the disk that it had before.
-    fn boot(&mut self, id: NodeAddr, disk: Option<SimDisk>) -> SimDisk {
+    pub(super) fn boot(&mut self, id: NodeAddr, disk: Option<SimDisk>) -> SimDisk {
         self.log(|| format!("server {id} boots; on another disk: {}", disk.is_some()));
         self.cancel_restart(id);
         self.servers.kill(id, None);
