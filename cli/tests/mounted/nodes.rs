@@ -1,8 +1,10 @@
 //! Clusters made by `init`, `join` and `run`: their growth, certificates and revocations.
 
 mod administration;
+mod adoption;
 mod backup_role;
 mod disaster;
+mod disk_commands;
 mod disks;
 mod machines;
 mod migration;

@@ -89,12 +89,11 @@ impl Enrollment {
             .allow(SERVICE_NAME, &["Join", "Renew", "Poll"], Rule::Open)
             .allow(
                 SERVICE_NAME,
-                &["Admit"],
+                &["Admit", "AddDisk"],
                 Rule::AnyOf(&[GrantKind::Coordinator, GrantKind::Block]),
             )
             .allow(SERVICE_NAME, &["PrepareCa"], Rule::AnyOf(&[GrantKind::Admin]))
             .allow(SERVICE_NAME, &["FetchCaKey"], Rule::AnyOf(&[GrantKind::Coordinator]))
-            .allow(SERVICE_NAME, &["AddDisk"], Rule::AnyOf(&[GrantKind::Admin, GrantKind::Block]))
             .allow(
                 SERVICE_NAME,
                 &["UpdateMachine"],
