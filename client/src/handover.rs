@@ -87,11 +87,17 @@ impl Handover {
     /// # Errors
     /// See [`Fs::freeze_for_handover`].
     pub async fn freeze(&self) -> Result<FsState, fs::Error> {
+        self.wait_for_advisory_requests().await;
         let state = self.from.fs.freeze_for_handover(self.current.as_deref().copied()).await?;
+        // The freeze sends requests of its own.
+        self.wait_for_advisory_requests().await;
+        Ok(state)
+    }
+
+    async fn wait_for_advisory_requests(&self) {
         if let Some(clerk) = &self.from.clerk {
             clerk.wait_for_advisory_requests().await;
         }
-        Ok(state)
     }
 
     /// Stops the file system for good. The successor may then [take over](Connection::take_over).

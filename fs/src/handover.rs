@@ -48,10 +48,9 @@ impl FsState {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let saved = SavedState::decode(bytes).ok()?;
         let replica = saved.replica.iter();
-        let mut inodes = (saved.files.iter().map(|it| it.ino))
+        // The kernel also looks up inodes that are not of the volume, such as those of `.snapshots`.
+        let mut inodes = (saved.files.iter().filter(|it| it.handles > 0).map(|it| it.ino))
             .chain(saved.unlinked.iter().chain(&saved.truncated).copied())
-            .chain(saved.local_locks.iter().map(|it| it.ino))
-            .chain(saved.remote_owners.iter().map(|it| it.ino))
             .chain(replica.flat_map(|it| &it.known).map(|it| it.ino));
         let is_valid = inodes.all(|ino| InodeNo(ino).is_valid())
             && saved.local_locks.iter().all(|lock| lock.request().is_some());
