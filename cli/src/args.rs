@@ -25,7 +25,9 @@ use console::args::{GlobalFlags, Role};
 
 pub(crate) use self::manual::{Completions, Manpages};
 use self::mount::MOUNT_OPTIONS;
-pub(crate) use self::mount::{JobProxy, Mount, Placeholder, SyncMounts, Umount, UmountCall};
+pub(crate) use self::mount::{
+    JobProxy, Mount, Placeholder, Reload, SyncMounts, Umount, UmountCall,
+};
 pub(crate) use self::mr::{Job, JobName, Mr};
 pub(crate) use self::parse::{Invocation, command, parse};
 pub(crate) use self::recover::{LossTarget, Recover};
@@ -82,6 +84,15 @@ pub(crate) enum Command {
     /// Mount a cluster's file system.
     #[command(after_long_help = MOUNT_OPTIONS)]
     Mount(Mount),
+    /// Replace a mount's daemon with the installed program, while programs keep running.
+    ///
+    /// Open files, mappings, working directories, locks and bind mounts continue, and calls wait for a
+    /// moment. The new daemon keeps the options, and reads the configuration file again. If it cannot
+    /// take over within --timeout, the old one goes on serving.
+    Reload(Reload),
+    /// Forward signals to the daemons that have replaced a foreground mount, and end with the last one.
+    #[command(hide = true)]
+    MountSupervisor,
     /// Write back cached changes, unmount, and wait for the mount's daemon to exit.
     Umount(Umount),
     /// Make the unmount system call for `plumeria umount`, which must be able to time out.

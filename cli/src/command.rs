@@ -20,6 +20,7 @@ pub(crate) mod quota;
 pub(crate) mod raft;
 pub(crate) mod recover;
 pub(crate) mod registry;
+pub(crate) mod reload;
 pub(crate) mod run;
 mod scrub;
 pub(crate) mod server;

@@ -110,6 +110,8 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Mount(mount) => {
             command::mount::run(&world, &mount, exposed, timeout, output).await
         }
+        Command::Reload(reload) => command::reload::run(&world, &reload, timeout, output).await,
+        Command::MountSupervisor => server::mounts::reload::supervise(&world).await,
         Command::Umount(umount) => command::umount::run(&umount, timeout, output),
         Command::UmountCall(call) => command::umount::call(&call),
         Command::Sync(sync) => command::sync::run(&sync, timeout, output),

@@ -1,4 +1,4 @@
-//! The arguments of `plumeria mount`, `umount` and `sync`.
+//! The arguments of `plumeria mount`, `reload`, `umount` and `sync`.
 
 use std::path::PathBuf;
 
@@ -38,6 +38,10 @@ pub(crate) struct Mount {
     /// MOUNTPOINT`.
     #[arg(long)]
     pub(crate) detach: bool,
+    /// Take a live Plumeria mount on MOUNTPOINT over from its daemon, which then exits. Running
+    /// programs only pause. Without such a mount, mount as usual.
+    #[arg(long)]
+    pub(crate) take_over: bool,
     /// Mount this volume instead of main. Same as `-o volume=NAME`.
     #[arg(long, value_name = "NAME", value_parser = console::args::parse_volume_name)]
     pub(crate) volume: Option<String>,
@@ -62,6 +66,16 @@ pub(crate) struct Mount {
     /// The source that the mount table shows. Set by the mount helper.
     #[arg(long, hide = true, value_name = "PATH")]
     pub(crate) source: Option<PathBuf>,
+    /// The control socket of the daemon that has started this one for a reload. That daemon may run an
+    /// earlier release.
+    #[arg(long, hide = true, value_name = "PATH", requires = "take_over")]
+    pub(crate) predecessor: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Reload {
+    /// Mount point whose daemon to replace.
+    pub(crate) mountpoint: PathBuf,
 }
 
 #[derive(Args, Debug)]

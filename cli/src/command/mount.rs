@@ -1,7 +1,11 @@
 //! `plumeria mount`: mounts a cluster in the foreground or the background, or changes the flags of
 //! an existing mount.
 
-use std::{ffi::OsString, path::Path, time::Duration};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::{
     config::Client,
@@ -47,21 +51,21 @@ pub(crate) async fn run(
         file.canonicalize().or_fail(Kind::Usage, || format!("cannot find {}", file.display()))?;
     let volume = mount.volume.as_ref().or(options.volume.as_ref()).or(volume.as_ref());
     let client = Client::find(&file)?.on_volume(volume.map(String::as_str));
-    let (source, mountpoint) = (client.source(&file), mountpoint::check(&mount.mountpoint, &file)?);
-    if !options.nonempty && !mount.quiet {
-        mountpoint::warn_if_not_empty(&mountpoint);
-    }
-    let mut plan = Plan::new(options, source, client, mountpoint);
+    let mountpoint = check_mountpoint(mount, &options, &file)?;
+    let mut plan = Plan::new(options, client.source(&file), client, mountpoint);
+    plan.take_over = mount.take_over;
+    plan.predecessor.clone_from(&mount.predecessor);
     plan.exposed = exposed;
     plan.of_dev = mount.of_dev;
     // Only an absolute path can be the source of `fuseblk`, and `mount(8)` passes no other.
     let shown_source = mount.source.as_ref().filter(|source| source.is_absolute());
     plan.shown_source = shown_source.map(|source| source.components().collect());
+    plan.arguments = daemon_arguments(mount, &plan, timeout);
     if mount.fake {
         report_fake(&plan.mountpoint, output);
         Ok(())
     } else if mount.detach {
-        detach(mount, &plan, timeout, output)
+        detach(&plan, timeout, output)
     } else {
         let on_ready = || {
             if !parent::is_background() {
@@ -70,6 +74,23 @@ pub(crate) async fn run(
         };
         mounts::serve(world, &plan, timeout, on_ready).await
     }
+}
+
+/// Returns the canonical mount point.
+fn check_mountpoint(mount: &Mount, options: &MountOptions, config: &Path) -> Outcome<PathBuf> {
+    let existing = match (&mount.predecessor, mount.take_over) {
+        (Some(_), _) => return Ok(mount.mountpoint.clone()),
+        (None, true) => mountpoint::live_mount(&mount.mountpoint)?,
+        (None, false) => None,
+    };
+    if let Some(existing) = existing {
+        return Ok(existing.path);
+    }
+    let mountpoint = mountpoint::check(&mount.mountpoint, config)?;
+    if !options.nonempty && !mount.quiet {
+        mountpoint::warn_if_not_empty(&mountpoint);
+    }
+    Ok(mountpoint)
 }
 
 pub(crate) fn placeholder(world: &World, placeholder: &Placeholder) -> Outcome {
@@ -84,8 +105,8 @@ fn report_fake(mountpoint: &Path, output: Output) {
     output.json(&serde_json::json!({"mountpoint": mountpoint.to_string_lossy(), "fake": true}));
 }
 
-/// Starts the same command in the background and returns when the mount is ready.
-fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outcome {
+/// The arguments that start a daemon for `plan` in any working directory.
+fn daemon_arguments(mount: &Mount, plan: &Plan, timeout: Duration) -> Vec<OsString> {
     let mut arguments: Vec<OsString> =
         vec!["mount".into(), plan.source.clone().into(), plan.mountpoint.clone().into()];
     arguments.extend(mount.options.iter().map(|option| format!("-o={option}").into()));
@@ -95,6 +116,14 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     arguments.extend(mount.sloppy.then(|| "--sloppy".into()));
     arguments.extend(plan.exposed.then(|| "--exposure=insecure".into()));
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());
+    arguments.extend(plan.of_dev.then(|| "--of-dev".into()));
+    arguments
+}
+
+/// Starts the same command in the background and returns when the mount is ready.
+fn detach(plan: &Plan, timeout: Duration, output: Output) -> Outcome {
+    let mut arguments = plan.arguments.clone();
+    arguments.extend(plan.take_over.then(|| "--take-over".into()));
     let log = logs::for_mount(&plan.source, &plan.mountpoint)?;
     let limit = timeout.saturating_add(DIAGNOSIS_GRACE);
     let pid = child::detach(&arguments, &log, limit)?;

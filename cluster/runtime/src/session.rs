@@ -69,6 +69,13 @@ impl ClientIdentity {
         }
     }
 
+    /// The same client in a process that takes over from another one, whose session is alive.
+    #[must_use]
+    pub fn into_successor(mut self) -> Self {
+        self.replace_sessions = false;
+        self
+    }
+
     /// A worker. The lock on its scratch directory proves that the previous process is dead.
     pub fn worker(node: u64, local_host: Option<String>) -> Self {
         Self {

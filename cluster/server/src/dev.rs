@@ -5,6 +5,7 @@ pub mod embedded;
 mod processes;
 
 use std::{
+    ffi::OsString,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -14,16 +15,21 @@ use client::{
     failure::{Kind, OrFail as _, Outcome},
     mount_table::Origin,
 };
-use runtime::{parent, session::ClientIdentity, signals::Shutdown};
+use job::worker::Worker;
+use runtime::{parent, signals::Shutdown};
 use world::World;
 
 use self::{datadir::DataDir, embedded::Embedded, processes::Processes};
-use crate::mounts::{attachment::Attachment, mounted::Mounted, options::MountOptions};
+use crate::mounts::{
+    Plan, attachment::Attachment, handover::supervision::Supervision, mounted::Mounted,
+    options::MountOptions,
+};
 
 /// How often the child processes are checked.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Runs every role in this process, until a shutdown signal arrives or the mount ends.
+/// Runs every role in this process, until a shutdown signal arrives or the mount ends. A reload
+/// moves the mount to a child process.
 pub async fn run_embedded(
     world: &World,
     dir: &DataDir,
@@ -33,40 +39,63 @@ pub async fn run_embedded(
 ) -> Outcome {
     let pid_file = write_run_files(dir)?;
     let embedded = Embedded::start(world, dir).await?;
-    let identity = ClientIdentity::mount(mountpoint, true);
+    let (source, options) = (dir.client_file(), MountOptions::default());
+    let mut plan = Plan::new(options, source, dir.client(), mountpoint.to_owned());
+    (plan.of_dev, plan.arguments) = (true, mount_arguments(dir, mountpoint));
     let attachment = Attachment {
         mountpoint: mountpoint.to_owned(),
         source: dir.client_file(),
         origin: Origin::new(&dir.client_file(), &embedded.access().volume),
         job_proxy: None,
     };
-    let (access, options) = (embedded.access(), MountOptions::default());
+    let (access, supervision) = (embedded.access(), Supervision::of_embedded_mount()?);
     let mounted =
-        Mounted::start(world, access, &attachment, identity, None, &options, timeout).await;
-    let (mounted, mut shutdown) = match mounted {
+        Mounted::start(world, access, &plan, &attachment, supervision, None, None, timeout).await;
+    let (mounted, mut listener, mut shutdown) = match mounted {
         Ok(mounted) => mounted,
         Err(failure) => {
             embedded.stop().await?;
             return Err(failure);
         }
     };
-    let workers = embedded.workers(world, dir, &mounted).await?;
+    let (mut workers, mut are_separate) = (embedded.workers(world, dir, &mounted).await?, false);
     parent::report_ready();
     on_ready();
-    tokio::select! {
-        biased;
-        () = shutdown.requested() => {}
-        () = mounted.unmounted() => {}
-    }
-    // A worker that fails to stop must not prevent the mount's write-back.
-    let mut stopped = Ok(());
-    for worker in workers {
-        stopped = stopped.and(worker.stop().await);
-    }
-    let unmounted = mounted.stop(timeout).await;
+    let outgoing = async || {
+        if !are_separate {
+            stop_workers(&mut workers).await?;
+            workers = embedded.separate_workers(world, dir, timeout).await?;
+            are_separate = true;
+        }
+        mounted.outgoing()
+    };
+    let (unmounted, stopped) = match listener.run(mounted.mount(), &mut shutdown, outgoing).await {
+        Some(switched) => {
+            let handed_over = mounted.hand_over(&mut listener, switched).await;
+            (listener.exit(handed_over, &mut shutdown).await, stop_workers(&mut workers).await)
+        }
+        None => {
+            // A worker that fails to stop must not prevent the mount's write-back.
+            let stopped = stop_workers(&mut workers).await;
+            (mounted.stop(timeout).await, stopped)
+        }
+    };
     embedded.stop().await?;
     let _ = std::fs::remove_file(pid_file);
     unmounted.and(stopped)
+}
+
+async fn stop_workers(workers: &mut Vec<Worker>) -> Outcome {
+    let mut stopped = Ok(());
+    while let Some(worker) = workers.pop() {
+        stopped = stopped.and(worker.stop().await);
+    }
+    stopped
+}
+
+/// The arguments of the mount's process, if it has one.
+fn mount_arguments(dir: &DataDir, mountpoint: &Path) -> Vec<OsString> {
+    vec!["mount".into(), "--of-dev".into(), dir.client_file().into(), mountpoint.into()]
 }
 
 /// As [`run_embedded`], with every role in its own process. Restarts those that exit.

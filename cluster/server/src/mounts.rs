@@ -2,27 +2,36 @@
 
 pub(crate) mod attachment;
 pub mod crash;
+pub(crate) mod handover;
 mod job_proxy;
 mod kernel_monitor;
 pub mod mounted;
 pub mod mountpoint;
 pub mod options;
+pub mod reload;
 pub mod snapshot;
 mod state;
 pub mod superblock;
 pub mod watchdog;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
 use client::{config::Client, failure::Outcome, mount_table::Origin, remote::Remote};
 use monitor::Reporter;
 use runtime::{parent, reporting::Endpoints, session::ClientIdentity};
-use world::{Task, World};
+use world::{Address, Task, World};
 
 use self::{
-    attachment::Attachment, crash::Records, mounted::Mounted, options::MountOptions,
+    attachment::Attachment,
+    crash::Records,
+    handover::{incoming::Predecessor, supervision::Supervision},
+    mounted::Mounted,
+    options::MountOptions,
     state::Announcer,
 };
+
+/// How often a new daemon tries the address of the option `http`, which its predecessor may still use.
+const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A validated request for a new mount.
 #[non_exhaustive]
@@ -42,10 +51,16 @@ pub struct Plan {
     pub exposed: bool,
     /// The mount belongs to a `dev` cluster.
     pub of_dev: bool,
+    /// The arguments of `plumeria` that repeat this plan, without `take_over`. A reload needs them.
+    pub arguments: Vec<OsString>,
+    /// A live mount on the mount point is taken over from its daemon.
+    pub take_over: bool,
+    /// The control socket of that daemon, if it has started this process.
+    pub predecessor: Option<PathBuf>,
 }
 
 impl Plan {
-    /// A plan with both flags off.
+    /// A plan with all flags off.
     pub const fn new(
         options: MountOptions,
         source: PathBuf,
@@ -60,23 +75,30 @@ impl Plan {
             mountpoint,
             exposed: false,
             of_dev: false,
+            arguments: Vec::new(),
+            take_over: false,
+            predecessor: None,
         }
     }
 }
 
-/// Mounts a volume, and serves it until a shutdown signal arrives or it is unmounted.
+/// Mounts a volume, and serves it until a shutdown signal arrives, or it is unmounted or handed over.
 pub async fn serve(
     world: &World,
     plan: &Plan,
     timeout: Duration,
     on_ready: impl FnOnce(),
 ) -> Outcome {
-    let Plan { options, source, shown_source, client, mountpoint, exposed, of_dev } = plan;
-    let endpoints = Endpoints::start(world, options.http.as_ref(), *exposed).await?;
+    let Plan { options, source, shown_source, client, mountpoint, exposed, of_dev, .. } = plan;
+    let predecessor = Predecessor::find(world, plan, timeout).await?;
+    let (http, late_http) = match predecessor {
+        Some(_) => (None, options.http.clone()),
+        None => (options.http.as_ref(), None),
+    };
+    let endpoints = Endpoints::start(world, http, *exposed).await?;
     world::raise_descriptor_limit();
     let remote = Remote::new(world, client, wire::Role::Mount, 0)?;
     let access = remote.access(world);
-    let identity = ClientIdentity::mount(mountpoint, *of_dev);
     let job_socket = job_proxy::Socket::bind(world, client, options);
     let attachment = Attachment {
         mountpoint: mountpoint.clone(),
@@ -87,17 +109,31 @@ pub async fn serve(
     let announcer = Announcer::new(world, &access, mountpoint);
     let report_ready = |reporter: Arc<dyn Reporter>| {
         endpoints.attach(&reporter);
+        if let Some(address) = late_http {
+            let serve =
+                serve_http(world.clone(), address, *exposed, Arc::clone(&reporter), timeout);
+            world.spawn("http endpoints", serve);
+        }
         announcer.start(reporter);
         parent::report_ready();
         on_ready();
     };
     if options.snapshot.is_some() || options.follow.is_some() {
+        let identity = ClientIdentity::mount(mountpoint, *of_dev);
         let connector = identity.connector(world, &access, true, timeout).await?;
         let ready = |mount: &mount::Mount| report_ready(snapshot::snapshot_reporter(world, mount));
-        let served =
-            snapshot::serve_snapshot(world, &connector, &attachment, options, timeout, ready).await;
-        announcer.stop().await;
-        return served;
+        let stopped = announcer.stop();
+        return snapshot::serve_snapshot(
+            world,
+            &connector,
+            plan,
+            &attachment,
+            predecessor,
+            timeout,
+            ready,
+            stopped,
+        )
+        .await;
     }
     // The mount of `dev` replaces its earlier sessions by itself.
     let records = if *of_dev { None } else { Records::open(client) };
@@ -108,18 +144,51 @@ pub async fn serve(
             records.report_crashes(&for_task, &*locks, period).await;
         })
     });
-    let (mounted, mut shutdown) =
-        Mounted::start(world, &access, &attachment, identity, records, options, timeout).await?;
+    let supervision = Supervision::of_daemon()?;
+    let (mounted, mut listener, mut shutdown) = Mounted::start(
+        world,
+        &access,
+        plan,
+        &attachment,
+        supervision,
+        predecessor,
+        records,
+        timeout,
+    )
+    .await?;
     let job_task = job_socket
-        .zip(mounted.connection())
+        .zip(mounted.mount().connection())
         .map(|(socket, connection)| socket.serve(world, &attachment.origin, connection));
     report_ready(mounted.reporter());
-    tokio::select! {
-        biased;
-        () = shutdown.requested() => {}
-        () = mounted.unmounted() => {}
-    }
+    let switched = listener.run(mounted.mount(), &mut shutdown, async || mounted.outgoing()).await;
     crash_task.iter().chain(&job_task).for_each(Task::abort);
     announcer.stop().await;
-    mounted.stop(timeout).await
+    let ended = match switched {
+        Some(switched) => mounted.hand_over(&mut listener, switched).await,
+        None => mounted.stop(timeout).await,
+    };
+    listener.exit(ended, &mut shutdown).await
+}
+
+/// Serves the option `http` of a mount that was taken over, as soon as the address is free.
+async fn serve_http(
+    world: World,
+    address: Address,
+    exposed: bool,
+    reporter: Arc<dyn Reporter>,
+    timeout: Duration,
+) {
+    let mut warn_at = Some(world.clock.now() + timeout);
+    let endpoints = loop {
+        match Endpoints::start(&world, Some(&address), exposed).await {
+            Ok(endpoints) => break endpoints,
+            Err(failure) if warn_at.take_if(|at| *at <= world.clock.now()).is_some() => {
+                tracing::error!("{failure:#}; the mount serves, and keeps trying");
+            }
+            Err(_) => {}
+        }
+        world.clock.sleep(LISTEN_RETRY_INTERVAL).await;
+    };
+    endpoints.attach(&reporter);
+    std::future::pending::<()>().await;
 }

@@ -86,7 +86,7 @@ pub struct Worker {
 
 impl Worker {
     /// Starts a worker with its own session.
-    async fn start(
+    pub async fn start(
         world: &World,
         config: &config::Worker,
         access: &Access,

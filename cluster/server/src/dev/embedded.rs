@@ -117,6 +117,22 @@ impl Embedded {
         Ok(workers)
     }
 
+    /// Starts the workers with sessions of their own, so that the mount can leave this process.
+    pub(crate) async fn separate_workers(
+        &self,
+        world: &World,
+        dir: &DataDir,
+        timeout: Duration,
+    ) -> Outcome<Vec<Worker>> {
+        let mut workers = Vec::new();
+        for config in dir.workers() {
+            let programs = mapreduce::JobRegistry::builtin();
+            workers
+                .push(Worker::start(world, &config, &self.access, programs, false, timeout).await?);
+        }
+        Ok(workers)
+    }
+
     /// Shuts the servers down cleanly. Block servers stop first, because they notify the volume
     /// map.
     pub(crate) async fn stop(self) -> Outcome {

@@ -60,12 +60,7 @@ impl<'a> Processes<'a> {
     fn add_mount(&mut self, mountpoint: &Path) {
         let name = mountpoint.file_name().unwrap_or_default().to_string_lossy();
         let log = self.dir.run().join(format!("mount-{name}.log"));
-        let arguments = vec![
-            "mount".into(),
-            "--of-dev".into(),
-            self.dir.client_file().into(),
-            mountpoint.into(),
-        ];
+        let arguments = super::mount_arguments(self.dir, mountpoint);
         let spec = Spec { restart: Restart::Never, ..self.spec(Tier::Client, arguments, log) };
         self.services.push(Service::new(None, spec));
     }

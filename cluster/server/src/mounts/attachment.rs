@@ -1,13 +1,16 @@
 //! Attaches a file system to its mount point, and describes the mount to the tools of this machine.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{os::fd::OwnedFd, path::PathBuf, sync::Arc};
 
 use client::{
-    failure::{Kind, OrFail as _, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table::Origin,
 };
 use fs::Fs;
-use mount::Mount;
+use mount::{
+    ExtraOptions, Mount,
+    handover::{MountState, take_over},
+};
 use runtime::control::Daemon;
 use world::World;
 
@@ -37,19 +40,42 @@ impl Attachment {
         let (for_task, path, needs_locks) =
             (world.clone(), self.mountpoint.clone(), options.subdir.is_some());
         world.blocking(move || mountpoint::prepare(&for_task, &path, needs_locks)).await?;
-        let (kernel_options, mut extra) = options.for_kernel(&self.source);
+        let (kernel_options, mut extra, daemon) = self.settings(options);
         extra.root = options.open_subdir(&fs).await?;
         extra.replace_dead = true;
-        extra.source_omits_volume = Origin::of_source(&self.source).volume != self.origin.volume;
-        let daemon =
-            Daemon::describe_self(options.synchronous, self.origin.clone(), self.job_proxy.clone());
         let mount = mount::serve_with(world, fs, &self.mountpoint, &kernel_options, extra, daemon)
             .await
             .or_fail(Kind::Failed, || format!("cannot mount on {}", self.mountpoint.display()))?;
-        let world = world.clone();
-        mount.describe_status_with(move |status| {
-            serde_json::to_string(&state::convert(&world, status)).unwrap_or_default()
-        });
-        Ok(mount)
+        Ok(with_status(world, mount))
     }
+
+    /// Prepares to serve `fs` on the mount that another daemon has paused.
+    pub(super) async fn take_over(
+        &self,
+        world: &World,
+        fs: Arc<Fs>,
+        options: &MountOptions,
+        paused: (OwnedFd, &MountState),
+    ) -> Outcome<Mount> {
+        let (options, extra, daemon) = self.settings(options);
+        let mount = take_over(world, fs, &self.mountpoint, &options, extra, daemon, paused).await;
+        Ok(with_status(world, mount.map_err(|error| Failure::from_error(Kind::Failed, error))?))
+    }
+
+    /// The options for the kernel, and the description of this daemon.
+    fn settings(&self, options: &MountOptions) -> (mount::Options, ExtraOptions, String) {
+        let (kernel_options, mut extra) = options.for_kernel(&self.source);
+        extra.source_omits_volume = Origin::of_source(&self.source).volume != self.origin.volume;
+        let daemon =
+            Daemon::describe_self(options.synchronous, self.origin.clone(), self.job_proxy.clone());
+        (kernel_options, extra, daemon)
+    }
+}
+
+fn with_status(world: &World, mount: Mount) -> Mount {
+    let world = world.clone();
+    mount.describe_status_with(move |status| {
+        serde_json::to_string(&state::convert(&world, status)).unwrap_or_default()
+    });
+    mount
 }

@@ -5,8 +5,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{
-    Connection, Frontend,
-    failure::{Kind, OrFail as _, Outcome},
+    Connection, Frontend, Outgoing,
+    failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Access,
 };
 use fs::Fs;
@@ -22,10 +22,16 @@ use runtime::{
 use world::{Task, World};
 
 use super::{
+    Plan,
     attachment::Attachment,
     crash::{OwnRecord, Records},
+    handover::{
+        incoming::{Incoming, Predecessor},
+        message::{Content, Subject},
+        outgoing::{Listener, Switched},
+        supervision::Supervision,
+    },
     kernel_monitor::FuseMonitor,
-    options::MountOptions,
     watchdog,
 };
 
@@ -100,29 +106,44 @@ impl Frontend for FuseFrontend {
 }
 
 impl Mounted {
-    /// Connects to the cluster and mounts it. With `records`, a crash can be reported.
+    /// Connects to the cluster, and mounts it or takes the mount over. With `records`, a crash can be
+    /// reported.
     ///
     /// While connecting, a shutdown signal ends the process immediately. From just before the mount
-    /// appears, signals go to the returned listener.
+    /// appears, signals go to the returned [`Shutdown`].
     pub(crate) async fn start(
         world: &World,
         access: &Access,
+        plan: &Plan,
         attachment: &Attachment,
-        identity: ClientIdentity,
+        supervision: Supervision,
+        predecessor: Option<Predecessor>,
         records: Option<Records>,
-        options: &MountOptions,
         timeout: Duration,
-    ) -> Outcome<(Self, Shutdown)> {
+    ) -> Outcome<(Self, Listener, Shutdown)> {
+        let (options, identity) =
+            (&plan.options, ClientIdentity::mount(&plan.mountpoint, plan.of_dev));
+        let identity = if predecessor.is_some() { identity.into_successor() } else { identity };
         let kernel_monitor = Arc::clone(&identity.kernel_monitor);
-        let connector = identity.connector(world, access, options.read_only, timeout).await?;
+        // A remount may have made the mount writable.
+        let read_only =
+            options.read_only && !predecessor.as_ref().is_some_and(Predecessor::is_writable);
+        let connector = identity.connector(world, access, read_only, timeout).await?;
         let connector = connector.with_outage_policy(options.outage_policy());
+        let subject = Subject::new(&plan.client, connector.volume(), Content::Volume, options);
         let connection = connector.connect().await?;
         let serve = async {
-            let shutdown = Shutdown::listen()?;
-            let mount = attachment.mount(world, connection.fs().clone(), options).await?;
-            Outcome::Ok((mount, shutdown))
+            let mut shutdown = Shutdown::listen()?;
+            let Some(predecessor) = predecessor else {
+                let mount = attachment.mount(world, connection.fs().clone(), options).await?;
+                return Outcome::Ok((mount, None, shutdown));
+            };
+            let incoming = Incoming::Volume(&connection);
+            let (mount, confirmation) =
+                predecessor.take_over(plan, attachment, &subject, incoming, &mut shutdown).await?;
+            Ok((mount, Some(confirmation), shutdown))
         };
-        let (mount, shutdown) = match serve.await {
+        let (mount, confirmation, shutdown) = match serve.await {
             Ok(served) => served,
             Err(failure) => {
                 connection.close(world, timeout).await?;
@@ -147,17 +168,25 @@ impl Mounted {
             let frontend = frontend.clone();
             async move { client::keep_connected(&connector, &*frontend).await }
         });
-        Ok((Self { frontend, registry, reconnect_task, schedule_task }, shutdown))
+        let mount = &frontend.mount;
+        let listener =
+            Listener::start(world, plan, mount, subject, supervision, confirmation).await;
+        Ok((Self { frontend, registry, reconnect_task, schedule_task }, listener, shutdown))
+    }
+
+    pub(crate) fn mount(&self) -> &Mount {
+        &self.frontend.mount
+    }
+
+    /// The current session, as the source of a handover.
+    pub(crate) fn outgoing(&self) -> Outcome<Outgoing> {
+        let outgoing = self.frontend.session.lock().as_ref().map(|it| it.connection.outgoing());
+        outgoing.ok_or_else(|| Failure::new(Kind::Failed, "the mount has no session"))
     }
 
     /// The file system, for workers that use it as a library in this process.
     pub(crate) fn fs(&self) -> Arc<Fs> {
         self.frontend.fs()
-    }
-
-    /// The number of the kernel's connection; `None` if the mount was removed right after mounting.
-    pub(super) fn connection(&self) -> Option<u32> {
-        self.frontend.mount.connection()
     }
 
     /// Reports on the mount, whichever session it uses.
@@ -174,9 +203,17 @@ impl Mounted {
         &self.registry
     }
 
-    /// Waits until another process has unmounted the file system.
-    pub(crate) async fn unmounted(&self) {
-        let _ = self.frontend.mount.ended().await;
+    /// Completes a handover, and ends the session without unmounting.
+    pub(crate) async fn hand_over(self, listener: &mut Listener, switched: Switched) -> Outcome {
+        self.reconnect_task.abort();
+        self.schedule_task.iter().for_each(Task::abort);
+        let released = listener.release(&self.frontend.mount, switched).await;
+        let session = self.frontend.session.lock().take();
+        // From here on, a stall of this process must not abort the mount.
+        session.iter().flat_map(|session| &session.watchdog).for_each(Task::abort);
+        let is_closed = released?.close().await;
+        session.into_iter().for_each(|session| session.end(is_closed).abandon());
+        Ok(())
     }
 
     /// Writes everything back and unmounts, even if files are still open.

@@ -134,6 +134,15 @@ pub fn plumeria_mount(path: &Path) -> Outcome<Option<Mounted>> {
     Ok(found.filter(Mounted::is_plumeria))
 }
 
+/// The topmost mount on `path`, if it is a Plumeria mount that has neither died nor failed.
+pub fn live_mount(path: &Path) -> Outcome<Option<Mounted>> {
+    let is_live = |found: &Mounted| match control::state(&found.path, PROBE_TIMEOUT) {
+        Ok(state) => !state.condition.has_failed(),
+        Err(error) => error != control::Error::Dead,
+    };
+    Ok(plumeria_mount(path)?.filter(is_live))
+}
+
 fn dead_mount(path: &Path) -> Outcome<Option<Mounted>> {
     let is_dead =
         |found: &Mounted| control::daemon(&found.path, PROBE_TIMEOUT) == Err(control::Error::Dead);

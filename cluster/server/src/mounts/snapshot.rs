@@ -3,47 +3,94 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{
-    Connector,
+    Connector, Outgoing, ReadReplica,
     failure::{Kind, OrFail as _, Outcome},
 };
+use fs::Fs;
 use monitor::Reporter;
 use runtime::{reporting, session::client_report, signals::Shutdown};
-use world::World;
+use world::{Task, World};
 
-use super::{attachment::Attachment, kernel_monitor::FuseMonitor, options::MountOptions, watchdog};
+use super::{
+    Plan,
+    attachment::Attachment,
+    handover::{
+        incoming::{Incoming, Predecessor},
+        message::{Content, Subject},
+        outgoing::Listener,
+        supervision::Supervision,
+    },
+    kernel_monitor::FuseMonitor,
+    options::MountOptions,
+    watchdog,
+};
 
-/// Mounts the snapshot or the read replica that the options name, calls `ready`, and returns once it is unmounted.
+/// Mounts or takes over the snapshot or the read replica that the options name, and calls `ready`.
+/// Once it is unmounted or handed over, awaits `stopped`.
 pub(crate) async fn serve_snapshot(
     world: &World,
     connector: &Connector,
+    plan: &Plan,
     attachment: &Attachment,
-    options: &MountOptions,
+    predecessor: Option<Predecessor>,
     timeout: Duration,
     ready: impl FnOnce(&mount::Mount),
+    stopped: impl Future<Output = ()>,
 ) -> Outcome {
+    let (options, supervision) = (&plan.options, Supervision::of_daemon()?);
     let connector = connector.clone().with_outage_policy(options.outage_policy());
-    let (fs, following) = if let Some(max_lag) = options.follow {
-        let replica = connector.follow(max_lag).await?;
-        replica.keep_deleted(options.keep_deleted.unwrap_or(fs::follow::DEFAULT_KEEP_DELETED));
-        (Arc::clone(replica.fs()), Some(world.spawn("read replica", replica.run())))
-    } else {
-        (connector.open_snapshot(options.snapshot.as_deref().unwrap_or_default()).await?, None)
-    };
+    let (fs, content, mut replica) = open(&connector, options).await?;
+    let subject = Subject::new(&plan.client, connector.volume(), content, options);
+    let outgoing =
+        replica.as_ref().map_or_else(|| Outgoing::of_snapshot(fs.clone()), ReadReplica::outgoing);
+    let follow = |replica: ReadReplica| world.spawn("read replica", replica.run());
     let mut shutdown = Shutdown::listen()?;
-    let mount = attachment.mount(world, fs, options).await?;
+    let (mount, confirmation, following) = match predecessor {
+        Some(predecessor) => {
+            let incoming = replica.as_mut().map_or(Incoming::Snapshot(&fs), Incoming::Replica);
+            let (mount, confirmation) =
+                predecessor.take_over(plan, attachment, &subject, incoming, &mut shutdown).await?;
+            (mount, Some(confirmation), replica.map(follow))
+        }
+        None => {
+            let following = replica.map(follow);
+            (attachment.mount(world, fs, options).await?, None, following)
+        }
+    };
     let watchdog = mount.connection().map(|id| watchdog::spawn_without_lease(world, id));
     let max_lag = options.follow.map(tracing::field::debug);
     let mountpoint = &attachment.mountpoint;
     tracing::info!(?mountpoint, snapshot = options.snapshot, max_lag, "mount started");
+    let mut listener =
+        Listener::start(world, plan, &mount, subject, supervision, confirmation).await;
     ready(&mount);
-    tokio::select! {
-        biased;
-        () = shutdown.requested() => {}
-        _ = mount.ended() => {}
-    }
-    let unmounted = mount.unmount(timeout, true).await;
-    watchdog.iter().chain(&following).for_each(world::Task::abort);
-    unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())
+    let ended = match listener.run(&mount, &mut shutdown, async || Ok(outgoing.clone())).await {
+        Some(switched) => {
+            following.iter().for_each(Task::abort);
+            listener.release(&mount, switched).await.map(drop)
+        }
+        None => {
+            let unmounted = mount.unmount(timeout, true).await;
+            unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())
+        }
+    };
+    watchdog.iter().chain(&following).for_each(Task::abort);
+    stopped.await;
+    listener.exit(ended, &mut shutdown).await
+}
+
+async fn open(
+    connector: &Connector,
+    options: &MountOptions,
+) -> Outcome<(Arc<Fs>, Content, Option<ReadReplica>)> {
+    let Some(max_lag) = options.follow else {
+        let name = options.snapshot.as_deref().unwrap_or_default();
+        let (fs, id) = connector.open_snapshot_with_id(name).await?;
+        return Ok((fs, Content::Snapshot(id), None));
+    };
+    let replica = connector.follow(max_lag).await?;
+    replica.keep_deleted(options.keep_deleted.unwrap_or(fs::follow::DEFAULT_KEEP_DELETED));
+    Ok((Arc::clone(replica.fs()), Content::Replica, Some(replica)))
 }
 
 /// Reports on the mount of a snapshot or a read replica.

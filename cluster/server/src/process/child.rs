@@ -180,7 +180,7 @@ pub(super) fn remove_pid_file(log: Option<&Path>) {
 }
 
 /// Stores each report of a child, until its start has succeeded or failed.
-fn read_reports(stdout: ChildStdout, progress: &Mutex<Progress>) {
+pub(super) fn read_reports(stdout: ChildStdout, progress: &Mutex<Progress>) {
     for line in BufReader::new(stdout).lines().map_while(Result::ok).chain([String::new()]) {
         let report = Progress::parse(&line);
         let is_final = !matches!(report, Progress::Waiting(_));
