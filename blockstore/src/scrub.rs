@@ -17,6 +17,7 @@ use std::{
 use futures_util::future::select;
 use metrics::{Counter, Snapshot, catalog};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use world::{Time, World};
 
@@ -56,6 +57,15 @@ impl ScrubConfig {
     }
 }
 
+/// The contents of [`ScrubConfig::file`].
+#[derive(Default, Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    status: Status,
+    #[serde(default)]
+    unrepaired_reads: u64,
+}
+
 /// Scrubs one block server.
 pub struct Scrubber {
     world: World,
@@ -68,6 +78,8 @@ pub struct Scrubber {
     /// The server's failed read repairs from before the last complete pass began. That pass has
     /// repaired their blocks, or counted them as lost.
     covered_failures: AtomicU64,
+    /// The failed read repairs of earlier runs of the server that no pass has covered.
+    inherited_failures: u64,
 }
 
 impl Scrubber {
@@ -75,7 +87,8 @@ impl Scrubber {
     pub async fn new(world: &World, server: Arc<Server>, config: ScrubConfig) -> Arc<Self> {
         let (disk, file) = (Arc::clone(&world.disk), config.file.clone());
         let stored = world.blocking(move || disk.read(&file)).await;
-        let status = stored.ok().and_then(|bytes| Status::decode(&bytes)).unwrap_or_default();
+        let stored = stored.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let Stored { status, unrepaired_reads } = stored.unwrap_or_default();
         Arc::new(Self {
             world: world.clone(),
             config,
@@ -84,6 +97,7 @@ impl Scrubber {
             changed: Notify::new(),
             checked_bytes: Counter::default(),
             covered_failures: AtomicU64::new(0),
+            inherited_failures: unrepaired_reads,
         })
     }
 
@@ -101,12 +115,19 @@ impl Scrubber {
     pub fn collect_metrics(&self, into: &mut Snapshot) {
         into.set(&catalog::SCRUB_BYTES, self.checked_bytes.get());
         let status = self.status.lock();
-        let covered = self.covered_failures.load(Relaxed);
-        into.set(&catalog::UNREPAIRED_READS, self.server.failed_repairs().saturating_sub(covered));
+        into.set(&catalog::UNREPAIRED_READS, self.unrepaired_reads());
         into.set(&catalog::SCRUB_LOST_BLOCKS, status.lost_blocks());
         if let Some(finished) = status.last.as_ref().and_then(|pass| pass.finished) {
             into.set_seconds(&catalog::SCRUB_FINISHED, finished as f64);
         }
+    }
+
+    fn failed_repairs(&self) -> u64 {
+        self.server.failed_repairs().saturating_add(self.inherited_failures)
+    }
+
+    fn unrepaired_reads(&self) -> u64 {
+        self.failed_repairs().saturating_sub(self.covered_failures.load(Relaxed))
     }
 
     /// Runs the scheduled and the requested passes. Never returns.
@@ -120,6 +141,7 @@ impl Scrubber {
             match running {
                 Some((number, cursor)) => self.run_pass(number, cursor).await,
                 None if self.pause_until(self.world.clock.now() + SAVE_INTERVAL).await => {}
+                None if self.unrepaired_reads() > 0 => {}
                 None => continue,
             }
             self.save().await;
@@ -132,7 +154,7 @@ impl Scrubber {
         tracing::info!(server, pass = number, is_resumed = cursor > 0, "scrub started");
         let (mut progressed, mut saved) = (clock.now(), clock.now());
         let mut verifier = None;
-        let earlier_failures = (cursor == 0).then(|| self.server.failed_repairs());
+        let earlier_failures = (cursor == 0).then(|| self.failed_repairs());
         while self.update(number, |pass| pass.cursor = cursor).is_some() {
             if clock.now().since(saved) > SAVE_INTERVAL {
                 self.save().await;
@@ -221,7 +243,9 @@ impl Scrubber {
     /// Stores the status. After a failure, as on a full disk, a restart repeats some work.
     pub async fn save(&self) {
         let (disk, file) = (self.world.with_private_files().disk, self.config.file.clone());
-        let bytes = self.status.lock().encode();
+        let status = self.status.lock().clone();
+        let stored = Stored { status, unrepaired_reads: self.unrepaired_reads() };
+        let bytes = serde_json::to_vec(&stored).unwrap_or_default();
         if let Err(error) = self.world.blocking(move || disk.replace(&file, &bytes)).await {
             tracing::warn!(%error, file = ?self.config.file, "cannot store the scrub's progress");
         }

@@ -30,7 +30,7 @@ pub struct Conditions {
     pub reweighting_helps: bool,
     /// The last good backup of each volume that has ever had one attempted.
     pub backups: BTreeMap<String, BackupAge>,
-    /// All other faults, the worst first.
+    /// All other faults.
     pub findings: Vec<Finding>,
 }
 

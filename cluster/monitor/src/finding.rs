@@ -4,6 +4,11 @@
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Finding {
+    /// A Raft group has no leader, although others have.
+    NoLeader {
+        /// The group's name.
+        group: String,
+    },
     /// A coordinator is no voter in some Raft group, although the cluster was set up with it.
     CoordinatorMissing {
         /// Its number.

@@ -44,7 +44,6 @@ impl Health {
     pub fn with_conditions(cluster: &ClusterState, conditions: &Conditions) -> Self {
         let mut problems = Vec::from_iter(outage::problem(cluster, conditions));
         problems.extend(losses::problems(cluster, conditions));
-        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         problems.extend(conditions.findings.iter().map(|it| findings::problem(it, conditions)));
         problems.extend(servers::problems(cluster, conditions));
         problems.extend(copies::problem(cluster, conditions));
@@ -61,6 +60,7 @@ impl Health {
                  and mounts for \"recovery failed\"",
             ));
         }
+        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         let summary = match &problems[..] {
             [] => inventory(cluster),
             [only] => only.summary.clone(),

@@ -32,7 +32,7 @@ const MAX_SEARCHED_PAGES: usize = 4096;
 ///
 /// # Errors
 /// If the disk fails, or the record or a ledger of a quota is damaged.
-pub async fn list_unlocked(disk: &dyn VirtualDisk) -> Result<Vec<(Quota, Option<String>)>, Error> {
+pub async fn list_unlocked(disk: &dyn VirtualDisk) -> Result<Vec<(Quota, Option<Vec<u8>>)>, Error> {
     let index = Bitmap::decode(&disk.read(index_address(), PAGE).await?)?;
     let ids: Vec<QuotaId> = index.ones().filter_map(QuotaId::new).collect();
     let mut by_page: BTreeMap<u32, Vec<QuotaId>> = BTreeMap::new();
@@ -72,7 +72,7 @@ async fn read_quotas(
 }
 
 /// The parent and the name of each directory.
-type Names = BTreeMap<InodeNo, (InodeNo, String)>;
+type Names = BTreeMap<InodeNo, (InodeNo, Vec<u8>)>;
 
 /// Finds the names of `directories` and of their ancestors. Each parent is searched once.
 async fn find_names(disk: &dyn VirtualDisk, mut directories: Vec<InodeNo>) -> Result<Names, Error> {
@@ -108,7 +108,7 @@ async fn search(
     disk: &dyn VirtualDisk,
     directory: &InodeBlock,
     mut wanted: BTreeSet<InodeNo>,
-) -> Result<Vec<(InodeNo, String)>, Error> {
+) -> Result<Vec<(InodeNo, Vec<u8>)>, Error> {
     let (mut found, mut pages) = (Vec::new(), vec![(0_u8, 0_u64)]);
     for _ in 0..MAX_SEARCHED_PAGES {
         let Some((depth, prefix)) = pages.pop().filter(|_| !wanted.is_empty()) else { break };
@@ -119,19 +119,19 @@ async fn search(
             pages.extend([(depth + 1, 2 * prefix + 1), (depth + 1, 2 * prefix)]);
         }
         for entry in page.entries_from(NameHash(0)).filter(|entry| wanted.remove(&entry.inode)) {
-            found.push((entry.inode, String::from_utf8_lossy(entry.name).into_owned()));
+            found.push((entry.inode, entry.name.to_vec()));
         }
     }
     Ok(found)
 }
 
-fn path(names: &Names, mut ino: InodeNo) -> Option<String> {
+fn path(names: &Names, mut ino: InodeNo) -> Option<Vec<u8>> {
     let mut components = Vec::new();
     while ino != InodeNo::ROOT {
         let (parent, name) = names.get(&ino).filter(|_| components.len() < MAX_DEPTH)?;
-        components.push(name.as_str());
+        components.push(name.as_slice());
         ino = *parent;
     }
     components.reverse();
-    Some(format!("/{}", components.join("/")))
+    Some([b"/".to_vec(), components.join(&b'/')].concat())
 }

@@ -183,6 +183,23 @@ fn delete_the_damaged_file(site: &mut Processes) {
     });
 }
 
+fn delete_the_volume_of_a_silent_mount(site: &mut Processes) {
+    let (client, mnt2) = (Site::cluster(site), site.cluster.text("mnt2"));
+    site.cluster.run(&["volume", "create", &client, "other"]);
+    let mounted = site.cluster.json(&["mount", &client, &mnt2, "--volume", "other", "--detach"]);
+    let daemon = mounted[0]["pid"].as_u64().unwrap();
+    sh(site, &format!("until pgrep -P {daemon}; do sleep 0.1; done"));
+    let _frozen = Frozen::new(daemon as u32);
+    // The watchdog would abort the connection.
+    sh(site, &format!("kill -KILL $(pgrep -P {daemon})"));
+    eventually(TIMEOUT, || {
+        match shell(&format!("plumeria volume delete {client} other"), &client) {
+            (Some(0), _) => Ok(()),
+            (_, output) => Err(output),
+        }
+    });
+}
+
 /// Gives a manual snapshot the name that the schedule needs, and lets a mount run into that.
 fn block_the_schedule(site: &mut Processes) {
     let client = Site::cluster(site);
@@ -226,6 +243,19 @@ const DATA: &[Row<Processes>] = &[
             );
         },
         problems: &[("backup_overdue", &[Run("backup create", 0), Run("registry delete", 0)])],
+    },
+    Row {
+        cause: delete_the_volume_of_a_silent_mount,
+        problems: &[(
+            "mount_failed",
+            &[Do("mount it again", |it| {
+                sh(it, "plumeria mount client.toml mnt2 --detach && plumeria umount mnt2");
+            })],
+        )],
+    },
+    Row {
+        cause: |it| sh(it, "plumeria snapshot schedule client.toml --daily 1"),
+        problems: &[("schedule_stopped", &[Run("--now", 0)])],
     },
     Row {
         cause: block_the_schedule,

@@ -1,7 +1,8 @@
 //! The problem and the remedy for each [`Finding`].
 
 use super::{
-    problem::{Problem, degraded},
+    outage::NO_LEADER_REMEDY,
+    problem::{Problem, Verdict, degraded},
     servers::failed_disk_remedy,
 };
 use crate::{
@@ -17,6 +18,12 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
         format!("`plumeria raft add {cluster} {node} --address {}`", format::shell_word(address))
     };
     match finding {
+        Finding::NoLeader { group } => Problem {
+            code: "no_leader",
+            severity: Verdict::Unavailable,
+            summary: format!("the coordinators have no leader in {group}"),
+            remedy: NO_LEADER_REMEDY.to_owned(),
+        },
         Finding::CoordinatorMissing { node, address } => degraded(
             "coordinator_missing",
             format!("coordinator {node} is no voter, so the cluster tolerates fewer failures"),

@@ -7,6 +7,9 @@ use crate::{
     report::Role,
 };
 
+pub(super) const NO_LEADER_REMEDY: &str =
+    "if this lasts more than a few seconds, check the network between them, and their logs";
+
 pub(super) fn problem(cluster: &ClusterState, conditions: &Conditions) -> Option<Problem> {
     let (code, summary, remedy) = match cluster.volume {
         None if cluster.is_leaderless => leaderless(cluster, conditions),
@@ -37,9 +40,7 @@ fn leaderless(cluster: &ClusterState, conditions: &Conditions) -> (&'static str,
     let lacks_disks = empty > 0 || !conditions.waiting_coordinators.is_empty();
     let recover = "if they are lost for good, see `plumeria recover --help`";
     if with_state * 2 > all {
-        let remedy =
-            "if this lasts more than a few seconds, check the network between them, and their logs";
-        ("no_leader", "the coordinators have no leader".to_owned(), remedy.to_owned())
+        ("no_leader", "the coordinators have no leader".to_owned(), NO_LEADER_REMEDY.to_owned())
     } else if lacks_disks {
         let summary = format!(
             "no majority: only {with_state} of {all} coordinators are up and have their state"

@@ -198,7 +198,8 @@ impl Observer {
             );
         }
         let voters = Voters::new(&self.world, self.handles().0.me, survey);
-        let (answers, voters) = tokio::join!(join_all(asked), voters.findings(&contents.nodes));
+        let (answers, voters) =
+            tokio::join!(join_all(asked), voters.findings(&contents.nodes, state));
         let (sessions, now) = (&contents.sessions, self.world.clock.wall().seconds);
         let own_ca = wire::tls::credentials(&self.world).map(|own| own.ca_expires_at().seconds);
         let lease = survey.lease().unwrap_or(self.client.lease);
@@ -236,11 +237,15 @@ impl Observer {
         };
         let sessions = sessions.or_fail(Kind::Unreachable, unreachable)?;
         let registered = registered.or_fail(Kind::Unreachable, unreachable)?;
-        let (nodes, ca_replacement) = nodes.unwrap_or_default();
-        let volumes = volumes.unwrap_or_default();
-        let records = Catalog::new(&self.world, locks.clone(), SERVER_TIMEOUT);
+        let (nodes, ca_replacement) = unless_unreachable(nodes)?;
+        let volumes = match volumes {
+            Err(MapError::Refused(_)) => Arc::default(),
+            volumes => volumes.or_fail(Kind::Unreachable, unreachable)?,
+        };
+        let records = Catalog::new(&self.world, locks.clone(), LEADER_TIMEOUT);
         let now = self.world.clock.wall().seconds;
         let backups = backups::read(&records, VolumeRef::all(&volumes), now).await;
+        let backups = unless_unreachable(backups)?;
         Ok(Contents {
             servers: servers.into_iter().map(ServerRow).collect(),
             map: status.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?,
@@ -255,15 +260,20 @@ impl Observer {
         })
     }
 
-    async fn nodes(&self, deadline: Time) -> Option<(Vec<NodeRecord>, Option<CaProgress>)> {
-        self.client.tls.as_ref()?;
+    async fn nodes(
+        &self,
+        deadline: Time,
+    ) -> Result<(Vec<NodeRecord>, Option<CaProgress>), nodes::Error> {
+        if self.client.tls.is_none() {
+            return Ok(Default::default());
+        }
         let (locks, timeout) =
             (&self.handles().1.services.locks, deadline.since(self.world.clock.now()));
         let catalog = Catalog::new(&self.world, locks.clone(), timeout);
         let (mut nodes, revoked, ca_replacement) =
-            tokio::try_join!(catalog.nodes(), catalog.revoked(), catalog.ca_replacement()).ok()?;
+            tokio::try_join!(catalog.nodes(), catalog.revoked(), catalog.ca_replacement())?;
         nodes.retain(|record| !record.removed && !revoked.contains(&record.node));
-        Some((nodes, ca_replacement))
+        Ok((nodes, ca_replacement))
     }
 
     /// Asks the coordinators that are down whether they wait for their disks.
@@ -314,6 +324,19 @@ impl Observer {
             .clone();
         let report = client.report(self.world.clock.now() + SERVER_TIMEOUT).await;
         report.map_err(|error| error.to_string())
+    }
+}
+
+/// A verdict without records that could not be read in time might be a false "healthy". Any other
+/// error lasts, and must not make the cluster look unavailable.
+fn unless_unreachable<T: Default>(records: Result<T, nodes::Error>) -> Outcome<T> {
+    match records {
+        Err(error @ nodes::Error::Unreachable(_)) => Err(error.into()),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the registry's records; health is incomplete");
+            Ok(T::default())
+        }
+        Ok(records) => Ok(records),
     }
 }
 

@@ -59,8 +59,11 @@ impl Reader {
     }
 }
 
-fn describe(volume: &VolumeRef, quota: Quota, path: Option<String>) -> QuotaUsage {
-    let path = path.unwrap_or_else(|| format!("(inode {})", quota.root.0));
+fn describe(volume: &VolumeRef, quota: Quota, path: Option<Vec<u8>>) -> QuotaUsage {
+    let path = path.map_or_else(
+        || format!("(inode {})", quota.root.0),
+        |it| fs::path::display(&fs::path::escape(&it)),
+    );
     let mut usage = QuotaUsage::default();
     usage.directory = volume.path_prefix() + &path;
     (usage.used_bytes, usage.max_bytes) = (quota.used_bytes, quota.limits.bytes);

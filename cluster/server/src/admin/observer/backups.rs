@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use client::VolumeRef;
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use monitor::{BackupAge, Finding};
-use nodes::Catalog;
+use nodes::{Catalog, Error};
 use serde_json::Value;
 
 /// The record of one volume in one repository.
@@ -19,17 +19,24 @@ pub(super) struct Record {
 }
 
 /// Reads the records of those `volumes` that have any. `now` is in seconds since 1970.
-pub(super) async fn read(catalog: &Catalog, volumes: Vec<VolumeRef>, now: i64) -> Vec<Record> {
-    let recorded = catalog.backed_up_volumes().await.unwrap_or_default();
+pub(super) async fn read(
+    catalog: &Catalog,
+    volumes: Vec<VolumeRef>,
+    now: i64,
+) -> Result<Vec<Record>, Error> {
+    let recorded = catalog.backed_up_volumes().await?;
     let mut reads = Vec::new();
-    for volume in volumes.into_iter().filter(|volume| recorded.contains(&volume.name)) {
-        reads.push(async move {
-            let records = catalog.backup_records(&volume.name).await.unwrap_or_default();
-            let parse = |(id, record)| parse(&volume.name, id, &record, now);
-            records.into_iter().filter_map(parse).collect::<Vec<_>>()
-        });
+    for volume in volumes {
+        if recorded.contains(&volume.name) {
+            reads.push(read_volume(catalog, volume.name, now));
+        }
     }
-    join_all(reads).await.into_iter().flatten().collect()
+    Ok(try_join_all(reads).await?.into_iter().flatten().collect())
+}
+
+async fn read_volume(catalog: &Catalog, volume: String, now: i64) -> Result<Vec<Record>, Error> {
+    let records = catalog.backup_records(&volume).await?;
+    Ok(records.into_iter().filter_map(|(id, record)| parse(&volume, id, &record, now)).collect())
 }
 
 fn parse(volume: &str, repository_id: String, record: &Value, now: i64) -> Option<Record> {

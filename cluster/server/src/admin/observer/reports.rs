@@ -54,6 +54,7 @@ pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
     let failed = |(row, report): (&SessionRow, &Report)| {
         let is_waiting = report.metrics.number(&catalog::MOUNT_STATE, "waiting") > Some(0.0);
         let reason = report.not_ready.clone().filter(|_| row.kind == Kind::Tool || !is_waiting)?;
+        let reason = reason.strip_prefix("failed: ").unwrap_or(&reason).to_owned();
         Some(Finding::MountFailed { name: row.location.clone(), reason })
     };
     reporting(sessions).filter_map(failed).collect()

@@ -2,6 +2,7 @@
 
 use blockstore::snapshot::{Catalog, Period};
 use client::VolumeRef;
+use lockservice::message::Kind;
 use monitor::{Finding, SessionState};
 
 use crate::admin::rows::SessionRow;
@@ -9,16 +10,19 @@ use crate::admin::rows::SessionRow;
 /// At most one finding for each volume. `now` is in seconds since 1970.
 pub(super) fn findings(catalog: &Catalog, sessions: &[SessionRow], now: i64) -> Vec<Finding> {
     let stopped = |volume: VolumeRef| {
-        let is_client =
-            |it: &&SessionRow| it.state() == SessionState::Live && it.volume == volume.name;
-        let mut clients = sessions.iter().filter(is_client);
-        let failure = clients.find_map(|row| row.stats["schedule_failure"].as_str());
+        let is_client = |row: &&SessionRow| {
+            row.state() == SessionState::Live && row.kind != Kind::Tool && row.volume == volume.name
+        };
+        let clients: Vec<&SessionRow> = sessions.iter().filter(is_client).collect();
+        let failure =
+            clients.iter().copied().find_map(|row| row.stats["schedule_failure"].as_str());
         let is_stopped = |period: &Period| {
             let snapshots = catalog.snapshots(volume.handle).iter();
             let taken = snapshots.filter(|it| it.is_complete && it.period == Some(*period));
             let newest = taken.map(|snapshot| snapshot.created).max();
-            catalog.is_due(volume.handle, *period, now)
-                && (failure.is_some() || newest.is_some_and(|it| has_missed(*period, it, now)))
+            // A client needs up to a minute for the first snapshot of a new schedule.
+            let is_overdue = newest.map_or(clients.is_empty(), |it| has_missed(*period, it, now));
+            catalog.is_due(volume.handle, *period, now) && (failure.is_some() || is_overdue)
         };
         let period = Period::ALL.into_iter().find(is_stopped)?.name();
         let failure = failure.map(str::to_owned);

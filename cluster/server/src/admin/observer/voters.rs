@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use client::coordinators::survey::Survey;
 use futures_util::future::join_all;
-use monitor::{Finding, Lag};
+use monitor::{ClusterState, Finding, Lag};
 use nodes::NodeRecord;
 use replica::{GroupId, Role, Status, StatusClient};
 use wire::{Identity, NodeId, auth::Grant};
@@ -17,7 +17,8 @@ const MAX_LAG: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of one request for a coordinator's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// With this many voters, a coordinator that is neither a member nor running counts as retired.
+/// With this many voters, a coordinator that is no member counts as retired if its machine runs
+/// without it.
 const ENOUGH_VOTERS: usize = 3;
 
 /// Compares the coordinators with the leaders in one survey.
@@ -35,15 +36,37 @@ impl<'a> Voters<'a> {
         Self { world, me, survey, leaders }
     }
 
-    /// The coordinators that are missing or lag. Those that are down are no findings.
-    pub(super) async fn findings(&self, machines: &[NodeRecord]) -> Vec<Finding> {
-        let missing = self.expected(machines).into_iter().map(|it| self.missing(it.0, it.1));
-        let members = self.survey.members();
-        let running = members.into_iter().filter(|node| self.survey.has_replied(*node));
-        let lagging = running.map(|node| self.lagging(node));
-        let (missing, lagging): (Vec<_>, Vec<_>) = (missing.collect(), lagging.collect());
+    /// The groups without a leader, and the coordinators that are missing or lag. A member that is
+    /// down is no finding.
+    pub(super) async fn findings(
+        &self,
+        machines: &[NodeRecord],
+        state: &ClusterState,
+    ) -> Vec<Finding> {
+        let (mut missing, mut lagging) = (Vec::new(), Vec::new());
+        for (node, address) in self.expected(machines) {
+            missing.push(self.missing(node, address, runs_other_servers(machines, node, state)));
+        }
+        for node in self.survey.members() {
+            lagging.push(self.lagging(node));
+        }
         let (missing, lagging) = tokio::join!(join_all(missing), join_all(lagging));
-        missing.into_iter().chain(lagging).flatten().collect()
+        self.leaderless_group()
+            .into_iter()
+            .chain(missing.into_iter().chain(lagging).flatten())
+            .collect()
+    }
+
+    /// Only requests for its locks would notice a lock shard without a leader.
+    fn leaderless_group(&self) -> Option<Finding> {
+        let has_leader = |group: GroupId| {
+            let mut statuses =
+                self.survey.replies().filter_map(|it| self.survey.status(it.0, group));
+            statuses.any(|status| status.leader.is_some())
+        };
+        let mut groups = raft_groups::groups(self.survey.lock_shards()?).into_iter();
+        let (_, group) = groups.find(|(group, _)| !has_leader(*group))?;
+        Some(Finding::NoLeader { group })
     }
 
     /// The coordinators that should be in every group: those of the machines, the members of any
@@ -63,7 +86,12 @@ impl<'a> Voters<'a> {
         expected
     }
 
-    async fn missing(&self, node: NodeId, address: Address) -> Option<Finding> {
+    async fn missing(
+        &self,
+        node: NodeId,
+        address: Address,
+        is_machine_up: bool,
+    ) -> Option<Finding> {
         if self.leaders.iter().all(|leader| is_member(leader, node)) {
             return None;
         }
@@ -72,8 +100,9 @@ impl<'a> Voters<'a> {
             client.fetch(self.world.clock.now() + STATUS_TIMEOUT).await.is_ok()
         };
         let has_enough = self.leaders.iter().all(|leader| leader.voters.len() >= ENOUGH_VOTERS);
+        let is_retired = !answers && is_machine_up && has_enough;
         let address = answers.then(|| address.to_string());
-        (answers || !has_enough).then_some(Finding::CoordinatorMissing { node: node.0, address })
+        (!is_retired).then_some(Finding::CoordinatorMissing { node: node.0, address })
     }
 
     /// Under load a follower is always a little behind, so this waits for it.
@@ -122,6 +151,12 @@ impl<'a> Voters<'a> {
         let group = reply.groups.iter().find(|report| report.status.group == leader.group)?;
         group.book.get(&node).or_else(|| reply.peers.get(&node))
     }
+}
+
+fn runs_other_servers(machines: &[NodeRecord], coordinator: NodeId, state: &ClusterState) -> bool {
+    let record = machines.iter().find(|record| record.coordinator() == Some(coordinator.0));
+    let own = record.map(NodeRecord::block_servers).unwrap_or_default();
+    state.servers_of(monitor::Role::Block).any(|server| server.up && own.contains(&server.node))
 }
 
 fn is_member(leader: &Status, node: NodeId) -> bool {
