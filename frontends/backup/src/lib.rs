@@ -1,1 +1,59 @@
 //! Backups of volumes in a directory or on S3-compatible storage.
+//!
+//! A backup holds the blocks of a snapshot, compressed and encrypted. The crate knows nothing of
+//! files or clusters: a [`Source`] supplies changed blocks, a [`Target`] takes restored ones, and
+//! [`Repository::open_disk`] offers a backup as a virtual disk.
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `format` | Encodes, seals and names the objects; no I/O |
+//! | `store` | Objects in a directory or on S3 |
+//! | `repository` | The key check, and the list of manifests |
+//! | `lock` | Keeps prunes and backups apart |
+//! | `pack_writer`, `pack_reader` | Frames in packs |
+//! | `create` | Makes a backup |
+//! | `image`, `disk`, `restore` | Read one backup |
+//! | `scan`, `verify`, `retention`, `prune` | Work on all backups |
+
+mod block_set;
+mod cache;
+mod create;
+mod damage;
+mod disk;
+mod error;
+mod format;
+#[doc(hidden)]
+pub mod fuzz;
+mod image;
+mod key_file;
+mod lock;
+mod meter;
+mod pack_reader;
+mod pack_writer;
+mod prune;
+mod repository;
+mod restore;
+mod retention;
+mod scan;
+mod store;
+mod task;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub use create::{BackupSession, Created, Source};
+pub use damage::Damage;
+pub use error::Error;
+pub use format::{
+    key::Key,
+    manifest::{Origin, SnapshotInfo, Summary},
+    names::BackupId,
+};
+pub use key_file::read_key;
+pub use meter::{Meter, Progress, Step};
+pub use prune::{PruneRequest, PruneSession, Pruned};
+pub use repository::{Backup, Initialized, Listing, Repository};
+pub use restore::{Restored, Target, TargetState};
+pub use retention::Retention;
+pub use store::Place;
+pub use verify::{Checked, Verified};

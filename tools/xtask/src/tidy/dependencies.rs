@@ -24,7 +24,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
     ("fuse", Allowed::Only(&["world", "metrics"])),
     ("mount", Allowed::Only(&["fuse", "fs", "world", "metrics"])),
     ("nbd", Allowed::Only(&["blockstore", "world"])),
-    ("backup", Allowed::Only(&["client", "fs", "blockstore", "lockservice", "world", "metrics"])),
+    ("backup", Allowed::Only(&["blockstore", "world"])),
     ("mapreduce", Allowed::Only(&["fs", "lockservice", "wire", "world", "metrics"])),
     ("nodes", Allowed::Only(&["lockservice", "wire", "world"])),
     ("monitor", Allowed::Only(&["metrics", "wire", "world"])),

@@ -1,0 +1,27 @@
+//! The objects of a repository, as `docs/internals/backup-format.md` describes them. No I/O.
+
+pub(crate) mod block;
+pub(crate) mod config;
+mod cursor;
+pub(crate) mod hex;
+pub(crate) mod index;
+pub(crate) mod key;
+pub(crate) mod manifest;
+pub(crate) mod names;
+
+use blockstore::{BLOCK, CHUNK};
+
+pub(crate) const BLOCKS_PER_CHUNK: u16 = (CHUNK / BLOCK) as u16;
+/// The number of chunks of a virtual disk.
+const MAX_CHUNKS: u64 = u64::MAX / CHUNK + 1;
+/// The zstd level. Higher ones are slower than a network, and save little on blocks of 64 KiB.
+const COMPRESSION_LEVEL: i32 = 1;
+
+/// The offset of a block on the virtual disk.
+pub(crate) fn address(chunk: u64, block: u16) -> u64 {
+    chunk * CHUNK + u64::from(block) * BLOCK
+}
+
+fn compress(bytes: &[u8]) -> Vec<u8> {
+    zstd::bulk::compress(bytes, COMPRESSION_LEVEL).expect("compression into memory succeeds")
+}

@@ -1,0 +1,176 @@
+//! The manifest of a backup or a checkpoint: a summary, and a table with the index of each chunk.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    MAX_CHUNKS, compress,
+    cursor::Cursor,
+    index::{Index, Location},
+    key::{Content, Key, TAG_BYTES},
+    names::ManifestName,
+};
+
+/// The summary lies within this many bytes from the start of the object.
+pub(crate) const SUMMARY_BYTES: u64 = 16 << 10;
+/// The offset of the summary, which follows its length.
+const SUMMARY_OFFSET: usize = 4;
+
+/// The volume that a backup is of.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Origin {
+    /// The volume's name.
+    pub name: String,
+    /// Differs between any two volumes, also of different clusters.
+    pub identity: String,
+    /// The size of a raw disk; `None` for a file system.
+    pub raw_bytes: Option<u64>,
+}
+
+impl Origin {
+    /// A volume with these fields.
+    #[must_use]
+    pub const fn new(name: String, identity: String, raw_bytes: Option<u64>) -> Self {
+        Self { name, identity, raw_bytes }
+    }
+}
+
+/// The snapshot that a backup equals.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SnapshotInfo {
+    /// The snapshot's name.
+    pub name: String,
+    /// Differs between any two snapshots of the volume.
+    pub identity: String,
+    /// Seconds since 1970.
+    pub created: i64,
+}
+
+impl SnapshotInfo {
+    /// A snapshot with these fields.
+    #[must_use]
+    pub const fn new(name: String, identity: String, created: i64) -> Self {
+        Self { name, identity, created }
+    }
+}
+
+/// What a listing shows of a backup.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// Greater than that of every backup that was finished when this one began. It orders the
+    /// backups, because clocks can be wrong.
+    pub sequence: u64,
+    /// The volume.
+    pub volume: Origin,
+    /// The snapshot.
+    pub snapshot: SnapshotInfo,
+    /// The backup used nothing of an earlier one.
+    pub is_full: bool,
+    /// The size of all pages that are not zeros, before compression.
+    pub size_bytes: u64,
+    /// The size of the packs that the backup wrote.
+    pub added_bytes: u64,
+}
+
+/// A row of the table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Chunk {
+    pub(crate) number: u64,
+    /// The number of pages that are not zeros.
+    pub(crate) pages: u16,
+    /// `None` if there are none. Only a checkpoint has such rows.
+    pub(crate) index: Option<Location>,
+}
+
+/// The chunks of a manifest.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Table {
+    /// Sorted by number.
+    pub(crate) chunks: Vec<Chunk>,
+    /// In a checkpoint: the chunk that was being copied. Any of its entries may be out of date.
+    pub(crate) partial: Option<(u64, Index)>,
+}
+
+impl Table {
+    pub(crate) fn find(&self, number: u64) -> Option<&Chunk> {
+        let found = self.chunks.binary_search_by_key(&number, |chunk| chunk.number);
+        found.ok().map(|row| &self.chunks[row])
+    }
+
+    pub(crate) fn index_of(&self, number: u64) -> Option<Location> {
+        self.find(number)?.index
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut bytes = (self.chunks.len() as u64).to_le_bytes().to_vec();
+        for Chunk { number, pages, index } in &self.chunks {
+            bytes.extend_from_slice(&number.to_le_bytes());
+            bytes.extend_from_slice(&pages.to_le_bytes());
+            if let Some(index) = index {
+                index.encode(&mut bytes);
+            }
+        }
+        if let Some((number, index)) = &self.partial {
+            bytes.extend_from_slice(&number.to_le_bytes());
+            bytes.extend_from_slice(&index.encode());
+        }
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut from, mut table, mut next) = (Cursor(bytes), Self::default(), 0);
+        for _ in 0..from.u64()? {
+            let number = from.u64().filter(|number| (next..MAX_CHUNKS).contains(number))?;
+            next = number + 1;
+            let pages = from.u16()?;
+            let index = if pages == 0 { None } else { Some(Location::decode(&mut from)?) };
+            table.chunks.push(Chunk { number, pages, index });
+        }
+        table.chunks.shrink_to_fit();
+        if !from.0.is_empty() {
+            let number = from.u64().filter(|number| *number < MAX_CHUNKS)?;
+            table.partial = Some((number, Index::decode(from.0)?));
+        }
+        Some(table)
+    }
+}
+
+/// The contents of a manifest's object.
+#[derive(Clone, Debug)]
+pub(crate) struct Manifest {
+    pub(crate) name: ManifestName,
+    pub(crate) summary: Summary,
+    pub(crate) table: Table,
+}
+
+impl Manifest {
+    pub(crate) fn seal(&self, key: &Key) -> Vec<u8> {
+        let cipher = key.cipher(self.name);
+        let summary = serde_json::to_vec(&self.summary).expect("a summary has no map");
+        let mut object = ((summary.len() + TAG_BYTES) as u32).to_le_bytes().to_vec();
+        cipher.seal(&mut object, Content::Summary, &summary);
+        cipher.seal(&mut object, Content::Table, &compress(&self.table.encode()));
+        object
+    }
+
+    pub(crate) fn open(key: &Key, name: ManifestName, object: &[u8]) -> Option<Self> {
+        let (summary, end) = open_summary(key, name, object)?;
+        let compressed = key.cipher(name).open(end, Content::Table, &object[end..])?;
+        let table = Table::decode(&zstd::decode_all(&compressed[..]).ok()?)?;
+        Some(Self { name, summary, table })
+    }
+}
+
+/// Reads the summary from the start of a manifest's object. Also returns where it ends.
+pub(crate) fn open_summary(
+    key: &Key,
+    name: ManifestName,
+    start: &[u8],
+) -> Option<(Summary, usize)> {
+    let end = SUMMARY_OFFSET.checked_add(Cursor(start).u32()? as usize)?;
+    let frame = start.get(SUMMARY_OFFSET..end)?;
+    let text = key.cipher(name).open(SUMMARY_OFFSET, Content::Summary, frame)?;
+    Some((serde_json::from_slice(&text).ok()?, end))
+}

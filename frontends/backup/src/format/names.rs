@@ -1,0 +1,110 @@
+//! The names of packs and manifests. Each has 128 random bits, so no name is used twice.
+
+use std::fmt;
+
+use world::Rng;
+
+use super::hex;
+
+pub(crate) const CONFIG: &str = "config";
+pub(crate) const PACKS: &str = "packs";
+pub(crate) const LOCKS: &str = "locks";
+
+pub(crate) fn random<const N: usize>(rng: &dyn Rng) -> [u8; N] {
+    let mut bytes = [0; N];
+    rng.fill(&mut bytes);
+    bytes
+}
+
+/// Identifies a pack. It is displayed as the name of its object.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct PackId(pub(crate) [u8; 16]);
+
+impl PackId {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let id = Self(hex::decode(name.rsplit('/').next()?)?);
+        (id.to_string() == name).then_some(id)
+    }
+}
+
+impl fmt::Display for PackId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PACKS}/{:02x}/{}", self.0[0], hex::encode(&self.0))
+    }
+}
+
+/// Identifies a backup. It is displayed as 16 hexadecimal digits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct BackupId(pub(crate) [u8; 8]);
+
+impl BackupId {
+    /// Parses the displayed form.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        hex::decode(text).map(Self)
+    }
+}
+
+impl fmt::Display for BackupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(&self.0))
+    }
+}
+
+/// What a manifest describes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Kind {
+    /// A finished backup.
+    Backup,
+    /// The part that an unfinished backup has copied.
+    Checkpoint,
+}
+
+impl Kind {
+    pub(crate) const fn folder(self) -> &'static str {
+        match self {
+            Self::Backup => "backups",
+            Self::Checkpoint => "checkpoints",
+        }
+    }
+}
+
+/// The name of a manifest's object. Of two names with one ID, the greater is the current one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct ManifestName {
+    pub(crate) kind: Kind,
+    pub(crate) id: BackupId,
+    revision: u64,
+    salt: [u8; 16],
+}
+
+impl ManifestName {
+    pub(crate) fn first(kind: Kind, id: BackupId, rng: &dyn Rng) -> Self {
+        Self { kind, id, revision: 1, salt: random(rng) }
+    }
+
+    /// The name of a manifest that replaces this one.
+    pub(crate) fn next(self, rng: &dyn Rng) -> Self {
+        Self { revision: self.revision.saturating_add(1), salt: random(rng), ..self }
+    }
+
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (folder, file) = name.split_once('/')?;
+        let kind = [Kind::Backup, Kind::Checkpoint].into_iter().find(|it| it.folder() == folder)?;
+        let mut fields = file.split('.');
+        let parsed = Self {
+            kind,
+            id: BackupId::parse(fields.next()?)?,
+            revision: fields.next()?.parse().ok()?,
+            salt: hex::decode(fields.next()?)?,
+        };
+        (parsed.to_string() == name).then_some(parsed)
+    }
+}
+
+impl fmt::Display for ManifestName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, id, revision, salt } = self;
+        write!(f, "{}/{id}.{revision}.{}", kind.folder(), hex::encode(salt))
+    }
+}

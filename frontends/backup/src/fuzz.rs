@@ -1,0 +1,121 @@
+//! The decoders of a repository's objects, for fuzzing. They get the plain text of a frame, because
+//! no mutated cipher text is authentic.
+
+use world::fuzz::Decoder;
+
+use crate::{
+    format::{
+        address,
+        block::{self, BLOCK_BYTES},
+        config::{Config, with_checksum},
+        index::{Entry, Frame, Index, Location},
+        key::Key,
+        manifest::{Chunk, Manifest, Origin, SnapshotInfo, Summary, Table},
+        names::{ManifestName, PackId},
+    },
+    lock::LockName,
+};
+
+const ID: &str = "0123456789abcdef";
+const PLACE: Location = Location { pack: PackId([7; 16]), offset: 100, length: 50 };
+
+/// The decoders of this crate.
+pub const DECODERS: &[Decoder] = &[
+    Decoder {
+        name: "repository config",
+        decode: config,
+        samples: || vec![Config::new([1; 4], &Key::new(b"key")).encode().into()],
+    },
+    Decoder { name: "object name", decode: name, samples: || names().map(Vec::from).into() },
+    Decoder {
+        name: "sealed manifest",
+        decode: |input| Manifest::open(&Key::new(b"key"), manifest_name()?, input).map(drop),
+        samples: || sample_manifest().iter().map(|it| it.seal(&Key::new(b"key"))).collect(),
+    },
+    Decoder {
+        name: "backup summary",
+        decode: |input| serde_json::from_slice::<Summary>(input).ok().map(drop),
+        samples: || serde_json::to_vec(&sample_summary()).into_iter().collect(),
+    },
+    Decoder { name: "chunk table", decode: table, samples: || vec![sample_table().encode()] },
+    Decoder {
+        name: "chunk index",
+        decode: |input| Index::decode(input).map(|index| check_index(0, &index)),
+        samples: || vec![sample_index().encode()],
+    },
+    Decoder {
+        name: "compressed pages",
+        decode: |input| block::Decoder::new().decode(input, 5, 4, &mut vec![0; BLOCK_BYTES]),
+        samples: || vec![block::Encoder::new().encode(&vec![9; BLOCK_BYTES], 5)],
+    },
+];
+
+fn config(input: &[u8]) -> Option<()> {
+    let (body, _) = str::from_utf8(input).ok()?.rsplit_once("checksum ")?;
+    Config::decode(with_checksum(body).as_bytes()).ok().map(drop)
+}
+
+fn name(input: &[u8]) -> Option<()> {
+    let name = str::from_utf8(input).ok()?;
+    let is_object = PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
+    (is_object || LockName::parse(name).is_some()).then_some(())
+}
+
+fn table(input: &[u8]) -> Option<()> {
+    let table = Table::decode(input)?;
+    for chunk in &table.chunks {
+        assert_eq!(table.find(chunk.number), Some(chunk));
+        check_index(chunk.number, &sample_index());
+    }
+    table.partial.iter().for_each(|(chunk, index)| check_index(*chunk, index));
+    Some(())
+}
+
+/// Computes what a reader computes, which must not overflow.
+fn check_index(chunk: u64, index: &Index) {
+    let last = index.0.keys().map(|block| address(chunk, *block)).max();
+    assert_eq!(last.is_some(), index.page_count() > 0);
+}
+
+fn names() -> [String; 4] {
+    [
+        format!("backups/{ID}.1.{ID}{ID}"),
+        PLACE.pack.to_string(),
+        format!("locks/{ID}{ID}.1700000000"),
+        format!("locks/{ID}{ID}.1700000000.backup-{ID}.{ID}.42"),
+    ]
+}
+
+fn manifest_name() -> Option<ManifestName> {
+    ManifestName::parse(&names()[0])
+}
+
+fn sample_manifest() -> Option<Manifest> {
+    Some(Manifest { name: manifest_name()?, summary: sample_summary(), table: sample_table() })
+}
+
+fn sample_summary() -> Summary {
+    Summary {
+        sequence: 1,
+        volume: Origin::new("main".into(), "a".into(), Some(512)),
+        snapshot: SnapshotInfo::new("monday".into(), "b".into(), 1_700_000_000),
+        is_full: true,
+        size_bytes: 4096,
+        added_bytes: 100,
+    }
+}
+
+fn sample_table() -> Table {
+    let chunks = vec![
+        Chunk { number: 0, pages: 3, index: Some(PLACE) },
+        Chunk { number: 9, pages: 0, index: None },
+    ];
+    Table { chunks, partial: Some((10, sample_index())) }
+}
+
+fn sample_index() -> Index {
+    let frame = |stored, used| Frame { location: PLACE, stored, used };
+    let entry = |frames| Entry { fingerprint: [1; 16], frames };
+    let entries = [(0, entry(vec![frame(7, 5), frame(2, 2)])), (1023, entry(vec![frame(1, 1)]))];
+    Index(entries.into())
+}

@@ -1,0 +1,44 @@
+//! Names the process that holds a lock, so that a later one on its machine can see that it has ended.
+
+use std::{fs, io, os::unix::fs::MetadataExt as _};
+
+use ring::digest::{SHA256, digest};
+use world::Rng;
+
+use crate::format::names::random;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Process {
+    /// Equal for processes that can see each other: one boot, PID namespace and user.
+    pub(super) machine: [u8; 8],
+    pub(super) pid: u32,
+}
+
+impl Process {
+    pub(super) fn current(rng: &dyn Rng) -> Self {
+        Self::from_proc().unwrap_or_else(|| Self { machine: random(rng), pid: std::process::id() })
+    }
+
+    fn from_proc() -> Option<Self> {
+        let pid = std::process::id();
+        // Otherwise /proc shows another PID namespace.
+        (fs::read_link("/proc/self").ok()?.to_str()? == pid.to_string()).then_some(())?;
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
+        let user = fs::metadata("/proc/self").ok()?.uid();
+        let hash = digest(&SHA256, format!("{boot} {} {user}", namespace.display()).as_bytes());
+        Some(Self { machine: *hash.as_ref().first_chunk()?, pid })
+    }
+
+    /// Whether `observer`, which is the calling process, can tell that this one has ended.
+    pub(super) fn has_ended(self, observer: Self) -> bool {
+        if self.machine != observer.machine {
+            return false;
+        }
+        match fs::read_to_string(format!("/proc/{}/stat", self.pid)) {
+            // The state follows the name, which is in parentheses.
+            Ok(stat) => stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('Z')),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+}

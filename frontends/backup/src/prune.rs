@@ -1,0 +1,238 @@
+//! Removes backups, and frees the space that no other backup uses.
+//!
+//! A pack is deleted only after every manifest that uses it, and after the lock was checked. So a
+//! prune may be killed, or stall until it loses its lock, at any point.
+
+mod mark;
+mod repack;
+mod revisions;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use self::mark::{mark, visit_frames};
+use crate::{
+    error::{Error, Result},
+    format::{
+        index::Location,
+        names::{BackupId, Kind, ManifestName, PackId},
+    },
+    lock::{Lock, Purpose},
+    meter::Meter,
+    repository::{Backup, Listing, ManifestObject, Repository, current},
+    retention::Retention,
+    scan::Packs,
+    store::TEMPORARY_SUFFIX,
+};
+
+/// An interrupted backup can be continued for this long.
+const CHECKPOINT_LIFETIME: Duration = Duration::from_secs(14 * 24 * 3600);
+const MAX_CONCURRENT_DELETES: usize = 16;
+
+/// What a prune removes.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct PruneRequest {
+    /// The backups to keep.
+    pub retention: Retention,
+    /// Applies `retention` only to the volumes of this name.
+    pub volume: Option<String>,
+    /// Backups to remove in any case.
+    pub remove: Vec<BackupId>,
+    /// Changes nothing.
+    pub is_dry_run: bool,
+}
+
+/// What a prune has done, or would do.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Pruned {
+    /// The backups that remain, oldest first.
+    pub kept: Vec<Backup>,
+    /// The others.
+    pub removed: Vec<BackupId>,
+    /// By how much the packs have shrunk.
+    pub freed_bytes: u64,
+    /// The data that was copied out of packs that were mostly unused.
+    pub repacked_bytes: u64,
+}
+
+/// A prune that has its lock. The caller must [close](Self::close) it.
+pub struct PruneSession {
+    repository: Repository,
+    lock: Lock,
+}
+
+impl Repository {
+    /// Waits up to `wait` for running backups and prunes, and keeps new ones out.
+    ///
+    /// # Errors
+    /// [`Error::Busy`], or if the storage fails.
+    pub async fn begin_prune(&self, wait: Duration) -> Result<PruneSession> {
+        let lock = Lock::acquire(self, Purpose::Prune, wait).await?;
+        Ok(PruneSession { repository: self.clone(), lock })
+    }
+}
+
+impl PruneSession {
+    /// Prunes. The future may be dropped at any time.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`], before any change, if a backup that would remain lacks a pack or has a
+    /// damaged manifest or index. Otherwise, if the storage fails or the lock was lost.
+    pub async fn prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
+        let repository = &self.repository;
+        let mut objects = repository.manifest_objects(Kind::Backup).await?;
+        let mut temporary = Vec::new();
+        let mut packs = Packs::list(repository, |name| temporary.push(name)).await?;
+        if !request.is_dry_run {
+            objects = revisions::settle(repository, &self.lock, objects, &packs, meter).await?;
+        }
+        let (kept, removed) = select(repository.summaries(current(&objects)).await?, request)?;
+        let checkpoints = self.checkpoints_to_keep(&kept, &packs, meter).await?;
+        let manifests: Vec<ManifestObject> = kept.iter().map(|backup| backup.object).collect();
+        mark(repository, &manifests, &mut packs, meter).await?;
+
+        let pinned: BTreeSet<PackId> = checkpoints.iter().flat_map(|(_, it)| it).copied().collect();
+        let sparse = repack::select(&packs, &pinned);
+        let mut pruned = Pruned { kept, removed, ..Pruned::default() };
+        if request.is_dry_run {
+            let is_freed = |id| !pinned.contains(&id);
+            for pack in packs.0.iter().filter(|it| it.used == 0 || sparse.contains(&it.id)) {
+                pruned.freed_bytes +=
+                    u64::from(pack.size - pack.used) * u64::from(is_freed(pack.id));
+                pruned.repacked_bytes += u64::from(pack.used);
+            }
+            return Ok(pruned);
+        }
+
+        let checkpoints: Vec<ManifestName> = checkpoints.iter().map(|(name, _)| *name).collect();
+        self.delete_manifests(&pruned, &checkpoints, temporary).await?;
+        // Before anything is written, because the storage may be full.
+        pruned.freed_bytes = self.sweep(&mut packs, &pinned).await?;
+        if !sparse.is_empty() {
+            pruned.repacked_bytes =
+                repack::run(repository, &self.lock, manifests, &mut packs, &sparse, meter).await?;
+            pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
+            pruned.freed_bytes = pruned.freed_bytes.saturating_sub(pruned.repacked_bytes);
+        }
+        Ok(pruned)
+    }
+
+    /// Releases the lock.
+    pub async fn close(self) {
+        self.lock.release().await;
+    }
+
+    /// The checkpoints from which a backup may continue, each with its packs.
+    async fn checkpoints_to_keep(
+        &self,
+        backups: &[Backup],
+        packs: &Packs,
+        meter: &Meter,
+    ) -> Result<Vec<(ManifestName, BTreeSet<PackId>)>> {
+        let (repository, mut kept) = (&self.repository, Vec::new());
+        let now = repository.world.clock.wall().seconds;
+        for Backup { summary, object, .. } in repository.list_kind(Kind::Checkpoint).await?.backups
+        {
+            let is_finished = backups.iter().any(|it| {
+                it.summary.volume.identity == summary.volume.identity
+                    && it.summary.sequence >= summary.sequence
+            });
+            if is_finished || summary.snapshot.created.abs_diff(now) > CHECKPOINT_LIFETIME.as_secs()
+            {
+                continue;
+            }
+            let mut used = BTreeSet::new();
+            let visit = |frame: Location| {
+                used.insert(frame.pack);
+                packs.holding(frame).is_some()
+            };
+            match visit_frames(repository, &[object], meter, visit).await {
+                Ok(()) => kept.push((object.name, used)),
+                Err(Error::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Deletes the removed backups, all but the given `checkpoints`, and the files that killed
+    /// commands have left. `others` has the names among the packs that are no packs.
+    async fn delete_manifests(
+        &self,
+        pruned: &Pruned,
+        checkpoints: &[ManifestName],
+        mut others: Vec<String>,
+    ) -> Result<()> {
+        let (store, mut names) = (&self.repository.store, Vec::new());
+        for kind in [Kind::Backup, Kind::Checkpoint] {
+            for object in store.list(kind.folder()).await? {
+                match ManifestName::parse(&object.name) {
+                    Some(name) => names.push(name),
+                    None => others.push(object.name),
+                }
+            }
+        }
+        self.lock.check().await?;
+        names.retain(|name| match name.kind {
+            Kind::Backup => pruned.kept.iter().all(|backup| backup.id != name.id),
+            Kind::Checkpoint => !checkpoints.contains(name),
+        });
+        // The packs of a backup that the first listing has missed were not marked.
+        let is_new =
+            |name: &&ManifestName| name.kind == Kind::Backup && !pruned.removed.contains(&name.id);
+        if let Some(name) = names.iter().find(is_new) {
+            return Err(Error::Storage(format!("{store} did not list {name} at first; try again")));
+        }
+        self.delete_all(names.iter().map(ManifestName::to_string).collect()).await?;
+        let is_own =
+            |name: &str| PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
+        others.retain(|name| name.strip_suffix(TEMPORARY_SUFFIX).is_some_and(is_own));
+        self.delete_all(others).await
+    }
+
+    /// Deletes the packs that nothing uses, and returns their size.
+    async fn sweep(&self, packs: &mut Packs, pinned: &BTreeSet<PackId>) -> Result<u64> {
+        self.lock.check().await?;
+        let unused = packs.0.extract_if(.., |pack| pack.used == 0 && !pinned.contains(&pack.id));
+        let unused: Vec<_> = unused.collect();
+        for some in unused.chunks(1000) {
+            self.delete_all(some.iter().map(|pack| pack.id.to_string()).collect()).await?;
+        }
+        Ok(unused.iter().map(|pack| u64::from(pack.size)).sum())
+    }
+
+    async fn delete_all(&self, names: Vec<String>) -> Result<()> {
+        let store = &self.repository.store;
+        let deletes: Vec<_> = names.iter().map(|name| store.delete(name)).collect();
+        stream::iter(deletes).buffer_unordered(MAX_CONCURRENT_DELETES).try_collect().await
+    }
+}
+
+/// The backups that remain, and those that are removed.
+fn select(listing: Listing, request: &PruneRequest) -> Result<(Vec<Backup>, Vec<BackupId>)> {
+    let Listing { backups, unreadable } = listing;
+    if let Some(id) = unreadable.iter().find(|id| !request.remove.contains(id)) {
+        return Err(Error::Damaged(format!(
+            "the manifest of backup {id} is damaged, so nothing was pruned: put a good copy of it \
+             back, or add --remove {id}"
+        )));
+    }
+    // Backups that are removed by their IDs do not count for the retention.
+    let (named, backups): (Vec<_>, Vec<_>) =
+        backups.into_iter().partition(|backup| request.remove.contains(&backup.id));
+    let is_kept =
+        request.retention.keeps(&backups.iter().map(|it| &it.summary).collect::<Vec<_>>());
+    let (mut kept, mut removed) = (Vec::new(), unreadable);
+    removed.extend(named.iter().map(|backup| backup.id));
+    for (backup, is_kept) in backups.into_iter().zip(is_kept) {
+        if is_kept || request.volume.as_ref().is_some_and(|it| *it != backup.summary.volume.name) {
+            kept.push(backup);
+        } else {
+            removed.push(backup.id);
+        }
+    }
+    Ok((kept, removed))
+}

@@ -1,0 +1,145 @@
+//! Backs up a model of a volume to storage in memory, in virtual time.
+
+mod content;
+mod damage;
+mod faults;
+mod storage;
+mod volume;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use blockstore::{BLOCK, Offset};
+use parking_lot::Mutex;
+use world::World;
+
+use self::{
+    storage::Storage,
+    volume::{Pages, Volume},
+};
+use crate::{
+    Backup, Created, Key, Meter, Origin, Place, PruneRequest, Pruned, Repository, Retention,
+    TargetState,
+    error::Result,
+    format::{config::Config, names::CONFIG},
+    store::Store,
+};
+
+const KEY: &[u8] = b"the key of the tests";
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn origin() -> Origin {
+    Origin::new("main".into(), "one".into(), None)
+}
+
+fn keep_last(last: u32) -> PruneRequest {
+    PruneRequest { retention: Retention { last, ..Retention::default() }, ..Default::default() }
+}
+
+/// A volume and its repository.
+#[derive(Clone)]
+struct Site {
+    world: World,
+    volume: Arc<Volume>,
+    storage: Arc<Storage>,
+    repository: Repository,
+}
+
+impl Site {
+    async fn new(world: &World, seed: u64) -> Self {
+        let storage = Arc::new(Storage::default());
+        let config = Config::new([0; 4], &Key::new(KEY)).encode();
+        storage.objects.lock().insert(CONFIG.to_owned(), config.into());
+        Self::on(world, Arc::new(Volume::new(seed)), storage).await
+    }
+
+    async fn on(world: &World, volume: Arc<Volume>, storage: Arc<Storage>) -> Self {
+        let repository = open(world, &storage, KEY).await.unwrap();
+        Self { world: world.clone(), volume, storage, repository }
+    }
+
+    /// Another process with the same volume and objects, and its own faults.
+    async fn process(&self) -> Self {
+        Self::on(&self.world, self.volume.clone(), self.storage.client()).await
+    }
+
+    /// An independent copy.
+    async fn copy(&self) -> Self {
+        let storage = Arc::new(Storage::default());
+        *storage.objects.lock() = self.storage.objects.lock().clone();
+        Self::on(&self.world, Arc::new(self.volume.copy()), storage).await
+    }
+
+    async fn create(&self) -> Result<Created> {
+        self.create_with(false, &Meter::default()).await
+    }
+
+    async fn create_with(&self, is_full: bool, meter: &Meter) -> Result<Created> {
+        let session = self.repository.begin_backup(origin(), is_full, Duration::ZERO).await?;
+        let snapshot = self.volume.snapshot(self.world.clock.wall().seconds);
+        let created = session.copy(self.volume.clone(), snapshot, meter).await;
+        session.close().await;
+        created
+    }
+
+    async fn prune(&self, request: &PruneRequest) -> Result<Pruned> {
+        let session = self.repository.begin_prune(Duration::ZERO).await?;
+        let pruned = session.prune(request, &Meter::default()).await;
+        session.close().await;
+        pruned
+    }
+
+    /// Makes `count` backups, with changes before each.
+    async fn history(&self, count: usize) {
+        for _ in 0..count {
+            self.volume.change(12);
+            self.create().await.unwrap();
+        }
+    }
+
+    async fn restore(&self, backup: &Backup) -> Result<Pages> {
+        let target = Arc::new(volume::Disk::default());
+        let (state, meter) = (TargetState::default(), Meter::default());
+        self.repository.restore(backup, state, target.clone(), &meter).await?;
+        Ok(target.pages.lock().clone())
+    }
+
+    /// Asserts that every backup equals its snapshot, and returns them.
+    async fn assert_intact(&self) -> Vec<Backup> {
+        let listing = self.repository.list().await.unwrap();
+        assert_eq!(listing.unreadable, []);
+        for backup in &listing.backups {
+            let expected = self.volume.content_of(&backup.summary.snapshot);
+            assert!(self.restore(backup).await.unwrap() == *expected, "{backup:?} differs");
+        }
+        listing.backups
+    }
+}
+
+async fn open(world: &World, storage: &Arc<Storage>, key: &[u8]) -> Result<Repository> {
+    let store = Store::new(world, storage.clone(), &Place::new("memory", TIMEOUT));
+    Repository::on_store(world, store, Key::new(key)).await
+}
+
+/// Reads each block of `expected` and its successor, once whole and once in part.
+async fn assert_disk_equals(disk: &dyn blockstore::VirtualDisk, expected: &Pages) {
+    let blocks: BTreeSet<u64> = expected.keys().map(|at| at / BLOCK * BLOCK).collect();
+    for start in blocks {
+        let bytes = volume::read(expected, start, 2 * BLOCK);
+        assert!(disk.read(Offset(start), 2 * BLOCK).await.unwrap() == bytes, "block at {start}");
+        assert_eq!(disk.read(Offset(start + 512), 1024).await.unwrap(), bytes[512..1536]);
+    }
+}
+
+/// Counts the progress that a command reports.
+#[derive(Default)]
+struct Counted(Mutex<(u64, u64)>);
+
+impl crate::Progress for Counted {
+    fn begin(&self, _: crate::Step, total: u64) {
+        self.0.lock().1 += total;
+    }
+
+    fn advance(&self, units: u64) {
+        self.0.lock().0 += units;
+    }
+}

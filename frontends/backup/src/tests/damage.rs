@@ -1,0 +1,136 @@
+//! Damage is found and never read as data, and a wrong key is no damage.
+
+use std::sync::Arc;
+
+use blockstore::BLOCK;
+use bytes::Bytes;
+use world::testing::simulate;
+
+use super::{KEY, Site, keep_last, open};
+use crate::{Error, Meter, PruneRequest, TargetState, Verified, format::config::with_checksum};
+
+async fn verify(site: &Site, reads_data: bool) -> Verified {
+    site.repository.verify(None, reads_data, &Meter::default()).await.unwrap()
+}
+
+fn flip(bytes: &Bytes, at: usize) -> Bytes {
+    let mut bytes = bytes.to_vec();
+    bytes[at] ^= 1;
+    bytes.into()
+}
+
+#[test]
+fn verify_names_exactly_the_backups_that_cannot_be_restored() {
+    simulate(|world| async move {
+        let start = Site::new(&world, 9).await;
+        start.history(2).await;
+        let (objects, backups) =
+            (start.storage.objects.lock().clone(), start.assert_intact().await);
+        for (name, bytes) in objects.iter().filter(|(name, _)| *name != "config") {
+            let (last, is_pack) = (bytes.len() - 1, name.starts_with("packs"));
+            let flipped = [0, last / 2, last].map(|at| (Some(flip(bytes, at)), true));
+            let lost = [(Some(bytes.slice(..last)), false), (None, false)];
+            for (changed, needs_data) in flipped.into_iter().chain(lost) {
+                if changed.is_none() && !is_pack {
+                    continue;
+                }
+                let site = start.copy().await;
+                site.storage.objects.lock().remove(name);
+                site.storage.objects.lock().extend(changed.map(|it| (name.clone(), it)));
+                let verified = verify(&site, needs_data).await;
+                assert!(!verified.is_intact(), "{name}");
+                assert_eq!(verified.damaged_objects, Vec::from_iter(is_pack.then(|| name.clone())));
+                for backup in &backups {
+                    let checked = verified.backups.iter().find(|it| it.backup.id == backup.id);
+                    let is_intact = checked.is_some_and(|it| it.damage.bytes == 0);
+                    match site.restore(backup).await {
+                        Ok(pages) => {
+                            assert!(pages == *site.volume.content_of(&backup.summary.snapshot));
+                            assert!(is_intact);
+                        }
+                        Err(error) => assert!(matches!(error, Error::Damaged(_)) && !is_intact),
+                    }
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn objects_cannot_stand_in_for_each_other() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 10).await;
+        site.volume.write(0, 32);
+        site.create().await.unwrap();
+        let mut full = site.storage.objects.lock().clone();
+        full.retain(|_, bytes| bytes.len() as u64 > BLOCK);
+        let swapped = full.keys().cloned().zip(full.values().rev().cloned());
+        site.storage.objects.lock().extend(swapped);
+        let verified = verify(&site, true).await;
+        assert_eq!(verified.backups[0].damage.ranges, std::slice::from_ref(&(0..2 * BLOCK)));
+    });
+}
+
+#[test]
+fn restore_that_accepts_loss_keeps_all_intact_blocks() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 13).await;
+        site.volume.write(0, 48);
+        let backup = site.create().await.unwrap().backup;
+        let mut packs = site.storage.objects.lock().clone();
+        packs.retain(|_, bytes| bytes.len() as u64 > BLOCK);
+        site.storage.objects.lock().remove(packs.keys().next().unwrap());
+        let target = Arc::new(super::volume::Disk::default());
+        let (state, meter) =
+            (TargetState { accepts_loss: true, ..Default::default() }, Meter::default());
+        let lost =
+            site.repository.restore(&backup, state, target.clone(), &meter).await.unwrap().lost;
+        assert_eq!((lost.bytes, &lost), (BLOCK, &verify(&site, false).await.backups[0].damage));
+        let mut expected = (*site.volume.content_of(&backup.summary.snapshot)).clone();
+        expected.retain(|at, _| !lost.ranges[0].contains(at));
+        assert!(*target.pages.lock() == expected);
+    });
+}
+
+#[test]
+fn damage_stops_a_prune_until_a_full_backup_replaces_it() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 11).await;
+        site.volume.write(1 << 30, 16);
+        site.history(2).await;
+        site.storage
+            .objects
+            .lock()
+            .retain(|name, it| !name.starts_with("packs") || it.len() < 4096);
+        let before = site.storage.names("");
+        assert!(matches!(site.prune(&keep_last(1)).await, Err(Error::Damaged(_))));
+        assert_eq!(site.storage.names(""), before);
+        site.create_with(true, &Meter::default()).await.unwrap();
+        site.prune(&keep_last(1)).await.unwrap();
+        let id = site.assert_intact().await[0].id;
+
+        let name = site.storage.names("backups").remove(0);
+        site.storage.objects.lock().insert(name, Bytes::new());
+        site.create().await.unwrap();
+        assert!(matches!(site.prune(&keep_last(5)).await, Err(Error::Damaged(_))));
+        site.prune(&PruneRequest { remove: vec![id], ..keep_last(5) }).await.unwrap();
+        assert_eq!(site.assert_intact().await.len(), 1);
+    });
+}
+
+#[test]
+fn wrong_key_later_version_and_damage_are_told_apart() {
+    simulate(|world| async move {
+        let storage = Site::new(&world, 12).await.storage;
+        assert!(matches!(open(&world, &storage, b"other").await, Err(Error::WrongKey(_))));
+        let config = storage.objects.lock()["config"].clone();
+        for at in 0..config.len() {
+            storage.objects.lock().insert("config".into(), flip(&config, at));
+            assert!(matches!(open(&world, &storage, KEY).await, Err(Error::Damaged(_))), "{at}");
+        }
+        let later = with_checksum("plumeria backup repository\nversion 2\n");
+        storage.objects.lock().insert("config".into(), later.into());
+        let refusal = open(&world, &storage, KEY).await.err().unwrap().to_string();
+        assert!(refusal.contains("upgrade"), "{refusal}");
+    });
+}

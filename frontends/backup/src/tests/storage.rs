@@ -1,0 +1,113 @@
+//! Storage in memory. Each client can be cut off, stalled or run out of space.
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::store::{Backend, Object};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Mode {
+    #[default]
+    Working,
+    /// Requests fail without an effect.
+    Broken,
+    /// Requests wait, and take effect when the mode changes.
+    Stalled,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Storage {
+    pub(super) objects: Arc<Mutex<BTreeMap<String, Bytes>>>,
+    pub(super) mode: watch::Sender<Mode>,
+    /// The mode that begins after this many more requests.
+    fault: Arc<Mutex<Option<(usize, Mode)>>>,
+    /// Limit on the size of all objects.
+    pub(super) capacity: Arc<Mutex<Option<u64>>>,
+}
+
+impl Storage {
+    /// A client of the same objects, without faults.
+    pub(super) fn client(&self) -> Arc<Self> {
+        Arc::new(Self { objects: self.objects.clone(), ..Self::default() })
+    }
+
+    pub(super) fn after(&self, requests: usize, mode: Mode) {
+        *self.fault.lock() = Some((requests, mode));
+    }
+
+    pub(super) fn names(&self, folder: &str) -> Vec<String> {
+        self.objects.lock().keys().filter(|name| name.starts_with(folder)).cloned().collect()
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.objects.lock().values().map(|bytes| bytes.len() as u64).sum()
+    }
+
+    /// Does what a command does that takes all holders for dead.
+    pub(super) fn expire_locks(&self) {
+        self.objects.lock().retain(|name, _| !name.starts_with("locks/"));
+    }
+
+    async fn admit(&self) -> Result<(), String> {
+        let begun = self.fault.lock().take_if(|(left, _)| {
+            *left = left.wrapping_sub(1);
+            *left == usize::MAX
+        });
+        if let Some((_, mode)) = begun {
+            self.mode.send_replace(mode);
+        }
+        let mode = *self.mode.subscribe().wait_for(|mode| *mode != Mode::Stalled).await.unwrap();
+        if mode == Mode::Working { Ok(()) } else { Err("cut off".to_owned()) }
+    }
+}
+
+#[async_trait]
+impl Backend for Storage {
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
+        self.admit().await?;
+        let capacity = self.capacity.lock().unwrap_or(u64::MAX);
+        if !bytes.is_empty() && self.size() + bytes.len() as u64 > capacity {
+            return Err("full".to_owned());
+        }
+        let old = self.objects.lock().insert(name.to_owned(), bytes.clone());
+        assert!(old.is_none_or(|old| old == bytes), "{name} was overwritten");
+        Ok(())
+    }
+
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, String> {
+        self.admit().await?;
+        let range = range.unwrap_or(0..u64::MAX);
+        let part = |bytes: &Bytes| {
+            let within = |offset: u64| offset.min(bytes.len() as u64) as usize;
+            bytes.slice(within(range.start)..within(range.end))
+        };
+        Ok(self.objects.lock().get(name).map(part))
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), String> {
+        self.admit().await?;
+        self.objects.lock().remove(name);
+        Ok(())
+    }
+
+    fn list(&self, folder: &'static str) -> BoxStream<'static, Result<Object, String>> {
+        let storage = self.clone();
+        let list = async move {
+            storage.admit().await?;
+            let objects = storage.objects.lock().clone().into_iter();
+            let objects = objects.filter(move |(name, _)| name.starts_with(folder));
+            let object =
+                |(name, bytes): (String, Bytes)| Ok(Object { name, size: bytes.len() as u64 });
+            Ok::<_, String>(stream::iter(objects.map(object)))
+        };
+        stream::once(list).try_flatten().boxed()
+    }
+}
