@@ -1,5 +1,6 @@
 //! The commands and flags of `plumeria`. The doc comments in this module are the `--help` text.
 
+pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod disk;
 mod legend;
@@ -146,6 +147,9 @@ pub(crate) enum Command {
     /// Take, list, delete and schedule snapshots, or revert to one.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Back up volumes to a directory or to S3, and mount, restore, verify and prune the backups.
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Limit the bytes and inodes of directory trees, and show their usage.
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
@@ -193,6 +197,7 @@ impl Command {
             Self::Dev(Dev { detach, .. }) | Self::Mount(Mount { detach, .. }) => !*detach,
             Self::Run(_) | Self::Coordinator(_) | Self::Block(_) | Self::Worker(_) => true,
             Self::Volume(VolumeCommand::Export(_)) => true,
+            Self::Backup(backup::BackupCommand::Mount(mount)) => !mount.detach,
             _ => false,
         }
     }

@@ -13,6 +13,7 @@
 )]
 
 pub mod admin;
+pub mod backups;
 pub mod dev;
 pub mod doctor;
 pub mod drain;

@@ -29,7 +29,7 @@ pub(crate) struct Attachment {
 
 impl Attachment {
     /// Mounts `fs`, instead of a dead or failed mount if there is one.
-    pub(super) async fn mount(
+    pub(crate) async fn mount(
         &self,
         world: &World,
         fs: Arc<Fs>,

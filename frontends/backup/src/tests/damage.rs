@@ -24,8 +24,8 @@ fn verify_names_exactly_the_backups_that_cannot_be_restored() {
     simulate(|world| async move {
         let start = Site::new(&world, 9).await;
         start.history(2).await;
-        let (objects, backups) =
-            (start.storage.objects.lock().clone(), start.assert_intact().await);
+        let backups = start.assert_intact().await;
+        let objects = start.storage.objects.lock().clone();
         for (name, bytes) in objects.iter().filter(|(name, _)| *name != "config") {
             let (last, is_pack) = (bytes.len() - 1, name.starts_with("packs"));
             let flipped = [0, last / 2, last].map(|at| (Some(flip(bytes, at)), true));

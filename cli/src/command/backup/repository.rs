@@ -1,0 +1,72 @@
+//! Opens the repository that a command names, and selects a backup in it.
+
+use std::time::Duration;
+
+use backup::{Backup, Listing, Place, Repository};
+use client::{
+    failure::{Failure, Outcome},
+    format_time,
+};
+use serde_json::{Value, json};
+use server::backups::{cluster_of, failure};
+use world::World;
+
+use crate::args::backup as args;
+
+pub(super) fn place(request: &args::Repository, timeout: Duration) -> Place {
+    let mut place = Place::new(&request.repository, timeout);
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    place.variables = variables.filter(|(name, _)| name.starts_with("AWS_")).collect();
+    place.uses_instance_credentials = request.instance_credentials;
+    place
+}
+
+pub(super) async fn open(
+    world: &World,
+    request: &args::Repository,
+    timeout: Duration,
+) -> Outcome<Repository> {
+    let key = backup::read_key(world, &request.key_file).map_err(failure)?;
+    Repository::open(world, &place(request, timeout), key).await.map_err(failure)
+}
+
+/// Lists the backups, and warns of those that cannot be read.
+pub(super) async fn list(repository: &Repository) -> Outcome<Listing> {
+    let listing = repository.list().await.map_err(failure)?;
+    for id in &listing.unreadable {
+        tracing::warn!("the manifest of backup {id} is damaged; it is left out");
+    }
+    Ok(listing)
+}
+
+/// The newest backup, of the volume `name` if that is given.
+pub(super) fn newest<'a>(listing: &'a Listing, name: Option<&str>) -> Outcome<&'a Backup> {
+    let is_selected = |it: &&Backup| name.is_none_or(|name| name == it.summary.volume.name);
+    listing.backups.iter().rfind(is_selected).ok_or_else(|| {
+        Failure::usage(match name {
+            Some(name) => format!("there is no backup of volume {name}: see `plumeria backup ls`"),
+            None => "there is no backup yet: `plumeria backup create` makes one".to_owned(),
+        })
+    })
+}
+
+/// The backup in the format of `--json`.
+pub(super) fn describe(Backup { id, summary, .. }: &Backup) -> Value {
+    json!({
+        "id": id.to_string(),
+        "volume": summary.volume.name,
+        "cluster": cluster_of(summary),
+        "snapshot": summary.snapshot.name,
+        "created": format_time(summary.snapshot.created),
+        "raw_bytes": summary.volume.raw_bytes,
+        "size_bytes": summary.size_bytes,
+        "added_bytes": summary.added_bytes,
+    })
+}
+
+/// The backup in a sentence.
+pub(super) fn title(Backup { id, summary, .. }: &Backup) -> String {
+    let (volume, time) = (&summary.volume.name, format_time(summary.snapshot.created));
+    format!("backup {id} (volume {volume} at {time})")
+}

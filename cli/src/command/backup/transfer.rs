@@ -1,0 +1,136 @@
+//! `plumeria backup create` and `restore`, which move data between a cluster and a repository.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use backup::{Backup, Created, Listing};
+use blockstore::snapshot::MAIN_VOLUME;
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
+use monitor::format::time_span;
+use server::{
+    backups::{self, failure, restore::Restored},
+    dev::embedded::Embedded,
+    session::snapshots::Target,
+};
+use world::World;
+
+use super::{
+    damage::{Damaged, damage_found},
+    progress::meter,
+    repository::{describe, list, newest, open, title},
+};
+use crate::{
+    args::backup::{Create, Restore},
+    command::snapshot::find_client,
+    output::{Output, bytes},
+};
+
+pub(super) async fn create(
+    world: &World,
+    request: &Create,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let (client, begun) = (find_client(&request.target)?, world.clock.now());
+    let repository = open(world, &request.repository, timeout).await?;
+    let target = Target::open(world, client, timeout).await?;
+    let mut options = backups::create::Options::default();
+    options.snapshot = request.snapshot.clone();
+    options.is_full = request.full;
+    options.max_age = request.max_age;
+    options.wait = request.wait.wait;
+    let meter = meter(world, &request.rate, output);
+    let created = backups::create::create(&target, &repository, &options, &meter).await;
+    drop(meter);
+    let Created { backup, is_incremental, is_resumed, read_bytes, sent_bytes, .. } = created?;
+    let mut json = describe(&backup);
+    json["incremental"] = is_incremental.into();
+    json["resumed"] = is_resumed.into();
+    json["read_bytes"] = read_bytes.into();
+    json["sent_bytes"] = sent_bytes.into();
+    output.json(&json);
+    if is_resumed {
+        output.line("continued an interrupted backup");
+    }
+    output.line(&format!("created {}", title(&backup)));
+    output.line(&format!(
+        "it holds {}; read {} and sent {} in {}",
+        bytes(backup.summary.size_bytes),
+        bytes(read_bytes),
+        bytes(sent_bytes),
+        time_span(world.clock.now().since(begun).as_secs()),
+    ));
+    Ok(())
+}
+
+pub(super) async fn restore(
+    world: &World,
+    request: &Restore,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let (volume, begun) = (&request.volume, world.clock.now());
+    let repository = open(world, &request.repository, timeout).await?;
+    let listing = list(&repository).await?;
+    let backup = select(&listing, request)?;
+    let restore = async |_| {
+        let client = Client::find(&request.cluster)?.on_volume(Some(MAIN_VOLUME));
+        let target = Target::open(world, client, timeout).await?;
+        let mut what = backups::restore::Request::new(backup, volume);
+        what.overwrite = request.overwrite;
+        what.accepts_loss = request.accept_data_loss;
+        let meter = meter(world, &request.rate, output);
+        backups::restore::restore(&target.connector, &repository, &listing, &what, &meter).await
+    };
+    let Restored { snapshot, saved, is_incremental, written, .. } =
+        Embedded::run_unmounted(world, &request.cluster, restore).await?;
+    let lost = Damaged::trace(&repository, backup, &written.lost).await?;
+    let mut json = serde_json::json!({
+        "id": backup.id.to_string(),
+        "volume": volume,
+        "snapshot": snapshot,
+        "previous_content": saved,
+        "incremental": is_incremental,
+        "written_bytes": written.written_bytes,
+        "discarded_bytes": written.discarded_bytes,
+    });
+    lost.add_to(&mut json);
+    output.json(&json);
+    output.line(&format!("volume {volume} now holds {}", title(backup)));
+    let took = time_span(world.clock.now().since(begun).as_secs());
+    output.line(&format!("wrote {} in {took}", bytes(written.written_bytes)));
+    if let Some(saved) = saved {
+        output.line(&format!("snapshot {saved} keeps the previous content"));
+    }
+    if written.lost.bytes == 0 {
+        return Ok(());
+    }
+    lost.print(output);
+    let remedy = "run `plumeria fsck --repair` before you mount a file system";
+    Err(damage_found(&format!("what could not be read is zeros now: {remedy}"), output))
+}
+
+fn select<'a>(listing: &'a Listing, request: &Restore) -> Outcome<&'a Backup> {
+    if let Some(prefix) = &request.backup {
+        return listing.find(prefix).map_err(failure);
+    }
+    // The damaged one may be the newest, and a standby must not silently go back in time.
+    if let Some(id) = listing.unreadable.first() {
+        let remedy =
+            format!("name a backup with --backup, or `plumeria backup prune --remove {id}`");
+        return Err(Failure::new(Kind::Damage, format!("backup {id} is unreadable: {remedy}")));
+    }
+    let names: BTreeSet<&str> = listing.backups.iter().map(|it| &*it.summary.volume.name).collect();
+    if request.source_volume.is_some() || names.len() <= 1 {
+        return newest(listing, request.source_volume.as_deref());
+    }
+    if names.contains(&*request.volume) {
+        return newest(listing, Some(&request.volume));
+    }
+    let names = names.into_iter().collect::<Vec<_>>().join(", ");
+    Err(Failure::usage(format!(
+        "the repository has backups of the volumes {names}: choose one with --source-volume"
+    )))
+}

@@ -1,0 +1,160 @@
+//! The `backup` commands on a directory. `scripts/backups` covers S3 and random trees.
+
+mod memory;
+
+use std::{fs, path::Path};
+
+use crate::{harness::Cluster, shell::sh};
+
+/// Defines `fails CODE TEXT COMMAND...`, `field KEY` for JSON, and `await_checkpoint`.
+const PRELUDE: &str = r#"
+export PLUMERIA_BACKUP_KEY_FILE=key XDG_STATE_HOME=$PWD/state
+fails() {
+    local code=0
+    timeout 120 "${@:3}" >said 2>&1 || code=$?
+    [ "$code" = "$1" ] && grep -q -- "$2" said || { echo "exit $code"; cat said; return 1; }
+}
+field() { python3 -c 'import json, sys; print(json.load(sys.stdin)[sys.argv[1]])' "$1"; }
+await_checkpoint() {
+    for _ in $(seq 1200); do ls repo/checkpoints/* 2>/dev/null | grep -qv new$ && return; sleep 0.05; done
+    return 1
+}
+"#;
+
+fn check(cluster: &Cluster, script: &str) {
+    sh(cluster, &format!("{PRELUDE}{script}"));
+}
+
+fn started() -> Cluster {
+    let cluster = Cluster::new();
+    cluster.start(&["--no-dashboard", "--lease=4s"]);
+    check(
+        &cluster,
+        "$P backup init repo | grep -q 'Nothing can be restored'; [ $(stat -c %a key) = 600 ]",
+    );
+    cluster
+}
+
+#[test]
+fn damage_is_named_by_path_and_a_wrong_key_is_none() {
+    check(
+        &started(),
+        r#"echo 'secret text' >mnt/small; head -c 3M /dev/urandom >mnt/large
+        $P backup create data repo; $P stop data
+        ! grep -rq 'secret text' repo || false
+        fails 2 'repository already' $P backup init repo
+        $P backup init other --key-file other-key
+        fails 2 'wrong key' $P backup verify repo --key-file other-key
+        fails 2 'needs credentials' env -i AWS_ENDPOINT_URL=http://127.0.0.1:1 \
+            $P backup ls s3://bucket --key-file key
+
+        rm repo/config
+        fails 4 'lacks the object config' $P backup ls repo
+        fails 2 'wrong key' $P backup init repo --key-file other-key
+        $P backup init repo; $P backup verify repo --data --fsck
+
+        pack=$(ls -S repo/packs/*/* | head -1)
+        printf damage | dd of=$pack bs=1 seek=2000000 conv=notrunc status=none
+        $P backup verify repo
+        fails 4 '^  /large$' $P backup verify repo --data; ! grep -q small said || false
+        $P backup mount repo mnt2 --detach
+        [ "$(cat mnt2/small)" = 'secret text' ]
+        fails 1 'Input/output error' cat mnt2/large
+        fails 1 'Read-only' touch mnt2/new
+        $P umount mnt2
+
+        fails 4 'accept-data-loss' $P backup restore repo data --volume copy
+        fails 4 '^  /large$' $P backup restore repo data --volume copy --accept-data-loss
+        $P dev data mnt --detach --no-dashboard; $P mount data mnt2 --volume copy --detach
+        cmp mnt/small mnt2/small; cmp -n 1M mnt/large mnt2/large; fails 1 differ cmp mnt/large mnt2/large
+        $P umount mnt2"#,
+    );
+}
+
+#[test]
+fn killed_backup_is_continued_and_keeps_a_prune_out() {
+    check(
+        &started(),
+        r#"head -c 24M /dev/urandom >mnt/large
+        $P backup create data repo --rate 4MiB/s & running=$!
+        await_checkpoint; kill -STOP $running
+        fails 1 'in use by a backup' $P backup prune repo --keep-last 1 --wait 0s
+        kill -KILL $running; wait $running || true
+        $P backup prune repo --keep-last 1 --wait 0s
+        echo later >mnt/later
+        $P backup create data repo --json >made
+        [ $(field resumed <made) = True ]; [ $(field sent_bytes <made) -lt $((21 << 20)) ]
+        [ $($P snapshot ls data --no-space | grep -c backup-) = 1 ]
+        $P backup mount repo mnt2 --detach; diff -r mnt mnt2; $P umount mnt2"#,
+    );
+}
+
+#[test]
+fn full_directory_keeps_its_backups_and_can_be_pruned() {
+    check(
+        &started(),
+        r#"mkdir small; mount -t tmpfs -o size=5M tmpfs small; trap 'umount small' EXIT
+        $P backup init small/repo
+        for _ in 1 2; do head -c 2M /dev/urandom >mnt/file; $P backup create data small/repo; done
+        cp mnt/file second; head -c 2M /dev/urandom >mnt/file
+        fails 1 'No space left' $P backup create data small/repo
+        cat /dev/zero >small/rest 2>/dev/null || true
+        $P backup verify small/repo --data
+        $P backup prune small/repo --keep-last 1
+        $P backup mount small/repo mnt2 --detach; cmp second mnt2/file; $P umount mnt2
+        $P backup create data small/repo"#,
+    );
+}
+
+#[test]
+fn raw_volume_is_restored() {
+    check(
+        &started(),
+        r#"copy() { # volume, arguments of nbdcopy
+            $P volume export data $1 --listen unix:nbd >/dev/null 2>&1 & local export=$!
+            until nbdinfo --size "$uri" >/dev/null 2>&1; do kill -0 $export; sleep 0.05; done
+            nbdcopy "${@:2}"; kill $export; wait $export
+        }
+        uri='nbd+unix:///?socket=nbd' size=$((70 * 1024 * 1024 + 512))
+        $P volume create data disk --size $size
+        truncate -s $size image; head -c 5000 /dev/urandom | dd of=image bs=1 seek=$((size - 5000)) status=none
+        copy disk --flush image "$uri"
+        $P backup create data repo --volume disk
+        fails 2 'raw disk' $P backup mount repo mnt2
+        $P backup create data repo
+        fails 2 'choose one' $P backup restore repo data --volume copy
+        $P backup restore repo data --volume copy --source-volume disk
+        copy copy "$uri" restored; cmp image restored"#,
+    );
+}
+
+/// The archive is made by `scripts/released-data/backup`, and is never regenerated.
+#[test]
+fn repository_of_version_1_is_read_and_extended() {
+    let cluster = Cluster::new();
+    let archive = Path::new("tests/released/backup-1.tar.xz");
+    fs::copy(archive, cluster.path("archive.tar.xz")).unwrap();
+    check(
+        &cluster,
+        r#"tar -xf archive.tar.xz; $P backup verify repo --data --fsck
+        for expected in trees/*.tar; do
+            id=$(basename $expected .tar)
+            $P backup mount repo mnt2 --backup $id --detach
+            tar -C mnt2 --acls --xattrs -df $expected
+            [ $(find mnt2 | wc -l) = $(tar -tf $expected | wc -l) ]; $P umount mnt2
+        done"#,
+    );
+    cluster.start(&["--no-dashboard"]);
+    check(
+        &cluster,
+        r#"$P backup restore repo data --volume disk
+        $P backup restore repo data --volume files --source-volume main
+        $P mount data mnt2 --volume files --detach
+        tar -C mnt2 --acls --xattrs -df trees/$(cat newest).tar
+        [ $(python3 -c 'import os; print(os.getxattr("mnt2/limited/file", "user.note").decode())') = kept ]
+        fails 1 'quota' dd if=/dev/zero of=mnt2/limited/more bs=1M count=4 conv=fsync
+        $P umount mnt2
+        $P backup create data repo --volume files
+        $P backup prune repo --keep-last 1; $P backup verify repo --data --fsck"#,
+    );
+}
