@@ -93,7 +93,7 @@ impl Connector {
     /// failed or timed out.
     pub async fn follow(&self, max_lag: Duration) -> Result<ReadReplica, Error> {
         self.volume.require_file_system()?;
-        let disk = self.open_reader(self.volume.handle).await?;
+        let disk = self.open_waiting_reader(self.volume.handle).await?;
         let is_unformatted = async {
             // During a restore, a replica reads the last snapshot that was published before it.
             Ok(!restore_mark::is_set(&self.volume, &*disk).await?

@@ -26,11 +26,11 @@ impl Connector {
         &self,
         snapshot: &Snapshot,
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
-        Ok(self.open_reader(snapshot.handle).await?)
+        Ok(self.open_waiting_reader(snapshot.handle).await?)
     }
 
     /// Opens a disk without a session. Its reads wait for as long as the outage policy says.
-    pub(crate) async fn open_reader(&self, volume: Volume) -> Result<Arc<Client>, Error> {
+    pub(crate) async fn open_waiting_reader(&self, volume: Volume) -> Result<Arc<Client>, Error> {
         let near = self.config.local_host.clone();
         let config = ClientConfig { volume, near, ..ClientConfig::new(Fence(0)) };
         let Some(policy) = self.outage_policy else { return self.open_client(config).await };
@@ -39,7 +39,7 @@ impl Connector {
         self.world.until(deadline, open).await.or_unreachable("cannot open the virtual disk")?
     }
 
-    /// Runs `start`, which starts a file system on a disk of [`Self::open_reader`].
+    /// Runs `start`, which starts a file system on a disk of [`Self::open_waiting_reader`].
     pub(crate) async fn start_reader<T>(
         &self,
         start: impl Future<Output = Result<T, Error>>,
