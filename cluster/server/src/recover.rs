@@ -23,10 +23,7 @@ use blockstore::{
     map::MapConfig,
     rebuild::{Settings, Survey},
 };
-use client::{
-    config,
-    failure::{Failure, Kind, Outcome},
-};
+use client::failure::{Failure, Kind, Outcome};
 use world::World;
 
 pub use self::network::Network;
@@ -96,30 +93,31 @@ pub async fn run(
 ) -> Outcome {
     let world = &world.with_private_files();
     let target = &Target::open(world, target, options.exposed).await?;
-    let survivor = options.has_survivor.then(|| Survivor::read(world, target)).transpose()?;
-    target.check_no_leader(world, survivor.iter().flat_map(Survivor::addresses)).await?;
-    let network = &Sockets { world, target };
     let map_config = coordinator::map_config(target.coordinator());
-    Recovery { world, options, target, network, map_config, survivor, timeout, operator }
-        .run()
-        .await
+    run_on(world, target, map_config, &Sockets { world, target }, options, timeout, operator).await
 }
 
-/// As [`run`], in place of the coordinator `config` and on another `network`. The caller must have
-/// stopped all coordinators.
+/// As [`run`], for an open `target` and on any `network`.
 pub async fn run_on(
     world: &World,
-    config: config::Coordinator,
+    target: &Target,
     map_config: MapConfig,
     network: &dyn Network,
     options: &Options,
     timeout: Duration,
     operator: &dyn Operator,
 ) -> Outcome {
-    let world = &world.with_private_files();
-    let dir = config.dir.clone();
-    let target = &Target::new(world, &dir, vec![config], Vec::new(), None, options.exposed).await?;
     let survivor = options.has_survivor.then(|| Survivor::read(world, target)).transpose()?;
+    let configured = target.coordinator().client.coordinators.iter().map(|it| it.address.clone());
+    let addresses: Vec<_> = configured.chain(survivor.iter().flat_map(Survivor::addresses)).collect();
+    if let Some(leader) = network.find_leader(&addresses).await {
+        let message = format!(
+            "coordinator {leader} is running and has a majority, so nothing was changed. If the \
+             cluster works, replace lost coordinators with `plumeria raft remove` and `raft add`. \
+             If the block servers refuse its map, stop all coordinators first"
+        );
+        return Err(Failure::new(Kind::Failed, message));
+    }
     Recovery { world, options, target, network, map_config, survivor, timeout, operator }
         .run()
         .await

@@ -24,9 +24,6 @@ use crate::{
     role::{self, block::BlockServer},
 };
 
-/// How long another coordinator has to say whether it leads.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The coordinators that a recovery writes, locked against other processes.
 #[non_exhaustive]
 pub struct Target {
@@ -60,8 +57,13 @@ impl Target {
         Self::new(world, path, coordinators, blocks, dev, exposed).await
     }
 
+    /// Opens the directory of a coordinator that has no configuration file.
+    pub async fn of_coordinator(world: &World, config: config::Coordinator) -> Outcome<Self> {
+        Self::new(world, &config.dir.clone(), vec![config], Vec::new(), None, false).await
+    }
+
     /// Locks the directories of `coordinators`, whose configurations come from `path`.
-    pub(super) async fn new(
+    async fn new(
         world: &World,
         path: &Path,
         coordinators: Vec<config::Coordinator>,
@@ -103,39 +105,6 @@ impl Target {
     /// The coordinator that serves during the recovery and keeps its record.
     pub fn coordinator(&self) -> &config::Coordinator {
         &self.coordinators[0]
-    }
-
-    /// Fails if a coordinator leads, at an address in the configuration or in `more`.
-    pub(super) async fn check_no_leader(
-        &self,
-        world: &World,
-        more: impl Iterator<Item = Address>,
-    ) -> Outcome {
-        let config = self.coordinator();
-        let (me, deadline) = (identity(config), world.clock.now() + STATUS_TIMEOUT);
-        let addresses: Vec<Address> = config
-            .client
-            .coordinators
-            .iter()
-            .map(|peer| peer.address.clone())
-            .chain(more)
-            .collect();
-        let queries =
-            addresses.iter().map(|address| replica::fetch_status(world, me, address, deadline));
-        let replies = futures_util::future::join_all(queries).await;
-        let mut groups = replies.into_iter().flatten().flatten();
-        match groups.find(|group| group.status.role.is_ready_leader()) {
-            None => Ok(()),
-            Some(group) => Err(Failure::new(
-                Kind::Failed,
-                format!(
-                    "coordinator {} is running and has a majority, so nothing was changed. If the \
-                     cluster works, replace lost coordinators with `plumeria raft remove` and `raft \
-                     add`. If the block servers refuse its map, stop all coordinators first",
-                    group.status.me
-                ),
-            )),
-        }
     }
 
     /// Starts the directory's stopped block servers in this process, and adds them to `running`.

@@ -57,8 +57,6 @@ pub(crate) struct Net {
     rng: Arc<Mutex<Rng>>,
     faults: Arc<Mutex<NetFaults>>,
     servers: Arc<Mutex<BTreeMap<NodeAddr, (World, Arc<dyn Service>)>>>,
-    /// The coordinators that will not return.
-    lost_coordinators: Arc<Mutex<Vec<NodeAddr>>>,
     fault_counts: FaultCounts,
     /// The maximum latency without faults, in milliseconds.
     max_latency_millis: u64,
@@ -71,7 +69,6 @@ impl Net {
             rng: Arc::new(Mutex::new(rng)),
             faults: Arc::default(),
             servers: Arc::default(),
-            lost_coordinators: Arc::default(),
             fault_counts,
             max_latency_millis,
         }
@@ -84,10 +81,6 @@ impl Net {
     pub(crate) fn detach(&self, addr: NodeAddr) {
         let gone = self.servers.lock().remove(&addr);
         drop(gone);
-    }
-
-    pub(crate) fn set_lost_coordinators(&self, addrs: &[NodeAddr]) {
-        *self.lost_coordinators.lock() = addrs.to_vec();
     }
 
     pub(crate) fn set_loss(&self, percent: u64) {
@@ -351,12 +344,9 @@ impl MapConnection {
     where
         F: Future<Output = Result<R, MapError>> + Send + 'static,
     {
-        self.ask(deadline, call).await.unwrap_or_else(|| {
-            // After `Deadline` a client calls the same coordinator again, which only helps if that
-            // one returns. `RemoteMap` reports `Stopped` for every failed connection.
-            let is_lost = self.net.lost_coordinators.lock().contains(&self.remote);
-            Err(if is_lost { MapError::Stopped("no reply".to_owned()) } else { MapError::Deadline })
-        })
+        // `RemoteMap` reports `Stopped` for every call without a reply.
+        let silent = || Err(MapError::Stopped("no reply".to_owned()));
+        self.ask(deadline, call).await.unwrap_or_else(silent)
     }
 }
 

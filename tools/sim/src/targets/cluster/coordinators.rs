@@ -173,7 +173,6 @@ impl Coordinators {
         self.started.clear();
         self.quorum.kill_machines(&servers.executor);
         servers.map_group.lose();
-        servers.net.set_lost_coordinators(&COORDINATORS);
         self.close_lock_services();
     }
 
@@ -183,7 +182,6 @@ impl Coordinators {
         let lost = self.quorum.replace_group(rng, now, &state.locks, &UNUSED_FAULTS);
         self.lost_groups.add(&lost.finish().0);
         servers.map_group.restore(&state.map);
-        servers.net.set_lost_coordinators(&[]);
         self.is_lost = false;
     }
 

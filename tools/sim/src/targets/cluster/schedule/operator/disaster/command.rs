@@ -28,7 +28,8 @@ use server::recover::{
     target::Target,
 };
 use tokio::sync::oneshot;
-use world::World;
+use wire::NodeId;
+use world::{Address, World};
 
 use super::directory::CoordinatorDir;
 use crate::{
@@ -101,9 +102,11 @@ impl Schedule {
         let map_config = self.servers.map_group.config().clone();
         let (sender, outcome) = oneshot::channel();
         let main = async move {
-            let run = recover::run_on(
-                &world, dir.config, map_config, &network, &options, TIMEOUT, &terminal,
-            );
+            let run = async {
+                let target = &Target::of_coordinator(&world, dir.config).await?;
+                recover::run_on(&world, target, map_config, &network, &options, TIMEOUT, &terminal)
+                    .await
+            };
             drop(sender.send(run.await));
         };
         self.operator.recovery = Some(RunningRecovery {
@@ -154,6 +157,11 @@ struct SimNetwork {
 
 #[async_trait]
 impl Network for SimNetwork {
+    /// The disaster has stopped all coordinators.
+    async fn find_leader(&self, _: &[Address]) -> Option<NodeId> {
+        None
+    }
+
     async fn serve(&self, map: Arc<dyn MapService>) -> Outcome<BoxFuture<'static, ()>> {
         let member_index = self.member_index;
         let service = Some((self.listener_world.clone(), map));
