@@ -15,6 +15,7 @@ pub(crate) mod member;
 mod model;
 pub(crate) mod net;
 mod output;
+pub(crate) mod rollback;
 mod schedule;
 pub mod timing;
 

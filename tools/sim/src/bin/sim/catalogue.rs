@@ -28,10 +28,8 @@ pub(crate) fn print(out: &mut impl Write) -> io::Result<()> {
 
 /// `raft` may not depend on `world`, so its list has a different form.
 fn raft_catalogue() -> Vec<Entry> {
-    let entry = |bug: raft::Bug| Entry {
-        name: bug.name(),
-        description: bug.description(),
-        caught_by: CaughtBy::Simulation,
-    };
-    raft::Bug::ALL.map(entry).into()
+    let exported = raft::Bug::ALL.map(|bug| (bug.name(), bug.description()));
+    let internal = raft::InternalBug::ALL.iter().map(|bug| (bug.name(), bug.description()));
+    let entry = |(name, description)| Entry { name, description, caught_by: CaughtBy::Simulation };
+    exported.into_iter().chain(internal).map(entry).collect()
 }

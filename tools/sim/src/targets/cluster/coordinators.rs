@@ -23,7 +23,10 @@ use crate::{
             check::LockChecker,
             quorum::{ProcessChange, Quorum},
         },
-        raft,
+        raft::{
+            self,
+            rollback::{DETECTED_ROLLBACKS, RESTORED_IMAGES},
+        },
     },
 };
 
@@ -56,6 +59,8 @@ pub(super) struct Coordinators {
     members: Vec<Member>,
     /// Whether a disaster has stopped all coordinators for good.
     is_lost: bool,
+    /// Whether the operator is changing the members.
+    is_changing: bool,
     /// The counters of the Raft groups that disasters have ended.
     lost_groups: Report,
     /// Checks the lock table and the recovery of dead sessions.
@@ -79,6 +84,7 @@ impl Coordinators {
             quorum,
             members: members.collect(),
             is_lost: false,
+            is_changing: false,
             lost_groups: Report::default(),
             checker,
         }
@@ -104,6 +110,7 @@ impl Coordinators {
             progressed |= self.quorum.group.next().is_some();
         }
         self.quorum.group.now = now;
+        self.quorum.group.keep_image();
         for (member_index, change) in self.quorum.sync_machines(&servers.executor) {
             progressed = true;
             let process = match change {
@@ -137,8 +144,12 @@ impl Coordinators {
     /// the coordinators are lost.
     pub(super) fn inject(&mut self, rng: &mut Rng, fault: raft::Fault, duration: Duration) -> bool {
         let victim = self.quorum.group.victim(rng);
-        let until = self.quorum.group.now + duration;
-        self.quorum.group.inject(rng, fault, victim, until);
+        let group = &mut self.quorum.group;
+        // Half of the crashes end with a start from an old image, if the group can tolerate that.
+        let may_restore = !self.is_lost && !self.is_changing && group.events.is_multiple_of(2);
+        if !(fault == raft::Fault::Crash && may_restore && group.restore_image()) {
+            group.inject(rng, fault, victim, group.now + duration);
+        }
         !self.is_lost
     }
 
@@ -217,6 +228,11 @@ impl Coordinators {
         })
     }
 
+    /// Returns whether every coordinator has all entries that it has acknowledged.
+    pub(super) fn are_intact(&self) -> bool {
+        !self.quorum.group.has_lost_state()
+    }
+
     /// Ends all faults and restarts every coordinator.
     pub(super) fn heal(&mut self) {
         self.quorum.group.heal();
@@ -235,7 +251,7 @@ impl Coordinators {
         consensus.add(&self.lost_groups);
         let checker = std::mem::take(&mut *self.checker.lock());
         let mut report = Report { judged: checker.check_counts, ..Report::default() };
-        for what in ["leaders elected", "checkpoints installed"] {
+        for what in ["leaders elected", "checkpoints installed", RESTORED_IMAGES, DETECTED_ROLLBACKS] {
             report.count(what, consensus.of(what));
         }
         report.judged.extend(consensus.judged);

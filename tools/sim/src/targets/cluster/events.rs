@@ -1,5 +1,7 @@
 //! The names under which a [`crate::Report`] of the target `cluster` counts completed events.
 
+use crate::targets::raft::rollback::{DETECTED_ROLLBACKS, RESTORED_IMAGES};
+
 pub(super) const ADDED_SERVERS: &str = "servers added";
 pub(super) const DRAINS: &str = "drains started";
 pub(super) const CANCELLED_DRAINS: &str = "drains cancelled";
@@ -43,6 +45,8 @@ pub const EVENTS: &[&str] = &[
     REPLACED_DISKS,
     ABSENT_DISKS,
     REPLACEMENTS_WITHOUT_CLIENTS,
+    RESTORED_IMAGES,
+    DETECTED_ROLLBACKS,
     INCREMENTAL_BACKUPS,
     RESTORES,
     INTERRUPTED_RESTORES,

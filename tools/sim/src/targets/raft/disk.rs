@@ -52,6 +52,8 @@ pub struct Disk {
     waiting: Vec<Job>,
     /// Whether to corrupt the next checkpoint chunk as it is written.
     pub(crate) corrupt_next_chunk: bool,
+    /// After a rollback: the leader's last entry at that time, until the member has recovered.
+    rolled_back_from: Option<Position>,
 }
 
 /// Data to write and sync.
@@ -108,6 +110,43 @@ impl Disk {
     #[must_use]
     pub fn is_rebuilding(&self) -> bool {
         self.hard.rebuilding
+    }
+
+    /// Returns whether the disk was restored from an image, and the member has neither noticed that
+    /// nor caught up.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.rolled_back_from.is_some()
+    }
+
+    /// Returns whether the member may lack entries that it has acknowledged.
+    pub(crate) fn has_lost_state(&self) -> bool {
+        self.is_rebuilding() || self.is_rolled_back()
+    }
+
+    /// Returns a copy of the durable state.
+    pub(crate) fn image(&self) -> Self {
+        Self {
+            hard: self.hard,
+            checkpoint: self.checkpoint.clone(),
+            partial: self.partial.clone(),
+            entries: self.entries.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Replaces the state with `image`, while the leader's log ends at `last`.
+    pub(crate) fn roll_back(&mut self, image: Self, last: Position) {
+        let votes = std::mem::take(&mut self.votes);
+        *self = Self { votes, rolled_back_from: Some(last), ..image };
+    }
+
+    /// An entry of a later term comes from a leader that has every committed entry.
+    fn update_rollback(&mut self) {
+        let Some(last) = self.rolled_back_from else { return };
+        let has_later_term = self.entries.last().is_some_and(|entry| entry.term > last.term);
+        if self.hard.rebuilding || self.holds(last) || has_later_term {
+            self.rolled_back_from = None;
+        }
     }
 
     /// Returns whether a vote for `candidate` in `term` was ever stored.
@@ -234,6 +273,7 @@ impl Disk {
             }
             Part::Entry(entry) => self.entries.push(entry),
         }
+        self.update_rollback();
     }
 
     fn collect(&mut self, chunk: Chunk) {

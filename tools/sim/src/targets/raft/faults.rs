@@ -37,7 +37,8 @@ pub enum Fault {
     SlowDisk,
     /// A checkpoint chunk is corrupted as it is written.
     SpoiledChunk,
-    /// A member restarts with a wiped disk and knows that it lost its state.
+    /// A member restarts with a wiped disk and knows that it lost its state. Schedules with this
+    /// fault also restore members from images, which they do not know.
     EmptyDisk,
     /// The members' clocks run at different speeds. Counted once per schedule.
     Drift,

@@ -14,6 +14,7 @@ use super::{
     faults::{Fault, FaultCounts},
     member::{Action, Member},
     net::{Link, Net},
+    rollback::Image,
 };
 use crate::{
     runtime::{
@@ -30,6 +31,7 @@ enum GroupEvent<A> {
     ChunkRead { member_index: usize, incarnation: u64, event: Box<Event> },
     Wake { member_index: usize, incarnation: u64, at: Duration },
     Poll { member_index: usize, incarnation: u64 },
+    LeaderStatus { member_index: usize, incarnation: u64, status: Box<Status> },
     Restart { member_index: usize },
     Actor(A),
 }
@@ -69,6 +71,7 @@ pub(crate) struct Group<A> {
     pub(crate) statuses: Vec<Option<Status>>,
     /// The maximum downtime of a crashed member, in milliseconds.
     pub(crate) max_downtime_millis: u64,
+    pub(super) image: Option<Image>,
     logs: Logs,
     checks: Vec<Box<dyn Invariant>>,
     /// For each of `checks`, how often it had something to check.
@@ -108,6 +111,7 @@ impl<A> Group<A> {
             replies: Vec::new(),
             statuses: vec![None; count],
             max_downtime_millis: 500,
+            image: None,
             logs: Logs::new(count),
             check_counts: vec![0; checks.len()],
             checks,
@@ -168,6 +172,7 @@ impl<A> Group<A> {
             GroupEvent::Synced { member_index, incarnation }
             | GroupEvent::ChunkRead { member_index, incarnation, .. }
             | GroupEvent::Wake { member_index, incarnation, .. }
+            | GroupEvent::LeaderStatus { member_index, incarnation, .. }
             | GroupEvent::Poll { member_index, incarnation } => {
                 if self.members[*member_index].life != *incarnation {
                     return;
@@ -198,12 +203,18 @@ impl<A> Group<A> {
                 self.drain(member_index);
                 self.check_invariants(member_index);
             }
+            GroupEvent::LeaderStatus { status, .. } => {
+                if self.finish_leader_query(member_index, &status) {
+                    self.step(member_index, Event::Wake);
+                }
+            }
             GroupEvent::Actor(_) | GroupEvent::Restart { .. } => {}
         }
     }
 
     fn deliver(&mut self, member_index: usize, step: u64, bytes: Bytes) {
         match codec::decode(bytes) {
+            Ok(message) if self.is_withheld(&message) => {}
             Ok(message) => {
                 let from_leader = matches!(message.body, Body::Append(_) | Body::Install(_));
                 self.output.heard = from_leader.then_some(LeaderMessage {
@@ -273,8 +284,13 @@ impl<A> Group<A> {
                 }
             }
         }
+        let incarnation = self.members[member_index].life;
+        if let Some((status, delay)) = self.start_leader_query(member_index) {
+            let status = Box::new(status);
+            let answer = GroupEvent::LeaderStatus { member_index, incarnation, status };
+            self.schedule(self.now + delay, answer);
+        }
         let member = &mut self.members[member_index];
-        let incarnation = member.life;
         if let Some(at) = member.deadline() {
             let at = at.max(self.now + Duration::from_micros(1));
             if member.wake.is_none_or(|wake| at < wake) {

@@ -41,6 +41,8 @@ pub struct Member {
     pub(crate) wake: Option<Duration>,
     /// Whether a delayed poll is scheduled.
     pub(crate) poll_scheduled: bool,
+    /// Whether a query of the leader's status is under way.
+    pub(super) is_querying: bool,
     /// Crashes the member after this many more effects.
     pub(crate) crash_after: Option<u64>,
     /// Accepted proposals that wait for their index to be applied.
@@ -85,6 +87,7 @@ impl Member {
             paused: Duration::ZERO,
             wake: None,
             poll_scheduled: false,
+            is_querying: false,
             crash_after: None,
             pending: BTreeMap::new(),
             reading: BTreeMap::new(),
@@ -116,6 +119,7 @@ impl Member {
         self.node = None;
         self.wake = None;
         self.poll_scheduled = false;
+        self.is_querying = false;
         self.crash_after = None;
         self.paused = Duration::ZERO;
         self.pending.clear();

@@ -352,6 +352,7 @@ impl Schedule {
         }
         self.recorder.lock().stop = true;
         self.until("the operator has finished", |schedule| !schedule.operator.is_busy)?;
+        self.until("every coordinator is rebuilt", |schedule| schedule.coordinators.are_intact())?;
         self.until("all servers run and all chains are healthy", |schedule| {
             let servers = &schedule.servers;
             servers.servers().into_iter().all(|id| servers.is_running(id))

@@ -20,9 +20,8 @@ impl Invariant for DurableCommitment {
         let (Some(status), Some(before)) = (step.leader_status(), step.before) else {
             return Ok(false);
         };
-        if status.commit == before.commit || step.members.iter().any(|m| m.disk.is_rebuilding()) {
-            // A rebuilding member has lost entries that it acknowledged. That is safe because it
-            // does not vote.
+        if status.commit == before.commit || step.members.iter().any(|m| m.disk.has_lost_state()) {
+            // A member has lost entries that it acknowledged. That is safe because it does not vote.
             return Ok(false);
         }
         let Some(term) = step.logs.term(step.moved, status.commit) else { return Ok(false) };

@@ -75,7 +75,7 @@ impl Majorities {
         // Delayed votes can elect a leader for a term that is already over. A rebuilding member's
         // lost entries are harmless because it does not vote.
         let obsolete = commit_term == Term::ZERO || commit_term >= status.term;
-        let wiped = step.members.iter().any(|m| m.disk.is_rebuilding());
+        let wiped = step.members.iter().any(|m| m.disk.has_lost_state());
         if obsolete || wiped || votes.keys().any(|id| voted(*id) && holds(*id)) {
             return Ok(());
         }

@@ -30,8 +30,8 @@ impl Invariant for DurablePromises {
         }
         let Some(status) = step.status() else { return Ok(false) };
         let (term, last_acked) = self.acknowledged.entry(step.moved).or_default();
-        if status.rebuilding || status.term > *term {
-            // The member is rebuilding, or follows a new leader that may truncate its log.
+        if status.rebuilding || step.member().disk.is_rolled_back() || status.term > *term {
+            // The member has lost state, or follows a new leader that may truncate its log.
             (*term, *last_acked) = (status.term, Index::ZERO);
         }
         // The same step may include an earlier reply to an older leader.

@@ -13,6 +13,10 @@ impl Schedule {
         let now = self.group.now;
         let next = now + self.rng.millis(5, self.max_fault_gap_millis);
         self.group.at(next, Actor::Fault);
+        if self.fault_kinds.contains(&Fault::EmptyDisk) {
+            self.group.restore_image();
+            self.group.keep_image();
+        }
         let fault = self.fault_kinds[self.rng.pick(self.fault_kinds.len())];
         let until = now + self.rng.millis(20, 700);
         let victim = self.group.victim(&mut self.rng);
@@ -40,10 +44,9 @@ impl Schedule {
         self.group.at(until, Actor::Flap(one, other, times - 1));
     }
 
-    /// Crashes a member and wipes its disk, unless another member is still rebuilding.
+    /// Crashes a member and wipes its disk, unless a member has lost state already.
     fn wipe_disk(&mut self, victim: usize) {
-        let members = &self.group.members;
-        if members[victim].node.is_none() || members.iter().any(|m| m.disk.is_rebuilding()) {
+        if self.group.members[victim].node.is_none() || self.group.has_lost_state() {
             return;
         }
         self.group.crash(victim, Fault::EmptyDisk);

@@ -45,6 +45,7 @@ impl Operator {
         let dir = self.act(move |it| CoordinatorDir::new(&mut it.servers, member_index)).await;
         let has_survivor = rng.chance(50);
         if has_survivor {
+            self.act_until(|it| it.coordinators.are_intact()).await;
             let state = self.act(move |it| it.coordinators.state(&it.servers, member_index)).await;
             dir.write(state);
             self.world.clock.sleep(rng.millis(0, MAX_SURVIVOR_LAG_MILLIS)).await;
