@@ -66,7 +66,8 @@ pub enum Error {
 
 impl Error {
     /// Converts a refusal of the Raft node.
-    pub(crate) fn refused(why: Refusal, leader: Option<MemberId>) -> Self {
+    #[must_use]
+    pub fn refused(why: Refusal, leader: Option<MemberId>) -> Self {
         let leader = leader.map(node);
         match why {
             Refusal::NotLeader | Refusal::Transferring => Self::NotLeader { leader },

@@ -28,7 +28,8 @@ pub enum Change {
 
 impl Change {
     /// Returns the configuration after this change.
-    pub(crate) fn target(&self, current: &Configuration) -> Configuration {
+    #[must_use]
+    pub fn target(&self, current: &Configuration) -> Configuration {
         let mut target = Configuration { outgoing: Vec::new(), ..current.clone() };
         match self {
             Self::Add { node, .. } => {

@@ -62,6 +62,13 @@ impl Survey {
         Self { addresses: known.clone(), known, replies: BTreeMap::new() }
     }
 
+    /// The result of a round in which these coordinators replied.
+    pub fn from_replies(replies: impl IntoIterator<Item = (Address, NodeReport)>) -> Self {
+        let mut survey = Self::default();
+        replies.into_iter().for_each(|(address, reply)| survey.record(address, reply));
+        survey
+    }
+
     /// Records the reply from `address`. An address that replies takes precedence over the one that
     /// the coordinators use among themselves, which this machine may not be able to reach.
     pub(super) fn record(&mut self, address: Address, reply: NodeReport) {

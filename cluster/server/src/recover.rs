@@ -109,7 +109,8 @@ pub async fn run_on(
 ) -> Outcome {
     let survivor = options.has_survivor.then(|| Survivor::read(world, target)).transpose()?;
     let configured = target.coordinator().client.coordinators.iter().map(|it| it.address.clone());
-    let addresses: Vec<_> = configured.chain(survivor.iter().flat_map(Survivor::addresses)).collect();
+    let addresses: Vec<_> =
+        configured.chain(survivor.iter().flat_map(Survivor::addresses)).collect();
     if let Some(leader) = network.find_leader(&addresses).await {
         let message = format!(
             "coordinator {leader} is running and has a majority, so nothing was changed. If the \

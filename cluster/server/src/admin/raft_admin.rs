@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use client::{
     config::Client,
     coordinators::survey::Survey,
@@ -53,11 +54,47 @@ pub(crate) async fn remove_coordinator(
     Ok(())
 }
 
+/// The connections to the coordinators. The simulator replaces the sockets with its own network.
+#[async_trait]
+pub trait Coordinators: Send + Sync {
+    /// Queries the status of all coordinators.
+    async fn survey(&self, deadline: Time) -> Survey;
+
+    /// Sends a command for a group to the coordinator at `address`, and returns its answer.
+    async fn send(
+        &self,
+        address: &Address,
+        message: (GroupId, AdminCommand),
+        deadline: Time,
+    ) -> Result<Result<(), replica::Error>, wire::Error>;
+}
+
+struct Sockets {
+    world: World,
+    remote: Remote,
+}
+
+#[async_trait]
+impl Coordinators for Sockets {
+    async fn survey(&self, deadline: Time) -> Survey {
+        self.remote.survey(deadline).await
+    }
+
+    async fn send(
+        &self,
+        address: &Address,
+        message: (GroupId, AdminCommand),
+        deadline: Time,
+    ) -> Result<Result<(), replica::Error>, wire::Error> {
+        replica::send_admin_command(&self.world, self.remote.me, address, message, deadline).await
+    }
+}
+
 /// Sends administrative requests to the coordinators of one cluster, within one deadline.
 #[non_exhaustive]
 pub struct RaftAdmin<'a> {
     world: &'a World,
-    remote: Remote,
+    coordinators: Box<dyn Coordinators>,
     configured_shards: u32,
     deadline: Time,
 }
@@ -66,13 +103,18 @@ impl<'a> RaftAdmin<'a> {
     /// All requests must end within `timeout` from now.
     pub fn new(world: &'a World, client: &Client, timeout: Duration) -> Outcome<Self> {
         let remote = Remote::new(world, client, Role::Tool, 0)?;
-        let deadline = world.clock.now() + timeout;
-        Ok(Self { world, remote, configured_shards: client.lock_shards, deadline })
+        let sockets = Box::new(Sockets { world: world.clone(), remote });
+        Ok(Self { configured_shards: client.lock_shards, ..Self::on(world, sockets, timeout) })
+    }
+
+    /// As [`RaftAdmin::new`], with other connections.
+    pub fn on(world: &'a World, coordinators: Box<dyn Coordinators>, timeout: Duration) -> Self {
+        Self { world, coordinators, configured_shards: 1, deadline: world.clock.now() + timeout }
     }
 
     /// Queries the status of all coordinators.
     pub async fn survey(&self) -> Survey {
-        self.remote.survey(self.deadline).await
+        self.coordinators.survey(self.deadline).await
     }
 
     /// The cluster's groups. Waits until a coordinator replies.
@@ -159,21 +201,20 @@ impl<'a> RaftAdmin<'a> {
         request: impl Fn(&Survey, &Status) -> Result<Option<AdminCommand>, String>,
     ) -> Outcome {
         let refused = |reason| Failure::new(Kind::Failed, format!("group {name}: {reason}"));
-        let (world, me, mut last_error) = (self.world, self.remote.me, None);
+        let (world, mut last_error) = (self.world, None);
         let mut busy = None;
         while world.clock.now() < deadline {
-            let survey = self.remote.survey(deadline).await;
+            let survey = self.coordinators.survey(deadline).await;
             if let Some(leader) = survey.leader(*group)
                 && let Some(address) = survey.address(leader.me)
             {
                 let Some(command) = request(&survey, leader).map_err(refused)? else {
                     return Ok(());
                 };
-                let message = (*group, command);
-                match replica::send_admin_command(world, me, address, message, deadline).await {
+                match self.coordinators.send(address, (*group, command), deadline).await {
                     Ok(Ok(())) => {
                         // Stores the new list for later commands.
-                        self.remote.survey(world.clock.now() + RETRY_INTERVAL).await;
+                        self.coordinators.survey(world.clock.now() + RETRY_INTERVAL).await;
                         return Ok(());
                     }
                     Ok(Err(replica::Error::NotLeader { .. })) => {}

@@ -1,6 +1,8 @@
 //! The coordinators of a simulated cluster. Each process runs a Raft member, a lock server and a
 //! map server.
 
+pub(super) mod membership;
+
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use blockstore::map::{Map, MapServer};
@@ -251,7 +253,9 @@ impl Coordinators {
         consensus.add(&self.lost_groups);
         let checker = std::mem::take(&mut *self.checker.lock());
         let mut report = Report { judged: checker.check_counts, ..Report::default() };
-        for what in ["leaders elected", "checkpoints installed", RESTORED_IMAGES, DETECTED_ROLLBACKS] {
+        for what in
+            ["leaders elected", "checkpoints installed", RESTORED_IMAGES, DETECTED_ROLLBACKS]
+        {
             report.count(what, consensus.of(what));
         }
         report.judged.extend(consensus.judged);

@@ -10,6 +10,8 @@ pub(super) const REMOVED_DEAD_SERVERS: &str = "servers removed while down";
 pub(super) const REPLACED_DISKS: &str = "disks replaced";
 pub(super) const ABSENT_DISKS: &str = "disks absent at boot";
 pub(super) const REPLACEMENTS_WITHOUT_CLIENTS: &str = "all servers replaced without clients";
+pub(super) const REMOVED_COORDINATORS: &str = "coordinators removed";
+pub(super) const ADDED_COORDINATORS: &str = "coordinators added";
 pub(super) const INCREMENTAL_BACKUPS: &str = "incremental backups";
 pub(super) const RESTORES: &str = "restores";
 pub(super) const INTERRUPTED_RESTORES: &str = "restores killed";
@@ -45,6 +47,8 @@ pub const EVENTS: &[&str] = &[
     REPLACED_DISKS,
     ABSENT_DISKS,
     REPLACEMENTS_WITHOUT_CLIENTS,
+    REMOVED_COORDINATORS,
+    ADDED_COORDINATORS,
     RESTORED_IMAGES,
     DETECTED_ROLLBACKS,
     INCREMENTAL_BACKUPS,

@@ -9,6 +9,7 @@ use raft::{
     Body, Checkpoint, Chunk, Config, Configuration, Effect, Entry, Error, Event, Index, MemberId,
     Message, Node, Outcome, Payload, Position, Role, Term, Ticket,
 };
+use tokio::sync::oneshot;
 
 use super::{
     disk::{Disk, Job, StoredCheckpoint, digest},
@@ -49,6 +50,8 @@ pub struct Member {
     pending: BTreeMap<Index, (Term, Ticket)>,
     /// The key of each pending read.
     pub(crate) reading: BTreeMap<Ticket, u8>,
+    /// Membership changes and leadership transfers for whose result somebody waits.
+    pub(crate) admin_requests: BTreeMap<Ticket, oneshot::Sender<Result<(), replica::Error>>>,
     checkpoint_every: u64,
     /// The index of the latest checkpoint, which may still be unsynced.
     checkpointed: Index,
@@ -91,6 +94,7 @@ impl Member {
             crash_after: None,
             pending: BTreeMap::new(),
             reading: BTreeMap::new(),
+            admin_requests: BTreeMap::new(),
             checkpoint_every,
             checkpointed: Index::ZERO,
         }
@@ -124,6 +128,7 @@ impl Member {
         self.paused = Duration::ZERO;
         self.pending.clear();
         self.reading.clear();
+        self.admin_requests.clear();
     }
 
     /// Converts the simulated time to this member's local time.
@@ -185,9 +190,18 @@ impl Member {
                 output.refused.push((ticket, leader));
                 return vec![Action::Hint(leader)];
             }
-            Effect::Changed { .. } => output.changed += 1,
-            Effect::Transferred { .. } => output.transferred += 1,
-            Effect::ChangeRefused { .. } | Effect::TransferRefused { .. } => {}
+            Effect::Changed { ticket, .. } => {
+                output.changed += 1;
+                self.complete(ticket, Ok(()));
+            }
+            Effect::Transferred { ticket } => {
+                output.transferred += 1;
+                self.complete(ticket, Ok(()));
+            }
+            Effect::ChangeRefused { ticket, leader, why }
+            | Effect::TransferRefused { ticket, leader, why } => {
+                self.complete(ticket, Err(replica::Error::refused(why, leader)));
+            }
             Effect::Role { role: Role::Leader { ready: false }, .. } => {
                 return vec![Action::Hint(Some(self.id)), Action::Elected];
             }
@@ -195,6 +209,13 @@ impl Member {
             Effect::Halted(why) => return vec![Action::Violation(why)],
         }
         Vec::new()
+    }
+
+    fn complete(&mut self, ticket: Ticket, result: Result<(), replica::Error>) {
+        if let Some(waiter) = self.admin_requests.remove(&ticket) {
+            // The operator may have stopped waiting.
+            drop(waiter.send(result));
+        }
     }
 
     fn apply(&mut self, entries: Vec<Entry>, output: &mut StepOutput) -> Option<Action> {

@@ -44,6 +44,11 @@ impl<A> Group<A> {
         }
     }
 
+    /// Deletes the image, as when its machine is reinstalled.
+    pub(crate) fn discard_image(&mut self) {
+        self.image = None;
+    }
+
     /// Crashes the member of the image, which then starts from it. Returns false if the group could
     /// not tolerate that now. The membership must stay fixed until no member has lost state.
     pub(crate) fn restore_image(&mut self) -> bool {
@@ -58,8 +63,9 @@ impl<A> Group<A> {
             && !self.has_lost_state()
             && self.statuses.iter().flatten().all(|other| other.term == status.term)
             && self.members.iter().all(|member| member.disk.term() <= status.term);
-        let is_usable =
-            |image: &mut Image| is_stable && image.member_index != leader && !image.disk.holds(last);
+        let is_usable = |image: &mut Image| {
+            is_stable && image.member_index != leader && !image.disk.holds(last)
+        };
         let Some(Image { member_index, disk, .. }) = self.image.take_if(is_usable) else {
             return false;
         };
@@ -71,12 +77,11 @@ impl<A> Group<A> {
 
     /// Returns whether `message` would let a member take part in an election after a rollback.
     pub(super) fn is_withheld(&self, message: &Message) -> bool {
-        let is_election = matches!(
-            message.body,
-            Body::PreVote { .. } | Body::Vote { .. } | Body::TimeoutNow
-        );
+        let is_election =
+            matches!(message.body, Body::PreVote { .. } | Body::Vote { .. } | Body::TimeoutNow);
         let ends = [message.from, message.to];
-        is_election && self.members.iter().any(|it| ends.contains(&it.id) && it.disk.is_rolled_back())
+        is_election
+            && self.members.iter().any(|it| ends.contains(&it.id) && it.disk.is_rolled_back())
     }
 
     /// Returns the status of the leader that a member wants to query, and its delay.
@@ -100,7 +105,8 @@ impl<A> Group<A> {
             let what = format!("{:?} reports a rollback, but has lost nothing", member.id);
             self.violation.get_or_insert(("no false rollback", what));
         }
-        self.report.count(DETECTED_ROLLBACKS, u64::from(is_detected && member.disk.is_rolled_back()));
+        self.report
+            .count(DETECTED_ROLLBACKS, u64::from(is_detected && member.disk.is_rolled_back()));
         is_detected
     }
 }

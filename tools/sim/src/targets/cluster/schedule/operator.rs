@@ -3,6 +3,7 @@
 //! The operator relies on the product's refusals: it repeats a command until the cluster accepts it,
 //! and then destroys whatever the cluster has given up.
 
+mod coordinators;
 mod disaster;
 mod revert;
 mod servers;
@@ -25,7 +26,7 @@ use crate::{
     runtime::rng::Rng,
     targets::{
         blocks::net::{COORDINATORS, NodeAddr},
-        cluster::events,
+        cluster::{Scope, events},
     },
 };
 
@@ -89,6 +90,8 @@ struct Operator {
     rng: Rng,
     /// Decides on the disasters, if the schedule has any.
     disaster_rng: Option<Rng>,
+    /// Decides on the replacements of coordinators, if the schedule has any.
+    membership_rng: Option<Rng>,
     cluster: Connection,
     connector: Connector,
     actions: Actions,
@@ -104,6 +107,7 @@ impl Schedule {
         let operator = Operator {
             rng: self.rng.fork(),
             disaster_rng: self.features.has_disasters.then(|| Rng::new(self.seed ^ 0xd15a)),
+            membership_rng: (self.scope == Scope::Cluster).then(|| Rng::new(self.seed ^ 0x4af7)),
             cluster: Connection { map: self.servers.map_client(OPERATOR_ADDR, &world) },
             connector: self.connector(&world, OPERATOR_ADDR),
             actions: self.operator.actions.clone(),
@@ -130,6 +134,11 @@ impl Schedule {
     }
 }
 
+/// Returns the RNG for one task of an optional kind, in `percent` of the calls.
+fn fork_if_due(rng: &mut Option<Rng>, percent: u64) -> Option<Rng> {
+    rng.as_mut().and_then(|rng| rng.chance(percent).then(|| rng.fork()))
+}
+
 impl Operator {
     async fn run(mut self) {
         loop {
@@ -137,7 +146,10 @@ impl Operator {
             if !self.act(Schedule::begin_operator_task).await {
                 return;
             }
-            match self.disaster_rng.as_mut().and_then(|rng| rng.chance(50).then(|| rng.fork())) {
+            if let Some(rng) = fork_if_due(&mut self.membership_rng, 20) {
+                self.replace_coordinator(rng).await;
+            }
+            match fork_if_due(&mut self.disaster_rng, 50) {
                 Some(rng) => self.lose_and_recover_coordinators(rng).await,
                 None => self.maintain().await,
             }
