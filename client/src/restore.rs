@@ -15,7 +15,7 @@ use blockstore::{
 };
 use bytes::Bytes;
 use fs::freeze::Freeze;
-use lockservice::{Locks as _, Pin};
+use lockservice::Pin;
 use parking_lot::Mutex;
 
 pub use self::start::{RestoreRequest, RestoreStart};

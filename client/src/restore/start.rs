@@ -208,7 +208,7 @@ impl Starter<'_> {
                 )));
             }
             if !std::mem::replace(&mut is_logged, true) {
-                tracing::info!("the volume has another writer; waiting for the end of its lease");
+                tracing::warn!("the volume has another writer; waiting for the end of its lease");
             }
             clock.sleep(POLL_INTERVAL).await;
         }
