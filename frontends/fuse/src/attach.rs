@@ -67,8 +67,13 @@ impl MountRequest {
                 tracing::debug!(%error, "cannot mount beneath the dead mount; removing it first");
                 None
             });
-            // The table lists a mount beneath another after it, so only the kernel knows the top.
-            if device.is_some() || is_on_top(dead) {
+            // Another process may have removed the dead mount meanwhile. The table lists a mount
+            // beneath another after it, so its order no longer tells which one is on top.
+            let is_in_the_way = match device {
+                Some(_) => mount_table::mounts().map_err(io::Error::other)?.contains(&dead),
+                None => is_on_top(dead),
+            };
+            if is_in_the_way {
                 mount_point::unmount(path, true).map_err(io::Error::other)?;
             }
             if device.is_some() {
