@@ -10,6 +10,7 @@ use std::{
         fd::{AsFd as _, OwnedFd},
         unix::net::UnixStream,
     },
+    path::Path,
     sync::mpsc::{SyncSender, sync_channel},
     time::Duration,
 };
@@ -20,7 +21,10 @@ use client::{
     mount_table::Origin,
 };
 use mapreduce::{JobInfo, JobRegistry, Submission, Summary, User, Watch};
-use rustix::fs::{AtFlags, StatVfsMountFlags, fstat, fstatvfs, major, minor, statat};
+use rustix::{
+    fs::{AtFlags, StatVfsMountFlags, fstat, fstatvfs, major, minor, statat},
+    io::Errno,
+};
 use wire::rights::JOB_RUNNERS;
 use world::{World, mount_table::MINOR_BITS};
 
@@ -168,10 +172,15 @@ impl MountRoot {
         Ok(Self { descriptor, is_read_only })
     }
 
-    /// A job's output belongs to its submitter. A user who could put another directory at that path
-    /// would thereby fail the job anyway.
+    /// A job's output belongs to its submitter. A failed job has removed it, so the owner of the
+    /// directory above counts instead.
     fn owner_of_output(&self, job: &JobInfo) -> Option<u32> {
         let path = paths::to_path(job.view.output.trim_start_matches('/'));
-        Some(statat(&self.descriptor, path, AtFlags::SYMLINK_NOFOLLOW).ok()?.st_uid)
+        let stat = |path: &Path| statat(&self.descriptor, path, AtFlags::SYMLINK_NOFOLLOW);
+        let found = match stat(&path) {
+            Err(Errno::NOENT) if job.over => stat(path.parent()?),
+            found => found,
+        };
+        Some(found.ok()?.st_uid)
     }
 }

@@ -30,8 +30,7 @@ pub async fn run(
     ask_workers(world, client, query, timeout, |_| true).await
 }
 
-/// Runs `query` with the node's key. A running job is killed, and its logs are read, only if it
-/// `is_own`.
+/// Runs `query` with the node's key. A job is killed, and its logs are read, only if it `is_own`.
 pub(crate) async fn ask_workers(
     world: &World,
     client: &Client,
@@ -53,7 +52,7 @@ pub(crate) async fn ask_workers(
     let (Query::Kill(_) | Query::Logs(_), [job]) = (&query, answer.jobs.as_slice()) else {
         return Ok(answer);
     };
-    if !job.over && !is_own(job) {
+    if !is_own(job) {
         let message = format!("job {:016x} belongs to another user", job.id);
         return Err(Failure::new(Kind::Failed, message));
     }

@@ -57,6 +57,9 @@ fn users_run_jobs_and_read_quotas_without_the_key() {
     assert_fails(&cluster, &format!("as 1002 mr kill mnt {id}"), 1, "belongs to another user");
     as_user(&cluster, &format!("as 1001 mr kill mnt {id}"));
     assert!(!submitter.succeeds());
+    wait_until("the job's end", || as_user(&cluster, "as 1002 mr history mnt").contains("slow"));
+    assert_fails(&cluster, &format!("as 1002 mr logs mnt {id}"), 1, "belongs to another user");
+    as_user(&cluster, &format!("as 1001 mr logs mnt {id}"));
 
     sh(&cluster, "$P umount mnt; $P mount b mnt --detach -o nojobs");
     assert_fails(&cluster, "as 1001 mr ls mnt", 2, "without the option nojobs");
