@@ -48,6 +48,7 @@ mod raft;
 mod recover;
 mod registry;
 mod released;
+mod reload;
 mod remedy_table;
 mod repair;
 mod resources;
