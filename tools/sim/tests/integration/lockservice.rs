@@ -19,7 +19,7 @@ fn lock_schedules_pass_with_full_coverage() {
     for (name, n) in total.judged.iter().filter(|(name, _)| name.starts_with('L')) {
         assert!(*n > 100, "{name} was checked only {n} times");
     }
-    assert_eq!(total.judged.keys().filter(|name| name.starts_with('L')).count(), 5);
+    assert_eq!(total.judged.keys().filter(|name| name.starts_with('L')).count(), 6);
     let minimum = [
         ("call or answer lost", 100),
         ("call repeated", 50),
@@ -69,7 +69,7 @@ fn lock_schedules_transfer_locks() {
     for seed in 60..76 {
         total.add(&Lockservice::run(seed, &Options::default()).unwrap_or_else(|it| panic!("{it}")));
     }
-    assert!(total.judged["a transfer moves every lock"] >= 50, "{:?}", total.judged);
+    assert!(total.judged["L8: a transfer moves every lock"] >= 50, "{:?}", total.judged);
     for event in [
         "transfers given up before the switch",
         "senders killed during a transfer",

@@ -138,8 +138,8 @@ pub(crate) async fn connect(world: &World, mounted: &Mounted) -> Outcome<Channel
     let reason = match daemon {
         Err(control::Error::Dead) => "its daemon has died; mount it again".to_owned(),
         _ => format!(
-            "its daemon has no control socket in {}. A daemon of an earlier release cannot be \
-             replaced: unmount and mount again. Containers must share that directory",
+            "its daemon has no control socket in {}. Containers must share that directory. The \
+             daemon of a backup, or of an earlier release, cannot be replaced: unmount and mount again",
             directories(user)[0].display()
         ),
     };

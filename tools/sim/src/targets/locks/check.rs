@@ -51,7 +51,7 @@ const SESSION_EXPIRY: &str = "sessions end in the table or with their lease";
 /// When a lock group moves, each of its waiters is still waiting or holds the lock.
 const WAITERS: &str = "waiters move with their group";
 /// After a transfer, the new session has every lock of the old one, with a newer grant if exclusive.
-const TRANSFER: &str = "a transfer moves every lock";
+const TRANSFER: &str = "L8: a transfer moves every lock";
 /// The table passes [`Table::check`].
 pub(crate) const TABLE_CONSISTENT: &str = "the table's own rules";
 
