@@ -120,7 +120,7 @@ impl Session {
     pub async fn pause_requests(&self) -> Result<(), Error> {
         let path = self.own.visible_path()?.ok_or_else(|| Error::NotMounted(self.path.clone()))?;
         self.pause_readers(move || {
-            _ = rustix::fs::getxattr(&path, WAKE_ATTRIBUTE, &mut [0_u8; 1][..])
+            _ = rustix::fs::getxattr(&path, WAKE_ATTRIBUTE, &mut [0_u8; 1][..]);
         })
         .await;
         let Parts { lock_waits, pending, .. } = &self.parts;
