@@ -94,7 +94,7 @@ impl Connector {
         to: &Snapshot,
         granularity: Granularity,
     ) -> Result<Changes, Error> {
-        let disk = self.open_reader(self.volume.handle).await?;
+        let disk = self.open_reader().await?;
         let content = disk.view_snapshot(to.handle);
         if self.volume.size.is_some() {
             restore_mark::require_unset(&self.volume, &*content).await?;
@@ -117,7 +117,7 @@ impl Connector {
         to: &Snapshot,
     ) -> Result<Vec<fs::diff::Change>, Error> {
         self.volume.require_file_system()?;
-        let disk = self.open_reader(self.volume.handle).await?;
+        let disk = self.open_reader().await?;
         let (before, after) = (disk.view_snapshot(from.handle), disk.view_snapshot(to.handle));
         for content in [Arc::clone(&before), Arc::clone(&after)] {
             // An unknown feature may change the meaning of an inode.
@@ -145,5 +145,11 @@ impl Connector {
         let (handle, session, created) =
             (snapshot.handle.0, snapshot.session().0, snapshot.created);
         Ok(format!("{map:032x}-{handle:016x}-{session}-{created}"))
+    }
+
+    /// Opens the volume's disk for reading, without a session.
+    pub(crate) async fn open_reader(&self) -> Result<Arc<Client>, Error> {
+        let (volume, near) = (self.volume.handle, self.config.local_host.clone());
+        self.open_client(ClientConfig { volume, near, ..ClientConfig::new(Fence(0)) }).await
     }
 }

@@ -217,7 +217,6 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if it is; otherwise the step that failed.
     pub async fn require_not_restoring(&self) -> Result<(), Error> {
-        restore_mark::require_unset(&self.volume, &*self.open_reader(self.volume.handle).await?)
-            .await
+        restore_mark::require_unset(&self.volume, &*self.open_reader().await?).await
     }
 }
