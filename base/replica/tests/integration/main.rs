@@ -11,6 +11,7 @@ mod exactly_once;
 mod groups;
 mod membership;
 mod power_loss;
+mod rollback;
 mod single_node;
 mod testing;
 mod three_nodes;

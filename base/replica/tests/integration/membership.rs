@@ -7,7 +7,7 @@ use replica::{Change, Error, ReadMode, Status};
 use wire::NodeId;
 
 /// Waits until the node's status satisfies `done`.
-async fn wait_until(cluster: &Cluster, node: NodeId, what: &str, done: impl Fn(&Status) -> bool) {
+pub(crate) async fn wait_until(cluster: &Cluster, node: NodeId, what: &str, done: impl Fn(&Status) -> bool) {
     let deadline = cluster.deadline();
     loop {
         let status = cluster.host(node).status();
@@ -20,7 +20,7 @@ async fn wait_until(cluster: &Cluster, node: NodeId, what: &str, done: impl Fn(&
 }
 
 /// Requests a change from the leader, retrying until it succeeds.
-async fn change(cluster: &Cluster, change: Change) {
+pub(crate) async fn change(cluster: &Cluster, change: Change) {
     let deadline = cluster.deadline();
     loop {
         let leader = cluster.leader().await;
