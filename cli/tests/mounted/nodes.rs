@@ -3,6 +3,7 @@
 mod administration;
 mod adoption;
 mod backup_role;
+mod certificates;
 mod disaster;
 mod disk_commands;
 mod disks;
