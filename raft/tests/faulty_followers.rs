@@ -1,4 +1,5 @@
 //! Whatever a follower replies, the leader sends it a bounded amount.
+#![expect(clippy::unwrap_used, reason = "the tests may panic")]
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,12 @@ use replica::{Change, Error, ReadMode, Status};
 use wire::NodeId;
 
 /// Waits until the node's status satisfies `done`.
-pub(crate) async fn wait_until(cluster: &Cluster, node: NodeId, what: &str, done: impl Fn(&Status) -> bool) {
+pub(crate) async fn wait_until(
+    cluster: &Cluster,
+    node: NodeId,
+    what: &str,
+    done: impl Fn(&Status) -> bool,
+) {
     let deadline = cluster.deadline();
     loop {
         let status = cluster.host(node).status();

@@ -18,7 +18,8 @@ async fn stop(cluster: &mut Cluster, node: NodeId) {
 async fn take_image(cluster: &mut Cluster, node: NodeId) -> PathBuf {
     stop(cluster, node).await;
     let image = cluster.dir.path().join("image");
-    let copy = std::process::Command::new("cp").arg("-a").args([&cluster.path(node), &image]).status();
+    let copy =
+        std::process::Command::new("cp").arg("-a").args([&cluster.path(node), &image]).status();
     assert!(copy.unwrap().success());
     cluster.start(node).await.unwrap();
     image

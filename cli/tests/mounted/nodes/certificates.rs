@@ -51,7 +51,10 @@ fn ca_is_replaced_while_the_cluster_serves() {
             (trusted.matches("BEGIN").count() == 1).then_some(()).ok_or(trusted)
         });
     }
-    assert!(read("c/tls/ca.key") == read("a/tls/ca.key") && read("a/tls/ca.key") != read("a/tls/ca.key.old"));
+    assert!(
+        read("c/tls/ca.key") == read("a/tls/ca.key")
+            && read("a/tls/ca.key") != read("a/tls/ca.key.old")
+    );
     write_synced(&cluster.path("mnt/after"), "after").unwrap();
     cluster.run(&["mount", &idle, &cluster.text("mnt2"), "--detach"]);
     for name in ["before", "during", "after"] {
