@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use blockstore::{
     ids::ServerId,
-    map::{Change, MapError, MapStatus, MapView, ServerInfo, ServerState, Setting},
+    map::{Change, MapError, MapView, ServerInfo, ServerState, Setting},
+    protocol::identity::MapStatus,
 };
 use client::{
     config::{Client, Peer},

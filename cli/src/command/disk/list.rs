@@ -2,7 +2,8 @@
 
 use blockstore::{
     ids::ServerId,
-    map::{MapStatus, ServerInfo, ServerState},
+    map::{ServerInfo, ServerState},
+    protocol::identity::MapStatus,
 };
 use client::failure::Outcome;
 use serde_json::json;

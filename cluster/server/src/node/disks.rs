@@ -11,7 +11,8 @@ use std::{
 use blockstore::{
     engine::DiskLabel,
     ids::ServerId,
-    map::{MachineReport, MapStatus, ServerInfo},
+    map::{MachineReport, ServerInfo},
+    protocol::identity::MapStatus,
 };
 use client::{
     config::{self, Client},
