@@ -34,6 +34,8 @@ pub(super) struct Balancer {
     next_plan_for_writers: Time,
     /// When each session began to wait for space.
     waiting: BTreeMap<Fence, Time>,
+    /// For each session that was told to ask again, the bytes that it had reported as written.
+    repeated: BTreeMap<Fence, u64>,
     /// The estimate for a cluster that has not opted in, and until when it is used.
     estimate: Option<(Option<Reweighting>, Time)>,
 }
@@ -42,7 +44,18 @@ impl Balancer {
     /// Whether `session`, which lacks space, may still wait.
     pub(super) fn may_wait(&mut self, session: Fence, now: Time) -> bool {
         self.waiting.retain(|_, since| now.since(*since) < WRITER_WAIT_PERIOD);
+        self.repeated.retain(|session, _| self.waiting.contains_key(session));
         now.since(*self.waiting.entry(session).or_insert(now)) < MAX_WRITER_WAIT
+    }
+
+    /// Records that `session` will repeat a request that reports `spent` bytes.
+    pub(super) fn expect_repeat(&mut self, session: Fence, spent: u64) {
+        self.repeated.insert(session, spent);
+    }
+
+    /// The part of `spent` that an earlier attempt of `session` has not reported.
+    pub(super) fn newly_spent(&mut self, session: Fence, spent: u64) -> u64 {
+        if self.repeated.remove(&session) == Some(spent) { 0 } else { spent }
     }
 
     pub(super) fn end_wait(&mut self, session: Fence) {

@@ -90,24 +90,25 @@ impl MapServer {
     ) -> Result<u64, MapError> {
         self.check_leader(deadline).await?;
         self.wait_for_space_reports(deadline).await?;
-        let mut granted = self.grant(session, request, deadline).await?;
+        let spent = self.leader.lock().balancer.newly_spent(session, request.spent);
+        let mut granted = self.grant(session, SpaceRequest { spent, ..request }, deadline).await?;
         if granted < request.least && self.refresh_reports(deadline).await? {
             self.leader.lock().space.total = None;
             granted = self.grant(session, SpaceRequest { spent: 0, ..request }, deadline).await?;
         }
         if granted < request.least {
-            self.delay_refusal(session, request.least, deadline).await?;
+            self.delay_refusal(session, request, deadline).await?;
         } else if granted > request.holds {
             self.leader.lock().balancer.end_wait(session);
         }
         Ok(granted)
     }
 
-    /// Makes a session that lacks `bytes` ask again while groups move off the fullest server.
+    /// Makes a session that lacks space ask again while groups move off the fullest server.
     async fn delay_refusal(
         &self,
         session: Fence,
-        bytes: u64,
+        request: SpaceRequest,
         deadline: Time,
     ) -> Result<(), MapError> {
         let now = self.world.clock.now();
@@ -118,12 +119,13 @@ impl MapServer {
         let waits = {
             let mut leader = self.leader.lock();
             self.with_index(|map, index| {
-                !map.fences.contains(session) && leader.will_have_space(map, index, bytes)
+                !map.fences.contains(session) && leader.will_have_space(map, index, request.least)
             }) && leader.balancer.may_wait(session, now)
         };
         if !waits {
             return Ok(());
         }
+        self.leader.lock().balancer.expect_repeat(session, request.spent);
         self.world.clock.sleep_until(deadline.min(now + WAIT_INTERVAL)).await;
         Err(MapError::NotYet("data is moving off a full block server".to_owned()))
     }

@@ -48,7 +48,9 @@ impl Enrollment {
         check_conflicts(&nodes, &revoked, (&key, adopted), &machine)?;
         // A node that joins again has proved its identity with its key.
         let claim = adoption.as_ref().filter(|_| known.is_none());
-        self.membership.check_join(claim).await?;
+        if known.is_none() {
+            self.membership.check_join(claim).await?;
+        }
         let predecessor = nodes.iter().find(|record| Some(record.node) == adopted);
         if let Some(old) =
             predecessor.filter(|old| request.keep_domain && !old.machine.domain.is_empty())

@@ -29,7 +29,10 @@ use wire::{
 };
 use world::{Time, World};
 
-use super::{disks::settings_of, status_reports::StatusReports};
+use super::{
+    disks::settings_of,
+    status_reports::{StatusReports, record_machine},
+};
 use crate::process::supervisor::{self, Restart, Service, Spec, Tier};
 
 /// How often the children are checked.
@@ -79,6 +82,7 @@ pub async fn run(
         admissions: BTreeMap::new(),
         stopping: BTreeMap::new(),
         modified: BTreeMap::new(),
+        is_clone: false,
     };
     let result = tokio::select! {
         biased;
@@ -124,6 +128,8 @@ struct Node {
     stopping: BTreeMap<Grant, Task>,
     /// When each role file was last modified.
     modified: BTreeMap<Grant, SystemTime>,
+    /// The machine is a copy of one that is running. It starts no server, and only reports itself.
+    is_clone: bool,
 }
 
 impl Node {
@@ -137,12 +143,25 @@ impl Node {
         // Keeps the node's list of the coordinators current, for servers that have lost their own.
         let _members = Remote::new(&self.world, &self.client, wire::Role::Tool, 0)?;
         let reports = StatusReports::start(&self.world, &self.client, &self.settings);
-        let mut scan_at = Time::ZERO;
+        let (mut scan_at, mut is_recorded) = (Time::ZERO, false);
         let ready_by = self.world.clock.now() + timeout;
         let (mut last_status, mut notified, mut announced) = (String::new(), false, false);
         loop {
             renewal::agent()?.check_not_revoked().map_err(|e| Failure::usage(e.to_string()))?;
             let cluster = reports.status();
+            if reports.is_clone() && !std::mem::replace(&mut self.is_clone, true) {
+                tracing::error!("this machine is a clone of a running one, so its servers stop");
+                self.stop_children(|child| !child.has_ended());
+            }
+            // No server of a clone gets ready, so a clone does not change the node's record.
+            if self.children.iter().any(Child::is_ready)
+                && !std::mem::replace(&mut is_recorded, true)
+            {
+                let (cluster, machine) =
+                    (ClusterId(self.client.cluster), self.settings.machine.clone());
+                self.world
+                    .spawn("record machine", record_machine(self.world.clone(), cluster, machine));
+            }
             if self.world.clock.now() >= scan_at {
                 scan_at = self.world.clock.now() + SCAN_INTERVAL;
                 if let Err(error) = self.follow_directory(cluster.as_ref(), timeout) {
@@ -203,18 +222,18 @@ impl Node {
         for child in &mut self.children {
             let grant = child.id.clone();
             let is_pending = self.settings.pending.contains(&grant);
-            // A new block server may register only after its admission, whereas a coordinator must
-            // be running to be admitted.
-            let is_block = grant.kind() == GrantKind::Block;
+            // A new block server may register only after its admission. Any other server must be
+            // running to be admitted.
+            let is_new_block =
+                is_pending && grant.kind() == GrantKind::Block && !self.dir.is_formatted(&grant);
             let may_run = match grant.kind() {
-                GrantKind::Block => !is_pending || self.dir.is_formatted(&grant),
                 GrantKind::Worker => cluster.is_some_and(|status| !status.in_maintenance),
-                _ => true,
+                _ => !is_new_block,
             };
             if may_run {
                 child.tick(self.world.clock.now());
             }
-            if is_pending && (is_block || child.is_ready()) {
+            if is_pending && (is_new_block || child.is_ready()) {
                 self.admissions.entry(grant.clone()).or_insert_with(|| {
                     spawn_admission(&self.world, &self.client, grant, &self.settings.machine)
                 });
@@ -223,7 +242,8 @@ impl Node {
         if let Err(error) = self.record_admissions() {
             tracing::warn!(%error, "cannot record an admission; the next start repeats it");
         }
-        if !self.children.is_empty() && self.children.iter().all(Child::has_ended) {
+        if !self.is_clone && !self.children.is_empty() && self.children.iter().all(Child::has_ended)
+        {
             return Err(Failure::usage("no server of this node can start: see the errors above"));
         }
         Ok(())
@@ -252,7 +272,7 @@ impl Node {
     fn follow_directory(&mut self, cluster: Option<&MachineStatus>, timeout: Duration) -> Outcome {
         let in_maintenance = cluster.is_some_and(|status| status.in_maintenance);
         if in_maintenance {
-            self.stop_children(|grant| grant.kind() == GrantKind::Worker);
+            self.stop_children(|child| child.id.kind() == GrantKind::Worker);
         }
         for server in cluster.iter().flat_map(|status| &status.removed) {
             let id = NodeId(server.0);
@@ -273,7 +293,7 @@ impl Node {
         settings.pending.retain(|grant| !is_admitted(grant));
         let grants = settings.grants.clone();
         self.settings = settings;
-        self.stop_children(|grant| !roles.contains_key(grant) && !grants.contains(grant));
+        self.stop_children(|child| !roles.contains_key(&child.id) && !grants.contains(&child.id));
         self.stopping.retain(|_, task| !task.is_done());
         for (grant, file) in roles {
             let modified = file.metadata().and_then(|it| it.modified()).ok();
@@ -284,7 +304,7 @@ impl Node {
                 if before.is_some() && before != modified {
                     child.restart_now();
                 }
-            } else if is_wanted && !self.stopping.contains_key(&grant) {
+            } else if is_wanted && !self.is_clone && !self.stopping.contains_key(&grant) {
                 // The admission of a new disk needs the certificate that covers it.
                 if let Some(credentials) = wire::tls::credentials(&self.world) {
                     credentials.reload().map_err(nodes::Error::from)?;
@@ -296,8 +316,8 @@ impl Node {
     }
 
     /// Stops some children in the background.
-    fn stop_children(&mut self, is_unwanted: impl Fn(&Grant) -> bool) {
-        for child in self.children.extract_if(.., |child| is_unwanted(&child.id)) {
+    fn stop_children(&mut self, is_unwanted: impl Fn(&Child) -> bool) {
+        for child in self.children.extract_if(.., |child| is_unwanted(child)) {
             tracing::info!("stopping {}", child.spec.name);
             let (grant, world) = (child.id.clone(), self.world.clone());
             let stop = async move {

@@ -1,7 +1,14 @@
 //! The supervisor's reports to the cluster: where the machine is, and which servers do not stay
 //! running. The answers say whether the machine is in maintenance, and which disks were removed.
 
-use std::{net::IpAddr, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use blockstore::{
     ids::ServerId,
@@ -25,6 +32,7 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct StatusReports {
     report: watch::Sender<MachineReport>,
     status: watch::Receiver<Option<MachineStatus>>,
+    is_clone: Arc<AtomicBool>,
 }
 
 impl StatusReports {
@@ -37,20 +45,27 @@ impl StatusReports {
         let (report, reports) = watch::channel(report);
         let (answers, status) = watch::channel(None);
         let (context, seeds, listen) = (world.clone(), client.clone(), node.listen);
+        let is_clone = Arc::new(AtomicBool::new(false));
+        let verdict = is_clone.clone();
         world.spawn("report machine", async move {
-            if let Err(error) = report_forever(&context, &seeds, listen, reports, &answers).await {
+            if let Err(error) =
+                report_forever(&context, &seeds, listen, reports, (&answers, &*verdict)).await
+            {
                 tracing::warn!(%error, "cannot report to the cluster");
                 answers.send_replace(Some(MachineStatus::default()));
             }
         });
-        let record = record_machine(world.clone(), ClusterId(client.cluster), node.machine.clone());
-        world.spawn("record machine", record);
-        Self { report, status }
+        Self { report, status, is_clone }
     }
 
     /// Changes what the next report says.
     pub(super) fn update(&self, change: impl FnOnce(&mut MachineReport)) {
         self.report.send_modify(change);
+    }
+
+    /// Whether the cluster has refused a block server of this machine as the clone of a running one.
+    pub(super) fn is_clone(&self) -> bool {
+        self.is_clone.load(Relaxed)
     }
 
     /// The last answer. `None` until the first attempt has ended.
@@ -64,7 +79,7 @@ async fn report_forever(
     client: &Client,
     listen: IpAddr,
     reports: watch::Receiver<MachineReport>,
-    answers: &watch::Sender<Option<MachineStatus>>,
+    (answers, is_clone): (&watch::Sender<Option<MachineStatus>>, &AtomicBool),
 ) -> Outcome {
     let (mut map, mut servers) = (client.map(world)?, reports.borrow().servers.clone());
     while !answers.is_closed() {
@@ -82,6 +97,14 @@ async fn report_forever(
             tracing::debug!(reason, "the cluster refuses this machine's report");
             next = world.clock.now() + REFUSED_INTERVAL;
         }
+        let given_up = report.failures.iter().filter(|failure| !failure.is_restarted);
+        let given_up: Vec<ServerId> = given_up.filter_map(|failure| failure.server).collect();
+        if !given_up.is_empty()
+            && let Ok(status) = map.status(world.clock.now() + INTERVAL).await
+            && status.clones.iter().any(|clone| given_up.contains(&clone.server))
+        {
+            is_clone.store(true, Relaxed);
+        }
         let last = answers.borrow().clone();
         answers.send_replace(Some(answer.ok().or(last).unwrap_or_default()));
         world.clock.sleep_until(next).await;
@@ -90,7 +113,7 @@ async fn report_forever(
 }
 
 /// Updates the node's record, which `plumeria node set` may have outdated.
-async fn record_machine(world: World, cluster: ClusterId, machine: Machine) {
+pub(super) async fn record_machine(world: World, cluster: ClusterId, machine: Machine) {
     loop {
         let coordinators = renewal::agent().map(Agent::coordinators).unwrap_or_default();
         let mut client = EnrollmentClient::new(&world, cluster, &coordinators);
