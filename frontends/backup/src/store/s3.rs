@@ -30,13 +30,18 @@ impl S3 {
             return Err(invalid());
         }
         let prefix = Path::parse(prefix).map_err(|_| invalid())?;
-        // Fails if a provider is installed already, which serves as well.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        install_tls_provider();
         let client = configure(place)?.with_bucket_name(bucket).build();
         let client = client
             .map_err(|error| Error::Invalid(format!("cannot use S3: {}", describe(&error))))?;
         Ok(Self(Arc::new(PrefixStore::new(client, prefix))))
     }
+}
+
+#[expect(deprecated, reason = "the other provider needs a second cryptography library")]
+fn install_tls_provider() {
+    // Fails if a provider is installed already, which serves as well.
+    let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
 fn configure(place: &Place) -> Result<AmazonS3Builder> {
