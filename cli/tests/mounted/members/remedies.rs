@@ -145,7 +145,7 @@ const SERVERS: &[Row<Processes>] = &[
     },
     Row {
         cause: |it| {
-            sh(it, "for n in 11 12; do plumeria server set client.toml $n --domain rack; done")
+            sh(it, "for n in 11 12; do plumeria server set client.toml $n --domain rack; done");
         },
         problems: &[("too_few_domains", &[Run("volume replicas", 0)])],
     },
