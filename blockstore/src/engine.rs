@@ -465,7 +465,7 @@ impl Store for Engine {
         let mut dirty = self.core.dirty.subscribe();
         async move {
             // An error means that the engine is gone, which the next call reports.
-            let _ = dirty.wait_for(|dirty| *dirty <= limit).await;
+            drop(dirty.wait_for(|dirty| *dirty <= limit).await);
         }
         .boxed()
     }

@@ -228,7 +228,7 @@ impl Server {
     }
 
     /// Follows [`crate::map::Rates::scrub`].
-    pub(crate) fn scrub_rate(&self) -> tokio::sync::watch::Receiver<Option<u64>> {
+    pub(crate) fn scrub_rate(&self) -> world::watch::Receiver<Option<u64>> {
         self.core.scrub_rate.subscribe()
     }
 

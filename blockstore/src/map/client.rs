@@ -99,7 +99,7 @@ impl MapClient {
         let mut leader = self.leader.subscribe();
         let previous = *leader.borrow();
         // The sender lives as long as this client.
-        let _ = leader.wait_for(|leader| *leader != previous && *leader != Some(node)).await;
+        drop(leader.wait_for(|leader| *leader != previous && *leader != Some(node)).await);
     }
 
     /// Makes one attempt. Returns `None` on a timeout or a change of leader.

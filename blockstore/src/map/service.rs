@@ -325,7 +325,7 @@ impl MapServer {
     ) -> Result<(), MapError> {
         let (mut changes, mut reports) = (self.log.moves(), self.reports_changed.subscribe());
         loop {
-            reports.borrow_and_update();
+            drop(reports.borrow_and_update());
             {
                 let leader = self.leader.lock();
                 while items.pop_if(|item| is_done(&leader, *item)).is_some() {}

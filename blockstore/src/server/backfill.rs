@@ -11,8 +11,8 @@ use std::{
 
 use futures_util::{FutureExt, TryStreamExt, future::try_join_all, stream};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
-use world::Time;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use world::{Time, watch};
 
 use super::{
     context::Context,

@@ -2,8 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::watch;
-use world::{Task, Time, World};
+use world::{Task, Time, World, watch};
 
 use super::{
     backfill::Backfills,

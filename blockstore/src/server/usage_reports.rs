@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::watch;
+use world::watch;
 
 use super::{context::Context, map_session::MAP_TIMEOUT};
 use crate::{disk::BLOCK, protocol::link::MapLink};

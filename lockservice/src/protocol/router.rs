@@ -462,7 +462,7 @@ mod tests {
     use async_trait::async_trait;
     use bytes::Bytes;
     use futures_util::{FutureExt as _, stream::BoxStream};
-    use world::{Time, World, watch};
+    use world::{Time, World};
 
     use super::{Member, Router, attempt_timeout};
     use crate::{
