@@ -29,7 +29,7 @@ use self::mount::MOUNT_OPTIONS;
 pub(crate) use self::mount::{
     JobProxy, Mount, Placeholder, Reload, SyncMounts, Umount, UmountCall,
 };
-pub(crate) use self::mr::{Job, JobName, Mr};
+pub(crate) use self::mr::{Job, Mr};
 pub(crate) use self::parse::{Invocation, command, parse};
 pub(crate) use self::recover::{LossTarget, Recover};
 

@@ -277,7 +277,7 @@ impl Mount {
     }
 
     /// A function that returns [`Mount::status`], or `None` once the mount is gone.
-    pub fn status_reader(&self) -> impl Fn() -> Option<crate::Status> + Send + Sync + use<> {
+    pub fn status_reader(&self) -> impl Fn() -> Option<Status> + Send + Sync + use<> {
         let mounted = Arc::downgrade(&self.mounted);
         move || Some(mounted.upgrade()?.status())
     }
@@ -286,7 +286,7 @@ impl Mount {
     /// first call has an effect.
     pub fn describe_status_with(
         &self,
-        describe: impl Fn(&crate::Status) -> String + Send + Sync + 'static,
+        describe: impl Fn(&Status) -> String + Send + Sync + 'static,
     ) {
         self.mounted.describe_status.get_or_init(|| Box::new(describe));
     }
