@@ -13,10 +13,13 @@ use fuse::{Errno, Ino, Result};
 use parking_lot::Mutex;
 use world::Wall;
 
-use crate::{
-    lock_owners::WRITABLE,
-    status::{LossKind, Losses, LostFile},
-};
+use crate::status::{LossKind, Losses, LostFile};
+
+/// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
+/// because `fcntl` can change them.
+pub(crate) const DIRECT: u64 = 1 << 63;
+/// Set in the handle of a file that was opened for writing.
+pub(crate) const WRITABLE: u64 = 1 << 62;
 
 /// The number of affected files that are remembered for [`Losses::files`].
 const MAX_LISTED_FILES: usize = 1000;

@@ -5,7 +5,6 @@ mod locks;
 mod names;
 mod open;
 mod read;
-mod retry;
 mod size;
 mod sync;
 mod write;
@@ -28,20 +27,19 @@ use fuse::{
 use parking_lot::{Mutex, RwLock};
 use world::{Time, Wall, World};
 
-pub(crate) use self::retry::Reconnection;
 use crate::{
     control,
     convert::{
         attributes_out, caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out,
         rename_mode_in,
     },
-    descriptors::Descriptors,
     in_flight::InFlightIo,
     lock_owners::LockOwners,
     lookups::{CachedInode, LookupCounts},
     monitoring::Monitor,
     names::{Names, Target},
     retry_handles::RetryHandles,
+    sessions::{FsResult, Sessions},
     size_hints::SizeHints,
     teardown::Teardown,
 };
@@ -55,8 +53,7 @@ pub(crate) struct MountedFs {
     pub(crate) in_flight: Arc<InFlightIo>,
     pub(crate) size_hints: Arc<SizeHints>,
     pub(crate) lock_owners: LockOwners,
-    pub(crate) descriptors: Descriptors,
-    pub(crate) reconnection: Reconnection,
+    pub(crate) sessions: Sessions,
     /// The timeout of one invalidation.
     pub(crate) invalidate_timeout: Duration,
     /// Until this time, a lookup may be the kernel's retry of a call that got `ESTALE`.
@@ -128,6 +125,21 @@ impl MountedFs {
         Ok(self.attributes(entry))
     }
 
+    /// As [`Sessions::retry`], for a change. On a synchronous mount, also makes the change durable.
+    async fn change<T, F>(
+        &self,
+        inodes: &[Ino],
+        call: impl Fn(Arc<Fs>) -> F + Send + Sync,
+    ) -> Result<T>
+    where
+        F: Future<Output = FsResult<T>> + Send,
+        T: Send,
+    {
+        let (fs, result) = self.check_stale(self.sessions.retry_on(inodes, call).await)?;
+        self.commit_if_sync(&fs).await?;
+        Ok(result)
+    }
+
     /// On a synchronous mount, makes the changes on `fs` durable.
     async fn commit_if_sync(&self, fs: &Fs) -> Result<()> {
         if self.synchronous {
@@ -167,14 +179,16 @@ impl FileSystem for MountedFs {
     async fn lookup_inode(&self, ino: Ino) -> Result<Entry> {
         // The kernel compares the generation with that in the file handle.
         let lookup = |fs: Arc<Fs>| async move { fs.lookup_inode(ino_in(ino), None).await };
-        let mut found = self.retry(&[], lookup).await.map_err(error_out)?;
+        let mut found = self.sessions.retry(&[], lookup).await.map_err(error_out)?;
         self.announce(&mut found).await;
         Ok(self.entry(&found))
     }
 
     async fn lookup_parent(&self, ino: Ino) -> Result<Entry> {
-        let found =
-            self.retry(&[ino], |fs| async move { fs.lookup_parent(ino_in(ino)).await }).await;
+        let found = self
+            .sessions
+            .retry(&[ino], |fs| async move { fs.lookup_parent(ino_in(ino)).await })
+            .await;
         Ok(self.entry(&found.map_err(error_out)?))
     }
 
@@ -205,7 +219,8 @@ impl FileSystem for MountedFs {
     }
 
     async fn inode_flags(&self, ino: Ino) -> Result<u32> {
-        let found = self.retry(&[ino], |fs| async move { fs.statx(ino_in(ino)).await }).await;
+        let found =
+            self.sessions.retry(&[ino], |fs| async move { fs.statx(ino_in(ino)).await }).await;
         Ok(self.check_stale(found)?.flags.bits())
     }
 
@@ -234,7 +249,7 @@ impl FileSystem for MountedFs {
 
     async fn readlink(&self, ino: Ino) -> Result<Bytes> {
         let read = |fs: Arc<Fs>| async move { fs.readlink(ino_in(ino)).await };
-        self.check_stale(self.retry(&[ino], read).await)
+        self.check_stale(self.sessions.retry(&[ino], read).await)
     }
 
     async fn make(&self, parent: Ino, name: &[u8], new: NewNode) -> Result<Entry> {
@@ -313,7 +328,7 @@ impl FileSystem for MountedFs {
         let (old, new) = (ino_in(from.0), ino_in(to.0));
         let rename = |fs: Arc<Fs>| async move {
             if mode == fs::RenameMode::Replace {
-                self.check_replacement(&fs, (old, from.1), (new, to.1)).await?;
+                self.sessions.check_replacement(&fs, (old, from.1), (new, to.1)).await?;
             }
             fs.rename_inodes((old, from.1), (new, to.1), mode).await
         };
@@ -353,7 +368,7 @@ impl FileSystem for MountedFs {
 
     async fn release(&self, ino: Ino, handle: u64, flags: OpenFlags) -> Result<()> {
         self.lookups.with(ino, CachedInode::note_release);
-        self.close_handle(ino, handle, open::can_map(flags));
+        self.sessions.close_handle(ino, handle, open::can_map(flags));
         Ok(())
     }
 
@@ -403,12 +418,12 @@ impl FileSystem for MountedFs {
         if !open::is_writable(handle) {
             return Ok(());
         }
-        self.descriptors.check(ino, handle)?;
+        self.sessions.descriptors.check(ino, handle)?;
         self.fs().take_writeback_error(ino_in(ino)).map_err(error_out)
     }
 
     fn check_handle(&self, ino: Ino, handle: u64) -> Result<()> {
-        self.descriptors.check(ino, handle)
+        self.sessions.descriptors.check(ino, handle)
     }
 
     async fn getlk(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
@@ -444,13 +459,14 @@ impl FileSystem for MountedFs {
     }
 
     async fn fsync(&self, ino: Ino, _data_only: bool) -> Result<()> {
-        let synced = self.retry(&[ino], |fs| async move { fs.fsync(ino_in(ino)).await }).await;
-        self.finish_fsync(ino, synced)
+        let synced =
+            self.sessions.retry(&[ino], |fs| async move { fs.fsync(ino_in(ino)).await }).await;
+        self.sessions.finish_fsync(ino, synced)
     }
 
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
         let open = |fs: Arc<Fs>| async move { fs.open(ino_in(ino), false).await };
-        let (fs, _) = self.check_stale(self.retry_on(&[ino], open).await)?;
+        let (fs, _) = self.check_stale(self.sessions.retry_on(&[ino], open).await)?;
         Ok(self.new_handle(&fs, ino, false, false))
     }
 
@@ -464,7 +480,7 @@ impl FileSystem for MountedFs {
         let request = self.name_request(ino, b"");
         let read =
             |fs: Arc<Fs>| async move { fs.readdir(ino_in(ino), cookie, max, attributes).await };
-        let mut entries = self.retry(&[ino], read).await.map_err(error_out)?;
+        let mut entries = self.sessions.retry(&[ino], read).await.map_err(error_out)?;
         self.announce_listing(&mut entries).await;
         let dirent = |dirent: fs::DirEntry| DirEntry {
             ino: ino_out(dirent.ino),
@@ -479,18 +495,19 @@ impl FileSystem for MountedFs {
     }
 
     async fn releasedir(&self, ino: Ino, handle: u64) -> Result<()> {
-        self.close_handle(ino, handle, false);
+        self.sessions.close_handle(ino, handle, false);
         Ok(())
     }
 
     async fn fsyncdir(&self, ino: Ino) -> Result<()> {
-        let synced = self.retry(&[ino], |fs| async move { fs.fsyncdir(ino_in(ino)).await }).await;
-        self.finish_fsync(ino, synced)
+        let synced =
+            self.sessions.retry(&[ino], |fs| async move { fs.fsyncdir(ino_in(ino)).await }).await;
+        self.sessions.finish_fsync(ino, synced)
     }
 
     async fn syncfs(&self) -> Result<()> {
         self.sync_mount().await?;
-        if self.descriptors.take_unreported_loss() { Err(Errno::IO) } else { Ok(()) }
+        if self.sessions.descriptors.take_unreported_loss() { Err(Errno::IO) } else { Ok(()) }
     }
 
     async fn destroy(&self) -> Result<()> {
@@ -502,7 +519,8 @@ impl FileSystem for MountedFs {
     }
 
     async fn space_at(&self, ino: Ino) -> Result<Space> {
-        let stat = self.retry(&[], |fs| async move { fs.statfs_at(ino_in(ino)).await }).await;
+        let stat =
+            self.sessions.retry(&[], |fs| async move { fs.statfs_at(ino_in(ino)).await }).await;
         let stat = stat.map_err(error_out)?;
         Ok(Space {
             block_size: stat.block_size,
@@ -518,12 +536,12 @@ impl FileSystem for MountedFs {
             return self.read_control_attribute(ino, name).await;
         }
         let get = |fs: Arc<Fs>| async move { fs.getxattr(ino_in(ino), name).await };
-        self.check_stale(self.retry(&[ino], get).await)
+        self.check_stale(self.sessions.retry(&[ino], get).await)
     }
 
     async fn listxattr(&self, ino: Ino) -> Result<Vec<Vec<u8>>> {
         let list = |fs: Arc<Fs>| async move { fs.listxattr(ino_in(ino)).await };
-        self.retry(&[ino], list).await.map_err(error_out)
+        self.sessions.retry(&[ino], list).await.map_err(error_out)
     }
 
     async fn setxattr(

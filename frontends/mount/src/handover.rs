@@ -111,7 +111,7 @@ impl<'a> Pause<'a> {
             retry_handles: self.retry_handles.iter().map(|ino| ino.0).collect(),
             estale_retry_until,
             paths,
-            descriptors: mounted.descriptors.export().encode_to_vec(),
+            descriptors: mounted.sessions.descriptors.export().encode_to_vec(),
         };
         (device, saved.encode_to_vec())
     }
@@ -153,7 +153,7 @@ pub async fn take_over(
     let (saved, extra) = (&state.saved, state.connection.fixed_options(extra));
     let mounted = new_mounted_fs(world, &fs, options, extra, description);
     mounted.lookups.restore(&saved.inodes);
-    mounted.descriptors.import(state.descriptors.clone());
+    mounted.sessions.descriptors.import(state.descriptors.clone());
     mounted.lock_owners.restore(saved.last_handle, &saved.lock_records);
     *mounted.names.lock() = Names::restore(&saved.directories);
     *mounted.monitor.paths.lock() = Paths::restore(&saved.paths);

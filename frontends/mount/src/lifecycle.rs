@@ -14,18 +14,9 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    convert::ino_in,
-    descriptors::Descriptors,
-    error::Error,
-    filesystem::{MountedFs, Reconnection},
-    in_flight::InFlightIo,
-    invalidate::Invalidator,
-    lock_owners::LockOwners,
-    lookups::LookupCounts,
-    monitoring::Monitor,
-    retry_handles::RetryHandles,
-    size_hints::SizeHints,
-    status::Status,
+    convert::ino_in, error::Error, filesystem::MountedFs, in_flight::InFlightIo,
+    invalidate::Invalidator, lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor,
+    retry_handles::RetryHandles, sessions::Sessions, size_hints::SizeHints, status::Status,
     teardown::Teardown,
 };
 
@@ -89,21 +80,22 @@ pub(crate) fn new_mounted_fs(
         fs.allow_write_upgrade();
     }
     let lookups = Arc::new(LookupCounts::default());
+    let current = Arc::new(RwLock::new(fs.clone()));
+    let monitor = Arc::new(Monitor::new(extra.log_slower_than));
     let mounted = Arc::new(MountedFs {
         world: world.clone(),
-        fs: Arc::new(RwLock::new(fs.clone())),
+        sessions: Sessions::new(world, &current, &lookups, &monitor),
+        fs: current,
         lookups: lookups.clone(),
         in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
         size_hints: Arc::new(SizeHints::new(lookups)),
         lock_owners: LockOwners::default(),
         retry_handles: RetryHandles::default(),
-        descriptors: Descriptors::default(),
-        reconnection: Reconnection::default(),
         invalidate_timeout: options.answer_within.saturating_add(INVALIDATE_MARGIN),
         estale_retry_until: world.clock.now().into(),
         attached: false.into(),
         names: Arc::default(),
-        monitor: Arc::new(Monitor::new(extra.log_slower_than)),
+        monitor,
         notifier: None.into(),
         connection: OnceLock::new(),
         synchronous: options.synchronous,
@@ -262,24 +254,24 @@ impl Mount {
         }
         next.show_snapshots_in(self.mounted.root);
         next.attach_kernel(self.invalidator.clone());
-        self.mounted.switch_to(next, &self.invalidator).await
+        self.mounted.sessions.switch_to(next, &self.invalidator, &self.mounted.lock_owners).await
     }
 
     /// Sets why the cluster refuses a new session. While it does, calls fail instead of waiting.
     pub fn set_refusal(&self, reason: Option<&str>) {
-        *self.mounted.reconnection.refusal.lock() = reason.map(str::to_owned);
+        *self.mounted.sessions.refusal.lock() = reason.map(str::to_owned);
     }
 
     /// Whether the mount serves calls, and what it has lost. Never waits for the cluster.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.mounted.status()
+        self.mounted.sessions.status()
     }
 
     /// A function that returns [`Mount::status`], or `None` once the mount is gone.
     pub fn status_reader(&self) -> impl Fn() -> Option<Status> + Send + Sync + use<> {
         let mounted = Arc::downgrade(&self.mounted);
-        move || Some(mounted.upgrade()?.status())
+        move || Some(mounted.upgrade()?.sessions.status())
     }
 
     /// Sets how the attribute [`control::STATE`](crate::control::STATE) shows the status. Only the

@@ -21,12 +21,6 @@ use world::Time;
 
 use crate::saved::SavedLockRecord;
 
-/// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
-/// because `fcntl` can change them.
-pub(crate) const DIRECT: u64 = 1 << 63;
-/// Set in the handle of a file that was opened for writing.
-pub(crate) const WRITABLE: u64 = 1 << 62;
-
 /// A lock owner's use of one open file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Key {
@@ -219,7 +213,8 @@ mod tests {
     use fs::LockOwner;
     use fuse::Ino;
 
-    use super::{DIRECT, Key, LockOwners, WRITABLE};
+    use super::{Key, LockOwners};
+    use crate::descriptors::{DIRECT, WRITABLE};
 
     const FILE: Ino = Ino(7);
 

@@ -113,7 +113,7 @@ def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
     os.fsync(fds["clean"])
     equal(os.pread(reader, 9, 0), b"old")
     for name in ("changed", "locked", "deleted"):
-        calls = [(os.pread, 1, 0), (os.pwrite, b"x", 0), (os.ftruncate, 0), (os.fsync,), (os.fsync,)]
+        calls = [(os.pread, 1, 0), (os.pwrite, b"x", 0), (os.ftruncate, 0), *[(os.fsync,)] * 2]
         errors = {error_of(call, fds[name], *arguments) for call, *arguments in calls}
         equal(errors, {"EIO"}, name)
         equal(error_of(flock, fds[name], LOCK_EX | LOCK_NB), "EIO", name)

@@ -26,10 +26,10 @@ impl MountedFs {
         self.verify_names(ino).await?;
         let get = |fs: Arc<Fs>| async move {
             let Some(handle) = handle else { return fs.getattr(ino_in(ino)).await };
-            self.check_descriptor(ino, handle)?;
+            self.sessions.check_descriptor(ino, handle)?;
             fs.getattr_for_read(ino_in(ino)).await
         };
-        let mut entry = self.check_stale(self.retry(&[], get).await)?;
+        let mut entry = self.check_stale(self.sessions.retry(&[], get).await)?;
         let is_lowering = self.lookups.with(ino, |inode| {
             if handle.is_some() {
                 inode.note_size_use();
@@ -48,7 +48,7 @@ impl MountedFs {
         ino: Ino,
     ) -> Result<(Attributes, Option<Wall>, Duration)> {
         self.verify_names(ino).await?;
-        let found = self.retry(&[], |fs| async move { fs.statx(ino_in(ino)).await }).await;
+        let found = self.sessions.retry(&[], |fs| async move { fs.statx(ino_in(ino)).await }).await;
         let fs::Statx { mut entry, btime, .. } = self.check_stale(found)?;
         self.announce(&mut entry).await;
         let (attributes, lifetime) = self.current_attributes(ino, &entry)?;
@@ -88,7 +88,7 @@ impl MountedFs {
         let (first, node, ino) = (&self.fs(), ino, ino_in(ino));
         let (resized, clears) = (set.size.is_some(), clear_set_id && set.mode.is_none());
         let change = |fs: Arc<Fs>| async move {
-            self.check_repeated(node, first, &fs)?;
+            self.sessions.check_repeated(node, first, &fs)?;
             // Membership in the previous group decides, and root is exempt.
             let old_gid = match set.gid {
                 Some(_) if clears && process.caller().uid != 0 => {
@@ -98,10 +98,11 @@ impl MountedFs {
             };
             Ok((old_gid, fs.setattr(ino, set_in(set, clear_set_id)).await?))
         };
-        let (fs, (old_gid, mut entry)) = self.check_stale(self.retry_on(&[node], change).await)?;
+        let (fs, (old_gid, mut entry)) =
+            self.check_stale(self.sessions.retry_on(&[node], change).await)?;
         if set.size == Some(0) {
             // No later sync is about the lost data.
-            self.take_unreported(node);
+            self.sessions.take_unreported(node);
         }
         // A setgid bit without group execute permission remains. Only group members may keep it.
         if clears
@@ -139,7 +140,7 @@ impl MountedFs {
         let may_keep_setgid = move |gid| process.in_group_or_capable(gid);
         let strip =
             |fs: Arc<Fs>| async move { fs.strip_privileges(ino_in(ino), may_keep_setgid).await };
-        self.retry(&[ino], strip).await.map_err(error_out)
+        self.sessions.retry(&[ino], strip).await.map_err(error_out)
     }
 
     pub(super) async fn set_xattr(

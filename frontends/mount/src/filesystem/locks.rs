@@ -6,10 +6,11 @@ use fs::{ByteRange, Fs, LockOutcome, LockOwner, LockRequest, WaitMode};
 use fuse::{FileLock, Ino, Interrupted, Result};
 use world::Time;
 
-use super::{MountedFs, retry::is_session_lost};
+use super::MountedFs;
 use crate::{
     convert::{LAST_BYTE, error_out, ino_in, lock_kind_out, lock_outcome_out, lock_request_in},
     lock_owners::{Key, Records, RequestGuard},
+    sessions::is_session_lost,
 };
 
 /// How long after a close a conflicting request waits for the RELEASE that may follow.
@@ -91,7 +92,7 @@ impl MountedFs {
             }
         }
         while let Some(interrupted) = &wait {
-            match self.wait_for_lock(request, interrupted).await? {
+            match self.submit_until(request, WaitMode::Wait, Some(interrupted)).await? {
                 // Another thread has locked this open file meanwhile, so this is a conversion too.
                 LockOutcome::Deadlock => self.unlock_all(key).await?,
                 outcome => return self.finish(key, outcome),
@@ -169,7 +170,7 @@ impl MountedFs {
             let takes_lock = request.mode.is_some() && wait_mode != WaitMode::Test;
             let mut keys = self.lock_owners.records.lock().requesters(ino, request.by);
             keys.retain(|_| takes_lock);
-            keys.iter().try_for_each(|key| self.check_descriptor(ino, key.handle))?;
+            keys.iter().try_for_each(|key| self.sessions.check_descriptor(ino, key.handle))?;
             let cancel = async {
                 match interrupted {
                     Some(interrupted) => interrupted.signalled().await,
@@ -186,15 +187,7 @@ impl MountedFs {
             }
             Ok(outcome)
         };
-        self.retry(&[ino], submit).await.map_err(error_out)
-    }
-
-    async fn wait_for_lock(
-        &self,
-        request: LockRequest,
-        interrupted: &Interrupted,
-    ) -> Result<LockOutcome> {
-        self.submit_until(request, WaitMode::Wait, Some(interrupted)).await
+        self.sessions.retry(&[ino], submit).await.map_err(error_out)
     }
 
     /// Linux reports `EDEADLK` for POSIX locks only. An OFD request keeps waiting, because
@@ -205,7 +198,7 @@ impl MountedFs {
         signal: &Interrupted,
     ) -> Result<LockOutcome> {
         loop {
-            let outcome = self.wait_for_lock(request, signal).await?;
+            let outcome = self.submit_until(request, WaitMode::Wait, Some(signal)).await?;
             if outcome != LockOutcome::Deadlock || !signal.process().waits_for_ofd_lock() {
                 return Ok(outcome);
             }

@@ -81,7 +81,7 @@ impl MountedFs {
         let is_unverified = entry.attributes.kind == fs::Kind::Directory
             && self.names.lock().is_unverified(ino_out(entry.attributes.ino));
         // The kernel then names the handle before each read, also of cached pages.
-        let has_faults = self.descriptors.has_faults(ino_out(entry.attributes.ino));
+        let has_faults = self.sessions.descriptors.has_faults(ino_out(entry.attributes.ino));
         if is_unverified || has_faults {
             Duration::ZERO
         } else {
@@ -112,7 +112,7 @@ impl MountedFs {
             let looked_up = &*name;
             let resolve =
                 |fs: Arc<Fs>| async move { fs.resolve_name(ino_in(directory), looked_up).await };
-            let found = match self.retry(&[], resolve).await {
+            let found = match self.sessions.retry(&[], resolve).await {
                 // The directory was removed. The caller reports that.
                 Err(fs::Error::Stale | fs::Error::NotDirectory) => None,
                 found => self.check_stale(found)?,

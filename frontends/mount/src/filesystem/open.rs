@@ -13,8 +13,8 @@ use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result};
 use super::MountedFs;
 use crate::{
     convert::{creator_in, error_out, ino_in, ino_out},
+    descriptors::{DIRECT, WRITABLE},
     in_flight::ALL,
-    lock_owners::{DIRECT, WRITABLE},
     retry_handles::ESTALE_RETRY_WINDOW,
 };
 
@@ -68,19 +68,9 @@ impl MountedFs {
         let handle_flags = if direct { DIRECT } else { 0 } | if is_writable { WRITABLE } else { 0 };
         let handle = self.lock_owners.next_handle() | handle_flags;
         let current = self.fs.read();
-        self.descriptors.add(ino, handle, !Arc::ptr_eq(&current, fs));
+        self.sessions.descriptors.add(ino, handle, !Arc::ptr_eq(&current, fs));
         // Every close must be reported, since closing any descriptor ends a process's POSIX locks.
         Opened { handle, keep_cache: true, direct, skip_flush: false }
-    }
-
-    pub(super) fn close_handle(&self, ino: Ino, handle: u64, can_map: bool) {
-        let fs = self.fs.read();
-        if self.descriptors.remove(ino, handle) {
-            if can_map {
-                fs.unmap(ino_in(ino));
-            }
-            fs.release(ino_in(ino));
-        }
     }
 
     /// Whether a file is changing behind the page cache, and the kernel can do without that cache.
@@ -106,10 +96,10 @@ impl MountedFs {
     pub(super) async fn lookup_name(&self, parent: Ino, name: &[u8]) -> Result<fs::Lookup> {
         if self.world.clock.now() >= *self.estale_retry_until.lock() {
             let lookup = |fs: Arc<Fs>| async move { fs.lookup(ino_in(parent), name).await };
-            return self.check_stale(self.retry(&[parent], lookup).await);
+            return self.check_stale(self.sessions.retry(&[parent], lookup).await);
         }
         let lookup = |fs: Arc<Fs>| async move { fs.lookup_open(ino_in(parent), name).await };
-        let found = self.check_stale(self.retry(&[parent], lookup).await)?;
+        let found = self.check_stale(self.sessions.retry(&[parent], lookup).await)?;
         if let fs::Lookup::Found(entry) = &found {
             self.release_after_retry(entry.attributes.ino);
         }
@@ -134,7 +124,7 @@ impl MountedFs {
             }
             if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await }
         };
-        let (fs, ()) = self.check_stale(self.retry_on(&[ino], open).await)?;
+        let (fs, ()) = self.check_stale(self.sessions.retry_on(&[ino], open).await)?;
         Ok(self.opened(&fs, ino, flags, false))
     }
 
@@ -148,7 +138,7 @@ impl MountedFs {
         let create = |fs: Arc<Fs>| async move {
             fs.create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(new)).await
         };
-        let (fs, made) = self.check_stale(self.retry_on(&[parent], create).await)?;
+        let (fs, made) = self.check_stale(self.sessions.retry_on(&[parent], create).await)?;
         if can_map(flags) {
             fs.map(made.attributes.ino);
         }
@@ -176,7 +166,7 @@ impl MountedFs {
                 made => made,
             }
         };
-        let (fs, mut made) = self.check_stale(self.retry_on(&[parent], create).await)?;
+        let (fs, mut made) = self.check_stale(self.sessions.retry_on(&[parent], create).await)?;
         self.commit_if_sync(&fs).await?;
         if can_map(flags) {
             // The inode's lock is already held exclusively.

@@ -64,10 +64,10 @@ impl MountedFs {
         (from, to): Range,
     ) -> Result<Vec<Bytes>> {
         let read = |fs: Arc<Fs>| async move {
-            self.check_descriptor(ino, handle)?;
+            self.sessions.check_descriptor(ino, handle)?;
             fs.read(ino_in(ino), from, to - from).await
         };
-        self.retry(&[ino], read).await.map_err(error_out)
+        self.sessions.retry(&[ino], read).await.map_err(error_out)
     }
 
     /// Serves a READ whose pages the kernel has locked, and will cache.

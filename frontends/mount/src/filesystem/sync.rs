@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fs::Fs;
 use fuse::{Errno, Ino, Result};
 
-use super::{MountedFs, retry::FsResult};
+use super::MountedFs;
 use crate::{
     control,
     convert::{error_out, ino_in},
@@ -22,19 +22,7 @@ impl MountedFs {
             // If the file system lost nothing but its lease, nothing is left to write.
             if fs.failure().is_some() && fs.wait_until_failed().await { Ok(()) } else { synced }
         };
-        self.retry(&[], sync).await.map_err(error_out)
-    }
-
-    /// Fails an `fsync` of a file whose changes an earlier session has lost, once.
-    pub(super) fn finish_fsync(&self, ino: Ino, synced: FsResult<()>) -> Result<()> {
-        let has_lost = self.take_unreported(ino);
-        synced.map_err(error_out)?;
-        if has_lost { Err(Errno::IO) } else { Ok(()) }
-    }
-
-    /// Returns whether `ino` has lost changes that no call has reported, and forgets that.
-    pub(super) fn take_unreported(&self, ino: Ino) -> bool {
-        self.descriptors.take_unreported(ino, || self.lookups.with(ino, |inode| inode.generation))
+        self.sessions.retry(&[], sync).await.map_err(error_out)
     }
 
     /// See [`fuse::FileSystem::destroy`]. [`Mount::unmount`](crate::Mount::unmount) does the
@@ -78,7 +66,7 @@ impl MountedFs {
         }
         if name == control::STATE.as_bytes() {
             let describe = self.describe_status.get().ok_or(Errno::NODATA)?;
-            return Ok(describe(&self.status()).into());
+            return Ok(describe(&self.sessions.status()).into());
         }
         if name == control::QUOTA.as_bytes() {
             return self.describe_quota(ino).await;
@@ -94,7 +82,7 @@ impl MountedFs {
             return Err(Errno::NODATA);
         }
         match self.sync_mount().await {
-            Ok(()) if self.descriptors.take_unreported_loss() => Err(Errno::SHUTDOWN),
+            Ok(()) if self.sessions.descriptors.take_unreported_loss() => Err(Errno::SHUTDOWN),
             Ok(()) => Ok(Bytes::new()),
             Err(_) if self.fs().failure().is_some() => Err(Errno::SHUTDOWN),
             Err(error) => Err(error),

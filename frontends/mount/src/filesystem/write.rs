@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fs::Fs;
-use fuse::{
-    Allocate, Errno, Ino, Invalidation, Process, Result, SetAttributes, Whence, WriteOptions,
-};
+use fuse::{Allocate, Ino, Invalidation, Process, Result, SetAttributes, Whence, WriteOptions};
 
 use super::{
     MountedFs,
@@ -34,7 +32,7 @@ impl MountedFs {
         if options.mapped {
             return self.write_buffered(file, offset, bytes, options, process).await;
         }
-        self.descriptors.check(ino, handle)?;
+        self.sessions.descriptors.check(ino, handle)?;
         let is_direct = open::is_direct(handle);
         let range = (offset, offset.saturating_add(bytes.len() as u64));
         let known = self.note_write(ino, options);
@@ -126,7 +124,7 @@ impl MountedFs {
             self.clear_set_id(ino, process).await?
         } else {
             let kill = |fs: Arc<Fs>| async move { fs.kill_privileges(ino_in(ino), false).await };
-            self.retry(&[ino], kill).await.map_err(error_out)?
+            self.sessions.retry(&[ino], kill).await.map_err(error_out)?
         };
         if mode_changed {
             // With its cached mode, the kernel would still execute the new contents as setuid.
@@ -179,10 +177,10 @@ impl MountedFs {
         let has_fsetid = process.can_keep_set_id();
         let groups = &if has_fsetid { Vec::new() } else { process.groups() };
         let allocate = |fs: Arc<Fs>| async move {
-            self.check_repeated(ino, first, &fs)?;
+            self.sessions.check_repeated(ino, first, &fs)?;
             fs.allocate_as(ino_in(ino), offset, length, mode, has_fsetid, groups).await
         };
-        let mode_changed = self.retry_on(&[ino], allocate).await;
+        let mode_changed = self.sessions.retry_on(&[ino], allocate).await;
         // The kernel keeps its cached mode across fallocate, and would still honor the setuid bit.
         // A call that failed may have cleared the bit too.
         if !matches!(mode_changed, Ok((_, false))) {
@@ -222,7 +220,7 @@ impl MountedFs {
         let mut flushed = offset;
         loop {
             let seek = |fs: Arc<Fs>| async move { fs.seek(file, offset, wants_hole).await };
-            let found = self.retry(&[ino], seek).await;
+            let found = self.sessions.retry(&[ino], seek).await;
             let fs = self.fs();
             let size = fs.may_have_dirty_mappings(file).then(|| fs.cached_size(file)).flatten();
             let Some(size) = size else { return found.map_err(error_out) };
@@ -248,40 +246,22 @@ impl MountedFs {
         options: WriteOptions,
     ) -> Result<u64> {
         let (fs, at) = if options.mapped && !options.append {
-            (self.write_mapped((ino, handle), offset, bytes).await?, offset)
+            (self.sessions.write_mapped((ino, handle), offset, bytes).await?, offset)
         } else {
             let bytes = &bytes;
             let write = |fs: Arc<Fs>| async move {
-                self.check_descriptor(ino, handle)?;
+                self.sessions.check_descriptor(ino, handle)?;
                 if options.append {
                     return fs.append(ino_in(ino), bytes.clone()).await;
                 }
                 fs.write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
             };
-            self.retry_on(&[ino], write).await.map_err(error_out)?
+            self.sessions.retry_on(&[ino], write).await.map_err(error_out)?
         };
         if options.sync || self.synchronous {
             fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
         Ok(at)
-    }
-
-    /// Writes pages of a mapping, and returns the file system that has them. That is not repeated in
-    /// the next session, because whole pages would undo what other mounts have written since.
-    async fn write_mapped(
-        &self,
-        (ino, handle): OpenFile,
-        offset: u64,
-        bytes: Bytes,
-    ) -> Result<Arc<Fs>> {
-        let fs = self.fs();
-        self.descriptors.check_mapped_write(ino, handle)?;
-        let Err(error) = fs.write_mapped(ino_in(ino), offset, bytes).await else { return Ok(fs) };
-        fs.note_lost_mmap_write();
-        if error.errno() == Errno::IO.raw_os_error() {
-            self.note_lost_mapped_write(ino);
-        }
-        Err(error_out(error))
     }
 
     pub(super) fn invalidate_attributes(&self, ino: Ino) -> impl Future<Output = ()> + use<> {

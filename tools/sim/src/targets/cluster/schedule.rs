@@ -479,7 +479,8 @@ impl Schedule {
             Ok(checked) => checked.into_iter().flatten().for_each(|name| self.count_check(name)),
             Err((invariant, what)) => return Err(self.violated(invariant, what)),
         }
-        self.count_resumed_sessions();
+        let resumed = outage::count_resumed(&self.mounts, &mut self.lapsed);
+        self.report.count(events::RESUMED_SESSIONS, resumed);
         let mut held: Vec<(Span, Mode, u64)> = Vec::new();
         let mut leased = Vec::new();
         for (client, mount) in &self.mounts {

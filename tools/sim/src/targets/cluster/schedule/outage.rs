@@ -1,10 +1,10 @@
 //! Outages and long partitions, which the mounts that wait must outlast.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use lockservice::{Locks as _, SessionId};
 
-use super::Schedule;
+use super::{NumberedMount, Schedule};
 use crate::{
     Error,
     targets::{
@@ -103,17 +103,19 @@ impl Schedule {
         }
         Ok(())
     }
+}
 
-    /// Counts the sessions that have been renewed after their lease had lapsed.
-    pub(super) fn count_resumed_sessions(&mut self) {
-        for (_, mount) in &self.mounts {
-            let running = mount.running.lock();
-            let Some(clerk) = running.as_ref().map(|running| &running.clerk) else { continue };
-            if mount.world.clock.now() >= clerk.valid_until() {
-                self.lapsed.insert(clerk.session());
-            } else if self.lapsed.remove(&clerk.session()) {
-                self.report.count(events::RESUMED_SESSIONS, 1);
-            }
+/// Returns how many sessions in `lapsed` have been renewed, and updates that set.
+pub(super) fn count_resumed(mounts: &[NumberedMount], lapsed: &mut BTreeSet<SessionId>) -> u64 {
+    let mut resumed = 0;
+    for (_, mount) in mounts {
+        let running = mount.running.lock();
+        let Some(clerk) = running.as_ref().map(|running| &running.clerk) else { continue };
+        if mount.world.clock.now() >= clerk.valid_until() {
+            lapsed.insert(clerk.session());
+        } else {
+            resumed += u64::from(lapsed.remove(&clerk.session()));
         }
     }
+    resumed
 }

@@ -1,43 +1,78 @@
-//! Repeats a call under the next session if the current one is lost while the call runs.
+//! Carries a mount from one session to the next. A call that was running when its session was lost
+//! is repeated in the next one, unless its descriptor has lost something.
+
+mod replace;
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use fs::Fs;
 use fuse::{Errno, Ino, Result};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use world::Time;
+use world::{Time, World};
 
-use super::MountedFs;
-use crate::convert::{ino_in, ino_out};
+use crate::{
+    convert::{error_out, ino_in, ino_out},
+    descriptors::Descriptors,
+    lookups::LookupCounts,
+    monitoring::Monitor,
+};
 
 /// The result of a call of the file system.
-pub(super) type FsResult<T> = std::result::Result<T, fs::Error>;
+pub(crate) type FsResult<T> = std::result::Result<T, fs::Error>;
 
 /// How often a call that waits for the next session checks whether it should give up.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The progress of a mount towards its next session.
-#[derive(Default)]
-pub(crate) struct Reconnection {
+/// The file system that serves a mount, and the descriptors that outlast its sessions.
+pub(crate) struct Sessions {
+    world: World,
+    /// Requests wait while the write lock is held.
+    fs: Arc<RwLock<Arc<Fs>>>,
+    lookups: Arc<LookupCounts>,
+    monitor: Arc<Monitor>,
+    pub(crate) descriptors: Descriptors,
     /// When the loss of the current session was first noticed.
-    pub(crate) since: Mutex<Option<Time>>,
+    lost_since: Mutex<Option<Time>>,
     /// Why the cluster refuses a new session.
     pub(crate) refusal: Mutex<Option<String>>,
     /// Signalled when the file system has been replaced.
-    pub(crate) replaced: Notify,
+    replaced: Notify,
 }
 
 /// Whether `error` from `fs` is due to the end of its session.
-pub(super) fn is_session_lost(fs: &Fs, error: &fs::Error) -> bool {
+pub(crate) fn is_session_lost(fs: &Fs, error: &fs::Error) -> bool {
     error.is_session_lost()
         || (error.errno() == Errno::IO.raw_os_error() && fs.failure() == Some(fs::Error::Expired))
 }
 
-impl MountedFs {
+impl Sessions {
+    pub(crate) fn new(
+        world: &World,
+        fs: &Arc<RwLock<Arc<Fs>>>,
+        lookups: &Arc<LookupCounts>,
+        monitor: &Arc<Monitor>,
+    ) -> Self {
+        Self {
+            world: world.clone(),
+            fs: Arc::clone(fs),
+            lookups: Arc::clone(lookups),
+            monitor: Arc::clone(monitor),
+            descriptors: Descriptors::default(),
+            lost_since: Mutex::default(),
+            refusal: Mutex::default(),
+            replaced: Notify::new(),
+        }
+    }
+
+    fn fs(&self) -> Arc<Fs> {
+        Arc::clone(&self.fs.read())
+    }
+
     /// Runs `call` on the current file system. If that loses its session, waits for the next one,
     /// checks that `inodes` are still the files that the kernel knows, and runs `call` again.
-    pub(super) async fn retry<T, F>(
+    pub(crate) async fn retry<T, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
@@ -50,7 +85,7 @@ impl MountedFs {
     }
 
     /// As [`Self::retry`]. Also returns the file system on which the call succeeded.
-    pub(super) async fn retry_on<T, F>(
+    pub(crate) async fn retry_on<T, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
@@ -68,21 +103,6 @@ impl MountedFs {
             // Boxed, to keep the future of the common case small.
             fs = Box::pin(self.next_session(fs, error, inodes)).await?;
         }
-    }
-
-    /// As [`Self::retry`], for a change. On a synchronous mount, also makes the change durable.
-    pub(super) async fn change<T, F>(
-        &self,
-        inodes: &[Ino],
-        call: impl Fn(Arc<Fs>) -> F + Send + Sync,
-    ) -> Result<T>
-    where
-        F: Future<Output = FsResult<T>> + Send,
-        T: Send,
-    {
-        let (fs, result) = self.check_stale(self.retry_on(inodes, call).await)?;
-        self.commit_if_sync(&fs).await?;
-        Ok(result)
     }
 
     /// Returns the file system on which to repeat a call that `fs` has failed with `error`.
@@ -108,17 +128,17 @@ impl MountedFs {
     async fn wait_for_replacement(&self, lost: &Arc<Fs>) -> Option<Arc<Fs>> {
         let clock = &self.world.clock;
         loop {
-            let replaced = self.reconnection.replaced.notified();
+            let replaced = self.replaced.notified();
             let timeout = lost.outage_timeout().filter(|_| !lost.is_snapshot())?;
             let since = {
                 let current = self.fs.read();
                 if !Arc::ptr_eq(&current, lost) {
                     return Some(Arc::clone(&current));
                 }
-                *self.reconnection.since.lock().get_or_insert_with(|| clock.now())
+                *self.lost_since.lock().get_or_insert_with(|| clock.now())
             };
             let is_permanent = lost.failure().is_some_and(|error| error != fs::Error::Expired);
-            let is_refused = self.reconnection.refusal.lock().is_some();
+            let is_refused = self.refusal.lock().is_some();
             if is_permanent || is_refused || clock.now() >= since + timeout {
                 return None;
             }
@@ -137,14 +157,54 @@ impl MountedFs {
         Ok(())
     }
 
+    /// Fails an `fsync` of a file whose changes an earlier session has lost, once.
+    pub(crate) fn finish_fsync(&self, ino: Ino, synced: FsResult<()>) -> Result<()> {
+        let has_lost = self.take_unreported(ino);
+        synced.map_err(error_out)?;
+        if has_lost { Err(Errno::IO) } else { Ok(()) }
+    }
+
+    /// Returns whether `ino` has lost changes that no call has reported, and forgets that.
+    pub(crate) fn take_unreported(&self, ino: Ino) -> bool {
+        self.descriptors.take_unreported(ino, || self.lookups.with(ino, |inode| inode.generation))
+    }
+
+    pub(crate) fn close_handle(&self, ino: Ino, handle: u64, can_map: bool) {
+        let fs = self.fs.read();
+        if self.descriptors.remove(ino, handle) {
+            if can_map {
+                fs.unmap(ino_in(ino));
+            }
+            fs.release(ino_in(ino));
+        }
+    }
+
+    /// Writes pages of a mapping, and returns the file system that has them. That is not repeated in
+    /// the next session, because whole pages would undo what other mounts have written since.
+    pub(crate) async fn write_mapped(
+        &self,
+        (ino, handle): (Ino, u64),
+        offset: u64,
+        bytes: Bytes,
+    ) -> Result<Arc<Fs>> {
+        let fs = self.fs();
+        self.descriptors.check_mapped_write(ino, handle)?;
+        let Err(error) = fs.write_mapped(ino_in(ino), offset, bytes).await else { return Ok(fs) };
+        fs.note_lost_mmap_write();
+        if error.errno() == Errno::IO.raw_os_error() {
+            self.note_lost_mapped_write(ino);
+        }
+        Err(error_out(error))
+    }
+
     /// Fails if `handle` has lost something. For use within [`Self::retry`].
-    pub(super) fn check_descriptor(&self, ino: Ino, handle: u64) -> FsResult<()> {
+    pub(crate) fn check_descriptor(&self, ino: Ino, handle: u64) -> FsResult<()> {
         self.descriptors.check(ino, handle).map_err(|_| LOST_DESCRIPTOR)
     }
 
     /// Fails if the rename would replace a file by one whose lost changes no `fsync` has reported.
     /// Programs rely on such a rename to make the new content durable first.
-    pub(super) async fn check_replacement(
+    pub(crate) async fn check_replacement(
         &self,
         fs: &Fs,
         from: (fs::InodeNo, &[u8]),
@@ -164,7 +224,7 @@ impl MountedFs {
 
     /// For a change within [`Self::retry`] whose handle is unknown: fails if the call began on
     /// another file system than `fs`, and may have come through a descriptor that fails now.
-    pub(super) fn check_repeated(&self, ino: Ino, first: &Arc<Fs>, fs: &Arc<Fs>) -> FsResult<()> {
+    pub(crate) fn check_repeated(&self, ino: Ino, first: &Arc<Fs>, fs: &Arc<Fs>) -> FsResult<()> {
         let may_have_failed = !Arc::ptr_eq(first, fs) && self.descriptors.has_faults(ino);
         if may_have_failed { Err(LOST_DESCRIPTOR) } else { Ok(()) }
     }

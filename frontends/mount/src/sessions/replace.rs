@@ -5,23 +5,25 @@ use std::{collections::BTreeMap, sync::Arc};
 use fs::Fs;
 use fuse::Ino;
 
+use super::Sessions;
 use crate::{
     convert::{ino_in, ino_out},
     descriptors::SessionLoss,
-    filesystem::MountedFs,
     invalidate::Invalidator,
+    lock_owners::LockOwners,
     status::{LossKind, State, Status},
 };
 
 /// The number of affected files that the log names for one session.
 const MAX_LOGGED_FILES: usize = 100;
 
-impl MountedFs {
+impl Sessions {
     /// Implements [`crate::Mount::replace_fs`], for a file system that has the mount's settings.
     pub(crate) async fn switch_to(
         &self,
         next: Arc<Fs>,
         invalidator: &Invalidator,
+        lock_owners: &LockOwners,
     ) -> Result<(), fs::Error> {
         let failed = self.fs();
         let deleted = next.reopen_existing(&failed).await?;
@@ -37,21 +39,21 @@ impl MountedFs {
         let affected = {
             let mut fs = self.fs.write();
             let had_locks = |ino: Ino| lost.locks.contains(&ino_in(ino));
-            loss.lock_handles = self.lock_owners.records.lock().take_held(had_locks);
+            loss.lock_handles = lock_owners.records.lock().take_held(had_locks);
             let affected = self.descriptors.apply(&loss);
             self.descriptors.end_session(loss, affected.len());
             next.inherit(&failed);
             *fs = next;
-            *self.reconnection.since.lock() = None;
+            *self.lost_since.lock() = None;
             affected
         };
-        self.reconnection.replaced.notify_waiters();
+        self.replaced.notify_waiters();
         self.report(&affected);
         Ok(())
     }
 
     /// Records that a write from a mapping of `ino` was lost, in an outage or with its session.
-    pub(crate) fn note_lost_mapped_write(&self, ino: Ino) {
+    pub(super) fn note_lost_mapped_write(&self, ino: Ino) {
         let generation = self.lookups.with(ino, |inode| inode.generation);
         let loss = SessionLoss { changes: [(ino.0, generation)].into(), ..SessionLoss::default() };
         self.report(&self.descriptors.apply(&loss));
@@ -90,10 +92,10 @@ impl MountedFs {
                 State::Failed { reason: "the read replica has stopped".to_owned() }
             }
             Some(fs::Error::Expired) => {
-                if let Some(reason) = self.reconnection.refusal.lock().clone() {
+                if let Some(reason) = self.refusal.lock().clone() {
                     return State::Failed { reason };
                 }
-                let since = *self.reconnection.since.lock().get_or_insert(self.world.clock.now());
+                let since = *self.lost_since.lock().get_or_insert(self.world.clock.now());
                 State::Waiting { since, cause: "a new session" }
             }
             Some(error) => State::Failed { reason: error.to_string() },
