@@ -129,19 +129,19 @@ impl Server {
         Ok(())
     }
 
-    /// Gives the retained sessions a full lease if this leader has been paused, as a new leader
-    /// would. Their renewals may be waiting in its sockets.
+    /// Gives all sessions a full lease if this leader has been paused, as a new leader would.
+    /// Their renewals may be waiting in its sockets.
     pub(super) fn extend_leases_after_pause(&self, inner: &mut Inner, now: Time) {
         let lease = self.config.lease;
         let last_run = inner.review.last_run.replace(now);
         let Some(last_run) = last_run.filter(|last_run| now.since(*last_run) > lease / 2) else {
             return;
         };
-        for (session, _) in self.retained_sessions() {
+        for session in self.look(|table| table.live_sessions().collect::<Vec<_>>()) {
             inner.leases.extend(session, last_run, now + lease);
-            // The pause is no fault of the holders that block a waiter.
-            inner.marks.clear();
         }
+        // The pause is no fault of the holders that block a waiter.
+        inner.marks.clear();
     }
 
     /// Returns the sessions whose lease has ended, and that must not expire yet.
