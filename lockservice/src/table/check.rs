@@ -59,7 +59,7 @@ impl Table {
         }
         self.advisory.check(|session| self.is_live(session)).map_err(InvariantViolation)?;
         self.tree.check(|session| self.is_live(session)).map_err(InvariantViolation)?;
-        let able = self.sessions.values().filter(|row| row.state == State::Live && row.client.able);
+        let able = self.sessions.values().filter(|row| row.is_recoverer());
         for (session, row) in &self.sessions {
             match row.state {
                 State::Dead { recoverer: Some(by) } if !self.is_known(by) => {

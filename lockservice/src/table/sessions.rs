@@ -21,7 +21,7 @@ use crate::{
 
 impl Session {
     /// Whether the session may be assigned a recovery.
-    fn is_recoverer(&self) -> bool {
+    pub(super) fn is_recoverer(&self) -> bool {
         let is_silent = self.retention.is_silent && !InternalBug::SilentRecoverer.is_enabled();
         self.state == State::Live && self.client.able && !is_silent
     }
