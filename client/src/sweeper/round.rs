@@ -8,7 +8,10 @@ use blockstore::{
     client::{Client, ClientConfig},
 };
 use fs::{Fs, InodeNo, dirty_segments, orphans, truncations};
-use lockservice::{Locks, clerk, message::Kind};
+use lockservice::{
+    Clerk, Locks, clerk,
+    message::{Kind, SessionRow},
+};
 use world::watch;
 
 use super::schedule::Task;
@@ -108,7 +111,7 @@ async fn probe(
         listed.retain(|ino| closed.binary_search(ino).is_err());
         Ok::<_, fs::Error>((listed, orphans::still_listed(disk, Some(locks), &closed).await?))
     };
-    let divided = divide.await.or_failed(CANNOT_FIND);
+    let divided = while_all_renew(connector, &clerk, divide, CANNOT_FIND).await;
     clerk.close().await.or_failed(CANNOT_FIND).and(divided)
 }
 
@@ -133,7 +136,7 @@ async fn free(
         fs.finish_truncations(truncated).await?;
         fs.clean_dirty_segments().await.map(|()| open)
     };
-    let freed = freed.await;
+    let freed = while_all_renew(connector, &clerk, freed, CANNOT_FREE).await;
     let ended = fs.close().await;
     let connection = Connection::without_hook(fs, clerk);
     if ended.is_ok() {
@@ -141,10 +144,49 @@ async fn free(
         connection.wait_until_failed(&connector.world, EVICTION_TIMEOUT).await;
     }
     connection.abandon();
-    let open = freed.and_then(|open| ended.map(|()| open)).or_failed(CANNOT_FREE)?;
+    let open = freed?;
+    ended.or_failed(CANNOT_FREE)?;
     let (volume, files) = (&connector.volume.name, closed.len() - open.len());
     if files > 0 {
         tracing::info!(volume, files, "freed deleted files that their mounts had left");
     }
     Ok(open)
+}
+
+/// Runs `work` unless a client of the volume has missed a renewal, and stops it if one does. A wait
+/// for that client's locks would end its session, and cleaning up is not worth its unsaved changes.
+async fn while_all_renew<T>(
+    connector: &Connector,
+    clerk: &Clerk,
+    work: impl Future<Output = Result<T, fs::Error>>,
+    context: &str,
+) -> Result<T, Error> {
+    let (clock, lease) = (&connector.world.clock, clerk.lease());
+    let is_overdue = |row: &SessionRow| {
+        row.live
+            && row.lease_left < lease / 2
+            && row.client.kind == Kind::Mount
+            && row.client.profile().namespace() == connector.volume.namespace
+    };
+    let check = || async {
+        let rows = connector.cluster.locks.sessions(clock.now() + lease).await;
+        let rows = rows.or_unreachable("cannot list the sessions")?;
+        rows.iter().find(|row| is_overdue(row)).map_or(Ok(()), |row| {
+            Err(Error::Refused(format!("session {} does not renew its lease", row.session.0)))
+        })
+    };
+    check().await?;
+    let overdue = async {
+        loop {
+            clock.sleep(lease / 10).await;
+            if let Err(error) = check().await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        result = work => result.or_failed(context),
+        error = overdue => Err(error),
+    }
 }
