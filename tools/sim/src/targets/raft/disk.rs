@@ -4,11 +4,12 @@
 //! prefix of the unsynced jobs' *parts*, in the write order that the `raft` crate specifies. An
 //! incoming checkpoint is assembled next to the current one.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use raft::{
-    Checkpoint, Chunk, Entry, HardState, Index, MemberId, Persist, Position, Sequence, Stored, Term,
+    Checkpoint, Chunk, Configuration, Entry, HardState, Index, MemberId, Persist, Position,
+    Sequence, Stored, Term,
 };
 
 use crate::runtime::rng::Rng;
@@ -54,6 +55,13 @@ pub struct Disk {
     pub(crate) corrupt_next_chunk: bool,
     /// After a rollback: the leader's last entry at that time, until the member has recovered.
     rolled_back_from: Option<Position>,
+}
+
+/// An earlier state of one member.
+pub(super) struct Image {
+    pub(super) member_index: usize,
+    pub(super) disk: Disk,
+    pub(super) configuration: Arc<Configuration>,
 }
 
 /// Data to write and sync.

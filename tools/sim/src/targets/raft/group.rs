@@ -10,11 +10,10 @@ use raft::{Body, Event, MemberId, Message, ReadMode, Role, Status, Ticket, codec
 
 use super::{
     command::{Reply, Value},
-    disk::{Done, Job},
+    disk::{Done, Image, Job},
     faults::{Fault, FaultCounts},
     member::{Action, Member},
     net::{Link, Net},
-    rollback::Image,
 };
 use crate::{
     runtime::{

@@ -6,9 +6,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft::{Body, Configuration, Entry, Message, Status};
+use raft::{Body, Entry, Message, Status};
 
-use super::{disk::Disk, faults::Fault, group::Group};
+use super::{disk::Image, faults::Fault, group::Group};
 
 /// The report's count of rollbacks.
 pub(crate) const RESTORED_IMAGES: &str = "members restored from an image";
@@ -16,13 +16,6 @@ pub(crate) const RESTORED_IMAGES: &str = "members restored from an image";
 pub(crate) const DETECTED_ROLLBACKS: &str = "rollbacks detected";
 /// The longest time for which a leader's status is under way.
 const MAX_QUERY_MILLIS: u64 = 300;
-
-/// An earlier state of one member.
-pub(super) struct Image {
-    member_index: usize,
-    disk: Disk,
-    configuration: Arc<Configuration>,
-}
 
 impl<A> Group<A> {
     /// Returns whether a member may lack entries that it has acknowledged.
