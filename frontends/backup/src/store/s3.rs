@@ -1,5 +1,7 @@
 //! A repository on S3-compatible storage.
 
+mod http;
+
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -84,7 +86,7 @@ fn configure(place: &Place) -> Result<AmazonS3Builder> {
         ));
     }
     // Some servers lack the request that deletes many objects.
-    Ok(builder.with_disable_bulk_delete(true))
+    Ok(builder.with_disable_bulk_delete(true).with_http_connector(http::Connector))
 }
 
 #[async_trait]
