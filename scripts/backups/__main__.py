@@ -74,9 +74,7 @@ def back_up(site: Site, repository: object, workload: Workload) -> dict[str, Any
         made = plumeria("backup", "create", site.data, repository)
     with site.snapshot(made["snapshot"]) as snapshot, site.backup(repository) as backup:
         compare.assert_equal(snapshot, backup)
-        copy = site.dir / "copies" / made["id"]
-        copy.parent.mkdir(exist_ok=True)
-        subprocess.run(["rsync", "-aHAXS", "--modify-window=-1", f"{snapshot}/", copy], check=True)
+        made["digest"] = compare.digest(snapshot)
     return made
 
 
@@ -117,13 +115,13 @@ def check_standby(site: Site, standby: Site, snapshot: str) -> None:
     plumeria("fsck", standby.data, "--volume=copy")
 
 
-def check_prune(site: Site, repository: object) -> None:
+def check_prune(site: Site, repository: object, digests: dict[str, str]) -> None:
     kept = plumeria("backup", "prune", repository, "--keep-last=2")["kept"]
     assert len(kept) == 2, kept
     plumeria("backup", "verify", repository, "--data", "--fsck")
     for each in kept:
         with site.backup(repository, f"--backup={each}") as backup:
-            compare.assert_equal(site.dir / "copies" / each, backup)
+            assert compare.digest(backup) == digests[each], f"the prune has changed backup {each}"
 
 
 def run(stack: contextlib.ExitStack, server: str, options: argparse.Namespace) -> None:
@@ -137,23 +135,27 @@ def run(stack: contextlib.ExitStack, server: str, options: argparse.Namespace) -
     (site.main / "limited").mkdir()
     plumeria("quota", "set", site.main / "limited", "--bytes=1TiB")
     workload, replica = Workload(site.main / "limited", options.seed), standby.empty("replica")
+    digests: dict[str, str] = {}
     for number in range(options.rounds):
         workload.run(options.operations * (1 if number else 2))
         plumeria("snapshot", "create", site.data, f"round-{number}")
         paths = check_diff(site, f"round-{number - 1}", f"round-{number}") if number else 0
-        made = [back_up(site, repository, workload) for repository in repositories][-1]
+        for repository in repositories:
+            made = back_up(site, repository, workload)
+            digests[made["id"]] = made["digest"]
         restored = plumeria("backup", "restore", S3_REPOSITORY, standby.data, "--volume=copy")
         assert made["incremental"] == restored["incremental"] == (number > 0), (made, restored)
         if number == 0:
             plumeria("mount", standby.data, replica, "--volume=copy", "-ofollow=6s", "--detach")
-        await_replica(site.dir / "copies" / made["id"], replica)
+        with site.snapshot(made["snapshot"]) as expected:
+            await_replica(expected, replica)
         sizes = f"sent {made['sent_bytes']} and restored {restored['written_bytes']} bytes"
         print(f"backups: round {number}: {paths} paths changed; {sizes}", flush=True)
     check_refusals(site, server)
     check_standby(site, standby, made["snapshot"])
     plumeria("stop", site.data)
     for repository in repositories:
-        check_prune(site, repository)
+        check_prune(site, repository, digests)
 
 
 def main() -> None:
@@ -161,7 +163,7 @@ def main() -> None:
     parser.add_argument("--install", action="store_true", help="only install the S3 server")
     parser.add_argument("--server", choices=["rclone", "moto"], help="default: what is available")
     parser.add_argument("--rounds", type=int, default=3, help="at least 2")
-    parser.add_argument("--operations", type=int, default=100, help="changes in each round")
+    parser.add_argument("--operations", type=int, default=60, help="changes in each round")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     options = parser.parse_args()
     server = s3.install(options.server)

@@ -1,6 +1,7 @@
 """Compares trees, and the output of `snapshot diff`, with what rsync reports."""
 
 import contextlib
+import hashlib
 import os
 import subprocess
 from pathlib import Path
@@ -13,6 +14,12 @@ def rsync(source: Path, target: Path) -> dict[str, str]:
     output = subprocess.check_output(["rsync", *flags, f"{source}/", f"{target}/"])
     lines = (os.fsdecode(line).split("|", 1) for line in output.splitlines())
     return {os.path.normpath(f"/{name}"): what for what, name in lines}
+
+
+def digest(root: Path) -> str:
+    """Stands for a tree after its cluster has stopped."""
+    flags = ["--acls", "--xattrs", "--sort=name", "--numeric-owner", "--pax-option=delete=atime"]
+    return hashlib.sha256(subprocess.check_output(["tar", *flags, "-cC", root, "."])).hexdigest()
 
 
 def data_ranges(file: Path) -> list[tuple[int, int]]:
