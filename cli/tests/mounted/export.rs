@@ -198,10 +198,15 @@ fn one_writer_at_a_time() {
 
 #[test]
 fn export_and_worker_outlast_an_outage() {
-    let cluster = cluster_with_disk(&["--processes", "--lease", "2s", "--workers", "1"]);
+    let cluster = cluster_with_disk(&["--processes", "--lease", "2s"]);
     let export = Export::start(&cluster, &[]);
-    let worker = cluster.status()["workers"][0]["session"].clone();
-    assert!(worker.is_number());
+    let worker_sessions = || -> Vec<u64> {
+        let status = cluster.status();
+        let workers = status["workers"].as_array().unwrap().iter();
+        workers.map(|worker| worker["session"].as_u64().unwrap()).collect()
+    };
+    let before = worker_sessions();
+    assert_eq!(before.len(), 2);
     let mut connection = connect(&cluster.path("disk.sock"));
     fs::write(cluster.path("mnt/text"), "word\n").unwrap();
 
@@ -218,7 +223,7 @@ fn export_and_worker_outlast_an_outage() {
     assert_eq!(reply[4..8], [0; 4], "the error code");
     assert!(export.contents()[..4096] == [5; 4096]);
     cluster.run(&["mr", "run", "wordcount", &cluster.text("mnt/text"), &cluster.text("mnt/words")]);
-    assert_eq!(cluster.status()["workers"][0]["session"], worker);
+    assert_eq!(worker_sessions(), before);
     export.stop();
 }
 

@@ -43,11 +43,9 @@ fn users_run_jobs_and_read_quotas_without_the_key() {
     let output = sh(&cluster, "cd mnt/home/words; cat part*; stat -c %u:%g . part*");
     assert_eq!(output, "one\t2\ntwo\t1\n1001:1001\n1001:1001");
     assert!(as_user(&cluster, "as 1002 mr history mnt").contains("/home/words"));
-    for job in ["as 1001 mr run wordcount mnt/secret", "as 1002 mr run wordcount mnt/home/text"] {
-        let output = shell(&cluster, &format!("{AS_USER}\n{job} mnt/home/denied"));
-        let is_denied = describe(&output).to_lowercase().contains("permission denied");
-        assert!(!output.status.success() && is_denied, "{job}: {}", describe(&output));
-    }
+    let job = |user, input| format!("as {user} mr run wordcount mnt/{input} mnt/home/denied");
+    assert_fails(&cluster, &job(1001, "secret"), 1, "does not have read permission");
+    assert_fails(&cluster, &job(1002, "home/text"), 1, "not permitted");
 
     let job = "as 1001 mr streaming -input mnt/home/text -output mnt/home/slow -mapper 'sleep 600' \
                -reducer NONE -D mapreduce.job.name=slow 2>/dev/null";
@@ -88,5 +86,6 @@ fn node_with_volumes_gets_commands_that_work() {
         assert_eq!(shell(&cluster, "touch mnt/file").status.success(), is_writable, "{volumes}");
         sh(&cluster, "$P umount mnt");
     }
-    assert_fails(&cluster, "$P mount c mnt --detach -o ro,volume=scratch", 1, "scratch");
+    assert_fails(&cluster, "$P mount c mnt --detach -o ro,volume=scratch", 1, "may not use");
+    assert_fails(&cluster, "$P snapshot create c first", 1, "may not change");
 }
