@@ -1,6 +1,10 @@
 //! Keeps a block server from formatting an empty directory while its disk may only be unmounted.
 
-use std::{io::ErrorKind, path::PathBuf, time::Duration};
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use world::World;
 
@@ -94,8 +98,13 @@ impl DiskCheck {
         let shown = self.dir.display();
         let files = world.clone();
         let dir = self.dir.clone();
-        let (directory, found) = match world.blocking(move || Contents::of(&files, &dir)).await {
+        let look = move || (Contents::of(&files, &dir), seems_locked(&files, &dir));
+        let (contents, is_locked) = world.blocking(look).await;
+        let (directory, found) = match contents {
             Contents::Used => return None,
+            Contents::Empty if is_locked => {
+                (None, format!("{shown} seems to be encrypted, and must be unlocked"))
+            }
             Contents::Empty => (None, format!("{shown} is empty")),
             Contents::Absent(error) if error.kind() == ErrorKind::NotFound => {
                 (None, format!("{shown} does not exist"))
@@ -107,4 +116,12 @@ impl DiskCheck {
         };
         Some(DiskReport { server, process, directory, policy, found })
     }
+}
+
+/// Whether all names in `dir` are as long as those that fscrypt shows without the key. Blocks.
+fn seems_locked(world: &World, dir: &Path) -> bool {
+    const MIN_ENCRYPTED_NAME_BYTES: usize = 32;
+    let paths = world.disk.list(dir).unwrap_or_default();
+    let mut names = paths.iter().filter_map(|path| path.file_name());
+    !paths.is_empty() && names.all(|name| name.len() >= MIN_ENCRYPTED_NAME_BYTES)
 }

@@ -54,7 +54,8 @@ pub struct Disks<'a> {
 pub(super) fn settings_of(dir: &NodeDir) -> Outcome<NodeSettings> {
     dir.settings()?.ok_or_else(|| {
         Failure::usage(format!(
-            "{} is not a complete node directory: run `plumeria init` or `plumeria join` first",
+            "{} is not a complete node directory: mount or unlock its disk, or for a new node run \
+             `plumeria init` or `plumeria join` first",
             dir.path().display()
         ))
     })
