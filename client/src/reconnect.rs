@@ -52,10 +52,7 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
     while wait_until_replaceable(frontend).await {
         let connected = connector.connect().await;
-        frontend.set_refusal(match &connected {
-            Err(Error::Refused(reason)) => Some(reason.as_str()),
-            _ => None,
-        });
+        frontend.set_refusal(connected.as_ref().err().and_then(refusal).as_deref());
         let next = match connected {
             Ok(next) => next,
             Err(error) => {
@@ -91,4 +88,14 @@ async fn wait_until_replaceable(frontend: &dyn Frontend) -> bool {
     let fs = frontend.fs();
     fs.wait_until_failed().await
         || (frontend.reports_losses() && fs.failure() == Some(fs::Error::Expired))
+}
+
+/// The reason, if the cluster was reached and has refused a session.
+fn refusal(error: &Error) -> Option<String> {
+    if let Error::Refused(reason) = error {
+        return Some(reason.clone());
+    }
+    let cause: &lockservice::Error = std::error::Error::source(error)?.downcast_ref()?;
+    let is_denied = matches!(cause, lockservice::Error::Denied(_));
+    (is_denied || cause.is_certificate_revoked()).then(|| cause.to_string())
 }

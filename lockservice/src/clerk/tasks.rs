@@ -185,8 +185,11 @@ pub(super) async fn renew(
                 }
             }
             Err(Error::Expired) => return shared.end(Error::Expired),
-            Err(Error::Denied(reason)) if has_lapsed => {
-                tracing::error!(reason, "the renewal was denied; ending the session");
+            Err(error)
+                if has_lapsed
+                    && (matches!(error, Error::Denied(_)) || error.is_certificate_revoked()) =>
+            {
+                tracing::error!(%error, "the renewal was denied; ending the session");
                 return shared.end(Error::Expired);
             }
             Err(error) => {

@@ -72,3 +72,12 @@ pub enum Error {
     )]
     Protocol(String),
 }
+
+impl Error {
+    /// Whether a coordinator has refused the connection because this node's certificate is revoked.
+    /// No retry can succeed then.
+    #[must_use]
+    pub fn is_certificate_revoked(&self) -> bool {
+        matches!(self, Self::Protocol(reason) if reason.contains(" is revoked: "))
+    }
+}

@@ -30,8 +30,10 @@ def silent(daemon):
         return subprocess.run(["pgrep", "-P", daemon], capture_output=True, check=False).stdout
 
     eventually(watchdogs, "the watchdog starts")
+    # A child process would close its inherited descriptors, and so wait for the frozen daemon.
+    pids = watchdogs().split()
     with frozen(daemon):
-        for pid in watchdogs().split():
+        for pid in pids:
             os.kill(int(pid), signal.SIGKILL)
         yield
 
@@ -48,10 +50,6 @@ def is_locked(path):
 
 
 def an_outage_loses_nothing(a, b, _daemon, coordinator):
-    mapped = mmap.mmap(create(f"{b}/mapped", b"before"), 6)
-    dirty = create(f"{b}/dirty", b"unsaved")
-    flock(dirty, LOCK_EX)
-    mapped[:] = b"stored"
     write(f"{b}/locked")
     read(f"{a}/locked")
 
@@ -62,6 +60,10 @@ def an_outage_loses_nothing(a, b, _daemon, coordinator):
 
     killed = spawn(lock_and_read)
     os.waitpid(killed, os.WUNTRACED)
+    mapped = mmap.mmap(create(f"{b}/mapped", b"before"), 6)
+    dirty = create(f"{b}/dirty", b"unsaved")
+    flock(dirty, LOCK_EX)
+    mapped[:] = b"stored"
     with frozen(coordinator):
         time.sleep(LEASE)
         os.kill(killed, signal.SIGCONT)
@@ -103,9 +105,11 @@ def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
         # The request for this lock ends the session.
         eventually(lambda: not is_locked(f"{a}/locked"), "the lock is free")
         write(f"{a}/clean", b"from a")
+        free_inodes = os.statvfs(a).f_ffree
         os.unlink(f"{a}/deleted")
-        # That frees the inode.
-        time.sleep(1)
+        # The count may be out of date, so its change is not required.
+        with contextlib.suppress(AssertionError):
+            eventually(lambda: os.statvfs(a).f_ffree > free_inodes, "the inode is freed")
         os.fsync(os.open(a, os.O_RDONLY))
     # These calls wait for the new session.
     equal(os.pread(fds["clean"], 9, 0), b"from a")
