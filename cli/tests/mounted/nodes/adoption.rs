@@ -75,8 +75,11 @@ fn reinstalled_machines_adopt_their_disks() {
     run(&cluster, "recover from-blocks @a --yes");
     cluster.start("a");
     cluster.wait_for_states("a", &["up", "up"]);
+    eventually(DEADLINE, || {
+        let found = domains(&cluster);
+        (found == ["a", "b"]).then_some(()).ok_or_else(|| format!("{found:?}"))
+    });
     run(&cluster, "health @a --wait");
-    assert_eq!(domains(&cluster), ["a", "b"]);
     assert_eq!([label(&cluster, "disk-a"), label(&cluster, "disk-b")], labels);
     run(&cluster, "mount @b @mnt --detach");
     assert_eq!(fs::read_to_string(cluster.path("mnt/file")).unwrap(), "synced");

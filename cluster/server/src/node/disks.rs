@@ -141,7 +141,10 @@ impl<'a> Disks<'a> {
             .add_block_server(id, &address, self.world.clock.now() + self.timeout)
             .await
             .map_err(|error| {
-                Failure::from(error).context("cannot extend this node's certificate")
+                Failure::from(error).context(
+                    "cannot add the disk to this node's certificate, which needs the role block \
+                     or coordinator, and coordinators of release 0.3.0",
+                )
             })?;
         drop(listener);
         if DiskLabel::read(self.world, &path).is_some() {

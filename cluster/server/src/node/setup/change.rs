@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use client::{
     config,
+    coordinators::members_file,
     failure::{Failure, Outcome},
 };
 use nodes::{NodeDir, NodeSettings};
@@ -28,6 +29,7 @@ pub async fn change(
     let old = crate::node::disks::settings_of(&dir)?;
     let _lock = lock_unchanged(&dir, Some(&old))?;
     let mut new = changed_settings(&old, flags).await?;
+    check_coordinator_can_move(world, &dir, &old, &new)?;
     let client: Table = config::read(&dir.client_file())?;
     let original = original_dir(&client).filter(|_| relocate);
     for disk in &mut new.disks {
@@ -89,6 +91,28 @@ async fn changed_settings(old: &NodeSettings, flags: &MachineOptions) -> Outcome
     };
     new.pending.extend(old.grants.iter().filter(needs_admission).cloned());
     Ok(new)
+}
+
+/// The others store a coordinator's new address, which needs a majority that can reach each other.
+fn check_coordinator_can_move(
+    world: &World,
+    dir: &NodeDir,
+    old: &NodeSettings,
+    new: &NodeSettings,
+) -> Outcome {
+    let has_moved = (&old.machine.host, old.machine.port) != (&new.machine.host, new.machine.port);
+    if !has_moved || !old.grants.contains(&Grant::Coordinator(NodeId(old.node))) {
+        return Ok(());
+    }
+    let client = config::Client::find(dir.path())?;
+    let members = members_file::load(world, &client).unwrap_or(client.coordinators);
+    if members.len() == 2 && members.iter().any(|peer| peer.node == old.node) {
+        return Err(Failure::usage(
+            "one of two coordinators cannot change its address, because the other has no majority \
+             to record that: add a third coordinator first",
+        ));
+    }
+    Ok(())
 }
 
 /// The node directory that has the keys of a client configuration, if that has an absolute path.
