@@ -176,9 +176,11 @@ def check_locks(a, b, replace_daemon):
 def check_programs(a, b, replace_daemon):
     for check in [check_files, check_locks]:
         equal(wait_long(spawn(check, a, b, replace_daemon)), 0, check.__name__)
-    # Only the two mounts have a session, and the deleted files are freed.
-    mounts = lambda: [row for row in run("status", "data")["sessions"] if row["kind"] == "mount"]
-    eventually(lambda: len(mounts()) == 2, "the old sessions end")
+
+    def mount_sessions():
+        return subprocess.check_output([P, "sessions", "data", "--json"]).count(b'"kind":"mount"')
+
+    eventually(lambda: mount_sessions() == 2, "the old sessions end")
 
 
 def wait_long(pid):
@@ -200,6 +202,9 @@ def take_over_of_the_second_mount():
     refused("option subdir", "mount", "data", "mnt2", "--take-over", "-o", "subdir=dir")
     refused("snapshot or follow", "mount", "data", "mnt2", "--take-over", "--snapshot", "before")
     refused("belongs to `plumeria dev`", "mount", "data", "mnt", "--take-over")
+    with open("mnt2/old") as file:
+        result = subprocess.run([P, "mount", "data", "mnt2", "--take-over"], stdin=file, capture_output=True)
+    assert b"without descriptor 0" in result.stderr, result
     run("umount", "mnt2")
     run("mount", "data", "mnt2", "--take-over", "--detach")
     equal(read("mnt2/old"), b"past")

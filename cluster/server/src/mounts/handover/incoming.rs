@@ -1,6 +1,6 @@
 //! The new daemon's side of a handover.
 
-use std::{os::fd::OwnedFd, sync::Arc, time::Duration};
+use std::{os::fd::OwnedFd, path::Path, sync::Arc, time::Duration};
 
 use client::{
     Connection, ReadReplica,
@@ -86,9 +86,8 @@ impl Predecessor {
         mounted: &fuse::Mounted,
         timeout: Duration,
     ) -> Outcome<Self> {
-        // A working directory on the mount would keep it busy.
-        if std::env::current_dir().is_ok_and(|directory| directory.starts_with(&mounted.path)) {
-            std::env::set_current_dir("/").or_fail(Kind::Failed, || "cannot leave it".into())?;
+        if plan.predecessor.is_none() {
+            leave_mount(&mounted.path)?;
         }
         let channel = match &plan.predecessor {
             Some(path) => socket::connect_to(path, geteuid().as_raw())
@@ -196,6 +195,25 @@ impl Predecessor {
         let mount = attachment.take_over(&self.world, fs, &plan.options, (device, &state)).await?;
         Ok((mount, state))
     }
+}
+
+/// A daemon that uses its own mount would keep it busy, and could wait for itself.
+fn leave_mount(mountpoint: &Path) -> Outcome {
+    for descriptor in std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten() {
+        if let Ok(file) = descriptor.path().read_link()
+            && file.starts_with(mountpoint)
+        {
+            return Err(Failure::usage(format!(
+                "the new daemon has inherited the open file {}: start it without descriptor {}",
+                file.display(),
+                descriptor.file_name().display()
+            )));
+        }
+    }
+    if std::env::current_dir().is_ok_and(|directory| directory.starts_with(mountpoint)) {
+        std::env::set_current_dir("/").or_fail(Kind::Failed, || "cannot leave it".into())?;
+    }
+    Ok(())
 }
 
 /// Returns whether the locks have moved. Otherwise the file system has lost its session.
