@@ -96,6 +96,5 @@ fn refusal(error: &Error) -> Option<String> {
         return Some(reason.clone());
     }
     let cause: &lockservice::Error = std::error::Error::source(error)?.downcast_ref()?;
-    let is_denied = matches!(cause, lockservice::Error::Denied(_));
-    (is_denied || cause.is_certificate_revoked()).then(|| cause.to_string())
+    cause.is_certificate_revoked().then(|| cause.to_string())
 }

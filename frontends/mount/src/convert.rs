@@ -15,7 +15,8 @@ pub(crate) fn ino_out(ino: fs::InodeNo) -> Ino {
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 pub(crate) fn error_out(error: fs::Error) -> Errno {
     let number = error.errno();
-    if number == Errno::IO.raw_os_error() {
+    // The cause of `Closed`, an unmount or an earlier loss, is in the log already.
+    if number == Errno::IO.raw_os_error() && error != fs::Error::Closed {
         // The caller only sees EIO, so log the cause for the operator.
         tracing::warn!(%error, "file system operation failed with EIO");
     }
