@@ -100,7 +100,8 @@ fn full_directory_keeps_its_backups_and_can_be_pruned() {
         fails 1 'No space left' $P backup create data small/repo
         cat /dev/zero >small/rest 2>/dev/null || true
         $P backup verify small/repo --data
-        $P backup prune small/repo --keep-last 1
+        $P backup prune small/repo --keep-last 1 2>said || grep 'old backups are removed' said
+        rm small/rest; $P backup prune small/repo
         $P backup mount small/repo mnt2 --detach; cmp second mnt2/file; $P umount mnt2
         $P backup create data small/repo"#,
     );

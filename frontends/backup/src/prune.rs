@@ -28,6 +28,8 @@ use crate::{
 
 /// An interrupted backup can be continued for this long.
 const CHECKPOINT_LIFETIME: Duration = Duration::from_secs(14 * 24 * 3600);
+/// Limit on the data that one prune copies.
+const MAX_REPACKED_BYTES: u64 = 16 << 30;
 const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// What a prune removes.
@@ -58,6 +60,14 @@ pub struct Pruned {
     pub repacked_bytes: u64,
 }
 
+/// How a pass of a prune has ended.
+enum Repacking {
+    NotNeeded,
+    Done,
+    /// The storage has failed, for this reason.
+    Failed(String),
+}
+
 /// A prune that has its lock. The caller must [close](Self::close) it.
 pub struct PruneSession {
     repository: Repository,
@@ -82,6 +92,35 @@ impl PruneSession {
     /// [`Error::Damaged`], before any change, if a backup that would remain lacks a pack or has a
     /// damaged manifest or index. Otherwise, if the storage fails or the lock was lost.
     pub async fn prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
+        let mut pruned = Pruned::default();
+        let first = self.pass(request, MAX_REPACKED_BYTES, &mut pruned, meter).await?;
+        if !matches!(first, Repacking::Failed(_)) {
+            return Ok(pruned);
+        }
+        // The storage may be nearly full. Each further pass uses the space that the earlier ones freed.
+        loop {
+            let limit = pruned.freed_bytes / 2;
+            match self.pass(request, limit, &mut pruned, meter).await? {
+                Repacking::Done if pruned.repacked_bytes < MAX_REPACKED_BYTES => {}
+                Repacking::Done | Repacking::NotNeeded => return Ok(pruned),
+                Repacking::Failed(cause) => {
+                    return Err(Error::Storage(format!(
+                        "the old backups are removed, but freeing all their data needs space for \
+                         one more pack: {cause}"
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Marks, sweeps, and repacks about `limit` bytes. Adds what it has done to `pruned`.
+    async fn pass(
+        &self,
+        request: &PruneRequest,
+        limit: u64,
+        pruned: &mut Pruned,
+        meter: &Meter,
+    ) -> Result<Repacking> {
         let repository = &self.repository;
         let mut objects = repository.manifest_objects(Kind::Backup).await?;
         let mut temporary = Vec::new();
@@ -95,8 +134,9 @@ impl PruneSession {
         mark(repository, &manifests, &mut packs, meter).await?;
 
         let pinned: BTreeSet<PackId> = checkpoints.iter().flat_map(|(_, it)| it).copied().collect();
-        let sparse = repack::select(&packs, &pinned);
-        let mut pruned = Pruned { kept, removed, ..Pruned::default() };
+        let sparse = repack::select(&packs, &pinned, limit);
+        pruned.kept = kept;
+        pruned.removed.extend(removed);
         if request.is_dry_run {
             let is_freed = |id| !pinned.contains(&id);
             for pack in packs.0.iter().filter(|it| it.used == 0 || sparse.contains(&it.id)) {
@@ -104,20 +144,24 @@ impl PruneSession {
                     u64::from(pack.size - pack.used) * u64::from(is_freed(pack.id));
                 pruned.repacked_bytes += u64::from(pack.used);
             }
-            return Ok(pruned);
+            return Ok(Repacking::NotNeeded);
         }
 
         let checkpoints: Vec<ManifestName> = checkpoints.iter().map(|(name, _)| *name).collect();
-        self.delete_manifests(&pruned, &checkpoints, temporary).await?;
+        self.delete_manifests(pruned, &checkpoints, temporary).await?;
         // Before anything is written, because the storage may be full.
-        pruned.freed_bytes = self.sweep(&mut packs, &pinned).await?;
-        if !sparse.is_empty() {
-            pruned.repacked_bytes =
-                repack::run(repository, &self.lock, manifests, &mut packs, &sparse, meter).await?;
-            pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
-            pruned.freed_bytes = pruned.freed_bytes.saturating_sub(pruned.repacked_bytes);
+        pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
+        if sparse.is_empty() {
+            return Ok(Repacking::NotNeeded);
         }
-        Ok(pruned)
+        let repacked = repack::run(repository, &self.lock, manifests, &mut packs, &sparse, meter);
+        let written = match repacked.await {
+            Err(Error::Storage(cause)) => return Ok(Repacking::Failed(cause)),
+            written => written?,
+        };
+        pruned.repacked_bytes += written;
+        pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?.saturating_sub(written);
+        Ok(Repacking::Done)
     }
 
     /// Releases the lock.

@@ -23,21 +23,21 @@ use crate::{
     scan::{Packs, Scanned, Window},
 };
 
-/// Limit on the data that one prune moves, and so on the free space that it needs.
-const MAX_MOVED_BYTES: u64 = 16 << 30;
 /// The number of frames that are fetched together.
 const BATCH_FRAMES: usize = 128;
 
-/// The packs of which less than half is in use, the emptiest first, up to the limit.
-pub(super) fn select(packs: &Packs, pinned: &BTreeSet<PackId>) -> BTreeSet<PackId> {
+/// The packs of which less than half is in use, the emptiest first, until their used bytes
+/// exceed `limit`.
+pub(super) fn select(packs: &Packs, pinned: &BTreeSet<PackId>, limit: u64) -> BTreeSet<PackId> {
     let mut sparse: Vec<_> =
         packs.0.iter().filter(|it| (1..it.size / 2).contains(&it.used)).collect();
     sparse.retain(|pack| !pinned.contains(&pack.id));
     sparse.sort_by_key(|pack| u64::from(pack.used) * 1000 / u64::from(pack.size));
-    let mut total = 0;
+    let mut total = 0_u64;
     let within_limit = sparse.into_iter().take_while(|pack| {
+        let is_within = total <= limit;
         total += u64::from(pack.used);
-        total <= MAX_MOVED_BYTES
+        is_within
     });
     within_limit.map(|pack| pack.id).collect()
 }

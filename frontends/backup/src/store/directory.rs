@@ -40,7 +40,7 @@ impl Directory {
         let (disk, path) = (self.world.disk.clone(), self.root.join(name));
         self.world.blocking(move || work(&*disk, &path)).await.map_err(|error| match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                format!("{error}; make space, for example with `plumeria backup prune`")
+                format!("{error}; free some space there")
             }
             _ => error.to_string(),
         })

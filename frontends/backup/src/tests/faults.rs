@@ -129,6 +129,21 @@ fn prune_makes_space_on_a_full_target() {
 }
 
 #[test]
+fn prune_repacks_in_steps_on_a_nearly_full_target() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 14).await;
+        (0..100).for_each(|block| site.volume.write(block * BLOCK, 2));
+        site.create().await.unwrap();
+        (0..100).filter(|it| it % 10 > 2).for_each(|it| site.volume.discard(it * BLOCK, BLOCK));
+        site.create().await.unwrap();
+        *site.storage.capacity.lock() = Some(site.storage.size() + 10 * PAGE);
+        assert_eq!(site.prune(&keep_last(1)).await.unwrap().removed.len(), 1);
+        assert!(site.storage.size() < 75 * PAGE);
+        assert_eq!(site.assert_intact().await.len(), 1);
+    });
+}
+
+#[test]
 fn silent_storage_ends_the_command() {
     simulate(|world| async move {
         let site = site_with_work(&world).await;
