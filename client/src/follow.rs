@@ -12,7 +12,6 @@ use crate::{
     error::{Context as _, Error},
     handover::{CurrentSnapshot, Outgoing},
     restore_mark, volume,
-    volume_ref::VolumeRef,
 };
 
 /// Snapshots are requested this many times within the bound on the lag, which leaves time for a slow
@@ -70,12 +69,6 @@ impl Source {
             }
         }
         Err(self.problem()).or_unreachable("no snapshot was published for this read replica")
-    }
-
-    async fn is_deleted(&self) -> bool {
-        let exists = |it: &VolumeRef| it.handle == self.connector.volume.handle;
-        let catalog = self.connector.catalog().await;
-        catalog.is_ok_and(|catalog| !VolumeRef::all(&catalog).iter().any(exists))
     }
 
     fn problem(&self) -> &str {
@@ -171,7 +164,9 @@ impl ReadReplica {
             clock.sleep((until_due + interval / POLLS_PER_INTERVAL).min(MAX_POLL_INTERVAL)).await;
             match self.source.poll().await {
                 Ok(Some((snapshot, expiry))) => self.advance(snapshot, expiry).await,
-                Err(MapError::Refused(_)) if self.source.is_deleted().await => return,
+                Err(MapError::Refused(_)) if self.source.connector.is_volume_deleted().await => {
+                    return;
+                }
                 Ok(None) | Err(_) => {}
             }
             let is_behind = self.lag() >= self.source.max_lag;

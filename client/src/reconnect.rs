@@ -51,7 +51,11 @@ pub trait Frontend: Send + Sync {
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
     while wait_until_replaceable(frontend).await {
-        let connected = connector.connect().await;
+        let connected = if !connector.volume.is_main() && connector.is_volume_deleted().await {
+            Err(Error::Refused("the volume was deleted".to_owned()))
+        } else {
+            connector.connect().await
+        };
         frontend.set_refusal(connected.as_ref().err().and_then(refusal).as_deref());
         let next = match connected {
             Ok(next) => next,

@@ -53,6 +53,13 @@ impl Connector {
         VolumeRef::find(&*self.change_catalog(Command::Volume(clone)).await?, name)
     }
 
+    /// Whether the coordinators answer, and no longer know this connector's volume.
+    pub(crate) async fn is_volume_deleted(&self) -> bool {
+        let exists = |it: &VolumeRef| it.handle == self.volume.handle;
+        let catalog = self.catalog().await;
+        catalog.is_ok_and(|catalog| !VolumeRef::all(&catalog).iter().any(exists))
+    }
+
     /// Fences and ends the dead sessions of deleted volumes, which no mount would recover.
     ///
     /// # Errors

@@ -257,7 +257,8 @@ impl Mount {
         self.mounted.sessions.switch_to(next, &self.invalidator, &self.mounted.lock_owners).await
     }
 
-    /// Sets why the cluster refuses a new session. While it does, calls fail instead of waiting.
+    /// Sets why the cluster refuses a new session, or the mounted snapshot. While it does, the mount
+    /// counts as failed, and calls fail instead of waiting.
     pub fn set_refusal(&self, reason: Option<&str>) {
         *self.mounted.sessions.refusal.lock() = reason.map(str::to_owned);
     }

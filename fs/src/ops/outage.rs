@@ -35,9 +35,12 @@ impl Fs {
     /// progress for ten seconds. Always `None` without an outage timeout.
     #[must_use]
     pub fn waiting(&self) -> Option<(Time, &'static str)> {
-        let has_lease = self.outage_timeout().is_some() && !self.is_snapshot();
+        // The bound on a read replica's lag is its lease.
+        let cause = if self.is_follower() { "a newer snapshot" } else { COORDINATORS };
+        let has_lease =
+            self.outage_timeout().is_some() && (self.is_follower() || !self.is_snapshot());
         let jeopardy = self.ctx.jeopardy_since().filter(|_| has_lease);
-        jeopardy.map(|since| (since, COORDINATORS)).or_else(|| self.ctx.outage.oldest_stall())
+        jeopardy.map(|since| (since, cause)).or_else(|| self.ctx.outage.oldest_stall())
     }
 
     /// Ends a mount that is being closed in jeopardy, unless it has changes that are worth the wait.

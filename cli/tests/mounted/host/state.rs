@@ -13,7 +13,7 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster, and a foreground mount of `volume` on `mnt2`.
+/// A cluster, and a foreground mount on `mnt2`.
 struct Observed {
     cluster: Cluster,
     probes: String,
@@ -21,14 +21,14 @@ struct Observed {
 }
 
 impl Observed {
-    fn start(volume: &str) -> Self {
+    fn start(options: &str) -> Self {
         let mut cluster = Cluster::new();
         cluster.start(&["--processes", "--lease", "2s"]);
-        sh(&cluster, "$P volume create data other");
+        sh(&cluster, "$P volume create data other; $P snapshot create data first");
         let probes = format!("unix:{}", cluster.text("probes"));
         let mut command = cluster.launcher.command();
         command.args(["mount", &cluster.text("data"), &cluster.text("mnt2"), "-o"]);
-        command.arg(format!("volume={volume},http={probes}"));
+        command.arg(format!("{options},http={probes}"));
         let socket = cluster.path("notify");
         let notifications = Notifications::listen(&mut command, &socket, TIMEOUT).unwrap();
         cluster.launcher.start("mount", &mut command).unwrap();
@@ -40,13 +40,18 @@ impl Observed {
     /// Waits until all four places show `state`.
     fn await_state(&self, state: &str) {
         while !self.notifications.receive().unwrap().contains(&format!("STATUS={state}")) {}
-        let is_serving = state == "serving";
-        let reason = await_code(&self.probes, "/readyz", if is_serving { 200 } else { 503 });
-        assert!(is_serving || reason.contains(state), "{reason}");
-        assert_eq!(self.metric(&format!("plumeria_mount_state{{state=\"{state}\"}}")), Some(1.0));
-        let check = self.checks("mount").remove(0);
-        assert_eq!(check["level"], if is_serving { "ok" } else { "error" }, "{check}");
-        assert!(is_serving || check["detail"].as_str().unwrap().contains(state), "{check}");
+        let (code, level, word) =
+            if state == "serving" { (200, "ok", "serves") } else { (503, "error", state) };
+        let series = format!("plumeria_mount_state{{state=\"{state}\"}}");
+        eventually(TIMEOUT, || {
+            let reason = await_code(&self.probes, "/readyz", code);
+            let (gauge, check) = (self.metric(&series), self.checks("mount").remove(0));
+            let is_shown = (code == 200 || reason.contains(state))
+                && gauge == Some(1.0)
+                && check["level"] == level
+                && check["detail"].as_str().unwrap().contains(word);
+            is_shown.then_some(()).ok_or_else(|| format!("{reason}; {gauge:?}; {check}"))
+        });
     }
 
     fn metric(&self, series: &str) -> Option<f64> {
@@ -77,7 +82,7 @@ impl Observed {
 
 #[test]
 fn waiting_mount_is_reported_and_kept() {
-    let observed = Observed::start("main");
+    let observed = Observed::start("defaults");
     let cluster = &observed.cluster;
     let coordinator = Frozen::new(cluster.pid("coordinator-1"));
     observed.await_state("waiting");
@@ -89,7 +94,7 @@ fn waiting_mount_is_reported_and_kept() {
 
 #[test]
 fn doctor_names_the_files_that_lost_changes() {
-    let observed = Observed::start("main");
+    let observed = Observed::start("defaults");
     let cluster = &observed.cluster;
     sh(cluster, "echo synced | tee mnt2/clean > mnt2/log; $P sync mnt2");
     let _writer = Background::start(
@@ -111,7 +116,7 @@ fn doctor_names_the_files_that_lost_changes() {
 
 #[test]
 fn failed_mount_is_reported_and_replaced() {
-    let mut observed = Observed::start("other");
+    let mut observed = Observed::start("volume=other");
     let frozen = observed.silence();
     let delete = "$P volume delete data other";
     wait_until("the deletion", || shell(&observed.cluster, delete).status.success());
@@ -126,4 +131,18 @@ fn failed_mount_is_reported_and_replaced() {
     assert_eq!(sh(cluster, "cat mnt2/file; findmnt -n mnt2 | wc -l"), "text\n1");
     cluster.launcher.wait_for_exit("mount", TIMEOUT).unwrap();
     sh(cluster, "$P health data --wait");
+}
+
+#[test]
+fn read_replica_waits_while_it_is_too_far_behind() {
+    let observed = Observed::start("follow=3s");
+    let _coordinator = Frozen::new(observed.cluster.pid("coordinator-1"));
+    observed.await_state("waiting");
+}
+
+#[test]
+fn mount_of_a_deleted_snapshot_has_failed() {
+    let observed = Observed::start("snapshot=first");
+    sh(&observed.cluster, "$P snapshot delete data first");
+    observed.await_state("failed");
 }

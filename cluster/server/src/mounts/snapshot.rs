@@ -1,6 +1,6 @@
 //! Serves a snapshot or a read replica to the kernel. Such a mount has no session and takes no locks.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use client::{
     Connector, Outgoing, ReadReplica,
@@ -25,6 +25,9 @@ use super::{
     watchdog,
 };
 
+/// How often the mount of a snapshot checks that the snapshot exists.
+const DELETION_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Mounts or takes over the snapshot or the read replica that the options name, and calls `ready`.
 /// Once it is unmounted or handed over, awaits `stopped`.
 pub(crate) async fn serve_snapshot(
@@ -40,6 +43,7 @@ pub(crate) async fn serve_snapshot(
     let (options, supervision) = (&plan.options, Supervision::of_daemon()?);
     let connector = connector.clone().with_outage_policy(options.outage_policy());
     let (fs, content, mut replica) = open(&connector, options).await?;
+    let snapshot_id = if let Content::Snapshot(id) = &content { Some(*id) } else { None };
     let subject = Subject::new(&plan.client, connector.volume(), content, options);
     let outgoing =
         replica.as_ref().map_or_else(|| Outgoing::of_snapshot(fs.clone()), ReadReplica::outgoing);
@@ -64,7 +68,12 @@ pub(crate) async fn serve_snapshot(
     let mut listener =
         Listener::start(world, plan, &mount, subject, supervision, confirmation).await;
     ready(&mount);
-    let ended = match listener.run(&mount, &mut shutdown, async || Ok(outgoing.clone())).await {
+    let switched = tokio::select! {
+        biased;
+        switched = listener.run(&mount, &mut shutdown, async || Ok(outgoing.clone())) => switched,
+        never = report_deletion(world, &connector, &mount, snapshot_id) => match never {},
+    };
+    let ended = match switched {
         Some(switched) => {
             following.iter().for_each(Task::abort);
             listener.release(&mount, switched).await.map(drop)
@@ -77,6 +86,23 @@ pub(crate) async fn serve_snapshot(
     watchdog.iter().chain(&following).for_each(Task::abort);
     stopped.await;
     listener.exit(ended, &mut shutdown).await
+}
+
+/// Marks `mount` as failed while the coordinators do not know its snapshot.
+async fn report_deletion(
+    world: &World,
+    connector: &Connector,
+    mount: &mount::Mount,
+    snapshot_id: Option<u32>,
+) -> Infallible {
+    let Some(id) = snapshot_id else { return std::future::pending().await };
+    loop {
+        world.clock.sleep(DELETION_POLL_INTERVAL).await;
+        if let Ok(catalog) = connector.catalog().await {
+            let exists = catalog.snapshots(connector.volume().handle).iter().any(|it| it.id == id);
+            mount.set_refusal((!exists).then_some("the snapshot was deleted"));
+        }
+    }
 }
 
 async fn open(

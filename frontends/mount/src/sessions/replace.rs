@@ -83,6 +83,9 @@ impl Sessions {
     }
 
     fn state(&self) -> State {
+        if let Some(reason) = self.refusal.lock().clone() {
+            return State::Failed { reason };
+        }
         let fs = self.fs.read();
         match fs.failure() {
             None => fs
@@ -92,9 +95,6 @@ impl Sessions {
                 State::Failed { reason: "the read replica has stopped".to_owned() }
             }
             Some(fs::Error::Expired) => {
-                if let Some(reason) = self.refusal.lock().clone() {
-                    return State::Failed { reason };
-                }
                 let since = *self.lost_since.lock().get_or_insert(self.world.clock.now());
                 State::Waiting { since, cause: "a new session" }
             }
