@@ -8,7 +8,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use futures_util::future::{Either, select};
 use tokio::sync::Notify;
 
-use crate::{context::signals::Signals, fs::Fs};
+use crate::{context::signals::Signals, error::Error, fs::Fs};
 
 /// How often the background tasks check for due work.
 const TICK: Duration = Duration::from_secs(1);
@@ -125,7 +125,10 @@ async fn reclaim_task(fs: Arc<Fs>, signalled: bool) {
         state.reclaim.requeue_due(fs.ctx.world.clock.now());
         state.reclaim.has_work()
     };
-    if has_work && let Err(error) = fs.reclaim.run().await {
+    if has_work
+        && let Err(error) = fs.reclaim.run().await
+        && error != Error::Closed
+    {
         tracing::warn!(%error, "cannot free deleted files; will retry");
     }
     if fs.quotas.take_reclaim_awaited() {
