@@ -28,7 +28,11 @@ mod snapshots;
 mod space;
 mod space_account;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use futures_util::{
@@ -39,12 +43,7 @@ use parking_lot::Mutex;
 use replica::Host;
 use world::{Address, Time, World, watch};
 
-use self::{
-    leases::{LeaderState, Lease},
-    monitor::ActiveLease,
-    polls::Polls,
-    row_index::RowIndex,
-};
+use self::{leases::Lease, monitor::ActiveLease, polls::Polls, row_index::RowIndex};
 use super::{
     LossRequest,
     api::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
@@ -67,6 +66,37 @@ use crate::{
     },
     snapshot::{self, Catalog},
 };
+
+/// The volatile state of the leader of `term`.
+#[derive(Default)]
+struct LeaderState {
+    term: u64,
+    /// The random number of this leadership.
+    leadership: u128,
+    refusals: admission::Refusals,
+    newcomers: duplicates::Newcomers,
+    clones: duplicates::Clones,
+    waiting: disks::Waiting,
+    machines: machines::Machines,
+    balancer: balancer::Balancer,
+    /// This leader has proposed the creation of the map, and has yet to give it its settings.
+    creates_map: bool,
+    /// When this leadership began.
+    since: Time,
+    servers: BTreeMap<ServerId, Lease>,
+    fences: BTreeMap<Fence, leases::FenceProgress>,
+    /// The earliest time at which the watermark is advanced without a whole batch of fences.
+    next_pruning: Time,
+    down: monitor::DownServers,
+    backlog: monitor::Backlog,
+    repair: monitor::RepairLog,
+    space: space_account::SpaceAccount,
+    slow: slow::SlowServers,
+    followers: followers::Followers,
+    blocked_recoveries: losses::BlockedRecoveries,
+    /// When each session last requested space.
+    last_grant_request: BTreeMap<Fence, Time>,
+}
 
 /// The configuration of the volume map, which must be the same on all coordinators.
 #[derive(Clone, Debug)]

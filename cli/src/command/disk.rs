@@ -19,8 +19,8 @@ use server::{
     dev::datadir,
     drain,
     node::{
-        disks::{Disk, Disks, is_same_dir},
         replace_disk,
+        setup::disks::{Disk, Disks, is_same_dir},
     },
 };
 use wire::auth::Grant;

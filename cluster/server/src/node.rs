@@ -1,8 +1,6 @@
 //! A machine of a secured cluster: its node directory, its servers and disks, its maintenance and
 //! its removal.
 
-pub mod adoption;
-pub mod disks;
 pub mod maintenance;
 pub mod removal;
 pub mod replace_disk;

@@ -1,6 +1,7 @@
 //! Assembles the coordinator and the block server from the library crates. A client uses the same
 //! interface for a service in its own process (function calls) and a remote one (RPC).
 
+pub(crate) mod adoption;
 pub mod block;
 pub(crate) mod coordinator;
 mod coordinator_peers;

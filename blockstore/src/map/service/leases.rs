@@ -1,23 +1,12 @@
-//! The leader's volatile state: leases, and the latest reports of servers and sessions.
+//! The leases of the servers, and their latest reports to the leader.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use world::Time;
 
-use super::{
-    admission, balancer, disks, duplicates,
-    followers::Followers,
-    machines,
-    monitor::{Backlog, DownServers, RepairLog},
-    row_index::ServerLoad,
-    slow,
-    space_account::SpaceAccount,
-};
+use super::{LeaderState, row_index::ServerLoad};
 use crate::{
-    disk::{Fence, Space},
+    disk::Space,
     ids::{Incarnation, ServerId},
     map::{
         api::{ServerInfo, ServerState},
@@ -25,37 +14,6 @@ use crate::{
     },
     protocol::link::KnownVersions,
 };
-
-/// The volatile state of the leader of `term`.
-#[derive(Default)]
-pub(super) struct LeaderState {
-    pub(super) term: u64,
-    /// The random number of this leadership.
-    pub(super) leadership: u128,
-    pub(super) refusals: admission::Refusals,
-    pub(super) newcomers: duplicates::Newcomers,
-    pub(super) clones: duplicates::Clones,
-    pub(super) waiting: disks::Waiting,
-    pub(super) machines: machines::Machines,
-    pub(super) balancer: balancer::Balancer,
-    /// This leader has proposed the creation of the map, and has yet to give it its settings.
-    pub(super) creates_map: bool,
-    /// When this leadership began.
-    pub(super) since: Time,
-    pub(super) servers: BTreeMap<ServerId, Lease>,
-    pub(super) fences: BTreeMap<Fence, FenceProgress>,
-    /// The earliest time at which the watermark is advanced without a whole batch of fences.
-    pub(super) next_pruning: Time,
-    pub(super) down: DownServers,
-    pub(super) backlog: Backlog,
-    pub(super) repair: RepairLog,
-    pub(super) space: SpaceAccount,
-    pub(super) slow: slow::SlowServers,
-    pub(super) followers: Followers,
-    pub(super) blocked_recoveries: super::losses::BlockedRecoveries,
-    /// When each session last requested space.
-    pub(super) last_grant_request: BTreeMap<Fence, Time>,
-}
 
 /// What the requests for one pending fence share.
 pub(super) struct FenceProgress {

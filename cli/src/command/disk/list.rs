@@ -7,7 +7,7 @@ use blockstore::{
 };
 use client::failure::Outcome;
 use serde_json::json;
-use server::node::disks::Disks;
+use server::node::setup::disks::Disks;
 
 use crate::output::{self, Output};
 

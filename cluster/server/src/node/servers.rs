@@ -30,7 +30,7 @@ use wire::{
 use world::{Time, World};
 
 use super::{
-    disks::settings_of,
+    setup::disks::settings_of,
     status_reports::{StatusReports, record_machine},
 };
 use crate::process::supervisor::{self, Restart, Service, Spec, Tier};

@@ -4,9 +4,10 @@
 //! afterwards it changes nothing.
 
 mod change;
-pub(super) mod files;
-pub(super) mod plan;
-pub(super) mod preflight;
+pub mod disks;
+mod files;
+mod plan;
+mod preflight;
 
 use std::{
     collections::BTreeSet,
@@ -27,9 +28,11 @@ use wire::{
 };
 use world::World;
 
-use self::plan::Plan;
-use super::{adoption, disks::Disks};
-use crate::{role::disk::is_coordinator_formatted, shell::quoted};
+use self::{disks::Disks, plan::Plan};
+use crate::{
+    role::{adoption, disk::is_coordinator_formatted},
+    shell::quoted,
+};
 
 pub use self::{
     change::change,

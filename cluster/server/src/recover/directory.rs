@@ -33,8 +33,7 @@ use super::{
 };
 use crate::{
     admin::raft_groups::{self, LOCKS, MAP},
-    node::adoption,
-    role::{disk::COORDINATOR_STATE as STATE, generation::UNFINISHED_RECOVERY},
+    role::{adoption, disk::COORDINATOR_STATE as STATE, generation::UNFINISHED_RECOVERY},
 };
 
 /// The name of the report in the directory of a finished recovery.

@@ -15,7 +15,7 @@ use world::{Address, World};
 
 use crate::{
     admin::{self, raft_admin},
-    node::adoption,
+    role::adoption,
     session::{backup_source, snapshots::Target},
 };
 

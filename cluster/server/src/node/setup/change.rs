@@ -26,7 +26,7 @@ pub async fn change(
     relocate: bool,
 ) -> Outcome<Setup> {
     let dir = NodeDir::new(world, &plan::absolute(dir)?);
-    let old = crate::node::disks::settings_of(&dir)?;
+    let old = super::disks::settings_of(&dir)?;
     let _lock = lock_unchanged(&dir, Some(&old))?;
     let mut new = changed_settings(&old, flags).await?;
     check_coordinator_can_move(world, &dir, &old, &new)?;

@@ -23,7 +23,7 @@ use nodes::{MAX_DISKS, NodeDir, NodeSettings};
 use wire::{ClusterId, NodeId, auth::Grant};
 use world::{File, World};
 
-use super::setup::{files, plan, preflight};
+use super::{files, plan, preflight};
 use crate::{
     admin::{self, Connect as _},
     dev::datadir,
@@ -51,7 +51,7 @@ pub struct Disks<'a> {
 }
 
 /// Reads the settings of a node that must be complete.
-pub(super) fn settings_of(dir: &NodeDir) -> Outcome<NodeSettings> {
+pub(crate) fn settings_of(dir: &NodeDir) -> Outcome<NodeSettings> {
     dir.settings()?.ok_or_else(|| {
         Failure::usage(format!(
             "{} is not a complete node directory: mount or unlock its disk, or for a new node run \

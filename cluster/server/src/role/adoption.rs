@@ -35,7 +35,7 @@ pub(crate) fn await_recovery(world: &World, dir: &Path) -> Outcome {
 }
 
 /// Whether the state in the coordinator's directory `dir` is the one from `init --adopt`.
-pub fn awaits_recovery(dir: &Path) -> bool {
+pub(crate) fn awaits_recovery(dir: &Path) -> bool {
     dir.join(AWAITING_RECOVERY).exists()
 }
 
