@@ -7,7 +7,6 @@
 use std::{
     os::unix::fs::FileTypeExt as _,
     path::{Component, Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
 };
 
 use world::Address;
@@ -52,10 +51,6 @@ impl Paths {
         }
         let is_same = tls_dir.canonicalize().ok() == own.canonicalize().ok();
         if !is_same && (!tls_dir.exists() || tls_dir.parent().is_some_and(is_node_dir)) {
-            static WARNED: AtomicBool = AtomicBool::new(false);
-            if WARNED.swap(true, Ordering::Relaxed) {
-                return;
-            }
             let base = self.base.display();
             tracing::warn!(
                 "{base} was copied or moved, and still uses the key in {}; `plumeria node set \
