@@ -1,6 +1,8 @@
 //! Starts and closes a file system, and cancels calls.
 
-use std::sync::Arc;
+use std::{future::pending, pin::pin, sync::Arc};
+
+use futures_util::future::{Either, select};
 
 use crate::{background, error::Error, fs::Fs, journal::Trim, mkfs, txn::cancel};
 
@@ -32,8 +34,17 @@ impl Fs {
     /// session or exit, so that another mount replays the journal.
     pub async fn close(&self) -> Result<(), Error> {
         self.stop_waiting();
-        let closed = self.flush_and_close().await;
-        if self.ctx.outage.is_abandoned() { Ok(()) } else { closed }
+        // A checkpoint would go on waiting for the disk.
+        let abandoned = async {
+            self.wait_until_failed().await;
+            if !self.ctx.outage.is_abandoned() {
+                pending::<()>().await;
+            }
+        };
+        match select(pin!(self.flush_and_close()), pin!(abandoned)).await {
+            Either::Left((closed, _)) if !self.ctx.outage.is_abandoned() => closed,
+            _ => Ok(()),
+        }
     }
 
     async fn flush_and_close(&self) -> Result<(), Error> {
