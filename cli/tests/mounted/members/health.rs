@@ -100,7 +100,8 @@ fn default_logs_have_the_events() {
     await_log(&processes, &coordinators, &events);
 
     let second = processes.cluster.text("mnt2");
-    let mounted = processes.cluster.json(&["mount", &client, &second, "--detach"]).remove(0);
+    let mount = ["mount", &client, &second, "--detach", "-o", "soft"];
+    let mounted = processes.cluster.json(&mount).remove(0);
     kill(mounted["pid"].as_u64().unwrap() as u32);
     await_log(&processes, &coordinators, &["lease expired; ending", "dead client was recovered"]);
     await_log(&processes, &["mount-mnt"], &["mount started", "recovered a dead session"]);

@@ -27,10 +27,16 @@ pub(super) fn cluster() -> (Processes, String) {
     (processes, client)
 }
 
-/// Mounts `volume`, and waits until its journal commits on a quorum.
+/// Mounts `volume` with a session that ends with its lease.
 pub(super) fn mount(processes: &Processes, client: &str, volume: &str) -> Process {
+    mount_with(processes, client, volume, "soft")
+}
+
+/// Mounts `volume`, and waits until its journal commits on a quorum.
+fn mount_with(processes: &Processes, client: &str, volume: &str, options: &str) -> Process {
     let mut command = Command::new(program());
     command.args(["mount", client, &processes.cluster.text("mnt"), "--volume", volume]);
+    command.args(["-o", options]);
     command.env("PLUMERIA_LOG", "info,fs::journal=debug");
     let mount = Process::start(&mut command, &processes.cluster.path("mount.log")).unwrap();
     eventually(TIMEOUT, || {
@@ -73,7 +79,7 @@ fn report(arguments: &[&str], code: i32) -> Value {
 fn drain_waits_until_the_cluster_has_recovered_a_killed_mount() {
     let (mut processes, client) = cluster();
     processes.cluster.run(&["volume", "create", &client, "other"]);
-    sync_lines_and_kill(&processes, mount(&processes, &client, "other"));
+    sync_lines_and_kill(&processes, mount_with(&processes, &client, "other", "hard"));
     processes.cluster.run(&["server", "add", &client, "14"]);
     start_block_server(&mut processes, 14);
     let drained = report(&["server", "drain", &client, "11"], 0);
