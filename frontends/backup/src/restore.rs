@@ -252,6 +252,9 @@ fn plan_chunk(chunk: u64, old: &Index, new: &Index, unknown: &BlockSet) -> Vec<B
     let (mut batches, mut discards) = (Vec::<Batch>::new(), Vec::<Range<u64>>::new());
     for block in 0..BLOCKS_PER_CHUNK {
         let (old, new) = (old.0.get(&block), new.0.get(&block));
+        if old.is_none() && new.is_none() && !unknown.contains(block) {
+            continue;
+        }
         let wanted = new.map_or(0, Entry::pages);
         let (present, equal) = match unknown.contains(block) {
             true => (u16::MAX, 0),

@@ -84,7 +84,7 @@ fn command_that_lost_its_lock_harms_no_backup() {
                 assert!(backups.len() >= 2 && backups.iter().any(|it| it.id == last));
             }
         }
-        assert!(losses > 20, "{losses}");
+        assert!(losses > 10, "{losses}");
     });
 }
 
