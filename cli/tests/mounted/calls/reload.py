@@ -1,5 +1,5 @@
-"""What programs see when a mount's daemon is replaced. The cases run in a cluster's scratch directory,
-with the program in $P."""
+"""What programs see when a mount's daemon is replaced. The cases run in a cluster's scratch
+directory, with the program in $P."""
 
 import fcntl
 import json
@@ -11,20 +11,32 @@ import stat
 import subprocess
 import urllib.request
 
-from support import checked, equal, error_of, eventually, libc, main, read, spawn, wait, wait_until_blocked, write
+from support import (
+    checked,
+    equal,
+    error_of,
+    eventually,
+    libc,
+    main,
+    read,
+    spawn,
+    wait,
+    wait_until_blocked,
+    write,
+)
 
 P = os.environ["P"]
 LARGE = os.urandom(1 << 20)
 
 
 def run(*arguments, env=None):
-    result = subprocess.run([P, *arguments, "--json"], capture_output=True, env=env)
+    result = subprocess.run([P, *arguments, "--json"], capture_output=True, env=env, check=False)
     assert result.returncode == 0, result
     return json.loads(result.stdout)
 
 
 def refused(message, *arguments):
-    result = subprocess.run([P, *arguments], capture_output=True, text=True)
+    result = subprocess.run([P, *arguments], capture_output=True, text=True, check=False)
     assert result.returncode != 0 and message in result.stderr, result
 
 
@@ -42,7 +54,8 @@ def is_running(pid):
 def replace(mount, *command):
     """Runs a command that replaces the daemon. A busy machine may exceed the limit on the pause."""
     old = daemon(mount)
-    while (result := subprocess.run([P, *command, "--json"], capture_output=True)).returncode != 0:
+    arguments = [P, *command, "--json"]
+    while (result := subprocess.run(arguments, capture_output=True, check=False)).returncode != 0:
         assert b"would have waited" in result.stdout, result
     new = json.loads(result.stdout)["pid"]
     assert new != old
@@ -101,7 +114,8 @@ def check_files(a, b, replace_daemon):
     os.utime(f"{a}/cached", (1, 1))
     read(f"{a}/cached")
     shared = create(f"{a}/shared", b"first")
-    deleted, deleted_elsewhere = create(f"{a}/deleted", LARGE), create(f"{a}/deleted elsewhere", LARGE)
+    deleted = create(f"{a}/deleted", LARGE)
+    deleted_elsewhere = create(f"{a}/deleted elsewhere", LARGE)
     os.unlink(f"{a}/deleted")
     os.unlink(f"{b}/deleted elsewhere")
     deleted_later = create(f"{a}/deleted later", LARGE)
@@ -161,8 +175,9 @@ def check_locks(a, b, replace_daemon):
     replace_daemon()
     replace_daemon()
 
-    assert all(is_running(pid) for pid in waiters + [interrupted, killed])
-    assert is_locked(f"{b}/local") and is_locked(f"{b}/held") and is_locked(f"{b}/ranged", fcntl.lockf)
+    assert all(is_running(pid) for pid in [*waiters, interrupted, killed])
+    assert is_locked(f"{b}/local") and is_locked(f"{b}/held")
+    assert is_locked(f"{b}/ranged", fcntl.lockf)
     os.kill(interrupted, signal.SIGUSR1)
     os.kill(killed, signal.SIGKILL)
     equal((wait(interrupted), wait(killed)), (0, -signal.SIGKILL))
@@ -203,7 +218,8 @@ def take_over_of_the_second_mount():
     refused("snapshot or follow", "mount", "data", "mnt2", "--take-over", "--snapshot", "before")
     refused("belongs to `plumeria dev`", "mount", "data", "mnt", "--take-over")
     with open("mnt2/old") as file:
-        result = subprocess.run([P, "mount", "data", "mnt2", "--take-over"], stdin=file, capture_output=True)
+        command = [P, "mount", "data", "mnt2", "--take-over"]
+        result = subprocess.run(command, stdin=file, capture_output=True, check=False)
     assert b"without descriptor 0" in result.stderr, result
     run("umount", "mnt2")
     run("mount", "data", "mnt2", "--take-over", "--detach")
@@ -239,7 +255,8 @@ def read_replica():
 
 
 def start_foreground(*options, env=None):
-    process = subprocess.Popen([P, "mount", "data", "mnt2", *options], stdout=subprocess.PIPE, env=env)
+    command = [P, "mount", "data", "mnt2", *options]
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, env=env)
     assert b"mounted on" in process.stdout.readline()
     return process
 
@@ -287,7 +304,7 @@ def systemd_learns_the_main_process():
         # systemd accepts messages only from the main process.
         equal(await_message(f"MAINPID={new}"), old)
         equal(await_message("READY=1"), new)
-        eventually(lambda: not is_running(old), "the old daemon exits")
+        eventually(lambda old=old: not is_running(old), "the old daemon exits")
         old = new
     equal(first.wait(), 0)
 
@@ -304,10 +321,11 @@ def failure_before_the_switch_changes_nothing():
     os.rename("client.toml", "data/run/client.toml")
     os.unlink("plumeria")
     refused("cannot start the installed program", "reload", "mnt2")
+    signalled = 'PLUMERIA_TEST_SIGNAL={}:new-received-state exec ./release "$@"'
     scripts = {
         "exit 1": "exited before it was ready",
-        'PLUMERIA_TEST_SIGNAL=KILL:new-received-state exec ./release "$@"': "exited before it was ready",
-        'PLUMERIA_TEST_SIGNAL=STOP:new-received-state exec ./release "$@"': "calls would have waited",
+        signalled.format("KILL"): "exited before it was ready",
+        signalled.format("STOP"): "calls would have waited",
     }
     for script, message in scripts.items():
         write("plumeria", f"#!/bin/sh\n{script}\n".encode())
