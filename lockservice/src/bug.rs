@@ -164,7 +164,7 @@ world::seeded_bugs! {
         SilentHolderBlocks(
             "silent-holder-blocks",
             "a silent session is kept although another one waits for its lock",
-            Test("lock_schedules_resume_sessions")
+            Test("waiter_gets_the_lock_when_the_lease_ends")
         ),
         SilentSessionExpires(
             "silent-session-expires",

@@ -118,7 +118,14 @@ impl LockChecker {
                 checker.lock().record_lease(session, until);
                 holds.extend(client.clerk.all_held().into_iter().map(|held| (session, held)));
             } else {
-                checker.lock().lapsed.insert(session);
+                let is_usable =
+                    |held: &Held| client.clerk.held(held.span.start(), Mode::Shared).is_some();
+                let usable = client.clerk.all_held().into_iter().find(is_usable);
+                let mut checker = checker.lock();
+                checker.lapsed.insert(session);
+                checker.expect(L2, usable.is_none(), || {
+                    format!("{session:?} can use {usable:?} without a lease")
+                });
             }
         }
         holds.sort_by_key(|(_, held)| held.span);
