@@ -163,24 +163,30 @@ impl RecoverySession {
     /// another client may succeed where this one cannot, as `fsck --repair` does with a damaged journal.
     async fn wait_for_recoveries(&self) -> bool {
         let (clock, own) = (&self.connector.world.clock, self.clerk.session());
-        let namespace = self.connector.volume.namespace;
         while clock.now() < self.clerk.valid_until() {
             let rows = self.locks.local_sessions();
             if !rows.iter().any(|row| row.recoverer == Some(own)) {
                 break;
             }
-            let can_recover = |row: &SessionRow| {
-                let is_running = row.live && !row.is_silent();
-                is_running && row.client.able && row.client.profile().namespace() == namespace
-            };
             if self.recoverer.has_failed.swap(false, Ordering::Relaxed)
-                && (rows.iter().any(can_recover) || self.has_volume_changed().await)
+                && (self.can_another_recover().await || self.has_volume_changed().await)
             {
                 return false;
             }
             clock.sleep(POLL_INTERVAL).await;
         }
         true
+    }
+
+    /// The local rows have no leases, so they cannot tell which sessions are silent.
+    async fn can_another_recover(&self) -> bool {
+        let Connector { world, cluster, volume, .. } = &self.connector;
+        let rows = cluster.locks.sessions(world.clock.now() + CLOSE_TIMEOUT).await;
+        let can_recover = |row: &SessionRow| {
+            let is_running = row.live && !row.is_silent();
+            is_running && row.client.able && row.client.profile().namespace() == volume.namespace
+        };
+        rows.is_ok_and(|rows| rows.iter().any(can_recover))
     }
 
     async fn has_volume_changed(&self) -> bool {
