@@ -35,7 +35,9 @@ fn lock_rows(own: u64, foreign: u64) -> Vec<Row> {
     let session = |id| Message::number(1, id);
     let start_relay = |id| Message::number(1, 1).and(Message::number(3, id));
     let recovered_by = |id| session(5).and(Message::number(2, id));
-    let transfer = |from, to| session(from).and(Message::number(2, to));
+    // With an invalid kind of lock, only the access checks can deny this, and not the lock table.
+    let transfer =
+        |from, to| session(from).and(Message::number(2, to)).and(Message::number(3, 256));
     let group_command = |field| Message::nested(1, Message::nested(field, empty()));
     let (move_group, end_sessions) = (group_command(2), group_command(4));
     vec![
