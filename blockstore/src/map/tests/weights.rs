@@ -162,7 +162,7 @@ fn large_disks_fill_evenly_without_moves() {
 fn groups_leave_a_disk_that_another_program_fills_and_return() {
     let mut model = Model::new(&[1000 * GIB; 5]);
     model.write_evenly(500 * GIB);
-    model.foreign[0] = 700 * GIB;
+    model.foreign[0] = model.usage(ServerId(1)).space.free;
     assert_eq!(model.writable(), 0);
     model.balance();
     assert!(model.writable() > 880 * GIB, "{:?}", model.counts());
