@@ -155,6 +155,8 @@ pub struct Machine {
     closing: bool,
     /// The kinds of locks whose revocations wait, because they pass to or from another session.
     paused_kinds: Vec<u8>,
+    /// The locks belong to a successor, even while the service still lists them for this session.
+    has_handed_off: bool,
     /// The time last set by the caller. Used only to find idle locks.
     pub(crate) now: Time,
     pins: BTreeMap<PinId, Span>,
@@ -460,7 +462,7 @@ impl Machine {
         if self.end_reason.is_some() || self.follows_stale_snapshot(shard, &event) {
             return Vec::new();
         }
-        match event {
+        let effects = match event {
             Event::Snapshot { seq, newest, view, held, waiting } => {
                 let reported = ReportedState { held: &held, waiting: &waiting };
                 self.snapshot(shard, (seq, newest), view, &reported)
@@ -480,7 +482,11 @@ impl Machine {
             }
             Event::Report => vec![Effect::Renew],
             Event::Ended => self.end(Error::Expired),
+        };
+        if self.has_handed_off {
+            self.held = HeldLocks::default();
         }
+        effects
     }
 
     fn refused(&mut self, ticket: Ticket, completion: Completion) -> Vec<Effect> {

@@ -28,9 +28,10 @@ impl Machine {
         self.revocations.values().any(|it| it.running.is_some() && self.is_paused(it.span))
     }
 
-    /// Forgets all locks without releasing them, and refuses new requests.
+    /// Forgets all locks without releasing them, ignores later grants, and refuses new requests.
     pub(crate) fn hand_off(&mut self) -> Vec<Effect> {
         self.paused_kinds = (0..=u8::MAX).collect();
+        self.has_handed_off = true;
         self.held = HeldLocks::default();
         self.close()
     }
