@@ -1,10 +1,13 @@
 //! Starts and closes a file system, and cancels calls.
 
-use std::{future::pending, pin::pin, sync::Arc};
+use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{Either, select};
 
 use crate::{background, error::Error, fs::Fs, journal::Trim, mkfs, txn::cancel};
+
+/// How long a close may go on after its session has expired, to end with its own error.
+const EXPIRED_CLOSE_GRACE: Duration = Duration::from_secs(2);
 
 impl Fs {
     /// Reads the superblock, claims a journal slot and starts the background tasks. The file system
@@ -34,17 +37,22 @@ impl Fs {
     /// session or exit, so that another mount replays the journal.
     pub async fn close(&self) -> Result<(), Error> {
         self.stop_waiting();
-        // A checkpoint would go on waiting for the disk.
-        let abandoned = async {
-            self.wait_until_failed().await;
-            if !self.ctx.outage.is_abandoned() {
+        // After the session has ended, a checkpoint would go on waiting for the disk.
+        let session_ended = async {
+            let nothing_is_lost = self.wait_until_failed().await;
+            if self.ctx.outage.is_abandoned() {
+                return Ok(());
+            }
+            if self.failure() != Some(Error::Expired) {
                 pending::<()>().await;
             }
+            self.ctx.world.clock.sleep(EXPIRED_CLOSE_GRACE).await;
+            if nothing_is_lost { Ok(()) } else { Err(Error::Expired) }
         };
-        match select(pin!(self.flush_and_close()), pin!(abandoned)).await {
-            Either::Left((closed, _)) if !self.ctx.outage.is_abandoned() => closed,
-            _ => Ok(()),
-        }
+        let closed = match select(pin!(self.flush_and_close()), pin!(session_ended)).await {
+            Either::Left((closed, _)) | Either::Right((closed, _)) => closed,
+        };
+        if self.ctx.outage.is_abandoned() { Ok(()) } else { closed }
     }
 
     async fn flush_and_close(&self) -> Result<(), Error> {
