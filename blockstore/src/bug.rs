@@ -166,7 +166,7 @@ world::seeded_bugs! {
         ListNoDiscards(
             "list-no-discards",
             "the list of changed blocks omits those that were discarded",
-            Test("restores_equal_their_snapshots")
+            Test("changes_are_listed_by_block_and_by_page")
         ),
         ListOnlyNewer(
             "list-only-newer",
