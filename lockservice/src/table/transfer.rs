@@ -178,13 +178,13 @@ mod tests {
         let old = open(&mut table, "a", node(1, Access::Admin));
         send(&mut table, old, vec![acquire(1, MOVED, Mode::Exclusive)]);
         let other_volume = Namespace(3).owner("v", "a");
-        let strangers = [
+        let invalid_receivers = [
             open(&mut table, "a", node(2, Access::Admin)),
             open(&mut table, "a", node(1, Access::ReadOnly)),
             open(&mut table, &other_volume, node(1, Access::Admin)),
             old,
         ];
-        for to in strangers {
+        for to in invalid_receivers {
             assert_eq!(table.transfer(&request(old, to)), Reply::Refused, "{to:?}");
         }
         let [new, dead] = [(); 2].map(|()| open(&mut table, "a", node(1, Access::Admin)));

@@ -100,7 +100,7 @@ impl Authority {
         })
     }
 
-    /// Issues a cross-certificate for `successor`. Whoever trusts this CA then accepts the
+    /// Issues a cross-certificate for `successor`. A peer that trusts this CA then accepts the
     /// certificates of `successor` that are followed by it.
     ///
     /// # Errors

@@ -34,7 +34,7 @@ pub(super) struct Balancer {
     next_plan_for_writers: Time,
     /// When each session began to wait for space.
     waiting: BTreeMap<Fence, Time>,
-    /// For each session that was told to ask again, the bytes that it had reported as written.
+    /// For each session that must retry, the bytes that it had reported as written.
     repeated: BTreeMap<Fence, u64>,
     /// The estimate for a cluster that has not opted in, and until when it is used.
     estimate: Option<(Option<Reweighting>, Time)>,

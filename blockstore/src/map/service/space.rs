@@ -24,7 +24,7 @@ use crate::{
 
 /// How long a refusal waits for new heartbeats.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before a writer that waits for groups to move is told to ask again.
+/// The delay of the reply that makes a writer retry while groups move.
 const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 /// The servers' space is summed again once this fraction of the servers has reported, so that a
 /// grant costs the same in a cluster of any size.

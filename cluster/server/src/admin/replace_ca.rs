@@ -66,7 +66,7 @@ pub async fn finish(
     // A machine polls five times in each lease. It needs one poll to learn of a change, and one to
     // report that it has followed.
     let poll_interval = client.lease / 5;
-    let patience = SWITCH_TIME + 3 * poll_interval;
+    let switch_timeout = SWITCH_TIME + 3 * poll_interval;
     let (started, mut count) = (world.clock.now(), usize::MAX);
     let mut changed_at = started;
     let waiting = loop {
@@ -76,7 +76,7 @@ pub async fn finish(
             changed_at = now;
             progress(&waiting);
         }
-        if waiting.is_empty() || now >= (changed_at + patience).min(started + timeout) {
+        if waiting.is_empty() || now >= (changed_at + switch_timeout).min(started + timeout) {
             break waiting;
         }
         world.clock.sleep(CHECK_INTERVAL).await;

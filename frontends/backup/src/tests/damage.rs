@@ -119,7 +119,7 @@ fn damage_stops_a_prune_until_a_full_backup_replaces_it() {
 }
 
 #[test]
-fn wrong_key_later_version_and_damage_are_told_apart() {
+fn wrong_key_later_version_and_damage_are_distinguished() {
     simulate(|world| async move {
         let storage = Site::new(&world, 12).await.storage;
         assert!(matches!(open(&world, &storage, b"other").await, Err(Error::WrongKey(_))));

@@ -1,4 +1,4 @@
-//! Keeps whoever has started a daemon in control of its successors.
+//! Keeps the process that has started a daemon in control of its successors.
 //!
 //! systemd learns the new process id, and so does the pid file of a background mount. A shell, a
 //! container runtime or `plumeria dev` knows only the first process. That one therefore stays as the

@@ -43,5 +43,5 @@ pub(in crate::targets::cluster) async fn violation(
             Err(_) => return None,
         }
     }
-    Some(format!("a clone of server {server} was never told why it cannot start"))
+    Some(format!("a clone of server {server} never received the reason for its refusal"))
 }
