@@ -1,0 +1,1 @@
+//! Serves the files of a volume over the S3 protocol.
