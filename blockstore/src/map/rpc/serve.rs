@@ -1,0 +1,251 @@
+//! The server side: decodes each request, passes it to the [`MapService`], and encodes the reply.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use tonic::{Request, Response, Status};
+use world::{Time, World};
+
+use super::{
+    access::{self, RecoveringNode},
+    checked, follow, notice,
+};
+use crate::{
+    disk::{Fence, SpaceRequest},
+    ids::{Incarnation, ServerId},
+    map::{
+        api::{MapError, MapService, ViewUpdate},
+        codec::{self, Malformed, empty_disk, machines, settings},
+    },
+    pb::{
+        self,
+        answer::What as ReplyBody,
+        ask::What as RequestBody,
+        map_server::{Map as Rpc, MapServer as Server},
+    },
+    protocol::link::{Call, Notice, Verdict},
+    snapshot::{SPARE_EPOCHS_VERSION, shared_bounds},
+};
+
+/// Limit on the wait that a caller may request.
+const MAX_WAIT: Duration = Duration::from_secs(60);
+
+/// Serves a [`MapService`] to other processes.
+pub struct MapRpc {
+    world: World,
+    service: Arc<dyn MapService>,
+    recovering_node: RecoveringNode,
+}
+
+impl MapRpc {
+    /// The tonic service, for a [`wire::Server`]. Over TLS, only operators may fence sessions.
+    #[must_use]
+    pub fn serve(world: &World, service: Arc<dyn MapService>) -> Server<Self> {
+        Self::serve_with_recovery(world, service, Arc::new(|_| None))
+    }
+
+    /// Like [`Self::serve`]. Over TLS, the node that recovers a session may also fence it.
+    #[must_use]
+    pub fn serve_with_recovery(
+        world: &World,
+        service: Arc<dyn MapService>,
+        recovering_node: RecoveringNode,
+    ) -> Server<Self> {
+        wire::limits!(Server::new(Self { world: world.clone(), service, recovering_node }))
+    }
+
+    async fn journal_loss(&self, ask: pb::LossAsk, deadline: Time) -> Result<ReplyBody, Failed> {
+        let request = codec::loss::from_request(ask)?;
+        Ok(ReplyBody::LossAccepted(self.service.journal_loss(request, deadline).await?))
+    }
+
+    async fn chart(&self, ask: pb::ChartAsk, deadline: Time) -> Result<Option<ReplyBody>, Failed> {
+        let update = match ask.accepts_changes {
+            true => self.service.view_update(ask.newer_than, deadline).await?,
+            false => self.service.chart(ask.newer_than, deadline).await?.map(ViewUpdate::Whole),
+        };
+        Ok(update.map(|update| match update {
+            ViewUpdate::Whole(view) => ReplyBody::Chart(codec::view(&view)),
+            ViewUpdate::Changes(view) => ReplyBody::Changes(codec::view(&view)),
+        }))
+    }
+
+    async fn register(
+        &self,
+        ask: &pb::Registration,
+        version_4: bool,
+        deadline: Time,
+    ) -> Result<ReplyBody, Failed> {
+        let registration = codec::from_registration(ask)?;
+        let incarnation = if version_4 {
+            checked::register_version_4(&*self.service, registration, deadline).await?
+        } else {
+            self.service.register(registration, deadline).await?
+        };
+        Ok(ReplyBody::Registered(incarnation.0))
+    }
+
+    async fn servers(&self, deadline: Time) -> Result<ReplyBody, Failed> {
+        let servers = self.service.servers(deadline).await?;
+        let servers = servers.iter().map(codec::server_info).collect();
+        Ok(ReplyBody::Servers(pb::Servers { servers }))
+    }
+
+    async fn checked(
+        &self,
+        ask: pb::CheckedAsk,
+        version: Option<wire::Version>,
+        deadline: Time,
+    ) -> Result<ReplyBody, Failed> {
+        let (claim, call) = checked::from_ask(ask)?;
+        if let Call::Heartbeat(heartbeat) = &call
+            && version.is_some_and(|version| version < SPARE_EPOCHS_VERSION)
+        {
+            let sender = (heartbeat.server, heartbeat.incarnation);
+            // The heartbeat itself reports every other failure, in the form that the server expects.
+            if let Ok(Verdict::Declined) =
+                self.service.notify(sender, Notice::RunsEarlierRelease, deadline).await
+            {
+                return Err(Failed(MapError::Refused(format!(
+                    "the cluster's snapshots use a format that block server {} does not support; \
+                     upgrade it",
+                    heartbeat.server
+                ))));
+            }
+        }
+        Ok(ReplyBody::Checked(checked::answer(self.service.checked(claim, call, deadline).await?)))
+    }
+
+    /// `version` is the newest that the caller supports.
+    async fn execute(
+        &self,
+        ask: pb::Ask,
+        version: Option<wire::Version>,
+    ) -> Result<Option<ReplyBody>, Failed> {
+        // Such a caller sends no claim.
+        let version_4 = version == Some(wire::Version(4));
+        let wait = Duration::from_nanos(ask.wait).min(MAX_WAIT);
+        let deadline = self.world.clock.now() + wait;
+        let map = &self.service;
+        let body = ask.what.ok_or_else(|| Malformed("empty request".to_owned()))?;
+        Ok(match body {
+            RequestBody::Register(x) => Some(self.register(&x, version_4, deadline).await?),
+            RequestBody::Heartbeat(x) => {
+                let granted = map.heartbeat(codec::from_heartbeat(&x), deadline).await?;
+                Some(ReplyBody::Granted(codec::granted(&granted)))
+            }
+            RequestBody::News(x) => {
+                let known = codec::from_known(x.known);
+                let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
+                let news = map.news(server, incarnation, known, deadline).await?;
+                news.map(|news| ReplyBody::News(codec::update(&news)))
+            }
+            RequestBody::Confirm(x) => {
+                let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
+                map.confirm(server, incarnation, x.fences, deadline).await?;
+                None
+            }
+            RequestBody::Notice(x) => {
+                let (sender, notice) = notice::from_ask(x)?;
+                Some(notice::answer(map.notify(sender, notice, deadline).await?))
+            }
+            RequestBody::Chart(x) => self.chart(x, deadline).await?,
+            RequestBody::Fence(id) => {
+                Some(ReplyBody::Flushed(map.fence_and_flush(Fence(id), deadline).await?))
+            }
+            RequestBody::Reserve(x) => {
+                let pb::SpaceAsk { session, spent, holds, least, most } = x;
+                let ask = SpaceRequest { spent, holds, least, most };
+                Some(ReplyBody::Reserved(map.reserve(Fence(session), ask, deadline).await?))
+            }
+            RequestBody::Change(x) => {
+                map.change(codec::from_change(x)?, deadline).await.map(|()| None)?
+            }
+            RequestBody::Servers(_) => Some(self.servers(deadline).await?),
+            RequestBody::Checked(x) => Some(self.checked(x, version, deadline).await?),
+            RequestBody::Status(_) => {
+                Some(ReplyBody::Status(codec::identity::status(map.status(deadline).await?)))
+            }
+            RequestBody::MarkFormatted(_) => map.mark_formatted(deadline).await.map(|()| None)?,
+            RequestBody::Catalog(_) => {
+                Some(ReplyBody::Catalog(map.catalog(deadline).await?.to_message()))
+            }
+            RequestBody::CheckDisk(x) => {
+                let verdict = map.check_disk(empty_disk::from_report(&x)?, deadline).await?;
+                Some(ReplyBody::DiskVerdict(empty_disk::verdict(verdict)))
+            }
+            RequestBody::ReplaceDisk(id) => {
+                map.replace_disk(ServerId(id), deadline).await.map(|()| None)?
+            }
+            RequestBody::Configure(x) => {
+                map.configure(settings::from_setting(x)?, deadline).await.map(|()| None)?
+            }
+            RequestBody::ReportUsage(x) => {
+                let sender = (ServerId(x.server), Incarnation(x.incarnation));
+                let rates = map.report_usage(sender, x.stored_bytes, deadline).await?;
+                Some(ReplyBody::Rates(settings::rates(rates)))
+            }
+            RequestBody::ReportMachine(x) => {
+                let status = map.report_machine(machines::from_report(&x)?, deadline).await?;
+                Some(ReplyBody::MachineStatus(machines::status(&status)))
+            }
+            RequestBody::CheckAdoption(x) => {
+                let (server, directory) = machines::from_adoption(x);
+                map.check_adoption(server, directory, deadline).await.map(|()| None)?
+            }
+            RequestBody::Loss(x) => Some(self.journal_loss(x, deadline).await?),
+            RequestBody::Follow(x) => Some(follow::serve(&**map, x, deadline).await?),
+            RequestBody::Replicas(x) => Some(follow::serve_replicas(&**map, x, deadline).await?),
+            RequestBody::Snapshot(x) => {
+                let (volume, command) = codec::from_snapshot_command(x)?;
+                let catalog = map.snapshot(volume, command, deadline).await?;
+                Some(ReplyBody::Catalog(catalog.to_message()))
+            }
+        })
+    }
+}
+
+/// An error to return to the caller.
+struct Failed(MapError);
+
+impl From<MapError> for Failed {
+    fn from(error: MapError) -> Self {
+        Self(error)
+    }
+}
+
+impl From<Malformed> for Failed {
+    fn from(error: Malformed) -> Self {
+        Self(MapError::Refused(error.to_string()))
+    }
+}
+
+#[async_trait]
+impl Rpc for MapRpc {
+    async fn call(&self, request: Request<pb::Ask>) -> Result<Response<pb::Answer>, Status> {
+        if let Some(principal) = wire::principal(&request) {
+            access::check(
+                &self.world,
+                &principal,
+                request.get_ref(),
+                &*self.service,
+                &self.recovering_node,
+            )
+            .await?;
+        }
+        let version = wire::peer(&request).map(|peer| peer.versions.newest);
+        let mut body = match self.execute(request.into_inner(), version).await {
+            Ok(body) => body,
+            Err(Failed(error)) => Some(ReplyBody::Failure(codec::failure(&error))),
+        };
+        if let Some(
+            ReplyBody::Catalog(catalog)
+            | ReplyBody::Checked(pb::CheckedAnswer { catalog: Some(catalog), .. }),
+        ) = &mut body
+            && version >= Some(shared_bounds::VERSION)
+        {
+            shared_bounds::compress(catalog);
+        }
+        Ok(Response::new(pb::Answer { what: body, checks_claims: true, checks_disks: true }))
+    }
+}

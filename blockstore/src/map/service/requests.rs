@@ -1,0 +1,299 @@
+//! Answers the calls of [`MapService`], mostly by passing each to the module that owns its subject.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use world::{Address, Time};
+
+use super::{MapServer, duplicates, machines};
+use crate::{
+    disk::{Fence, SpaceRequest},
+    ids::{Incarnation, ServerId, Volume},
+    map::{
+        api::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
+        machine::{Command, Map},
+        replicas::{ReplicaActivity, ReplicaReport},
+    },
+    protocol::{
+        empty_disk::{DiskReport, DiskVerdict},
+        identity::{Claim, MapStatus},
+        journal_loss::LossRequest,
+        link::{
+            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
+            Verdict,
+        },
+        machines::{MachineReport, MachineStatus},
+        settings::{Rates, Setting},
+    },
+    snapshot::{self, Catalog},
+};
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+impl MapService for MapServer {
+    async fn register(
+        &self,
+        registration: Registration,
+        deadline: Time,
+    ) -> Result<Incarnation, MapError> {
+        self.check_leader(deadline).await?;
+        if matches!(registration.address, Address::Name { .. })
+            && let Some(reason) = self.needs_upgrade("advertising a host name")
+        {
+            return Err(MapError::NotYet(reason));
+        }
+        self.with_processes(|processes| processes.check_not_running(&registration))?;
+        self.check_new_directory(&registration)?;
+        self.check_not_slow(&registration, deadline).await?;
+        self.check_not_in_maintenance(&registration, deadline).await?;
+        let (server, space) = (registration.server, registration.space);
+        let address = registration.address.clone();
+        let number = self.propose(&Command::Register(registration), deadline).await?;
+        let incarnation = Incarnation(number);
+        tracing::info!(%server, %address, incarnation = number, "block server joined");
+        self.update_lease(server, incarnation, |lease| lease.space = Some(space))?;
+        self.leader.lock().waiting.remove(server);
+        self.request_reports_of_host(server, &address);
+        Ok(incarnation)
+    }
+
+    async fn heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        deadline: Time,
+    ) -> Result<LeaseGrant, MapError> {
+        let received = self.world.clock.now();
+        self.check_leader(deadline).await?;
+        self.log.barrier(deadline).await?;
+        self.check(heartbeat.server, heartbeat.incarnation)?;
+        let groups = self.unrecorded_resyncs(&heartbeat);
+        if !groups.is_empty() {
+            let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
+            self.propose(&Command::Resynced { server, incarnation, groups }, deadline).await?;
+        }
+        let groups = self.unrecorded_joiners(&heartbeat.ready);
+        if !groups.is_empty() {
+            let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
+            self.propose(&Command::Ready { server, incarnation, groups }, deadline).await?;
+        }
+        let now = self.world.clock.now();
+        let until = now + self.config.lease;
+        {
+            let mut leader = self.leader.lock();
+            leader.backlog.record(heartbeat.server, heartbeat.owed, now);
+            leader.space.note_report();
+        }
+        let mut knows_epochs = false;
+        self.update_lease(heartbeat.server, heartbeat.incarnation, |lease| {
+            lease.until = until;
+            knows_epochs = lease.knows_epochs;
+            lease.known = heartbeat.known;
+            lease.confirmed = lease.confirmed.max(heartbeat.confirmed);
+            (lease.space, lease.report.received) = (Some(heartbeat.space), received);
+            lease.dirty = heartbeat.dirty_bytes;
+        })?;
+        if !knows_epochs {
+            self.check_without_epochs(heartbeat.server)?;
+        }
+        // Read the map after renewing the lease, so that the lease comes with every earlier fence.
+        let news =
+            self.with_index(|map, index| index.update_for(map, heartbeat.server, heartbeat.known));
+        let rate = self.with_map(|map| map.settings.rates.repair).unwrap_or(self.config.rate);
+        Ok(LeaseGrant { lease: self.config.lease, news, rate })
+    }
+
+    async fn news(
+        &self,
+        server: ServerId,
+        incarnation: Incarnation,
+        known: KnownVersions,
+        deadline: Time,
+    ) -> Result<Option<MapUpdate>, MapError> {
+        self.check_leader(deadline).await?;
+        self.update_lease(server, incarnation, |lease| {
+            (lease.known, lease.report.polls_until) = (known, deadline);
+        })?;
+        let poll = duplicates::OpenPoll { leader: &self.leader, server, deadline };
+        let update = self.wait_for_update(server, incarnation, known, deadline).await;
+        poll.finish();
+        update
+    }
+
+    async fn confirm(
+        &self,
+        server: ServerId,
+        incarnation: Incarnation,
+        fences: u64,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        self.check_leader(deadline).await?;
+        self.update_lease(server, incarnation, |lease| {
+            lease.confirmed = lease.confirmed.max(fences);
+        })
+    }
+
+    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
+        let is_newer = self.wait_for_version(newer_than, deadline).await?;
+        Ok(is_newer.then(|| self.with_map(Map::view)))
+    }
+
+    async fn view_update(
+        &self,
+        known: u64,
+        deadline: Time,
+    ) -> Result<Option<ViewUpdate>, MapError> {
+        let is_newer = self.wait_for_version(known, deadline).await?;
+        let changes = || self.with_index(|map, index| index.changes_since(map, known));
+        Ok(is_newer.then(|| ViewUpdate::Changes(changes())))
+    }
+
+    async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
+        self.run_fence(session, deadline).await.map(drop)
+    }
+
+    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
+        self.run_fence(session, deadline).await
+    }
+
+    async fn notify(
+        &self,
+        sender: (ServerId, Incarnation),
+        notice: Notice,
+        deadline: Time,
+    ) -> Result<Verdict, MapError> {
+        self.check_leader(deadline).await?;
+        match notice {
+            Notice::Stopping => self.decide_handover(sender, false),
+            Notice::Stopped => self.remove_stopped(sender, deadline).await,
+            Notice::SlowPeer(peer) => self.note_slow_peer(sender, peer),
+            Notice::Fenced(session) => self.confirm_one_fence(sender, session),
+            Notice::AbandonedJournal(session) => Ok(self.judge_abandoned_journal(session)),
+            Notice::RunsEarlierRelease => self.note_earlier_release(sender),
+        }
+    }
+
+    async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
+        self.apply_change(change, deadline).await
+    }
+
+    async fn reserve(
+        &self,
+        session: Fence,
+        request: SpaceRequest,
+        deadline: Time,
+    ) -> Result<u64, MapError> {
+        self.reserve_space(session, request, deadline).await
+    }
+
+    async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
+        self.init_leader(deadline).await?;
+        let now = self.world.clock.now();
+        let leader = self.leader.lock();
+        Ok(self.with_index(|map, index| {
+            map.servers
+                .keys()
+                .filter_map(|id| leader.info(map, *id, index.load(map, *id), now))
+                .collect()
+        }))
+    }
+
+    async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
+        self.admit(&claim, call, deadline).await
+    }
+
+    async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
+        self.report(deadline).await
+    }
+
+    async fn check_disk(&self, new: DiskReport, deadline: Time) -> Result<DiskVerdict, MapError> {
+        self.judge_disk(new, deadline).await
+    }
+
+    async fn replace_disk(&self, server: ServerId, deadline: Time) -> Result<(), MapError> {
+        self.record_consent(server, deadline).await
+    }
+
+    async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
+        self.apply_setting(setting, deadline).await
+    }
+
+    async fn report_usage(
+        &self,
+        (server, incarnation): (ServerId, Incarnation),
+        stored: u64,
+        deadline: Time,
+    ) -> Result<Rates, MapError> {
+        self.check_leader(deadline).await?;
+        self.check(server, incarnation)?;
+        let until = self.world.clock.now() + self.config.lease;
+        self.leader.lock().lease_mut(server, incarnation, until).stored = Some(stored);
+        Ok(self.with_map(|map| map.settings.rates))
+    }
+
+    async fn report_machine(
+        &self,
+        report: MachineReport,
+        deadline: Time,
+    ) -> Result<MachineStatus, MapError> {
+        self.init_leader(deadline).await?;
+        let status = self.with_map(|map| machines::status(map, &report));
+        self.leader.lock().machines.record(report, self.world.clock.now());
+        Ok(status)
+    }
+
+    async fn check_adoption(
+        &self,
+        server: ServerId,
+        directory: u128,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        self.judge_adoption(server, directory, deadline).await
+    }
+
+    async fn journal_loss(&self, request: LossRequest, deadline: Time) -> Result<bool, MapError> {
+        self.handle_loss(request, deadline).await
+    }
+
+    fn local_catalog(&self) -> Arc<Catalog> {
+        self.with_map(|map| Arc::clone(&map.catalog))
+    }
+
+    async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
+        self.read_catalog(deadline).await
+    }
+
+    async fn replicas(
+        &self,
+        volume: Volume,
+        report: Option<ReplicaReport>,
+        deadline: Time,
+    ) -> Result<ReplicaActivity, MapError> {
+        self.serve_replicas(volume, report, deadline).await
+    }
+
+    async fn follow(
+        &self,
+        volume: Volume,
+        interval: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        self.serve_follower(volume, interval, deadline).await
+    }
+
+    async fn snapshot(
+        &self,
+        volume: Volume,
+        command: snapshot::Command,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        self.change_catalog(volume, command, deadline).await
+    }
+
+    async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
+        self.check_leader_or_refuse(deadline).await?;
+        if self.with_map(|map| map.history.is_none() || map.is_formatted()) {
+            return Ok(());
+        }
+        self.propose(&Command::MarkFormatted, deadline).await.map(drop)
+    }
+}
