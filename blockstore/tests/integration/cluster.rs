@@ -12,7 +12,7 @@ use blockstore::{
     BLOCK, CHUNK, Durability, Error, Fence, Offset, PAGE, VirtualDisk,
     client::{Client, ClientConfig},
     ids::{GroupBits, ServerId},
-    map::{Change, MAIN, MapClient, MapConfig, MapServer, MapService},
+    map::{Change, MAIN, MapClient, MapConfig, MapServer, MapService, Setting},
     protocol::{
         bulk::{BulkService, ConnectionPool},
         link::{Chain, FenceWatermark, KnownVersions},
@@ -58,7 +58,7 @@ impl Cluster {
         Self::start_in(World::real(), transport, rate).await
     }
 
-    async fn start_in(world: World, transport: Transport, rate: u64) -> Self {
+    pub(crate) async fn start_in(world: World, transport: Transport, rate: u64) -> Self {
         let config = MapConfig {
             cluster: 1,
             servers: (1..=3).map(ServerId).collect(),
@@ -116,6 +116,14 @@ impl Cluster {
         self.servers.insert(server, (store, running));
     }
 
+    pub(crate) fn server(&self, server: u64) -> Arc<Server> {
+        Arc::clone(&self.servers[&server].1)
+    }
+
+    pub(crate) async fn configure(&self, setting: Setting) {
+        self.coordinator.configure(setting, self.world.clock.now() + TIMEOUT).await.unwrap();
+    }
+
     /// Kills a server, which loses its uncommitted data.
     pub(crate) fn kill(&mut self, server: u64) -> MemStore {
         self.serving.remove(&server);
@@ -169,7 +177,7 @@ impl Cluster {
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// Where virtual time starts: a thousand seconds after boot.
-const UPTIME: Time = Time(1_000_000_000_000);
+pub(crate) const UPTIME: Time = Time(1_000_000_000_000);
 
 fn page(byte: u8) -> Vec<Bytes> {
     vec![Bytes::from(vec![byte; PAGE as usize])]

@@ -8,4 +8,5 @@ mod counter;
 mod fake;
 mod map;
 mod memory;
+mod rates;
 mod suite;
