@@ -74,6 +74,8 @@ seeded_bugs! {
 pub enum InternalBug {
     /// Faulty behaviour: a member that lacks entries it had acknowledged is not rebuilt.
     IgnoreRollback,
+    /// Faulty behaviour: a restarted member votes for a log that is behind another voter's.
+    IgnorePeerLogs,
 }
 
 thread_local! {
@@ -83,13 +85,14 @@ thread_local! {
 
 impl InternalBug {
     /// The bugs that the simulator can select.
-    pub const ALL: &[Self] = &[Self::IgnoreRollback];
+    pub const ALL: &[Self] = &[Self::IgnoreRollback, Self::IgnorePeerLogs];
 
     /// Returns the name that selects this bug.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::IgnoreRollback => "ignore-rollback",
+            Self::IgnorePeerLogs => "ignore-peer-logs",
         }
     }
 
@@ -100,6 +103,7 @@ impl InternalBug {
             Self::IgnoreRollback => {
                 "a member that lacks entries it had acknowledged is not rebuilt"
             }
+            Self::IgnorePeerLogs => "a restarted member votes for a log behind another voter's",
         }
     }
 

@@ -60,6 +60,12 @@ impl Node {
         self.broadcast_to_voters(self.hard.term, &Body::Vote { last, transfer }, after);
     }
 
+    /// Returns whether `vote_guard` allows this member to start an election.
+    pub(crate) fn may_vote_for_self(&self) -> bool {
+        let candidate = (self.hard.term.next(), self.log.last());
+        self.vote_guard.allows(candidate, &self.voters, &self.config, self.now)
+    }
+
     fn broadcast_to_voters(&mut self, term: Term, body: &Body, after: Sequence) {
         let others: Vec<MemberId> = self.voters.others(self.config.id).collect();
         for to in others {
@@ -75,7 +81,7 @@ impl Node {
             && term == current.next()
         {
             votes.insert(from);
-            if self.voters.has_quorum(|m| votes.contains(&m)) {
+            if self.voters.has_quorum(|m| votes.contains(&m)) && self.may_vote_for_self() {
                 self.campaign(false);
             }
         }

@@ -28,11 +28,19 @@ impl Node {
             && contact.is_some_and(|contact| self.now < contact + self.config.election_min)
     }
 
+    /// Returns whether a candidate for `term` whose log ends at `last` is up to date (section 5.4.1).
+    /// A member that is rebuilding cannot tell.
+    fn accepts_log(&self, term: Term, last: Position) -> bool {
+        let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
+        !rebuilding
+            && last.covers(self.log.last())
+            && self.vote_guard.allows((term, last), &self.voters, &self.config, self.now)
+    }
+
     /// Handles a pre-vote request for `term`.
     pub(crate) fn handle_pre_vote(&mut self, from: MemberId, term: Term, last: Position) {
-        let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
-        let can_vote = !self.has_active_leader() && !rebuilding;
-        let granted = term > self.hard.term && can_vote && last.covers(self.log.last());
+        let granted =
+            term > self.hard.term && !self.has_active_leader() && self.accepts_log(term, last);
         // A rejection carries this node's term, so that a lagging candidate learns it.
         let reply_term = if granted { term } else { self.hard.term };
         self.send_as(reply_term, from, Body::PreVoteReply { granted }, self.persist_for_hard());
@@ -43,8 +51,7 @@ impl Node {
         let can_vote =
             self.hard.vote.is_none_or(|vote| vote == from || bug::is_enabled(Bug::VoteTwice));
         let leaderless = matches!(self.state, State::Follower(Follower { leader: None, .. }));
-        let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
-        let granted = can_vote && leaderless && !rebuilding && last.covers(self.log.last());
+        let granted = can_vote && leaderless && self.accepts_log(self.hard.term, last);
         if granted {
             if self.hard.vote != Some(from) {
                 self.set_hard(HardState { vote: Some(from), ..self.hard });
@@ -99,6 +106,13 @@ impl Node {
         let Some(outcome) = self.try_append(prev, entries, commit) else { return };
         if let State::Follower(follower) = &mut self.state {
             follower.track_missing(&outcome, self.log.last().index);
+        }
+        // A new leader's commit index can be too low, but its first entry follows all committed ones.
+        if let Outcome::Accepted { matched } = outcome
+            && matched >= commit
+            && self.log.term(matched) == Some(self.hard.term)
+        {
+            self.vote_guard.set_caught_up();
         }
         let stable = self.log.stable();
         match outcome {

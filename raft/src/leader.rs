@@ -119,6 +119,7 @@ impl Node {
             _ => Payload::Noop,
         };
         self.log.append(Entry { index: first, term: self.hard.term, payload });
+        self.vote_guard.set_caught_up();
         self.update_progress();
     }
 

@@ -23,6 +23,7 @@
 //! | Leadership transfer | thesis 3.10 | `transfer` |
 //! | Rebuilding a member that lost its disk | | `rebuild` |
 //! | Detecting a member whose state was rolled back | | `rollback` |
+//! | Elections with such a member | | `vote_guard` |
 //! | A limit on retransmissions | | `resend_budget` |
 //! | Persist before send | section 5.2 | `outbox`, `log` |
 //! | Message encoding | | [`codec`] |
@@ -42,7 +43,7 @@
 //! - Client sessions (section 8; thesis 6.3).
 //! - Taking and storing checkpoints. A node holds at most one window of chunks.
 //! - Setting [`HardState::rebuilding`] when the disk has lost acknowledged state.
-//! - Fetching the leader's status for [`Node::check_rollback`].
+//! - Calling [`Node::guard_votes`], and fetching the leader's status for [`Node::check_rollback`].
 //! - Admitting only messages from the same cluster. Their contents may be arbitrary.
 
 mod bug;
@@ -76,6 +77,7 @@ mod rng;
 mod rollback;
 mod status;
 mod transfer;
+mod vote_guard;
 
 pub use bug::{Bug, InternalBug};
 pub use config::Config;

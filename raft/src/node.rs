@@ -25,6 +25,7 @@ use crate::outbox::Outbox;
 use crate::quorum::Voters;
 use crate::rng::Rng;
 use crate::status::{FollowerStatus, Role, Status};
+use crate::vote_guard::VoteGuard;
 
 /// The maximum number of entries in one [`Effect::Apply`], which bounds the length of one step.
 const MAX_APPLY_ENTRIES: u64 = 1024;
@@ -74,6 +75,7 @@ pub struct Node {
     pub(crate) incarnation: Serial,
     /// The last index at start, if this member was the only voter then and the group is unchanged.
     pub(crate) sole_voter_since: Option<Index>,
+    pub(crate) vote_guard: VoteGuard,
     /// The id of the last ReadIndex request.
     pub(crate) serial: Serial,
     pub(crate) follower_reads: FollowerReads,
@@ -108,6 +110,7 @@ impl Node {
             incarnation: Serial(rng.next_u64()),
             serial: Serial(rng.next_u64()),
             sole_voter_since: None,
+            vote_guard: VoteGuard::default(),
             follower_reads: FollowerReads::default(),
             rng,
             now: Duration::ZERO,
@@ -129,6 +132,15 @@ impl Node {
             reported_role: (hard.term, Role::Follower { leader: None }),
             config,
         })
+    }
+
+    /// Makes this member compare candidates with the logs of the other members too, and not only
+    /// with its own. Call it before the first event. `may_be_rolled_back` is false only for a state
+    /// that the driver has just created.
+    ///
+    /// After a start, an election then waits up to two election timeouts for a voter that is down.
+    pub fn guard_votes(&mut self, may_be_rolled_back: bool) {
+        self.vote_guard = VoteGuard::new(may_be_rolled_back);
     }
 
     /// Handles an event. `now` is monotonic time since an origin that the driver chooses.

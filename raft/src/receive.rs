@@ -14,12 +14,13 @@ use crate::read::Requester;
 
 impl Node {
     pub(crate) fn receive(&mut self, message: Message) {
-        let Message { from, to, term, body } = message;
         // Accept any sender: a lagging member may not know the newest configuration (section 6).
         // Quorum counting ignores non-voters.
-        if to != self.config.id || from == to {
+        if message.to != self.config.id || message.from == message.to {
             return;
         }
+        self.vote_guard.record(&message, &self.voters, self.now);
+        let Message { from, term, body, .. } = message;
         // Nothing is committed without the only voter. See `rollback`.
         if let Body::Append(append) = &body
             && self.sole_voter_since.is_some_and(|last| append.commit > last)

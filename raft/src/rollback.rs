@@ -7,7 +7,7 @@
 //! vote in between, because it has an active leader.
 //!
 //! A later leader has no such record, and needs none once it has committed an entry without the
-//! member: that entry serves as the barrier of `rebuild`.
+//! member: that entry serves as the barrier of `rebuild`. `vote_guard` covers its election.
 //!
 //! A state from the time when the member was the only voter knows no leader to ask, and elects
 //! itself. It halts at the first append that shows the real group to be ahead.

@@ -77,7 +77,7 @@ impl Node {
     /// Campaigns at the leader's request.
     pub(crate) fn handle_timeout_now(&mut self, from: MemberId) {
         let State::Follower(follower) = &self.state else { return };
-        if follower.leader == Some(from) && self.may_campaign() {
+        if follower.leader == Some(from) && self.may_campaign() && self.may_vote_for_self() {
             self.campaign(true);
         }
     }

@@ -140,8 +140,9 @@ impl<M: StateMachine> Host<M> {
             |error: raft::Error| Error::Refused(format!("{}: {error}", config.dir.display()));
         let settings = config.raft(&recovered.voters);
         let rebuilding = recovered.stored.hard.rebuilding;
-        let node =
+        let mut node =
             Node::new(settings, world.rng().next_u64(), recovered.stored).map_err(refused)?;
+        node.guard_votes(true);
         let shared = Arc::new_cyclic(|weak_self: &Weak<Shared<M>>| {
             let group: Weak<dyn GroupCallbacks> = weak_self.clone();
             Shared {

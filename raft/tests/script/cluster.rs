@@ -50,6 +50,8 @@ pub(crate) struct Cluster {
     cut: BTreeSet<(u64, u64)>,
     /// By follower: the status that it fetched from its leader.
     fetched: BTreeMap<u64, Status>,
+    /// Whether members guard their votes, as those of a real host do.
+    is_guarded: bool,
     ticket: u64,
     output: Vec<String>,
 }
@@ -204,6 +206,7 @@ impl Cluster {
         config.log_bytes = option(words, "log").map_or(1_000_000, |b| b as usize);
         config.catch_up_rounds = option(words, "rounds").map_or(10, |r| r as u32);
         self.config = Some(config);
+        self.is_guarded = words.contains(&"guarded");
         self.members = (1..=count).map(|id| (id, Member::new(voters.clone()))).collect();
     }
 
@@ -232,13 +235,17 @@ impl Cluster {
         let ids = if some.is_empty() { self.members.keys().copied().collect() } else { some };
         for id in ids {
             let mut config = self.config.clone().expect("group first");
+            let is_guarded = self.is_guarded;
             let member = self.member(id);
             member.begin();
             config.id = MemberId(id);
             config.voters.clone_from(&member.voters);
             let seed = 6 + member.starts;
-            member.node =
-                Some(Node::new(config, seed, member.stored.clone()).expect("valid stored state"));
+            let mut node = Node::new(config, seed, member.stored.clone()).expect("a valid state");
+            if is_guarded {
+                node.guard_votes(member.starts > 1);
+            }
+            member.node = Some(node);
             // A node starts its election timer at the first event.
             self.event(id, Event::Wake);
             self.drain(id);

@@ -109,8 +109,9 @@ impl<M: StateMachine> Shared<M> {
         let record = |reply| Work::Bootstrap(voters, hard, reply);
         self.runtime.prepare(self.config.group, record).await?;
         let settings = self.config.raft(initial_voters);
-        let node = Node::new(settings, self.world.rng().next_u64(), Stored::default())
+        let mut node = Node::new(settings, self.world.rng().next_u64(), Stored::default())
             .map_err(|error| Error::Refused(error.to_string()))?;
+        node.guard_votes(false);
         self.lock_core(|core| core.replace(node));
         self.event(Event::Wake);
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use replica::Change;
+use replica::{Change, Role};
 use wire::NodeId;
 
 use crate::{
@@ -50,6 +50,30 @@ async fn restored_follower_is_rebuilt() {
     // The node counts again: it and one other node are a majority.
     stop(&mut cluster, leader).await;
     assert_eq!(cluster.add(1).await, 12);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_during_a_power_loss_loses_nothing() {
+    let mut cluster = Cluster::local(3).await;
+    cluster.add(1).await;
+    let leader = cluster.leader().await;
+    let victim = NodeId(leader.0 % 3 + 1);
+    let lagging = NodeId(victim.0 % 3 + 1);
+    for node in [victim, lagging] {
+        cluster.applied(node, 1).await;
+        wait_until(&cluster, node, "a voter", |status| !status.rebuilding).await;
+    }
+    let image = take_image(&mut cluster, victim).await;
+    stop(&mut cluster, lagging).await;
+    assert_eq!(cluster.add(1).await, 2);
+    stop(&mut cluster, leader).await;
+    restore_image(&mut cluster, victim, image).await;
+    cluster.start(lagging).await.unwrap();
+    // The only node with the second command starts when the others have begun to campaign.
+    let has_campaigned = |it: &replica::Status| it.role != Role::Follower { leader: None };
+    wait_until(&cluster, lagging, "campaigning", has_campaigned).await;
+    cluster.start(leader).await.unwrap();
+    assert_eq!(cluster.add(1).await, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,8 +7,8 @@ use crate::{
     report::Role,
 };
 
-pub(super) const NO_LEADER_REMEDY: &str =
-    "if this lasts more than a few seconds, check the network between them, and their logs";
+pub(super) const NO_LEADER_REMEDY: &str = "if this lasts more than a few seconds, start any coordinator that is down, because it may have \
+     entries that the others lack; otherwise check the network between them, and their logs";
 
 pub(super) fn problem(cluster: &ClusterState, conditions: &Conditions) -> Option<Problem> {
     let (code, summary, remedy) = match cluster.volume {

@@ -34,6 +34,7 @@ fn raft_schedules_pass_with_full_coverage() {
         assert!(n >= 10, "{} was injected only {n} times", fault.name());
     }
     assert!(total.of("rollbacks detected") >= 4, "{:?}", total.counts);
+    assert!(total.of("vote requests with a restored member") >= 2, "{:?}", total.counts);
     assert!(total.of("checkpoints installed") > 10, "no follower needed a checkpoint");
     assert!(
         total.of("changes of the group") > 30,

@@ -27,7 +27,7 @@ use crate::{
         },
         raft::{
             self,
-            rollback::{DETECTED_ROLLBACKS, RESTORED_IMAGES},
+            rollback::{DETECTED_ROLLBACKS, GUARDED_VOTES, RESTORED_IMAGES},
         },
     },
 };
@@ -253,9 +253,13 @@ impl Coordinators {
         consensus.add(&self.lost_groups);
         let checker = std::mem::take(&mut *self.checker.lock());
         let mut report = Report { judged: checker.check_counts, ..Report::default() };
-        for what in
-            ["leaders elected", "checkpoints installed", RESTORED_IMAGES, DETECTED_ROLLBACKS]
-        {
+        for what in [
+            "leaders elected",
+            "checkpoints installed",
+            RESTORED_IMAGES,
+            DETECTED_ROLLBACKS,
+            GUARDED_VOTES,
+        ] {
             report.count(what, consensus.of(what));
         }
         report.judged.extend(consensus.judged);

@@ -126,6 +126,11 @@ impl Disk {
         self.rolled_back_from.is_some()
     }
 
+    /// Returns whether a log that ends at `last` has every entry that a rollback took from this disk.
+    pub(super) fn is_loss_covered_by(&self, last: Position) -> bool {
+        self.rolled_back_from.is_some_and(|lost| (last.term, last.index) >= (lost.term, lost.index))
+    }
+
     /// Returns whether the member may lack entries that it has acknowledged.
     pub(crate) fn has_lost_state(&self) -> bool {
         self.is_rebuilding() || self.is_rolled_back()

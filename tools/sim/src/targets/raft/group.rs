@@ -215,6 +215,7 @@ impl<A> Group<A> {
         match codec::decode(bytes) {
             Ok(message) if self.is_withheld(&message) => {}
             Ok(message) => {
+                self.record_evidence(member_index, &message);
                 let from_leader = matches!(message.body, Body::Append(_) | Body::Install(_));
                 self.output.heard = from_leader.then_some(LeaderMessage {
                     from: message.from,

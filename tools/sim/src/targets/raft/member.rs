@@ -44,6 +44,9 @@ pub struct Member {
     pub(crate) poll_scheduled: bool,
     /// Whether a query of the leader's status is under way.
     pub(super) is_querying: bool,
+    /// Whether the node guards its votes from its next start on.
+    pub(super) is_guarded: bool,
+    pub(super) evidence: Evidence,
     /// Crashes the member after this many more effects.
     pub(crate) crash_after: Option<u64>,
     /// Accepted proposals that wait for their index to be applied.
@@ -55,6 +58,16 @@ pub struct Member {
     checkpoint_every: u64,
     /// The index of the latest checkpoint, which may still be unsynced.
     checkpointed: Index,
+}
+
+/// What a member that was restored from an image has received since its last start.
+#[derive(Clone, Copy)]
+pub(super) enum Evidence {
+    None,
+    /// At this time, a pre-vote request with a log that has everything which the member lost.
+    PeerLog(Duration),
+    /// A leader's message. A delayed one can make the member believe that it has caught up.
+    Leader,
 }
 
 /// The part of an effect that the group must perform.
@@ -91,6 +104,8 @@ impl Member {
             wake: None,
             poll_scheduled: false,
             is_querying: false,
+            is_guarded: false,
+            evidence: Evidence::None,
             crash_after: None,
             pending: BTreeMap::new(),
             reading: BTreeMap::new(),
@@ -114,7 +129,11 @@ impl Member {
         self.began = self.machine.index();
         self.checkpointed = self.machine.index();
         self.life += 1;
-        self.node = Some(Node::new(self.config.clone(), seed, stored)?);
+        let mut node = Node::new(self.config.clone(), seed, stored)?;
+        if self.is_guarded {
+            node.guard_votes(true);
+        }
+        self.node = Some(node);
         Ok(())
     }
 
@@ -124,6 +143,7 @@ impl Member {
         self.wake = None;
         self.poll_scheduled = false;
         self.is_querying = false;
+        self.evidence = Evidence::None;
         self.crash_after = None;
         self.paused = Duration::ZERO;
         self.pending.clear();

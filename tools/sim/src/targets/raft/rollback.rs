@@ -1,19 +1,28 @@
 //! Restores a member from an image of its disk, and lets members check for such a rollback.
 //!
-//! Only the leader that received the lost acknowledgements can reveal a rollback. A member that votes
-//! before that is a failure which Raft does not tolerate, so the simulation keeps it out of elections
-//! until it has noticed or caught up. Everything else is up to the code under test.
+//! If no member with the lost entries is reachable, a vote of the restored member is a failure that
+//! nothing can detect. Until it has noticed or caught up, the simulation therefore lets it take part
+//! in elections only after such a member has reached it. Everything else is up to the code under test.
 
 use std::{sync::Arc, time::Duration};
 
 use raft::{Body, Entry, Message, Status};
 
-use super::{disk::Image, faults::Fault, group::Group};
+use super::{
+    disk::Image,
+    faults::Fault,
+    group::Group,
+    member::{Evidence, Member},
+};
 
 /// The report's count of rollbacks.
 pub(crate) const RESTORED_IMAGES: &str = "members restored from an image";
 /// The report's count of rollbacks that led to a rebuild.
 pub(crate) const DETECTED_ROLLBACKS: &str = "rollbacks detected";
+/// The report's count of vote requests to or from a member that had not noticed its rollback.
+pub(crate) const GUARDED_VOTES: &str = "vote requests with a restored member";
+/// For how many election timeouts a peer's log must keep a restored member from a wrong vote.
+const EVIDENCE_TIMEOUTS: u32 = 8;
 /// The longest time for which a leader's status is under way.
 const MAX_QUERY_MILLIS: u64 = 300;
 
@@ -34,6 +43,8 @@ impl<A> Group<A> {
             let disk = self.members[member_index].disk.image();
             let configuration = Arc::clone(&status.configuration);
             self.image = Some(Image { member_index, disk, configuration });
+            // Groups without images test plain Raft, whose faults the guard would hide.
+            self.members.iter_mut().for_each(|member| member.is_guarded = true);
         }
     }
 
@@ -43,7 +54,7 @@ impl<A> Group<A> {
     }
 
     /// Crashes the member of the image, which then starts from it. Returns false if the group could
-    /// not tolerate that now. The membership must stay fixed until no member has lost state.
+    /// not tolerate that now. Sometimes the leader crashes too. The membership must stay fixed until no member has lost state.
     pub(crate) fn restore_image(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(node) = &self.members[leader].node else { return false };
@@ -65,16 +76,49 @@ impl<A> Group<A> {
         self.crash(member_index, Fault::Crash);
         self.members[member_index].disk.roll_back(disk, last);
         self.report.count(RESTORED_IMAGES, 1);
+        // The most dangerous moment is when a third member lacks committed entries.
+        let is_third_behind = status.followers.iter().any(|it| {
+            it.id != self.members[member_index].id && it.voter && it.matched < status.commit
+        });
+        if is_third_behind || self.events.is_multiple_of(3) {
+            self.crash(leader, Fault::Crash);
+        }
         true
     }
 
-    /// Returns whether `message` would let a member take part in an election after a rollback.
+    /// Returns whether `message` would let a member take part in an election after a rollback that
+    /// it has no evidence of.
     pub(super) fn is_withheld(&self, message: &Message) -> bool {
-        let is_election =
-            matches!(message.body, Body::PreVote { .. } | Body::Vote { .. } | Body::TimeoutNow);
-        let ends = [message.from, message.to];
-        is_election
-            && self.members.iter().any(|it| ends.contains(&it.id) && it.disk.is_rolled_back())
+        let ends = match message.body {
+            // The receiver needs this request as evidence, and its reply binds nobody.
+            Body::PreVote { .. } => [message.from; 2],
+            Body::Vote { .. } | Body::TimeoutNow => [message.from, message.to],
+            _ => return false,
+        };
+        let lacks_evidence = |member: &Member| match member.evidence {
+            Evidence::PeerLog(at) => self.now > at + member.config.election_max * EVIDENCE_TIMEOUTS,
+            Evidence::None | Evidence::Leader => true,
+        };
+        let mut members = self.members.iter().filter(|member| ends.contains(&member.id));
+        members.any(|member| member.disk.is_rolled_back() && lacks_evidence(member))
+    }
+
+    /// Records what `message` shows to its receiver, if that was restored from an image.
+    pub(super) fn record_evidence(&mut self, member_index: usize, message: &Message) {
+        if matches!(message.body, Body::Vote { .. }) {
+            let ends = [message.from, message.to];
+            let is_restored = |it: &Member| ends.contains(&it.id) && it.disk.is_rolled_back();
+            self.report.count(GUARDED_VOTES, self.members.iter().any(is_restored).into());
+        }
+        let member = &mut self.members[member_index];
+        match (&message.body, member.evidence) {
+            _ if member.node.is_none() => {}
+            (Body::Append(_) | Body::Install(_), _) => member.evidence = Evidence::Leader,
+            (Body::PreVote { last }, Evidence::None) if member.disk.is_loss_covered_by(*last) => {
+                member.evidence = Evidence::PeerLog(self.now);
+            }
+            _ => {}
+        }
     }
 
     /// Returns the status of the leader that a member wants to query, and its delay.
