@@ -205,7 +205,8 @@ impl<'a> RaftAdmin<'a> {
         let mut busy = None;
         while world.clock.now() < deadline {
             let survey = self.coordinators.survey(deadline).await;
-            if let Some(leader) = survey.leader(*group)
+            // A new leader reports an old version until it has applied its log.
+            if let Some(leader) = survey.leader(*group).filter(|it| it.role.is_ready_leader())
                 && let Some(address) = survey.address(leader.me)
             {
                 let Some(command) = request(&survey, leader).map_err(refused)? else {

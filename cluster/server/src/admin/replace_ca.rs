@@ -9,6 +9,7 @@ use client::{
     tls::renewal,
 };
 use nodes::NodeRecord;
+use replica::Status;
 use wire::{ClusterId, Role, Version, pki::Authority, tls::Mode};
 use world::World;
 
@@ -32,17 +33,7 @@ pub async fn start(
     }
     let current = super::current_client(world, client, timeout).await?;
     let remote = Remote::new(world, &current, Role::Tool, 0)?;
-    let survey = remote.survey(world.clock.now() + timeout).await;
-    if !survey.has_replies() {
-        return Err(Failure::new(Kind::Unreachable, super::UNREACHABLE));
-    }
-    let mut groups = survey.replies().flat_map(|(_, _, report)| &report.groups);
-    if !groups.any(|group| group.status.version >= VERSION) {
-        return Err(Failure::new(
-            Kind::Failed,
-            "the CA can be replaced only after all coordinators run this release: finish the upgrade",
-        ));
-    }
+    wait_for_version(world, &remote, timeout).await?;
     let (catalog, cluster) = (super::catalog(world, client, timeout)?, ClusterId(client.cluster));
     let new = match new {
         Some(new) => new,
@@ -51,6 +42,38 @@ pub async fn start(
     };
     let addresses: Vec<_> = current.coordinators.into_iter().map(|peer| peer.address).collect();
     Ok(nodes::start_ca_replacement(world, &catalog, (cluster, &addresses), &new, timeout).await?)
+}
+
+/// Waits until the coordinators use [`VERSION`]. They report an earlier one after a restart, until a
+/// leader has committed an entry.
+async fn wait_for_version(world: &World, remote: &Remote, timeout: Duration) -> Outcome {
+    let deadline = world.clock.now() + timeout;
+    loop {
+        let survey = remote.survey(deadline).await;
+        let groups = survey.replies().flat_map(|(_, _, report)| &report.groups);
+        let statuses: Vec<_> = groups.map(|group| &group.status).collect();
+        if statuses.iter().any(|status| status.version >= VERSION) {
+            return Ok(());
+        }
+        let members = survey.members();
+        let is_old = |it: &&&Status| it.versions.newest < VERSION && members.contains(&it.me);
+        if let Some(old) = statuses.iter().find(is_old) {
+            let message = format!(
+                "coordinator {} runs a release that cannot replace the CA: finish the upgrade",
+                old.me
+            );
+            return Err(Failure::new(Kind::Failed, message));
+        }
+        if !survey.has_replies() || world.clock.now() + 2 * CHECK_INTERVAL >= deadline {
+            let message = match (survey.has_replies(), survey.has_leaders()) {
+                (false, _) => super::UNREACHABLE,
+                (true, false) => "the coordinators have no leader: see `plumeria health`",
+                (true, true) => "the upgrade ends when all coordinators run: see `plumeria health`",
+            };
+            return Err(Failure::new(Kind::Unreachable, message));
+        }
+        world.clock.sleep(CHECK_INTERVAL).await;
+    }
 }
 
 /// Waits while machines switch, and then retires the previous CA. With `force`, waits only for the
