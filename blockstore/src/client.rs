@@ -138,6 +138,8 @@ struct ClientCore {
     fenced: AtomicBool,
     /// The [`Client`] was dropped, so retries stop.
     closed: AtomicBool,
+    /// The reason for the last request that a server refused as invalid.
+    last_refusal: Mutex<String>,
     counters: Counters,
 }
 
@@ -193,6 +195,7 @@ impl Client {
             retained: AtomicU64::new(0),
             fenced: AtomicBool::new(false),
             closed: AtomicBool::new(false),
+            last_refusal: Mutex::default(),
             counters: Counters::default(),
         });
         let watch = world.spawn("volume map watch", watch_map(Arc::downgrade(&core)));
@@ -347,6 +350,17 @@ impl ClientCore {
         if self.chain(state).is_some_and(|chain| chain.version < version) {
             self.outdated.notify_one();
         }
+    }
+
+    /// Returns the error for a request that `server` refused as invalid. Logs a repeated reason only
+    /// once, because one call can send the same request to every group.
+    fn invalid_request(&self, server: ServerId, reason: String) -> Error {
+        let mut last = self.last_refusal.lock();
+        if *last != reason {
+            tracing::error!(%server, reason, "block server refused a request");
+            *last = reason;
+        }
+        Error::Invalid("refused by the block server; see the log")
     }
 
     /// Makes flushes examine the group. The caller holds the lock of its tracker.

@@ -15,7 +15,7 @@ use fs::{
     mkfs::Root,
 };
 use lockservice::{Clerk, Locks as _, Mode, Name, RecoveryClass, Span, clerk, message::Kind};
-use wire::rights;
+use wire::rights::Access;
 use world::{Task, Time, World};
 
 use crate::{
@@ -175,7 +175,7 @@ impl Connector {
         session: clerk::Config,
     ) -> Result<(Arc<Clerk>, Arc<Client>), Error> {
         let session = clerk::Config { kind: Kind::Tool, ..session };
-        self.require_read_access()?;
+        self.require_access(Access::ReadOnly)?;
         let clerk = self.open_session(session).await?;
         let config = ClientConfig { deadline: self.config.timeout, ..self.disk_config(&clerk) };
         let disk = self.open_client(config).await.inspect_err(|_| clerk.abandon())?;
@@ -189,7 +189,7 @@ impl Connector {
     /// this node's certificate does not allow the access; otherwise the step that failed or timed out.
     pub async fn connect(&self) -> Result<Connection, Error> {
         self.volume.require_file_system()?;
-        self.require_read_access()?;
+        self.require_access(Access::ReadOnly)?;
         let (world, map) = (&self.world, &self.cluster.map);
         let (clerk, quorum) = abort_if_suspended(world, map, self.open_mount_session()).await?;
         let (disk, deadline) = abort_if_suspended(world, map, self.open_volume(&clerk)).await?;
@@ -297,18 +297,8 @@ impl Connector {
         ClientConfig { volume: self.volume.handle, ..ClientConfig::new(Fence(clerk.session().0)) }
     }
 
-    /// Block servers enforce the right to the volume, but their refusals reach only the log.
-    fn require_read_access(&self) -> Result<(), Error> {
-        let credentials = wire::tls::credentials(&self.world);
-        let Some(own) = credentials.filter(|_| wire::tls::is_required(&self.world)) else {
-            return Ok(());
-        };
-        rights::require_volume(&own.principal(), &self.volume.name, rights::Access::ReadOnly)
-            .map_err(|denied| Error::Refused(denied.to_string()))
-    }
-
     pub(crate) async fn open_client(&self, config: ClientConfig) -> Result<Arc<Client>, Error> {
-        self.require_read_access()?;
+        self.require_access(Access::ReadOnly)?;
         open_volume(&self.world, &self.cluster.map, &self.cluster.block_servers, config).await
     }
 

@@ -36,6 +36,7 @@ pub mod identity;
 mod journals;
 pub mod mount_table;
 mod outage;
+mod own_rights;
 mod publication_rate;
 mod publisher;
 mod reconnect;

@@ -10,6 +10,7 @@ use blockstore::{
 };
 use fs::freeze::Freeze;
 use lockservice::{Clerk, Locks as _, clerk};
+use wire::rights::Access;
 use world::Time;
 
 use crate::{
@@ -65,6 +66,7 @@ impl Connector {
         &self,
         requester: Requester,
     ) -> Result<SnapshotSession, Error> {
+        self.require_access(Access::ReadWrite)?;
         let mut connector = self.clone();
         connector.config.session.owner = format!("snapshot for {}", self.config.session.owner);
         let (clerk, disk) = match requester {

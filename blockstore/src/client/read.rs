@@ -248,8 +248,7 @@ impl ClientCore {
                 Outcome::Damaged(offset)
             }
             Some(Ok(ServerReply::Refused(Refusal::Invalid(reason)))) => {
-                tracing::error!(server = %member.server, reason, "block server refused a read");
-                Outcome::Failed(Error::Invalid("refused by the block server; see the log"))
+                Outcome::Failed(self.invalid_request(member.server, reason))
             }
             Some(Ok(ServerReply::Refused(Refusal::Stale(version)))) if version > chain.version => {
                 Outcome::Outdated

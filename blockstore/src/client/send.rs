@@ -292,10 +292,7 @@ impl ClientCore {
                 Refusal::Changed(now) => Outcome::Failed(Error::Changed(now)),
                 Refusal::NoSpace(_) => Outcome::Failed(Error::NoSpace),
                 Refusal::Damaged { offset } => Outcome::Failed(Error::Damaged { offset }),
-                Refusal::Invalid(reason) => {
-                    tracing::error!(server = %head, reason, "block server refused a mutation");
-                    Outcome::Failed(Error::Invalid("refused by the block server; see the log"))
-                }
+                Refusal::Invalid(reason) => Outcome::Failed(self.invalid_request(head, reason)),
                 Refusal::Waiting(server) | Refusal::Stopped(server) => Outcome::Retry(server),
                 other => {
                     tracing::debug!(server = %head, %other, "mutation deferred; retrying");

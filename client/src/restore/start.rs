@@ -73,6 +73,7 @@ impl Connector {
         if !is_valid_label(&request.label) {
             return Err(Error::Refused(format!("{:?} cannot identify a backup", request.label)));
         }
+        self.require_operator()?;
         let mut connector = self.clone().with_volume(self.find_or_create(request).await?);
         connector.config.session.owner = format!("restore for {}", self.config.session.owner);
         let (clerk, disk) = connector.open_tool().await?;

@@ -71,6 +71,7 @@ pub async fn run(
         let identity = ClientIdentity::tool("fsck --repair");
         let connector = &identity.connector(world, &access, false, timeout).await?;
         connector.volume().require_file_system()?;
+        connector.require_access(wire::rights::Access::ReadWrite)?;
         let (clerk, disk) = connector.open_tool().await?;
         clerk
             .attach(Arc::new(NoopHolder), Some(TolerantRecovery::new(world.clone(), disk.clone())));

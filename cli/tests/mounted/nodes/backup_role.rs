@@ -34,7 +34,7 @@ fn backup_node_backs_up_and_changes_nothing() {
     assert_rejected(&["backup", "create", &reader, &repo, "--key-file", &key], 1, "denied");
     let restore = ["backup", "restore", &repo, &saver, "--volume", "copy", "--key-file", &key];
     assert_rejected(&restore, 1, "denied");
-    assert_rejected(&["snapshot", "create", &saver, "other"], 1, "may not change");
+    assert_rejected(&["snapshot", "create", &saver, "other"], 1, "may not manage");
     assert_rejected(&["snapshot", "delete", &saver, "kept"], 1, "denied");
     assert_rejected(&["mount", &saver, &mnt2, "--detach"], 1, "mount with `-o ro`");
 }

@@ -87,5 +87,10 @@ fn node_with_volumes_gets_commands_that_work() {
         sh(&cluster, "$P umount mnt");
     }
     assert_fails(&cluster, "$P mount c mnt --detach -o ro,volume=scratch", 1, "may not use");
-    assert_fails(&cluster, "$P snapshot create c first", 1, "may not change");
+    for command in ["snapshot create c first", "fsck c --repair", "volume clone c data copy"] {
+        let output = shell(&cluster, &format!("$P {command}"));
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("may not") && error.lines().count() == 1, "{command}: {error}");
+        assert_eq!(output.status.code(), Some(1), "{command}");
+    }
 }

@@ -55,6 +55,8 @@ pub async fn read_volume<T>(
             .or_fail(Kind::Unreachable, || "cannot close the session".into())?
             .or_fail(Kind::Unreachable, || "cannot close the session".into())?;
         match result {
+            Err(fs::Error::Lock(error @ lockservice::Error::Denied(_))) => Err(error)
+                .or_fail(Kind::Failed, || "use a node that may write to the volume".into()),
             Err(fs::Error::Lock(error)) => Err(error).or_fail(Kind::Unreachable, || {
                 "cannot lock the volume against the mounts: `plumeria status` shows which mount \
                  is unresponsive"

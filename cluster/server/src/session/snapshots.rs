@@ -71,6 +71,7 @@ impl<'a> Target<'a> {
         &self,
         work: impl AsyncFnOnce(&mut SnapshotSession) -> Result<T, client::Error>,
     ) -> Outcome<T> {
+        self.connector.require_operator()?;
         let run = async {
             let mut session = self.connector.snapshot_session().await?;
             let result = tokio::select! {
