@@ -55,7 +55,7 @@ impl Interceptor for IdentityInterceptor {
 }
 
 /// Creates a channel to the coordinator at `address`. It connects at the first call and reconnects
-/// as needed. Keepalive pings detect a dead peer within twenty seconds.
+/// as needed. Keepalive pings detect a frozen peer within twenty seconds.
 #[must_use]
 pub fn channel(world: &World, me: Identity, address: &Address) -> Channel {
     channel_to(world, me, address, Role::Coordinator)

@@ -5,15 +5,25 @@ use std::{
     os::unix::fs::FileTypeExt as _,
     path::Path,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
 };
 
 use async_trait::async_trait;
+use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use super::{descriptors, resolve};
 use crate::net::{Address, Listener, Net, Stream};
 
 pub(crate) struct RealNet;
+
+/// An outgoing connection fails when the peer's kernel has acknowledged nothing for this long. TCP
+/// doubles its pause after each retransmission, so an older connection could stay silent long after
+/// the network has returned.
+const TCP_USER_TIMEOUT_MS: u32 = 6000;
+/// How long an outgoing connection is idle before the first keepalive probe.
+const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
+const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The listeners of this process.
 static LISTENERS: AtomicUsize = AtomicUsize::new(0);
@@ -75,16 +85,10 @@ impl Net for RealNet {
 
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
         match address {
-            Address::Tcp(socket) => {
-                let stream = TcpStream::connect(socket).await?;
-                stream.set_nodelay(true)?;
-                Ok(Box::new(stream))
-            }
+            Address::Tcp(socket) => configure_outgoing(TcpStream::connect(socket).await?),
             Address::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
             Address::Name { host, port } => {
-                let stream = resolve::connect(host, *port).await?;
-                stream.set_nodelay(true)?;
-                Ok(Box::new(stream))
+                configure_outgoing(resolve::connect(host, *port).await?)
             }
         }
     }
@@ -92,6 +96,16 @@ impl Net for RealNet {
     fn extension(&self) -> Option<&dyn std::any::Any> {
         None
     }
+}
+
+fn configure_outgoing(stream: TcpStream) -> io::Result<Box<dyn Stream>> {
+    stream.set_nodelay(true)?;
+    sockopt::set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT_MS)?;
+    // The probes also end a connection on which only the peer has something to retransmit.
+    sockopt::set_tcp_keepidle(&stream, TCP_KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(&stream, TCP_KEEPALIVE_INTERVAL)?;
+    sockopt::set_socket_keepalive(&stream, true)?;
+    Ok(Box::new(stream))
 }
 
 /// Removes a Unix socket on which nobody listens, and refuses any other file at `path`.
