@@ -2,20 +2,23 @@
 //!
 //! The clerk caches grants until they are revoked, lets the [`Holder`] flush before each release,
 //! and renews the lease. The pure state machine in [`machine`] makes the decisions. This file has
-//! the public API and executes the machine's effects; `tasks` has the background tasks.
+//! the clerk's state. `effects` executes the decisions, and `tasks` has the background tasks.
 
 mod acquire;
 mod advisory;
 pub(crate) mod api;
 mod cancel;
 mod closing;
+mod effects;
 mod held;
 #[cfg(test)]
 mod lease_tests;
 mod links;
+mod locks;
 pub mod machine;
 #[cfg(test)]
 mod machine_tests;
+mod opening;
 mod outage;
 #[cfg(test)]
 mod outage_tests;
@@ -39,31 +42,24 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use world::{Task, Time, World, watch};
 
 use crate::{
-    bug::{self, Bug, InternalBug},
-    clerk::api::{Holder, Locks, Pin, Recoverer},
+    clerk::api::{Holder, Pin, Recoverer},
     protocol::{
-        advisory::{LockOutcome, LockRequest, WaitMode},
+        advisory::LockOutcome,
         error::Error,
-        group::Shard,
-        message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
-        name::{Grant, Held, Mode, Name, SessionId, Span},
+        message::{Kind, Renewal, Ticket},
+        name::{Held, Mode, SessionId, Span},
         namespace::Namespace,
-        profile::{ClassRefusal, RecoveryClass},
-        relay::{Recipient, RelayError},
         service::Service,
-        session_codec,
     },
-    registry::{Registry, Store},
+    registry::Registry,
 };
-use cancel::CancelOnDrop;
 use links::ShardLink;
-use machine::{Completion, Effect, Machine, PinId};
+use machine::{Machine, PinId};
 
 pub use transfer::Predecessor;
 
@@ -88,8 +84,6 @@ pub struct Config {
 
 /// The client's clock may run slower than the leader's by at most 1 part in this many.
 const DRIFT_DIVISOR: u32 = 50;
-/// The timeout of a registry call.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// One part in this many of the lease is reserved, so that an operation that starts under the lease
 /// also finishes under it.
 const MARGIN_DIVISOR: u32 = 10;
@@ -190,138 +184,6 @@ impl Holder for NoopHolder {
 }
 
 impl Clerk {
-    /// Opens a session. Revocations and recoveries wait until [`Clerk::attach`] is called.
-    ///
-    /// # Errors
-    /// [`Error::Unreachable`] if no leader replies within [`Config::patience`] (30 s by default).
-    pub async fn open(
-        world: World,
-        service: Arc<dyn Service>,
-        config: Config,
-    ) -> Result<Arc<Self>, Error> {
-        let main_service = Arc::clone(&service);
-        Self::open_with_renewal_service(world, service, config, move |_| main_service).await
-    }
-
-    /// Like [`Clerk::open`], with separate connections for lease renewal.
-    ///
-    /// Renewals run on a dedicated thread, which calls `renewal_service` to create its connections.
-    /// The lease is therefore renewed even if the client's main runtime is too busy to serve its
-    /// own.
-    ///
-    /// # Errors
-    /// See [`Clerk::open`].
-    pub async fn open_with_renewal_service(
-        world: World,
-        service: Arc<dyn Service>,
-        config: Config,
-        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
-    ) -> Result<Arc<Self>, Error> {
-        let class = RecoveryClass::Unrestricted;
-        Ok(Self::open_in_class(world, service, config, class, renewal_service).await?.0)
-    }
-
-    /// Like [`Clerk::open_with_renewal_service`], in a recovery class. A restricted session needs
-    /// all coordinators to run version 5. While a client of version 4 is connected, the session is
-    /// opened unrestricted instead. Also returns the class that the session has.
-    ///
-    /// # Errors
-    /// See [`Clerk::open`].
-    pub async fn open_in_class(
-        world: World,
-        service: Arc<dyn Service>,
-        config: Config,
-        mut class: RecoveryClass,
-        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
-    ) -> Result<(Arc<Self>, RecoveryClass), Error> {
-        let random = world.rng().next_u64();
-        let mut client = Client {
-            owner: config.owner,
-            host: config.host,
-            kind: config.kind,
-            able: false,
-            nonce: session_codec::encode_nonce(random, class),
-        };
-        let acquire_timeout = config.patience.unwrap_or(Duration::from_secs(30));
-        let deadline = world.clock.now() + acquire_timeout;
-        loop {
-            let sent = world.clock.now();
-            let open = service.open(client.clone(), config.replace, deadline);
-            match world.until(deadline, open).await {
-                Ok(Ok(opened)) => {
-                    let acquire_timeout =
-                        config.patience.unwrap_or(opened.lease * 3 + Duration::from_secs(30));
-                    let clerk = Self::begin(
-                        world,
-                        service,
-                        opened,
-                        &client,
-                        sent,
-                        acquire_timeout,
-                        renewal_service,
-                    );
-                    return Ok((clerk, class));
-                }
-                Ok(Err(error))
-                    if class == RecoveryClass::Restricted
-                        && session_codec::decode_refusal(&error)
-                            == Some(ClassRefusal::Version4IsConnected) =>
-                {
-                    class = RecoveryClass::Unrestricted;
-                    client.nonce = session_codec::encode_nonce(random, class);
-                }
-                Ok(Err(error @ (Error::Protocol(_) | Error::Denied(_)))) => return Err(error),
-                Ok(Err(_)) if world.clock.now() < deadline => {
-                    world.clock.sleep(RETRY_INTERVAL).await;
-                }
-                Ok(Err(_)) | Err(_) => return Err(Error::Unreachable),
-            }
-        }
-    }
-
-    fn begin(
-        world: World,
-        service: Arc<dyn Service>,
-        opened: Opened,
-        client: &Client,
-        sent: Time,
-        acquire_timeout: Duration,
-        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
-    ) -> Arc<Self> {
-        let valid_until = sent + usable_lease(opened.lease);
-        let shared = Arc::new(Shared {
-            world,
-            service,
-            session: opened.session,
-            nonce: client.nonce,
-            namespace: client.profile().namespace(),
-            lease: opened.lease,
-            acquire_timeout,
-            valid_until: AtomicU64::new(valid_until.0),
-            messages: AtomicU64::new(1),
-            abandoned: AtomicBool::new(false),
-            outlasts_outages: AtomicBool::new(false),
-            state: Mutex::default(),
-            report: Mutex::default(),
-            renew: Notify::new(),
-            links: Mutex::default(),
-            relay: Mutex::default(),
-            tasks: Mutex::default(),
-            changed: Notify::new(),
-            attached: watch::Sender::new(None),
-        });
-        let world = &shared.world;
-        let renewing = Arc::clone(&shared);
-        world.spawn_dedicated("lock-renew", move |world| {
-            let service = renewal_service(&world);
-            tasks::renew(renewing, world, service, sent)
-        });
-        shared.open_link(Shard::HOME, Arc::clone(&shared.service));
-        let store: Arc<dyn Store> = Arc::clone(&shared.service) as _;
-        let registry = Registry::new(world.clone(), store, shared.session, REGISTRY_TIMEOUT);
-        Arc::new(Self { shared, idle_release_task: Mutex::default(), registry })
-    }
-
     /// The random number with which the session was opened; see [`Service::report_crash`].
     #[must_use]
     pub fn nonce(&self) -> u64 {
@@ -362,8 +224,8 @@ impl Clerk {
     /// Starts a task that releases locks in `within` that have been unused for `idle`. Near the
     /// per-session span limit, the task also releases the least recently used ones.
     ///
-    /// [`Locks::held`] and the acquire methods count as uses, so this is only suitable for locks
-    /// that are checked before every use.
+    /// [`Locks::held`](crate::Locks::held) and the acquire methods count as uses, so this is only
+    /// suitable for locks that are checked before every use.
     pub fn release_idle_locks(&self, idle: Duration, within: Span) {
         let Some(within) = self.shared.namespace.to_service(within) else { return };
         let task = tasks::release_idle(Arc::clone(&self.shared), idle, within);
@@ -373,7 +235,7 @@ impl Clerk {
         }
     }
 
-    /// Like [`Locks::acquire`], with an explicit deadline.
+    /// Like [`Locks::acquire`](crate::Locks::acquire), with an explicit deadline.
     ///
     /// # Errors
     /// [`Error::Deadline`] if the deadline passes. The request is then cancelled.
@@ -430,70 +292,6 @@ impl Shared {
         )
     }
 
-    /// Executes effects. The caller must not hold the `state` lock.
-    fn run(self: &Arc<Self>, effects: Vec<Effect>) {
-        {
-            for effect in effects {
-                match effect {
-                    Effect::Answer(ticket, completion) => self.deliver(ticket, completion),
-                    Effect::Send => self.wake_senders(),
-                    Effect::Shards(shards) => self.open_links(shards),
-                    Effect::Changed => self.changed.notify_waiters(),
-                    Effect::Revoke(id, span, keep) => {
-                        let task = tasks::revoke(Arc::clone(self), id, span, keep);
-                        self.world.spawn("lock-revoke", task);
-                    }
-                    Effect::Recover(dead, held) => {
-                        if self.state.lock().recovering.insert(dead) {
-                            let task = tasks::recover(Arc::clone(self), dead, held);
-                            self.world.spawn("lock-recover", task);
-                        }
-                    }
-                    Effect::Claimed(ticket, claimed) => {
-                        let sender = self.state.lock().advisory_waiters.remove(&ticket);
-                        if let Some(sender) = sender {
-                            // The caller may have gone.
-                            let _ = sender.send(claimed);
-                        }
-                    }
-                    Effect::Renew => self.renew.notify_one(),
-                    Effect::Stale(shard) => self.reopen_stream(shard),
-                    Effect::Over(error) => self.on_session_end(&error),
-                }
-            }
-        }
-    }
-
-    fn deliver(self: &Arc<Self>, ticket: Ticket, completion: Completion) {
-        let delivery = match completion {
-            Completion::Granted(pin, held) => Delivery::Granted(self.pinned(pin, held)),
-            Completion::Refused => Delivery::Refused,
-            Completion::Full => Delivery::Full,
-            Completion::Hinted => Delivery::Hinted,
-            Completion::Over(error) => Delivery::Over(error),
-        };
-        let sender = self.state.lock().acquire_waiters.remove(&ticket);
-        if let Some(sender) = sender {
-            // If the caller has gone, this drops the pin.
-            let _ = sender.send(delivery);
-        }
-    }
-
-    fn on_session_end(&self, error: &Error) {
-        self.valid_until.store(0, Ordering::Release);
-        self.renew.notify_one();
-        for link in self.links.lock().iter() {
-            link.send.notify_one();
-            link.relisten.notify_one();
-        }
-        if *error == Error::Expired {
-            tracing::error!(session = self.session.0, "the lease is lost");
-            if let Some(attached) = self.attached.borrow().clone() {
-                attached.holder.expired();
-            }
-        }
-    }
-
     /// Returns whether the session continues, and ends it if the lease has lapsed and the clerk does
     /// not outlast outages. Called before using, sending or accepting anything, so that a paused
     /// process notices the expiry first.
@@ -518,134 +316,5 @@ impl Shared {
     /// Whether the usable part of the lease is still running.
     fn valid(&self) -> bool {
         self.world.clock.now().0 < self.valid_until.load(Ordering::Acquire)
-    }
-}
-
-#[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
-impl Locks for Clerk {
-    fn abandon(&self) {
-        Self::abandon(self);
-    }
-
-    fn session(&self) -> SessionId {
-        self.shared.session
-    }
-
-    fn valid_until(&self) -> Time {
-        Time(self.shared.valid_until.load(Ordering::Acquire))
-    }
-
-    fn held(&self, name: Name, mode: Mode) -> Option<Held> {
-        let (now, namespace) = (self.shared.world.clock.now(), self.shared.namespace);
-        let held = self.shared.state.lock().machine.held.touch(namespace.translate(name), now)?;
-        let valid = self.shared.valid()
-            || bug::is_enabled(Bug::PausedUsesGrant)
-            || (InternalBug::JeopardyUsesLocks.is_enabled() && self.shared.outlasts_outages());
-        (held.mode >= mode && valid).then(|| namespace.held_to_user(held))
-    }
-
-    fn granted(&self, name: Name, mode: Mode) -> Option<Held> {
-        let (now, namespace) = (self.shared.world.clock.now(), self.shared.namespace);
-        let held = self.shared.state.lock().machine.held.touch(namespace.translate(name), now)?;
-        (held.mode >= mode).then(|| namespace.held_to_user(held))
-    }
-
-    async fn wait_for_lease(&self) -> Result<(), Error> {
-        self.shared.wait_for_lease(Time::NEVER).await
-    }
-
-    async fn expire_silent_sessions(&self) -> Result<(), Error> {
-        self.shared.expire_silent_sessions().await
-    }
-
-    fn all_held(&self) -> Vec<Held> {
-        let all = self.shared.state.lock().machine.held.all();
-        all.into_iter().map(|held| self.shared.namespace.held_to_user(held)).collect()
-    }
-
-    fn newest(&self) -> Grant {
-        self.shared.state.lock().machine.newest
-    }
-
-    async fn acquire(&self, need: Span, wish: Span, mode: Mode) -> Result<Pin, Error> {
-        let (need, wish) = (self.shared.to_service(need)?, self.shared.to_service(wish)?);
-        self.shared.acquire_with_retries((need, wish, mode), true).await?.ok_or(Error::Deadline)
-    }
-
-    async fn try_acquire(&self, need: Span, mode: Mode) -> Result<Option<Pin>, Error> {
-        let need = self.shared.to_service(need)?;
-        self.shared.acquire_with_retries((need, need, mode), false).await
-    }
-
-    async fn hint(&self, names: &[Name], mode: Mode) -> Result<(), Error> {
-        let shared = &self.shared;
-        shared.check_mode(mode)?;
-        if !shared.check_lease() {
-            return Err(shared.end_reason().unwrap_or(Error::Expired));
-        }
-        let names: Vec<Name> = names.iter().map(|name| shared.namespace.translate(*name)).collect();
-        let pending: Vec<_> = {
-            let mut state = shared.state.lock();
-            if let Some(error) = &state.machine.end_reason {
-                return Err(error.clone());
-            }
-            let tickets = state.machine.hint(&names, mode);
-            let open = |ticket| {
-                let (sender, receiver) = oneshot::channel();
-                state.acquire_waiters.insert(ticket, sender);
-                (CancelOnDrop { shared, ticket, cancel: State::cancel }, receiver)
-            };
-            tickets.into_iter().map(open).collect()
-        };
-        shared.wake_senders();
-        let delivered = async {
-            for (_cancel_on_drop, receiver) in pending {
-                if let Delivery::Over(error) = receiver.await.map_err(|_| Error::Closed)? {
-                    return Err(error);
-                }
-            }
-            Ok(())
-        };
-        shared.with_timeout(delivered).await.unwrap_or(Err(Error::Unreachable))
-    }
-
-    async fn give_up(&self, span: Span) -> Result<(), Error> {
-        self.shared.give_up(self.shared.to_service(span)?).await
-    }
-
-    async fn claim(
-        &self,
-        claim: LockRequest,
-        wait_mode: WaitMode,
-        cancel: BoxFuture<'_, ()>,
-    ) -> Result<LockOutcome, Error> {
-        let file = self.shared.namespace.translate(Name(claim.file)).0;
-        self.shared.claim(LockRequest { file, ..claim }, wait_mode, cancel).await
-    }
-
-    async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error> {
-        self.shared.sessions_without(self.shared.namespace.translate(name)).await
-    }
-
-    async fn call_peer(
-        &self,
-        to: Recipient,
-        request: Bytes,
-        deadline: Time,
-    ) -> Result<(SessionId, Bytes), RelayError> {
-        self.shared.call_peer(to, request, deadline).await
-    }
-
-    fn report(&self, stats: String) {
-        *self.shared.report.lock() = stats;
-    }
-
-    fn messages(&self) -> u64 {
-        self.shared.messages.load(Ordering::Relaxed)
-    }
-
-    async fn close(&self) -> Result<(), Error> {
-        self.shared.close().await
     }
 }

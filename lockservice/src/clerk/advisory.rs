@@ -5,7 +5,7 @@ use std::{future::Future, pin::pin, sync::Arc};
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
 
-use super::{Effect, Shared, State, cancel::CancelOnDrop};
+use super::{Shared, State, cancel::CancelOnDrop, machine::Effect};
 use crate::protocol::{
     advisory::{LockOutcome, LockRequest, WaitMode},
     error::Error,

@@ -1,28 +1,30 @@
-//! The lock service over gRPC: the client stub ([`Remote`]) and the server side ([`adapter`]).
+//! The lock service over gRPC: the client stub ([`Remote`]). The server side ([`adapter`]) is in
+//! `server`.
 
 pub(crate) mod registry;
 mod relay;
+mod server;
+mod status;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures_util::{StreamExt, stream::BoxStream};
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
-use wire::{auth::Denied, rights::SessionOwner};
+use futures_util::StreamExt;
+use tonic::{Request, Response, Status};
+use wire::rights::SessionOwner;
 use world::{Address, Time, World};
 
+pub use self::server::{Adapter, adapter, adapter_with_volumes};
+pub(crate) use self::status::{from_status, invalid_reply, invalid_request, to_status};
 use crate::protocol::{
-    access::{self, VolumeNames},
     convert::{
-        DecodeError, decode_client, decode_event, decode_lock_ops, decode_lock_rows,
-        decode_session_id, decode_session_row,
+        decode_event, decode_lock_rows, decode_session_id, decode_session_row,
         groups::{
-            decode_assignment, decode_group_at, decode_group_command, decode_group_reply,
-            decode_loads, decode_locks_to_recover, decode_part, encode_group_at,
-            encode_locks_to_recover,
+            decode_assignment, decode_group_reply, decode_loads, decode_locks_to_recover,
+            decode_part, encode_group_at,
         },
-        millis, required,
-        transfer::{decode_transfer, decode_transferred, encode_transfer, encode_transferred},
+        millis,
+        transfer::{decode_transferred, encode_transfer},
     },
     error::Error,
     group::{LockGroup, MoveId, Shard},
@@ -32,83 +34,14 @@ use crate::protocol::{
     },
     name::{Grant, Name, SessionId},
     namespace::Namespace,
-    proto::{
-        self,
-        lock_service_client::LockServiceClient,
-        lock_service_server::{LockService, LockServiceServer},
-    },
+    proto::{self, lock_service_client::LockServiceClient},
     relay::Relay,
     service::{self, Events, Service},
     transfer::{Transfer, Transferred},
 };
 
-/// The gRPC metadata key that carries the [`Error`] variant.
-const ERROR_KEY: &str = "plumeria-lock-error";
 /// The maximum duration of one RPC.
 pub(crate) const MAX_RPC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
-
-pub(crate) fn to_status(error: &Error) -> Status {
-    let (code, tag) = match error {
-        Error::Denied(reason) => return Denied(reason.clone()).into(),
-        Error::Expired => (Code::FailedPrecondition, "expired".to_owned()),
-        Error::Closed => (Code::FailedPrecondition, "closed".to_owned()),
-        Error::Recovering => (Code::FailedPrecondition, "recovering".to_owned()),
-        Error::Full => (Code::ResourceExhausted, "full".to_owned()),
-        Error::Deadline => (Code::DeadlineExceeded, "deadline".to_owned()),
-        Error::Unreachable => (Code::Unavailable, "unreachable".to_owned()),
-        Error::Moved { group, by } => (Code::Aborted, format!("moved {} {}", group.number(), by.0)),
-        Error::Unmet => (Code::Unavailable, "unmet".to_owned()),
-        Error::NotLeader { leader: None } => (Code::Unavailable, "not-leader".to_owned()),
-        Error::NotLeader { leader: Some(id) } => (Code::Unavailable, format!("not-leader {id}")),
-        Error::Protocol(_) | Error::Path(_) | Error::Node { .. } | Error::Straddles => {
-            (Code::InvalidArgument, "protocol".to_owned())
-        }
-    };
-    let mut status = Status::new(code, error.to_string());
-    if let Ok(tag) = MetadataValue::try_from(tag) {
-        status.metadata_mut().insert(ERROR_KEY, tag);
-    }
-    status
-}
-
-pub(crate) fn from_status(status: Status) -> Error {
-    let tag = status.metadata().get(ERROR_KEY).and_then(|tag| tag.to_str().ok());
-    match tag.map(|tag| tag.split_once(' ').unwrap_or((tag, ""))) {
-        Some(("expired", _)) => Error::Expired,
-        Some(("closed", _)) => Error::Closed,
-        Some(("recovering", _)) => Error::Recovering,
-        Some(("full", _)) => Error::Full,
-        Some(("deadline", _)) => Error::Deadline,
-        Some(("moved", at)) => parse_moved(at).unwrap_or(Error::Unreachable),
-        Some(("unmet", _)) => Error::Unmet,
-        Some(("not-leader", id)) => Error::NotLeader { leader: id.parse().ok() },
-        Some(("protocol", _)) => Error::Protocol(status.message().to_owned()),
-        Some(_) => Error::Unreachable,
-        None => from_transport(wire::Error::from(status)),
-    }
-}
-
-fn from_transport(error: wire::Error) -> Error {
-    match (error.denial(), error) {
-        (Some(Denied(reason)), _) => Error::Denied(reason),
-        (None, wire::Error::Refused { reason, .. }) => Error::Protocol(reason),
-        (None, error) => {
-            tracing::debug!(%error, "a call to a coordinator failed");
-            Error::Unreachable
-        }
-    }
-}
-
-fn parse_moved(at: &str) -> Option<Error> {
-    let (group, by) = at.split_once(' ')?;
-    let group = LockGroup::new(group.parse().ok()?)?;
-    Some(Error::Moved { group, by: MoveId(by.parse().ok()?) })
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "passed to map_err")]
-pub(crate) fn invalid_reply(invalid_reply: DecodeError) -> Error {
-    Error::Protocol(invalid_reply.to_string())
-}
 
 /// A gRPC client for one shard on one coordinator.
 pub struct Remote {
@@ -416,235 +349,5 @@ impl Service for Remote {
         let call =
             |mut client: LockServiceClient<_>, request| async move { client.accuse(request).await };
         self.call(deadline, message, call).await.map(|proto::Done {}| ())
-    }
-}
-
-/// Exposes a [`Service`] over gRPC. Created by [`adapter`].
-pub struct Adapter {
-    world: World,
-    service: Arc<dyn Service>,
-    names: VolumeNames,
-}
-
-/// Wraps `service` for registration with the coordinator's [`wire::Server`].
-#[must_use]
-pub fn adapter(world: &World, service: Arc<dyn Service>) -> LockServiceServer<Adapter> {
-    adapter_with_volumes(world, service, Arc::new(|_| None))
-}
-
-/// Like [`adapter`]. On a secured cluster, `names` lets nodes use the volumes of their grants.
-#[must_use]
-pub fn adapter_with_volumes(
-    world: &World,
-    service: Arc<dyn Service>,
-    names: VolumeNames,
-) -> LockServiceServer<Adapter> {
-    wire::limits!(LockServiceServer::new(Adapter { world: world.clone(), service, names }))
-}
-
-impl Adapter {
-    fn deadline(&self) -> Time {
-        self.world.clock.now() + MAX_RPC_TIMEOUT
-    }
-
-    fn shard(&self, shard: u32) -> Result<Arc<dyn Service>, Status> {
-        let home = (shard == Shard::HOME.0).then(|| Arc::clone(&self.service));
-        let found = home.or_else(|| self.service.shard(Shard(shard)));
-        found.ok_or_else(|| {
-            invalid_request(DecodeError("this coordinator does not host the requested shard"))
-        })
-    }
-}
-
-fn done(result: Result<(), Error>) -> Result<Response<proto::Done>, Status> {
-    match result {
-        Ok(()) => Ok(Response::new(proto::Done {})),
-        Err(error) => Err(to_status(&error)),
-    }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "passed to map_err")]
-pub(crate) fn invalid_request(invalid_reply: DecodeError) -> Status {
-    to_status(&Error::Protocol(invalid_reply.to_string()))
-}
-
-type RpcResult<R> = Result<Response<R>, Status>;
-
-#[async_trait]
-impl LockService for Adapter {
-    async fn open_session(&self, request: Request<proto::Open>) -> RpcResult<proto::Opened> {
-        let principal = wire::principal(&request);
-        let open = request.into_inner();
-        let client = required(open.client).and_then(decode_client).map_err(invalid_request)?;
-        let opened = match principal {
-            Some(principal) => {
-                let namespace = client.profile().namespace();
-                let owner = access::session_owner(&principal, namespace, &self.names)?;
-                self.service.open_owned(client, open.replace, owner, self.deadline()).await
-            }
-            None => self.service.open(client, open.replace, self.deadline()).await,
-        };
-        let opened = opened.map_err(|error| to_status(&error))?;
-        let lease_ms = millis(opened.lease);
-        Ok(Response::new(proto::Opened { session: opened.session.0, lease_ms }))
-    }
-
-    async fn request(&self, request: Request<proto::Batch>) -> RpcResult<proto::Done> {
-        access::check_session(&request, request.get_ref().session)?;
-        let (principal, batch) = (wire::principal(&request), request.into_inner());
-        let session = decode_session_id(batch.session).map_err(invalid_request)?;
-        let asks = decode_lock_ops(batch.asks).map_err(invalid_request)?;
-        if let Some(principal) = principal {
-            access::check_namespaces(&principal, (session, &asks), &self.names)?;
-        }
-        let service = self.shard(batch.shard)?;
-        done(service.request(session, Seq(batch.seq), &asks, self.deadline()).await)
-    }
-
-    type ListenStream = BoxStream<'static, Result<proto::Events, Status>>;
-
-    async fn listen(&self, request: Request<proto::Session>) -> RpcResult<Self::ListenStream> {
-        access::check_session(&request, request.get_ref().session)?;
-        let request = request.into_inner();
-        let session = decode_session_id(request.session).map_err(invalid_request)?;
-        let events = self.shard(request.shard)?.listen(session, self.deadline()).await;
-        let events = events.map_err(|error| to_status(&error))?;
-        let stream = events
-            .map(|group| Ok(proto::Events { events: group.iter().map(Into::into).collect() }));
-        Ok(Response::new(stream.boxed()))
-    }
-
-    async fn renew(&self, request: Request<proto::Renewal>) -> RpcResult<proto::Done> {
-        access::check_session(&request, request.get_ref().session)?;
-        let renewal = request.into_inner();
-        let session = decode_session_id(renewal.session).map_err(invalid_request)?;
-        let renewal = Renewal { report: renewal.report, flushing: renewal.flushing };
-        done(self.service.renew(session, renewal, self.deadline()).await)
-    }
-
-    async fn close_session(&self, request: Request<proto::Session>) -> RpcResult<proto::Done> {
-        access::check_session(&request, request.get_ref().session)?;
-        let session = decode_session_id(request.into_inner().session).map_err(invalid_request)?;
-        done(self.service.close(session, self.deadline()).await)
-    }
-
-    async fn tell_recovered(&self, request: Request<proto::Recovered>) -> RpcResult<proto::Done> {
-        access::check_session(&request, request.get_ref().by)?;
-        let recovered = request.into_inner();
-        let (dead, by) = (
-            decode_session_id(recovered.dead).map_err(invalid_request)?,
-            decode_session_id(recovered.by).map_err(invalid_request)?,
-        );
-        done(self.service.recovered(dead, by, Grant(recovered.seen), self.deadline()).await)
-    }
-
-    async fn list_sessions(
-        &self,
-        request: Request<proto::Question>,
-    ) -> RpcResult<proto::SessionRows> {
-        let rows = self.shard(request.into_inner().shard)?.sessions(self.deadline()).await;
-        let rows = rows.map_err(|error| to_status(&error))?;
-        Ok(Response::new(proto::SessionRows { rows: rows.iter().map(Into::into).collect() }))
-    }
-
-    async fn list_locks(&self, request: Request<proto::Question>) -> RpcResult<proto::LockRows> {
-        let rows = self.shard(request.into_inner().shard)?.locks(self.deadline()).await;
-        let rows = rows.map_err(|error| to_status(&error))?;
-        Ok(Response::new((&rows).into()))
-    }
-
-    type RelayStream = BoxStream<'static, Result<proto::Relayed, Status>>;
-
-    async fn relay(
-        &self,
-        request: Request<tonic::Streaming<proto::Relayed>>,
-    ) -> RpcResult<Self::RelayStream> {
-        self.serve_relay(request).await.map(Response::new)
-    }
-
-    async fn report_crash(&self, request: Request<proto::Crash>) -> RpcResult<proto::Done> {
-        access::check_session(&request, request.get_ref().session)?;
-        let proto::Crash { session, nonce, is_cache_gone } = request.into_inner();
-        let session = decode_session_id(session).map_err(invalid_request)?;
-        done(self.service.report_crash(session, nonce, is_cache_gone, self.deadline()).await)
-    }
-
-    async fn retain_session(&self, request: Request<proto::Retain>) -> RpcResult<proto::Done> {
-        access::check_session(&request, request.get_ref().session)?;
-        let request = request.into_inner();
-        let session = decode_session_id(request.session).map_err(invalid_request)?;
-        let retention = std::time::Duration::from_millis(request.retention_ms);
-        done(self.service.retain(session, retention, self.deadline()).await)
-    }
-
-    async fn expire_silent(
-        &self,
-        request: Request<proto::SilentSessions>,
-    ) -> RpcResult<proto::Done> {
-        let (principal, request) = (wire::principal(&request), request.into_inner());
-        let namespace = u16::try_from(request.namespace)
-            .map(Namespace)
-            .map_err(|_| invalid_request(DecodeError("an invalid namespace")))?;
-        if let Some(principal) = principal {
-            access::check_writer(&principal, namespace, &self.names)?;
-        }
-        let only = request.session.map(SessionId);
-        done(self.service.expire_silent(namespace, only, self.deadline()).await)
-    }
-
-    async fn list_groups(&self, _: Request<proto::Question>) -> RpcResult<proto::Assignment> {
-        let assignment = self.service.groups(self.deadline()).await;
-        let assignment = assignment.map_err(|error| to_status(&error))?;
-        Ok(Response::new((&assignment).into()))
-    }
-
-    async fn list_load(&self, request: Request<proto::Question>) -> RpcResult<proto::Loads> {
-        let loads = self.shard(request.into_inner().shard)?.load(self.deadline()).await;
-        let loads = loads.map_err(|error| to_status(&error))?;
-        Ok(Response::new(proto::Loads { rows: loads.iter().map(Into::into).collect() }))
-    }
-
-    async fn transfer_locks(
-        &self,
-        request: Request<proto::Transfer>,
-    ) -> RpcResult<proto::Transferred> {
-        access::check_session(&request, request.get_ref().from)?;
-        access::check_session(&request, request.get_ref().to)?;
-        let transfer = decode_transfer(request.get_ref()).map_err(invalid_request)?;
-        let reply = self.shard(request.get_ref().shard)?.transfer(transfer, self.deadline()).await;
-        Ok(Response::new(encode_transferred(&reply.map_err(|error| to_status(&error))?)))
-    }
-
-    async fn tell_estate(&self, request: Request<proto::Session>) -> RpcResult<proto::Estate> {
-        let request = request.into_inner();
-        let dead = decode_session_id(request.session).map_err(invalid_request)?;
-        let locks = self.shard(request.shard)?.estate(dead, self.deadline()).await;
-        let locks = locks.map_err(|error| to_status(&error))?;
-        Ok(Response::new(encode_locks_to_recover(&locks)))
-    }
-
-    async fn direct(&self, request: Request<proto::Directed>) -> RpcResult<proto::GroupReply> {
-        let principal = wire::principal(&request);
-        let request = request.into_inner();
-        let command =
-            required(request.command).and_then(decode_group_command).map_err(invalid_request)?;
-        access::check_group_command(principal.as_deref(), &command)?;
-        let reply = self.shard(request.shard)?.direct(command, self.deadline()).await;
-        Ok(Response::new(reply.map_err(|error| to_status(&error))?.into()))
-    }
-
-    async fn export(&self, request: Request<proto::ExportGroup>) -> RpcResult<proto::GroupPart> {
-        let request = request.into_inner();
-        let (group, by) = decode_group_at(request.group).map_err(invalid_request)?;
-        let service = self.shard(request.shard)?;
-        let part = service.export(group, by, Name(request.from), self.deadline()).await;
-        let part = part.map_err(|error| to_status(&error))?;
-        Ok(Response::new((&part).into()))
-    }
-
-    async fn accuse(&self, request: Request<proto::Accused>) -> RpcResult<proto::Done> {
-        let request = request.into_inner();
-        let session = decode_session_id(request.session).map_err(invalid_request)?;
-        done(self.service.accuse(session, request.hopeless, self.deadline()).await)
     }
 }

@@ -1,0 +1,64 @@
+//! Resends revocations to holders that do not release a lock, and then fences them.
+
+use std::{sync::Arc, time::Duration};
+
+use world::Time;
+
+use super::{Inner, MAX_WAITERS_CHECKED, Server, marks::Marks};
+use crate::protocol::group::Shard;
+
+impl Server {
+    /// Handles holders that have blocked a waiter for a whole lease. A holder that reports no
+    /// revocation gets a new stream, which resends it, and is fenced a lease later if nothing
+    /// changes. Any holder is fenced after [`super::Config::revocation_timeout`].
+    pub(super) fn check_slow_holders(self: &Arc<Self>, inner: &mut Inner, now: Time) {
+        let lease = self.config.lease;
+        if inner
+            .last_holder_check
+            .is_some_and(|last_holder_check| now.since(last_holder_check) < lease / 10)
+        {
+            return;
+        }
+        inner.last_holder_check = Some(now);
+        self.fence_slow_readers(inner, now);
+        let since = |marks: &Marks, age: Duration| {
+            let mark = marks.at(now - age)?;
+            Some(self.look(|table| table.unresponsive_holders(mark, MAX_WAITERS_CHECKED)))
+        };
+        let slow = since(&inner.marks, lease).unwrap_or_default();
+        inner.resent_at.retain(|session, _| slow.contains(session));
+        if slow.is_empty() {
+            return;
+        }
+        for session in since(&inner.marks, self.config.revocation_timeout()).unwrap_or_default() {
+            tracing::error!(session = session.0, "revocation timed out; fencing the client");
+            self.fence(inner, session, true, now);
+        }
+        for session in slow {
+            match inner.resent_at.get(&session).copied() {
+                _ if self.shard == Shard::HOME
+                    && !inner.leases.reports_no_revocation(session, now - lease / 2) =>
+                {
+                    inner.resent_at.remove(&session);
+                }
+                None => {
+                    tracing::warn!(
+                        session = session.0,
+                        "client may have missed a revocation; resending it"
+                    );
+                    inner.resent_at.insert(session, now);
+                    inner.streams.remove(&session);
+                    self.look(|table| table.unlisten(session));
+                }
+                Some(resent_at) if now.since(resent_at) > lease => {
+                    tracing::error!(
+                        session = session.0,
+                        "client did not acknowledge a revocation; fencing it"
+                    );
+                    self.fence(inner, session, false, now);
+                }
+                Some(_) => {}
+            }
+        }
+    }
+}
