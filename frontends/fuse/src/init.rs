@@ -2,29 +2,25 @@
 
 use fuser::{InitFlags, KernelConfig};
 
-use crate::kernel_version::KernelVersion;
-
 /// Maximum size of a read or write. This is the kernel's limit unless a sysctl raises it.
 pub(crate) const MAX_WRITE: u32 = 1 << 20;
-/// Maximum number of background requests in flight, such as read-ahead and releases.
-const MAX_BACKGROUND: u16 = 64;
 /// From this number of background requests on, the kernel omits optional read-ahead and write-back.
 const CONGESTION_THRESHOLD: u16 = 48;
 /// The kernel's cap on the limit of an ordinary user's mount.
 const USER_LIMIT_FILE: &str = "/sys/module/fuse/parameters/max_user_bgreq";
 /// That cap on a machine with less than 1 GiB of memory.
 const SMALL_USER_LIMIT: u16 = 256;
+/// The least limit that is requested, whatever the cap.
+const MIN_USER_LIMIT: u16 = 64;
 
-/// The limit on background requests. A revocation cannot see write-back that the limit holds back,
-/// so it is as high as possible on a kernel whose invalidations do not wait for write-back.
-pub(crate) fn background_limit(kernel: KernelVersion) -> u16 {
-    if kernel.waits_for_write_back() {
-        MAX_BACKGROUND
-    } else if rustix::process::geteuid().is_root() {
+/// The limit on background requests in flight, such as read-ahead and write-back. It is as high as
+/// possible, because an invalidation cannot see the requests that the limit holds back.
+pub(crate) fn background_limit() -> u16 {
+    if rustix::process::geteuid().is_root() {
         u16::MAX
     } else {
         let text = std::fs::read_to_string(USER_LIMIT_FILE).unwrap_or_default();
-        text.trim().parse().unwrap_or(SMALL_USER_LIMIT).max(MAX_BACKGROUND)
+        text.trim().parse().unwrap_or(SMALL_USER_LIMIT).max(MIN_USER_LIMIT)
     }
 }
 
@@ -88,7 +84,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> Negotiated {
         }
     }
     let _ = config.set_max_write(MAX_WRITE);
-    let _ = config.set_max_background(background_limit(KernelVersion::detect()));
+    let _ = config.set_max_background(background_limit());
     let _ = config.set_congestion_threshold(CONGESTION_THRESHOLD);
     if let Err(limit) = config.set_max_readahead(MAX_WRITE) {
         let _ = config.set_max_readahead(limit);

@@ -4,6 +4,7 @@
 //! therefore has its own threads and descriptors, the queues are bounded and merge per inode, and
 //! every wait has a deadline.
 
+mod invalidation;
 mod names;
 mod queue;
 mod size;
@@ -12,7 +13,7 @@ use std::{
     os::fd::OwnedFd,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI32, Ordering},
+        atomic::{AtomicI32, Ordering},
     },
     time::Duration,
 };
@@ -20,15 +21,22 @@ use std::{
 use rustix::io::Errno;
 use world::{Time, World};
 
-pub use self::names::StaleName;
+pub use self::{invalidation::Invalidation, names::StaleName};
 use self::{
+    invalidation::{MergeClass, MergedInvalidation},
     names::Batches,
     queue::{Queue, Refused},
 };
 use crate::{
-    init::background_limit, intake::is_runnable, kernel_version::KernelVersion,
-    options::MAX_THREADS, readers::Readers, reply_barrier::ReplyBarrier, root::Root,
-    runner::PendingOperations, types::Ino,
+    init::background_limit,
+    intake::is_runnable,
+    kernel_version::KernelVersion,
+    options::MAX_THREADS,
+    readers::Readers,
+    reply_barrier::ReplyBarrier,
+    root::Root,
+    runner::{Cancellation, PendingOperations},
+    types::Ino,
 };
 
 /// An invalidation timed out: the kernel holds a page or directory lock for a request that has no
@@ -45,7 +53,7 @@ const THREADS_PER_QUEUE: usize = 4;
 /// How often a waiting invalidation checks whether its queue needs another thread.
 const ADD_THREAD_AFTER: Duration = Duration::from_millis(100);
 /// The most threads that a queue gets while all its threads are blocked.
-const MAX_THREADS_PER_QUEUE: usize = 256;
+const MAX_THREADS_PER_QUEUE: usize = 1024;
 /// How long to wait for a notifier thread to start sending a size, on a busy machine.
 const SIZE_START_TIMEOUT: Duration = Duration::from_secs(1);
 /// The states of a size hint that no thread has taken.
@@ -73,9 +81,7 @@ pub struct Notifier {
 
 struct Shared {
     world: World,
-    /// By inode, and by whether pages are included. An invalidation of only the attributes must not be
-    /// merged with one that can block.
-    pages: Queue<(Ino, bool), MergedInvalidation>,
+    pages: Queue<(Ino, MergeClass), MergedInvalidation>,
     /// The hints for an inode, oldest first. Each has the state [`QUEUED`], [`CANCELLED`], or the ID of
     /// the thread that took it.
     sizes: Queue<Ino, Vec<(SizeHint, Arc<AtomicI32>)>>,
@@ -95,73 +101,6 @@ pub struct SizeHint {
     pub bytes: u64,
     /// The offset of a page that no request has locked, at most 1 MiB before the end of the file.
     pub free_page: u64,
-}
-
-/// What to invalidate of one inode, with flags that report the progress.
-#[derive(Clone, Debug)]
-pub struct Invalidation {
-    /// The half-open byte range of the pages. `None` invalidates only the attributes.
-    pages: Option<(u64, u64)>,
-    started: Arc<AtomicBool>,
-    inode_missing: Arc<AtomicBool>,
-}
-
-impl Invalidation {
-    /// Invalidates the attributes, and the pages in the byte range `from..to`.
-    #[must_use]
-    pub fn pages(from: u64, to: u64) -> Self {
-        Self { pages: Some((from, to)), started: Arc::default(), inode_missing: Arc::default() }
-    }
-
-    /// Invalidates only the attributes. This never blocks on a request.
-    #[must_use]
-    pub fn attributes() -> Self {
-        Self { pages: None, started: Arc::default(), inode_missing: Arc::default() }
-    }
-
-    /// A flag that is set when the notification is sent. The kernel invalidates the attributes
-    /// first, and may then block on locked pages.
-    #[must_use]
-    pub fn started(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.started)
-    }
-
-    /// A flag that is set if the kernel did not have the inode: it was evicted, or is not
-    /// instantiated yet.
-    #[must_use]
-    pub fn inode_missing(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.inode_missing)
-    }
-}
-
-/// The merged invalidations of one inode, with the progress flags of all their callers.
-struct MergedInvalidation {
-    pages: Option<(u64, u64)>,
-    started: Vec<Arc<AtomicBool>>,
-    inode_missing: Vec<Arc<AtomicBool>>,
-}
-
-impl MergedInvalidation {
-    fn merge(&mut self, other: Self) {
-        self.pages = match (self.pages, other.pages) {
-            (Some((from, to)), Some((other_from, other_to))) => {
-                Some((from.min(other_from), to.max(other_to)))
-            }
-            (one, other) => one.or(other),
-        };
-        self.started.extend(other.started);
-        self.inode_missing.extend(other.inode_missing);
-    }
-}
-
-impl From<Invalidation> for MergedInvalidation {
-    fn from(invalidation: Invalidation) -> Self {
-        Self {
-            pages: invalidation.pages,
-            started: vec![invalidation.started],
-            inode_missing: vec![invalidation.inode_missing],
-        }
-    }
 }
 
 impl Notifier {
@@ -185,7 +124,7 @@ impl Notifier {
             readers,
             pending,
             kernel,
-            background_limit: background_limit(kernel),
+            background_limit: background_limit(),
             root,
         });
         for _ in 0..THREADS_PER_QUEUE {
@@ -286,7 +225,7 @@ impl Notifier {
         let deadline = world.clock.now() + timeout;
         let mut done = loop {
             match self.shared.pages.push(
-                &(ino, invalidation.pages.is_some()),
+                &(ino, invalidation.merge_class()),
                 invalidation.clone().into(),
                 MergedInvalidation::merge,
             ) {
@@ -314,6 +253,24 @@ impl Notifier {
             self.add_thread_if_all_busy(&self.shared.pages, Shared::serve_pages);
         }
         Ok(())
+    }
+
+    /// Fails the pending SETATTR of `ino` with `EIO`. The kernel sends no write-back during a
+    /// truncation, so an invalidation that meets a dirty page waits for its end. Repeat this while
+    /// the invalidation is blocked.
+    pub fn fail_truncation(&self, ino: Ino) {
+        self.shared.pending.cancel(Cancellation::Setattr(ino));
+    }
+
+    /// Fails all pending READs and WRITEs with `EIO` if there are so many that the kernel holds
+    /// back others, or that they block all notifier threads. Repeat this while an invalidation is late.
+    pub fn fail_io_if_saturated(&self) {
+        let Shared { pages, pending, background_limit, .. } = &*self.shared;
+        if pending.count() >= u64::from(*background_limit)
+            || pages.is_starved(MAX_THREADS_PER_QUEUE)
+        {
+            pending.cancel(Cancellation::ReadsAndWrites);
+        }
     }
 
     /// The busy threads may be blocked by a request that waits for a queued notification.
@@ -368,6 +325,7 @@ impl Notifier {
 
 impl Shared {
     fn serve_pages(&self, device: &OwnedFd) {
+        let thread = rustix::thread::gettid().as_raw_nonzero().get();
         self.pages.serve(|(ino, _), merged| {
             self.barrier.wait();
             let (offset, length): (i64, i64) = match merged.pages {
@@ -378,17 +336,13 @@ impl Shared {
                     (from, i64::try_from(to).map_or(0, |to| to.saturating_sub(from).max(1)))
                 }
             };
-            for started in &merged.started {
-                started.store(true, Ordering::Relaxed);
-            }
+            merged.report_start(thread);
             let mut payload = [0; 24];
             payload[..8].copy_from_slice(&self.root.node(*ino).0.to_ne_bytes());
             payload[8..16].copy_from_slice(&offset.to_ne_bytes());
             payload[16..].copy_from_slice(&length.to_ne_bytes());
             let sent = send(device, NOTIFY_INVAL_INODE, &payload);
-            for inode_missing in &merged.inode_missing {
-                inode_missing.store(sent == Err(Errno::NOENT), Ordering::Relaxed);
-            }
+            merged.report_end(sent == Err(Errno::NOENT));
             report("inode", sent);
         });
     }
@@ -427,20 +381,5 @@ fn report(what: &str, sent: Result<(), Errno>) {
         // Unmounted or aborted.
         Err(Errno::NODEV | Errno::NOTCONN | Errno::PERM) => {}
         Err(error) => tracing::warn!(what, %error, "the kernel rejected a FUSE notification"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Invalidation, MergedInvalidation};
-
-    #[test]
-    fn invalidations_merge_their_ranges() {
-        let mut merged = MergedInvalidation::from(Invalidation::attributes());
-        merged.merge(Invalidation::pages(8, 16).into());
-        merged.merge(Invalidation::attributes().into());
-        merged.merge(Invalidation::pages(2, 4).into());
-        assert_eq!(merged.pages, Some((2, 16)));
-        assert_eq!(merged.started.len(), 4);
     }
 }

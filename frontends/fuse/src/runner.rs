@@ -5,8 +5,9 @@
 //! code path, and event-loop threads never block.
 //!
 //! A pending request fails early with `EIO` after a timeout, or with `EINTR` when its caller is
-//! killed. Its operation is then cancelled, not dropped: it is polled to completion through
-//! [`FileSystem::poll_cancelled`], so that its cleanup runs, and a late result is discarded.
+//! killed. It also fails with `EIO` if it blocks an invalidation that cannot wait. Its operation is
+//! then cancelled, not dropped: it is polled to completion through [`FileSystem::poll_cancelled`], so
+//! that its cleanup runs, and a late result is discarded.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -19,9 +20,11 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::select;
 use rustix::io::Errno;
-use tokio::{runtime::Handle, sync::Notify};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, broadcast},
+};
 use world::World;
 
 use crate::{
@@ -35,6 +38,9 @@ use crate::{
 /// How often an interrupted caller is checked for a fatal signal. The kernel reports only the first
 /// signal, and not whether that signal is fatal.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A request that falls behind by more cancellations than this misses the oldest.
+const MAX_QUEUED_CANCELLATIONS: usize = 64;
 
 /// Runs the operations of one mount.
 #[derive(Clone)]
@@ -62,16 +68,50 @@ pub(crate) struct Call {
 }
 
 /// Counts the operations that were still pending after their first poll.
-#[derive(Default)]
 pub(crate) struct PendingOperations {
     /// Operations that are still running.
     count: AtomicU64,
     /// All such operations since the mount started.
     total: AtomicU64,
     changed: Notify,
+    cancellations: broadcast::Sender<Cancellation>,
+}
+
+/// The pending requests that [`PendingOperations::cancel`] fails.
+#[derive(Clone, Copy)]
+pub(crate) enum Cancellation {
+    /// The SETATTR of one inode.
+    Setattr(Ino),
+    ReadsAndWrites,
+}
+
+impl Cancellation {
+    fn includes(self, call: Call) -> bool {
+        match self {
+            Self::Setattr(ino) => call.operation == Operation::Setattr && call.ino == ino,
+            Self::ReadsAndWrites => matches!(call.operation, Operation::Read | Operation::Write),
+        }
+    }
+}
+
+impl Default for PendingOperations {
+    fn default() -> Self {
+        Self {
+            count: AtomicU64::new(0),
+            total: AtomicU64::new(0),
+            changed: Notify::new(),
+            cancellations: broadcast::Sender::new(MAX_QUEUED_CANCELLATIONS),
+        }
+    }
 }
 
 impl PendingOperations {
+    /// Fails pending requests with `EIO`. The caller must repeat this until it has had its effect.
+    pub(crate) fn cancel(&self, cancellation: Cancellation) {
+        // An error means that no request is pending.
+        let _ = self.cancellations.send(cancellation);
+    }
+
     /// The number of operations that had to wait since the mount started.
     pub(crate) fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
@@ -222,11 +262,28 @@ impl Runner {
         }
     }
 
-    /// Completes with the error to reply with if the caller is killed or the request times out.
+    /// Completes with the error to reply with if the caller is killed, or the request times out or is
+    /// cancelled.
     async fn early_error(&self, fs: &impl FileSystem, call: Call) -> Errno {
         let interrupted = self.0.interrupts.register(call.id, call.process);
-        let (killed, timed_out) = (self.killed(call, interrupted), self.timed_out(fs, call));
-        select(pin!(killed), pin!(timed_out)).await.factor_first().0
+        tokio::select! {
+            biased;
+            error = self.killed(call, interrupted) => error,
+            error = self.timed_out(fs, call) => error,
+            error = self.cancelled(call) => error,
+        }
+    }
+
+    async fn cancelled(&self, call: Call) -> Errno {
+        // `self` keeps the sender alive, so an error means only that some were missed.
+        let mut cancellations = self.0.pending.cancellations.subscribe();
+        while !cancellations.recv().await.is_ok_and(|it| it.includes(call)) {}
+        tracing::warn!(
+            operation = call.operation.name(),
+            ino = call.ino.0,
+            "a waiting call keeps the kernel from dropping stale pages; failing it with EIO"
+        );
+        Errno::IO
     }
 
     async fn killed(&self, call: Call, interrupted: Interrupted) -> Errno {

@@ -53,7 +53,7 @@ pub(crate) struct MountedFs {
     pub(crate) in_flight: Arc<InFlightIo>,
     pub(crate) size_hints: Arc<SizeHints>,
     pub(crate) lock_owners: LockOwners,
-    pub(crate) sessions: Sessions,
+    pub(crate) sessions: Arc<Sessions>,
     /// The timeout of one invalidation.
     pub(crate) invalidate_timeout: Duration,
     /// Until this time, a lookup may be the kernel's retry of a call that got `ESTALE`.
@@ -194,7 +194,7 @@ impl FileSystem for MountedFs {
 
     fn forget(&self, ino: Ino, count: u64) {
         self.lookups.forget(ino, count);
-        self.fs.read().forget(ino_in(ino), count);
+        self.sessions.after_held_writes(ino, move |sessions| sessions.forget(ino, count));
     }
 
     async fn getattr(&self, ino: Ino, handle: Option<u64>) -> Result<(Attributes, Duration)> {
@@ -368,7 +368,8 @@ impl FileSystem for MountedFs {
 
     async fn release(&self, ino: Ino, handle: u64, flags: OpenFlags) -> Result<()> {
         self.lookups.with(ino, CachedInode::note_release);
-        self.sessions.close_handle(ino, handle, open::can_map(flags));
+        let can_map = open::can_map(flags);
+        self.sessions.after_held_writes(ino, move |it| it.close_handle(ino, handle, can_map));
         Ok(())
     }
 

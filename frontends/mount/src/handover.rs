@@ -87,6 +87,7 @@ impl<'a> Pause<'a> {
     /// If the mount is no longer visible on its mount point.
     pub async fn finish_requests(&mut self) -> Result<(), Error> {
         self.mount.session.pause_requests().await?;
+        self.mount.mounted.sessions.held_writes.wait_for_all().await;
         self.retry_handles.extend(self.mount.mounted.retry_handles.take());
         Ok(())
     }

@@ -113,6 +113,16 @@ impl InFlightIo {
         Self::of_inode(&requests, ino).filter(overlaps).map(|io| (io.id, io.range)).collect()
     }
 
+    /// The IDs of the requests on `ino`, with their kinds and the only pages that they can have
+    /// locked. The kernel unlocks each up-to-date page of a write, and ends the WRITE at any other.
+    pub(crate) fn locked_pages(&self, ino: Ino) -> Vec<(u64, IoKind, Range)> {
+        let locked = |io: &PendingIo| match io.kind {
+            IoKind::Read => (io.id, io.kind, io.range),
+            _ => (io.id, io.kind, (io.range.1.saturating_sub(self.page_size), io.range.1)),
+        };
+        Self::of_inode(&self.requests.lock(), ino).map(locked).collect()
+    }
+
     /// Whether an [`IoKind::NonBlockingWrite`] to `ino` is in flight.
     pub(crate) fn has_non_blocking_write(&self, ino: Ino) -> bool {
         Self::of_inode(&self.requests.lock(), ino).any(|io| io.kind == IoKind::NonBlockingWrite)

@@ -1,6 +1,8 @@
 //! Implements [`fs::KernelCache`]: invalidates the kernel's caches when the file system gives up a
 //! lock.
 
+mod mappings;
+
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -15,6 +17,7 @@ use world::{Time, World};
 use crate::{
     cached_file::RangeState,
     convert::ino_out,
+    held_writes::HeldWrites,
     in_flight::{ALL, InFlightIo, Range, subtract},
     lookups::LookupCounts,
     names::Names,
@@ -42,6 +45,7 @@ const MAX_CONCURRENT_INVALIDATIONS: usize = 256;
 pub(crate) struct Invalidator {
     pub(crate) world: World,
     pub(crate) in_flight: Arc<InFlightIo>,
+    pub(crate) held_writes: Arc<HeldWrites>,
     pub(crate) size_hints: Arc<SizeHints>,
     pub(crate) notifier: Notifier,
     pub(crate) lookups: Arc<LookupCounts>,
@@ -72,11 +76,36 @@ impl Invalidator {
             tracing::error!(%error, "cached attributes may be stale; unmount and mount again");
         }
         for (id, range) in pending {
-            // The kernel does not lock every page of a write, so a read could find this one.
-            let hide = || _ = self.lookups.add_invalid(ino, range, RangeState::Dropping);
-            if !self.in_flight.defer_invalidation(ino, id, hide) {
+            if !self.defer_invalidation(ino, id, range) {
                 self.invalidate_range(ino, range).await;
             }
+        }
+    }
+
+    /// See [`InFlightIo::defer_invalidation`].
+    fn defer_invalidation(&self, ino: Ino, id: u64, range: Range) -> bool {
+        // The kernel does not lock every page of a write, so a read could find this one.
+        let hide = || _ = self.lookups.add_invalid(ino, range, RangeState::Dropping);
+        self.in_flight.defer_invalidation(ino, id, hide)
+    }
+
+    /// Waits for write-back that an invalidation does not wait for, before Linux 6.16.
+    async fn wait_for_copied_pages(&self, ino: Ino) {
+        let clock = &self.world.clock;
+        // The kernel holds back write-back until a truncation has returned.
+        self.notifier.wait_for_queued_requests(Time::NEVER).await;
+        let blocker = || self.lookups.with(ino, |it| it.file.write_back_blocker(clock.now()))?;
+        let truncation = blocker();
+        while truncation.is_some() && blocker() == truncation {
+            clock.sleep(WRITE_BACK_POLL_INTERVAL).await;
+        }
+        loop {
+            self.notifier.wait_for_queued_requests(Time::NEVER).await;
+            if !self.in_flight.has_non_blocking_write(ino) {
+                return;
+            }
+            // The reply may make the kernel send a newer copy of the same page.
+            clock.sleep(WRITE_BACK_POLL_INTERVAL).await;
         }
     }
 
@@ -161,25 +190,10 @@ impl fs::KernelCache for Invalidator {
     /// A WRITE that arrived after the lock had moved would carry an old copy of its page, and undo
     /// the changes of another mount. As for the invalidation itself, there is therefore no deadline.
     async fn wait_for_mapped_writes(&self, ino: fs::InodeNo) {
-        if self.notifier.waits_for_write_back() {
-            return;
+        if !self.notifier.waits_for_write_back() {
+            self.wait_for_copied_pages(ino_out(ino)).await;
         }
-        let (clock, ino) = (&self.world.clock, ino_out(ino));
-        // The kernel holds back write-back until a truncation has returned.
-        self.notifier.wait_for_queued_requests(Time::NEVER).await;
-        let blocker = || self.lookups.with(ino, |it| it.file.write_back_blocker(clock.now()))?;
-        let truncation = blocker();
-        while truncation.is_some() && blocker() == truncation {
-            clock.sleep(WRITE_BACK_POLL_INTERVAL).await;
-        }
-        loop {
-            self.notifier.wait_for_queued_requests(Time::NEVER).await;
-            if !self.in_flight.has_non_blocking_write(ino) {
-                return;
-            }
-            // The reply may make the kernel send a newer copy of the same page.
-            clock.sleep(WRITE_BACK_POLL_INTERVAL).await;
-        }
+        self.held_writes.completion(ino_out(ino)).await;
     }
 
     /// Only marks the directory. Removing a name needs the directory's kernel lock, whose holder
@@ -191,6 +205,10 @@ impl fs::KernelCache for Invalidator {
 
     async fn drop_all(&self) {
         self.names.lock().all_revoked(self.world.clock.now());
+        // Mappings come first, because nothing else stays readable after the lease.
+        stream::iter(self.lookups.open_files())
+            .for_each_concurrent(MAX_CONCURRENT_INVALIDATIONS, |ino| self.drop_mapped_pages(ino))
+            .await;
         let all = self.lookups.all();
         stream::iter(all)
             .for_each_concurrent(MAX_CONCURRENT_INVALIDATIONS, |ino| {

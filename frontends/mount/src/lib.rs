@@ -13,6 +13,7 @@ mod filesystem;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod handover;
+mod held_writes;
 mod in_flight;
 mod invalidate;
 mod lifecycle;

@@ -84,7 +84,7 @@ pub(crate) fn new_mounted_fs(
     let monitor = Arc::new(Monitor::new(extra.log_slower_than));
     let mounted = Arc::new(MountedFs {
         world: world.clone(),
-        sessions: Sessions::new(world, &current, &lookups, &monitor),
+        sessions: Arc::new(Sessions::new(world, &current, &lookups, &monitor)),
         fs: current,
         lookups: lookups.clone(),
         in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
@@ -152,6 +152,7 @@ impl Mount {
         let invalidator = Arc::new(Invalidator {
             world: world.clone(),
             in_flight: mounted.in_flight.clone(),
+            held_writes: mounted.sessions.held_writes.clone(),
             size_hints: mounted.size_hints.clone(),
             notifier: notifier.clone(),
             lookups: mounted.lookups.clone(),
@@ -196,6 +197,13 @@ impl Mount {
     /// [`fuse::Error::Busy`] without `force`: the mount stays in place, unchanged. After any other
     /// error, such as failed write-back or exceeding `timeout`, the file system is unmounted.
     pub async fn unmount(&self, timeout: Duration, force: bool) -> Result<(), Error> {
+        let (world, held_writes) = (&self.mounted.world, &self.mounted.sessions.held_writes);
+        let written = world.until(world.clock.now() + timeout, held_writes.wait_for_all()).await;
+        self.unmount_and_close(timeout, force).await?;
+        written.map_err(|_| fs::Error::Late("the write-back of mapped pages").into())
+    }
+
+    async fn unmount_and_close(&self, timeout: Duration, force: bool) -> Result<(), Error> {
         let teardown = &self.mounted.teardown;
         // This process's own `umount` must not wait for write-back: if the process were killed
         // meanwhile, that thread could never exit.

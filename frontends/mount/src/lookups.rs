@@ -161,6 +161,12 @@ impl LookupCounts {
         all
     }
 
+    /// The regular files that are open, which includes all mapped ones.
+    pub(crate) fn open_files(&self) -> Vec<Ino> {
+        let inodes = self.inodes.lock();
+        inodes.iter().filter(|(_, inode)| inode.handles > 0).map(|(ino, _)| Ino(*ino)).collect()
+    }
+
     pub(crate) fn save(&self) -> Vec<SavedInode> {
         let save = |(&ino, inode): (&u64, &CachedInode)| {
             let CachedInode { lookups, generation, read, handles, uses_size, .. } = *inode;

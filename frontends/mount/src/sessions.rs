@@ -1,11 +1,11 @@
 //! Carries a mount from one session to the next. A call that was running when its session was lost
 //! is repeated in the next one, unless its descriptor has lost something.
 
+mod mapped;
 mod replace;
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use fs::Fs;
 use fuse::{Errno, Ino, Result};
 use parking_lot::{Mutex, RwLock};
@@ -15,6 +15,7 @@ use world::{Time, World};
 use crate::{
     convert::{error_out, ino_in, ino_out},
     descriptors::Descriptors,
+    held_writes::HeldWrites,
     lookups::LookupCounts,
     monitoring::Monitor,
 };
@@ -33,6 +34,7 @@ pub(crate) struct Sessions {
     lookups: Arc<LookupCounts>,
     monitor: Arc<Monitor>,
     pub(crate) descriptors: Descriptors,
+    pub(crate) held_writes: Arc<HeldWrites>,
     /// When the loss of the current session was first noticed.
     lost_since: Mutex<Option<Time>>,
     /// Why the cluster refuses a new session.
@@ -60,6 +62,7 @@ impl Sessions {
             lookups: Arc::clone(lookups),
             monitor: Arc::clone(monitor),
             descriptors: Descriptors::default(),
+            held_writes: Arc::default(),
             lost_since: Mutex::default(),
             refusal: Mutex::default(),
             replaced: Notify::new(),
@@ -70,8 +73,9 @@ impl Sessions {
         Arc::clone(&self.fs.read())
     }
 
-    /// Runs `call` on the current file system. If that loses its session, waits for the next one,
-    /// checks that `inodes` are still the files that the kernel knows, and runs `call` again.
+    /// Runs `call` on the current file system, after the held writes to `inodes`. If that loses its
+    /// session, waits for the next one, checks that `inodes` are still the files that the kernel
+    /// knows, and runs `call` again.
     pub(crate) async fn retry<T, F>(
         &self,
         inodes: &[Ino],
@@ -95,6 +99,11 @@ impl Sessions {
         T: Send,
     {
         let mut fs = self.fs();
+        for ino in inodes {
+            if self.held_writes.contains(*ino) {
+                Box::pin(self.wait_for_held_writes(*ino)).await?;
+            }
+        }
         loop {
             let error = match call(Arc::clone(&fs)).await {
                 Ok(result) => return Ok((fs, result)),
@@ -169,6 +178,10 @@ impl Sessions {
         self.descriptors.take_unreported(ino, || self.lookups.with(ino, |inode| inode.generation))
     }
 
+    pub(crate) fn forget(&self, ino: Ino, count: u64) {
+        self.fs.read().forget(ino_in(ino), count);
+    }
+
     pub(crate) fn close_handle(&self, ino: Ino, handle: u64, can_map: bool) {
         let fs = self.fs.read();
         if self.descriptors.remove(ino, handle) {
@@ -177,24 +190,6 @@ impl Sessions {
             }
             fs.release(ino_in(ino));
         }
-    }
-
-    /// Writes pages of a mapping, and returns the file system that has them. That is not repeated in
-    /// the next session, because whole pages would undo what other mounts have written since.
-    pub(crate) async fn write_mapped(
-        &self,
-        (ino, handle): (Ino, u64),
-        offset: u64,
-        bytes: Bytes,
-    ) -> Result<Arc<Fs>> {
-        let fs = self.fs();
-        self.descriptors.check_mapped_write(ino, handle)?;
-        let Err(error) = fs.write_mapped(ino_in(ino), offset, bytes).await else { return Ok(fs) };
-        fs.note_lost_mmap_write();
-        if error.errno() == Errno::IO.raw_os_error() {
-            self.note_lost_mapped_write(ino);
-        }
-        Err(error_out(error))
     }
 
     /// Fails if `handle` has lost something. For use within [`Self::retry`].

@@ -14,7 +14,7 @@ impl Fs {
     /// without a limit. The clerk should [outlast outages](lockservice::Clerk::outlast_outages), and
     /// the disk should have no deadline. Only the first call has an effect.
     pub fn set_outage_timeout(&self, timeout: Duration) {
-        if self.ctx.outage.set_timeout(timeout) && !self.is_snapshot() {
+        if self.ctx.outage.set_timeout(timeout) && self.has_lease() {
             let world = &self.ctx.world;
             world.spawn("lease watch", watch_lease(world.clone(), self.weak_self.clone()));
         }
@@ -35,17 +35,41 @@ impl Fs {
     /// progress for ten seconds. Always `None` without an outage timeout.
     #[must_use]
     pub fn waiting(&self) -> Option<(Time, &'static str)> {
-        // The bound on a read replica's lag is its lease.
         let cause = if self.is_follower() { "a newer snapshot" } else { COORDINATORS };
-        let has_lease =
-            self.outage_timeout().is_some() && (self.is_follower() || !self.is_snapshot());
+        let has_lease = self.outage_timeout().is_some() && self.has_lease();
         let jeopardy = self.ctx.jeopardy_since().filter(|_| has_lease);
         jeopardy.map(|since| (since, cause)).or_else(|| self.ctx.outage.oldest_stall())
     }
 
+    /// Completes when the lease has lapsed and calls wait for its renewal, which may be never.
+    pub async fn wait_for_lapse(&self) {
+        let clock = &self.ctx.world.clock;
+        loop {
+            if self.outage_timeout().is_some() && self.ctx.jeopardy_since().is_some() {
+                return;
+            }
+            let left = self.ctx.locks.valid_until().since(clock.now());
+            clock.sleep(if left.is_zero() { JEOPARDY_POLL_INTERVAL } else { left }).await;
+        }
+    }
+
+    /// Waits like any call while the lease has lapsed.
+    ///
+    /// # Errors
+    /// If the session has ended, or the outage has exceeded its timeout.
+    pub async fn wait_for_lease(&self) -> Result<(), Error> {
+        self.ctx.wait_for_lease(self.ctx.new_deadline()).await.map(drop)
+    }
+
+    /// The bound on a read replica's lag is its lease.
+    fn has_lease(&self) -> bool {
+        self.is_follower() || !self.is_snapshot()
+    }
+
     /// Ends a mount that is being closed in jeopardy, unless it has changes that are worth the wait.
     fn abandon_if_saved(&self) {
-        if self.ctx.outage.is_stopping() && !self.ctx.state.lock().has_unsaved_changes() {
+        let is_closing = self.ctx.outage.is_stopping() && !self.is_follower();
+        if is_closing && !self.ctx.state.lock().has_unsaved_changes() {
             self.ctx.outage.mark_abandoned();
             self.ctx.locks.abandon();
             self.ctx.fail(Error::Expired);

@@ -115,6 +115,12 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         is_needed
     }
 
+    /// Whether items wait although `workers` are busy.
+    pub(crate) fn is_starved(&self, workers: usize) -> bool {
+        let state = self.state.lock();
+        state.busy >= workers && !state.items.is_empty()
+    }
+
     /// Starts no more items until [`Queue::resume`], and waits up to `timeout` for those in
     /// progress.
     pub(crate) fn pause(&self, timeout: std::time::Duration) {

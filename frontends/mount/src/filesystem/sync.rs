@@ -14,6 +14,7 @@ use crate::{
 
 impl MountedFs {
     pub(crate) async fn sync_mount(&self) -> Result<()> {
+        self.sessions.held_writes.wait_for_all().await;
         let sync = |fs: Arc<Fs>| async move {
             let synced = match fs.failure() {
                 Some(error) => Err(error),

@@ -245,20 +245,24 @@ impl MountedFs {
         bytes: Bytes,
         options: WriteOptions,
     ) -> Result<u64> {
-        let (fs, at) = if options.mapped && !options.append {
-            (self.sessions.write_mapped((ino, handle), offset, bytes).await?, offset)
-        } else {
-            let bytes = &bytes;
-            let write = |fs: Arc<Fs>| async move {
-                self.sessions.check_descriptor(ino, handle)?;
-                if options.append {
-                    return fs.append(ino_in(ino), bytes.clone()).await;
-                }
-                fs.write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
-            };
-            self.sessions.retry_on(&[ino], write).await.map_err(error_out)?
+        let sync = options.sync || self.synchronous;
+        if options.mapped {
+            return self
+                .sessions
+                .write_mapped((ino, handle), offset, bytes, sync)
+                .await
+                .map(|()| offset);
+        }
+        let bytes = &bytes;
+        let write = |fs: Arc<Fs>| async move {
+            self.sessions.check_descriptor(ino, handle)?;
+            if options.append {
+                return fs.append(ino_in(ino), bytes.clone()).await;
+            }
+            fs.write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
         };
-        if options.sync || self.synchronous {
+        let (fs, at) = self.sessions.retry_on(&[ino], write).await.map_err(error_out)?;
+        if sync {
             fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
         Ok(at)
