@@ -101,7 +101,16 @@ fn mounts_commands_and_jobs_use_tls() {
     }
     let text = "one two two\n".repeat(100_000);
     fs::write(cluster.path("mnt/in"), &text).unwrap();
-    assert!(fs::read_to_string(cluster.path("mnt2/in")).unwrap() == text);
+    let mut open = fs::File::open(cluster.path("mnt2/in")).unwrap();
+    open.lock().unwrap();
+    // A busy machine may exceed the limit on the pause.
+    eventually(TIMEOUT, || {
+        let output = plumeria(&["reload", &mnt2]);
+        output.status.success().then_some(()).ok_or_else(|| describe(&output))
+    });
+    assert!(std::io::read_to_string(&mut open).unwrap() == text);
+    assert!(fs::File::open(cluster.path("mnt/in")).unwrap().try_lock().is_err());
+    drop(open);
     eventually(TIMEOUT, || {
         let status = cluster.json(&["status", &user]).remove(0);
         let registered = status["registered"].to_string().contains(&secure.addresses[2]);
