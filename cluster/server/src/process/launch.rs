@@ -6,6 +6,7 @@ use std::{
     os::unix::{ffi::OsStrExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -65,7 +66,11 @@ pub fn own_command() -> std::io::Result<Command> {
 /// The path of this program. If the file was replaced after this process started, this is the new
 /// file, so that a server restarted after an upgrade runs the new release.
 fn program() -> std::io::Result<PathBuf> {
-    Ok(strip_deleted_suffix(std::env::current_exe()?))
+    // The kernel's path follows a file that an upgrade has renamed to keep it.
+    static FIRST: OnceLock<PathBuf> = OnceLock::new();
+    let current = strip_deleted_suffix(std::env::current_exe()?);
+    let first = FIRST.get_or_init(|| current.clone());
+    Ok(if first.exists() { first.clone() } else { current })
 }
 
 /// Strips the kernel's ` (deleted)` suffix from a program path if a file has replaced the deleted
