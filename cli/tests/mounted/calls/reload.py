@@ -10,6 +10,7 @@ import socket
 import stat
 import subprocess
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 from support import (
     checked,
@@ -27,6 +28,7 @@ from support import (
 
 P = os.environ["P"]
 LARGE = os.urandom(1 << 20)
+PR_SET_CHILD_SUBREAPER = 36
 
 
 def run(*arguments, env=None):
@@ -44,9 +46,14 @@ def daemon(mount):
     return json.loads(os.getxattr(mount, "system.plumeria.daemon"))["pid"]
 
 
+def state_and_parent(pid):
+    state, parent = read(f"/proc/{pid}/stat").rsplit(b") ", 1)[1].split()[:2]
+    return state, int(parent)
+
+
 def is_running(pid):
     try:
-        return read(f"/proc/{pid}/stat").rsplit(b") ", 1)[1][:1] not in b"ZX"
+        return state_and_parent(pid)[0] not in b"ZX"
     except OSError:
         return False
 
@@ -290,20 +297,27 @@ def systemd_learns_the_main_process():
     manager.settimeout(60)
     environment = {**os.environ, "NOTIFY_SOCKET": os.path.abspath("notify")}
     environment.pop("SYSTEMD_EXEC_PID", None)
+    environment["PLUMERIA_TEST_SIGNAL"] = "STOP:old-sent-go"
+    checked(libc.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
     first = start_foreground(env=environment)
 
-    def await_message(expected):
+    def await_message(key):
+        """The sender and the value of the next message with that key."""
         while True:
             message, [(_, _, credentials)], _, _ = manager.recvmsg(4096, 4096)
-            if expected in message.decode().splitlines():
-                return int.from_bytes(credentials[:4], "little")
+            if message.startswith(key):
+                return int.from_bytes(credentials[:4], "little"), int(message[len(key) :])
 
     old = first.pid
     for _ in range(2):
-        new = reload("mnt2")
-        # systemd accepts messages only from the main process.
-        equal(await_message(f"MAINPID={new}"), old)
-        equal(await_message("READY=1"), new)
+        reloading = ThreadPoolExecutor().submit(reload, "mnt2")
+        sender, new = await_message(b"MAINPID=")
+        eventually(lambda old=old: state_and_parent(old)[0] == b"T", "the old daemon stops")
+        _, parent = state_and_parent(new)
+        os.kill(old, signal.SIGCONT)
+        # systemd accepts messages only from the main process, and waits only for its own children.
+        equal((sender, new, parent), (old, reloading.result(), os.getpid()))
+        equal(await_message(b"READY="), (new, 1))
         eventually(lambda old=old: not is_running(old), "the old daemon exits")
         old = new
     equal(first.wait(), 0)
@@ -328,15 +342,19 @@ def failure_before_the_switch_changes_nothing():
         signalled.format("STOP"): "calls would have waited",
     }
     for script, message in scripts.items():
-        write("plumeria", f"#!/bin/sh\n{script}\n".encode())
+        write("plumeria", f"#!/bin/sh\necho $$ >successor\n{script}\n".encode())
         os.chmod("plumeria", 0o755)
         refused(message, "reload", "mnt2")
+        assert not is_running(int(read("successor"))), script
         os.write(fd, b".")
         os.fsync(fd)
     equal((daemon("mnt2"), read("mnt/file"), is_locked("mnt/file")), (old, b"kept...", True))
     refused("is not a Plumeria mount point", "reload", "data")
 
     os.unlink("plumeria")
+    os.link("release", "plumeria")
+    reload("mnt2")
+    os.rename("plumeria", "previous")
     os.link("release", "plumeria")
     equal(os.readlink(f"/proc/{reload('mnt2')}/exe"), os.path.abspath("plumeria"))
     assert is_locked("mnt/file")

@@ -22,10 +22,7 @@ use super::{
     supervision::Supervision,
     test_signal,
 };
-use crate::{
-    mounts::Plan,
-    process::{launch, successor::Successor},
-};
+use crate::{mounts::Plan, process::successor::Successor};
 
 /// The longest time for which calls wait before the switch. The transfer of the locks follows.
 const MAX_PAUSE: Duration = Duration::from_millis(1500);
@@ -33,6 +30,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(1500);
 const CONFIRM_MARGIN: Duration = Duration::from_secs(10);
 /// How long a successor that has closed the connection may take to report why.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a successor may take to unmount, if the unit was stopped during the switch.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Serves the requests to replace this daemon.
 pub(crate) struct Listener {
@@ -186,6 +185,24 @@ impl Listener {
         let mut arguments = self.arguments.clone();
         arguments.extend(["--take-over".into(), "--predecessor".into(), socket.path().into()]);
         let successor = Successor::start(&arguments, self.supervision.is_service_manager())?;
+        match self.switch_to(&successor, socket, mount, &outgoing, deadline).await {
+            Ok(switched) => Ok((switched, successor)),
+            Err(failure) => {
+                successor.discard(&self.world).await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Waits for the request of `successor`, and runs the steps up to the switch.
+    async fn switch_to(
+        &self,
+        successor: &Successor,
+        socket: &ControlSocket,
+        mount: &Mount,
+        outgoing: &Outgoing,
+        deadline: Time,
+    ) -> Outcome<Switched> {
         let world = &self.world;
         let request = tokio::select! {
             biased;
@@ -193,14 +210,13 @@ impl Listener {
             failure = successor.failure(world) => return Err(failure),
             () = world.clock.sleep_until(deadline) => return Err(late("start")),
         };
-        match self.switch(mount, &outgoing, request, deadline).await {
-            Ok(switched) => Ok((switched, successor)),
+        match self.switch(mount, outgoing, request, deadline).await {
             Err(failure) if failure.is::<io::Error>() => {
                 let reported =
                     world.until(world.clock.now() + REPORT_TIMEOUT, successor.failure(world));
                 Err(reported.await.unwrap_or(failure))
             }
-            Err(failure) => Err(failure),
+            outcome => outcome,
         }
     }
 
@@ -371,7 +387,7 @@ impl Listener {
              must be mounted again",
         );
         if let Some((command, process)) = self.reload.take() {
-            launch::signal(process.id(), Signal::KILL);
+            drop(process);
             command.notify(&self.world, &Message::Refused { reason: format!("{failure:#}") }).await;
         }
         failure
@@ -384,7 +400,11 @@ impl Listener {
             return outcome;
         };
         if shutdown.requested().now_or_never().is_some() {
-            launch::signal(successor.id(), Signal::TERM);
+            successor.signal(Signal::TERM);
+            // While it stops a unit, systemd ignores `MAINPID=`, and waits only for this process.
+            if self.supervision.is_service_manager() {
+                successor.wait_for_exit(&self.world, STOP_TIMEOUT).await;
+            }
         }
         self.supervision.step_back(command, shutdown).await
     }
