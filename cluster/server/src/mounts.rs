@@ -139,9 +139,8 @@ pub async fn serve(
     let records = if *of_dev { None } else { Records::open(client) };
     let crash_task = records.clone().map(|records| {
         let (for_task, locks) = (world.clone(), Arc::clone(&access.services.locks));
-        let period = timeout.saturating_add(2 * client.lease);
         world.spawn("crashed mounts", async move {
-            records.report_crashes(&for_task, &*locks, period).await;
+            records.keep_reporting(&for_task, &*locks).await;
         })
     });
     let supervision = Supervision::of_daemon()?;

@@ -76,6 +76,26 @@ fn new_mount_does_not_wait_for_the_lease() {
 }
 
 #[test]
+fn session_of_a_killed_successor_ends_too() {
+    let cluster = cluster();
+    for step in ["new-received-go", "new-transferred"] {
+        let signal = format!("PLUMERIA_TEST_SIGNAL=KILL:{step}");
+        sh(&cluster, &format!("{signal} $P mount data mnt2 --detach -o nonempty"));
+        write_synced(&cluster, step);
+        // A busy machine may exceed the limit on the pause.
+        wait_until("a switch", || {
+            sh(&cluster, "$P reload mnt2 2>&1 || true").contains("after the switch")
+        });
+        mount(&cluster, "defaults");
+        assert_eq!(sh(&cluster, "timeout 60 cat mnt2/file"), step);
+        wait_until("the dead sessions to end", || {
+            sh(&cluster, "$P sessions data --json").matches(r#""kind":"mount""#).count() == 2
+        });
+        sh(&cluster, "$P umount mnt2");
+    }
+}
+
+#[test]
 fn open_file_of_the_dead_mount_keeps_its_session() {
     let cluster = cluster();
     for (text, removal) in [("replaced", "true"), ("forced", "umount -fl mnt2")] {

@@ -39,7 +39,8 @@ struct Record {
     nonce: u64,
     /// A record from another boot may have come with a copy of a disk whose machine still runs.
     boot: String,
-    superblock: Superblock,
+    /// `None` while a new mount is being made. Such a session ends with its lease.
+    superblock: Option<Superblock>,
 }
 
 /// The record of a running daemon. It stays on the disk unless it is [removed](Self::remove).
@@ -49,7 +50,7 @@ pub(super) struct OwnRecord {
 }
 
 impl OwnRecord {
-    /// Call this when the session has ended.
+    /// Call this when the session has ended, or has another record.
     pub(super) fn remove(self) {
         let _ = fs::remove_file(&self.path);
     }
@@ -79,16 +80,25 @@ impl Records {
     }
 
     /// Records that this process serves the kernel's `connection` under the session of `clerk`.
-    pub(super) fn add(&self, clerk: &Clerk, connection: u32) -> io::Result<OwnRecord> {
+    pub(super) fn add(&self, clerk: &Clerk, connection: u32) -> Option<OwnRecord> {
+        self.write(clerk, Some(connection), "").inspect_err(log_unrecorded).ok()
+    }
+
+    /// Records a session that does not serve yet. A successor knows its `connection` already.
+    pub(super) fn add_starting(&self, clerk: &Clerk, connection: Option<u32>) -> Option<OwnRecord> {
+        self.write(clerk, connection, "-starting").inspect_err(log_unrecorded).ok()
+    }
+
+    fn write(&self, clerk: &Clerk, connection: Option<u32>, suffix: &str) -> io::Result<OwnRecord> {
         let mounts = fuse::mounts().map_err(io::Error::other)?;
-        let own = mounts.iter().find(|it| it.is_plumeria() && it.connection == connection);
+        let own = mounts.iter().find(|it| it.is_plumeria() && Some(it.connection) == connection);
         let record = Record {
             session: clerk.session().0,
             nonce: clerk.nonce(),
             boot: self.boot.clone(),
-            superblock: Superblock::of(own.ok_or(io::ErrorKind::NotFound)?),
+            superblock: own.map(Superblock::of),
         };
-        let path = self.dir.join(format!("{}{:016x}", self.prefix, record.nonce));
+        let path = self.dir.join(format!("{}{:016x}{suffix}", self.prefix, record.nonce));
         let mut file = File::options().write(true).create_new(true).open(&path)?;
         // Others skip the file until it has contents, and it is locked by then.
         flock(&file, FlockOperation::LockExclusive)?;
@@ -112,32 +122,38 @@ impl Records {
         fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(read).collect()
     }
 
-    /// Reports crashes for the time `period`. A mount calls this at its start, since the superblock of
-    /// its predecessor goes only when the dead mount is replaced and the last file is closed.
-    pub(super) async fn report_crashes(
-        &self,
-        world: &World,
-        locks: &dyn Service,
-        period: Duration,
-    ) {
+    /// Reports crashes until the future is dropped. The superblock of a dead mount goes only when the
+    /// mount is replaced and its last file is closed, and the successor of a reload may die at any time.
+    pub(super) async fn keep_reporting(&self, world: &World, locks: &dyn Service) {
         let (started, mut reported) = (world.clock.now(), BTreeSet::new());
         loop {
-            for (path, record) in self.abandoned() {
-                let is_cache_gone = record.superblock.is_gone();
-                let report = (record.nonce, is_cache_gone);
-                if !reported.contains(&report)
-                    && report_crash(world, locks, &path, &record, is_cache_gone).await
-                {
-                    reported.insert(report);
-                }
-            }
+            self.report(world, locks, &mut reported).await;
             let elapsed = world.clock.now().since(started);
-            if elapsed >= period {
-                return;
-            }
             world.clock.sleep((elapsed / 10).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
         }
     }
+
+    /// Makes the reports that are not in `reported`: a record's path, and whether its cache is gone.
+    async fn report(
+        &self,
+        world: &World,
+        locks: &dyn Service,
+        reported: &mut BTreeSet<(PathBuf, bool)>,
+    ) {
+        for (path, record) in self.abandoned() {
+            let is_cache_gone = record.superblock.as_ref().is_some_and(Superblock::is_gone);
+            let report = (path, is_cache_gone);
+            if !reported.contains(&report)
+                && report_crash(world, locks, &report.0, &record, is_cache_gone).await
+            {
+                reported.insert(report);
+            }
+        }
+    }
+}
+
+fn log_unrecorded(error: &io::Error) {
+    tracing::debug!(%error, "cannot record the session");
 }
 
 /// Returns whether the lock service has answered. Removes the record if the session has ended.
@@ -177,7 +193,8 @@ pub async fn report_after_exit(world: &World, config: &Path) -> Outcome {
     let Ok(client) = Client::find(config) else { return Ok(()) };
     if let Some(records) = Records::open(&client).filter(|it| !it.abandoned().is_empty()) {
         let locks = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks;
-        let report = records.report_crashes(world, &*locks, Duration::ZERO);
+        let mut reported = BTreeSet::new();
+        let report = records.report(world, &*locks, &mut reported);
         let _ = world.until(world.clock.now() + REPORT_TIMEOUT, report).await;
     }
     Ok(())

@@ -86,10 +86,7 @@ impl Frontend for FuseFrontend {
 
     fn replace_connection(&self, next: Connection) -> Option<Connection> {
         let (clerk, id) = (next.clerk(), self.mount.connection());
-        let record = self.records.as_ref().zip(id).and_then(|(records, id)| {
-            let added = records.add(clerk, id);
-            added.inspect_err(|error| tracing::debug!(%error, "cannot record the session")).ok()
-        });
+        let record = self.records.as_ref().zip(id).and_then(|(records, id)| records.add(clerk, id));
         let config = self.records.is_some().then(|| self.config.clone());
         let watchdog = id.map(|id| watchdog::spawn(&self.world, clerk.clone(), id, config));
         let previous = self.session.lock().replace(Session { connection: next, watchdog, record });
@@ -132,6 +129,9 @@ impl Mounted {
         let connector = connector.with_outage_policy(options.outage_policy());
         let subject = Subject::new(&plan.client, connector.volume(), Content::Volume, options);
         let connection = connector.connect().await?;
+        let inherited = predecessor.as_ref().map(Predecessor::connection);
+        let starting =
+            records.as_ref().and_then(|it| it.add_starting(connection.clerk(), inherited));
         let serve = async {
             let mut shutdown = Shutdown::listen()?;
             let Some(predecessor) = predecessor else {
@@ -147,6 +147,7 @@ impl Mounted {
             Ok(served) => served,
             Err(failure) => {
                 connection.close(world, timeout).await?;
+                starting.into_iter().for_each(OwnRecord::remove);
                 return Err(failure);
             }
         };
@@ -162,6 +163,7 @@ impl Mounted {
             session: Mutex::new(None),
         });
         frontend.replace_connection(connection);
+        starting.into_iter().for_each(OwnRecord::remove);
         let schedule = || world.spawn("snapshot schedule", client::run_schedule(connector.clone()));
         let schedule_task = (!options.read_only).then(schedule);
         let reconnect_task = world.spawn("reconnect", {

@@ -118,6 +118,11 @@ impl Predecessor {
         self.offer.is_writable
     }
 
+    /// The number of the kernel's connection.
+    pub(crate) const fn connection(&self) -> u32 {
+        self.offer.connection
+    }
+
     /// Takes the mount over, and begins to serve it. After an error, `incoming` has no changes.
     pub(crate) async fn take_over(
         self,
