@@ -228,6 +228,11 @@ world::seeded_bugs! {
             "a clone that advertises the address of a running block server takes its place",
             Test("cluster_schedules_pass_with_full_coverage")
         ),
+        TrustOldCopy(
+            "trust-old-copy",
+            "a server that starts from an image of a clean stop counts as up to date",
+            Test("old_copy_of_a_clean_stop_is_not_up_to_date")
+        ),
         ReplaceInMaintenance(
             "replace-in-maintenance",
             "the replicas of a machine in maintenance are reassigned while it is off",

@@ -129,6 +129,9 @@ pub(crate) struct Server {
     pub(crate) directory: u128,
     /// The id of the last registration, to detect retries.
     pub(crate) start: u128,
+    /// The version of the map that the last registration produced. Zero if the map is from a
+    /// checkpoint of an earlier release, so no command may depend on it.
+    pub(crate) registered_at: u64,
     /// The space at the last registration.
     pub(crate) space: Space,
     pub(crate) weight: u32,
@@ -336,6 +339,7 @@ impl Map {
         server.space = new.space;
         let incarnation = server.incarnation.0;
         self.version += 1;
+        server.registered_at = self.version;
         // Even between clean stops, the chain may have served without some members. Only members
         // that never held data are known to be in sync.
         let is_new =

@@ -28,6 +28,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         draining: x.draining,
         has_fixed_weight: x.has_fixed_weight,
         adjustment: x.adjustment,
+        registered_at: x.registered_at,
     };
     let replica = |x: &Replica| pb::Seat {
         server: x.server.0,
@@ -85,6 +86,7 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
                 draining: x.draining,
                 has_fixed_weight: x.has_fixed_weight,
                 adjustment: x.adjustment,
+                registered_at: x.registered_at,
             },
         ))
     };

@@ -10,6 +10,7 @@ use world::Time;
 
 use super::MapServer;
 use crate::{
+    bug::InternalBug,
     ids::ServerId,
     map::{
         api::{MapError, call_unchecked},
@@ -17,7 +18,7 @@ use crate::{
     },
     protocol::{
         identity::{Claim, MapRefusal, MapStatus},
-        link::{Answer, Call, Checked},
+        link::{Answer, Call, Checked, Registration, RestartState},
     },
 };
 
@@ -62,7 +63,7 @@ impl MapServer {
     pub(super) async fn admit(
         &self,
         claim: &Claim,
-        call: Call,
+        mut call: Call,
         deadline: Time,
     ) -> Result<Checked, MapError> {
         self.init_leader(deadline).await?;
@@ -90,6 +91,9 @@ impl MapServer {
         if !claim.knows_epochs {
             self.check_without_epochs(server)?;
         }
+        if let Call::Register(registration) = &mut call {
+            self.distrust_old_copy(claim, registration);
+        }
         let known = call.known();
         if let Call::Heartbeat(heartbeat) = &call {
             let mut leader = self.leader.lock();
@@ -105,6 +109,22 @@ impl MapServer {
             let catalog = map.catalog_for(server, known, &mut answer);
             Checked { answer, stamp: map.stamp(), provisional, catalog }
         }))
+    }
+
+    /// Treats a clean stop as a crash if the server has registered since, as after a restore from an
+    /// image. Its copies would otherwise overwrite those of members that have lost power.
+    ///
+    /// A server records the version of its registration before it serves. One that stopped before
+    /// that looks the same, and loses nothing by this.
+    fn distrust_old_copy(&self, claim: &Claim, new: &mut Registration) {
+        let registered_at =
+            self.with_map(|map| map.servers.get(&new.server).map_or(0, |it| it.registered_at));
+        if new.past == RestartState::Clean
+            && claim.recorded.is_some_and(|stamp| stamp.version < registered_at)
+            && !InternalBug::TrustOldCopy.is_enabled()
+        {
+            new.past = RestartState::Lost;
+        }
     }
 
     fn verify(&self, claim: &Claim, call: &Call) -> Result<(), Violation> {

@@ -12,15 +12,15 @@ use world::{Time, World};
 use super::{format, registration, running, three};
 use crate::{
     disk::{Fence, SpaceRequest},
-    ids::{ChainVersion, Group, GroupBits, ServerId},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     map::{
         Change, Log, MapConfig, MapError, MapServer, MapService,
-        codec::{decode_map, encode_map},
+        codec::{decode_map, encode_command, encode_map},
         machine::{Command, Map, Mismatch},
     },
     protocol::{
         identity::{Claim, Sample, Stamp},
-        link::{Answer, Call, Checked, Registration, RestartState},
+        link::{Answer, Call, Checked, Registration, ReplicaState, RestartState},
     },
     testing::SoloLog,
 };
@@ -178,6 +178,32 @@ async fn map_id_requires_version_5() {
     log.look(&mut |map| assert_eq!(map.history, None));
     *log.1.lock() = Version(5);
     assert!(map.status(Time::NEVER).await.unwrap().stamp.is_some());
+}
+
+#[tokio::test]
+async fn old_copy_of_a_clean_stop_is_not_up_to_date() {
+    let log = Arc::new(SoloLog::new());
+    let map = service(log.clone());
+    for server in 1..=3 {
+        register(&map, server, None).await;
+    }
+    let stamp = async || map.status(Time::NEVER).await.unwrap().stamp;
+    let restart = async |start: u64, recorded| {
+        // All servers have stopped together, and stay in their chains.
+        let all = [(1, start - 1), (2, 1), (3, 1)].map(|it| (ServerId(it.0), Incarnation(it.1)));
+        let expire = encode_command(&Command::Expire(all.into()), None);
+        log.propose(expire, Time::NEVER).await.unwrap();
+        let registration = registration(1, start.into(), true);
+        let claim = Claim { directory: registration.directory, recorded, ..Claim::default() };
+        map.checked(claim, Call::Register(registration), Time::NEVER).await.unwrap();
+        let mut state = None;
+        log.look(&mut |map| state = map.rows[0].replica(ServerId(1)).map(|it| it.state));
+        state.unwrap()
+    };
+    let image = stamp().await;
+    assert_eq!(restart(2, image).await, ReplicaState::Serving);
+    assert_eq!(restart(3, stamp().await).await, ReplicaState::Serving);
+    assert_eq!(restart(4, image).await, ReplicaState::Stale);
 }
 
 #[tokio::test]
