@@ -1,11 +1,12 @@
 //! Reconnects a mount that has lost its session, for example because it was cut off while another
-//! mount needed its locks. The mount continues under a new session, with a new file system.
+//! mount needed its locks. The mount continues under a new session, with a new file system. A worker
+//! does the same.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use fs::Fs;
-use lockservice::Locks as _;
+use lockservice::{Locks as _, message::Kind};
 
 use crate::{
     connect::{Connection, Connector},
@@ -50,6 +51,7 @@ pub trait Frontend: Send + Sync {
 /// lost. Every call then fails until the user mounts again.
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
+    let role = if connector.config.session.kind == Kind::Worker { "worker" } else { "mount" };
     while wait_until_replaceable(frontend).await {
         let connected = if !connector.volume.is_main() && connector.is_volume_deleted().await {
             Err(Error::Refused("the volume was deleted".to_owned()))
@@ -60,7 +62,7 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
         let next = match connected {
             Ok(next) => next,
             Err(error) => {
-                tracing::info!(?error, "mount cannot reconnect yet; retrying");
+                tracing::info!(?error, "{role} cannot reconnect yet; retrying");
                 world.clock.sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -80,7 +82,7 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
             continue;
         }
         let session = next.clerk().session().0;
-        tracing::warn!(session, "mount reconnected to the cluster");
+        tracing::warn!(session, "{role} reconnected to the cluster");
         if let Some(previous) = frontend.replace_connection(next) {
             previous.abandon();
         }

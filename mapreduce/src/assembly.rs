@@ -51,6 +51,15 @@ impl Worker {
         let standbys = || Standbys::new(world, cluster, &name, is_secured);
         Self::with_standbys(world, cluster, (config, options), standbys).await
     }
+
+    /// Continues with the files and the election of `cluster`, after the previous session has ended.
+    /// Running attempts are aborted, and jobs see a worker that has restarted.
+    pub fn rejoin(&self, cluster: &Cluster) {
+        let name = &self.place().0;
+        self.replace_session(cluster, |world, is_secured| {
+            Standbys::new(world, cluster, name, is_secured)
+        });
+    }
 }
 
 /// Runs a job on local files with `workers` in-process workers. Map output goes to the directory

@@ -10,6 +10,7 @@ mod monitor;
 pub(crate) mod options;
 pub(crate) mod rules;
 pub(crate) mod server;
+mod session;
 mod slots;
 mod store;
 mod streaming;
@@ -19,7 +20,8 @@ mod watchdog;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use tokio::sync::{Notify, watch};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use world::World;
 
 use crate::{
@@ -34,7 +36,6 @@ use crate::{
     protocol::{
         cluster::Cluster,
         election::Term,
-        history::History,
         markers,
         peers::WorkerAddress,
         query::JobInfo,
@@ -48,6 +49,7 @@ use crate::{
         attempt_metrics::AttemptMetrics,
         guard::guarded,
         options::WorkerOptions,
+        session::Session,
         slots::{Slot, Slots},
         store::{JobStore, Store},
         task::{MapWork, ReduceWork, TaskContext, reduce::Failed},
@@ -97,21 +99,16 @@ pub struct Config {
 /// through [`crate::server`].
 pub struct Worker {
     world: World,
-    cluster: Cluster,
-    standbys: Arc<dyn StandbyHost>,
+    /// Replaced by [`Self::rejoin`].
+    session: Mutex<Arc<Session>>,
     /// Map outputs and other per-job state on the local disk.
     store: Arc<Store>,
-    history: History,
     config: Config,
     options: Arc<WorkerOptions>,
     slots: Slots,
     /// Notified when a user function crashes with a signal.
     crashed: Arc<Notify>,
     threads: Arc<UserThreads>,
-    /// Set when the worker is shutting down.
-    leaving: watch::Sender<bool>,
-    /// Random per start, so coordinators can detect a restart and the loss of map output.
-    incarnation: u64,
     maps: AttemptMetrics,
     reduces: AttemptMetrics,
 }
@@ -127,28 +124,40 @@ impl Worker {
         let (disk, dir) = (world.clone(), config.dir.clone());
         let task_dir = options.task_dir.clone().unwrap_or_else(|| dir.clone());
         let store = Arc::new(world.blocking(move || Store::open(&disk, &dir, &task_dir)).await?);
-        let history = History::new(world, &cluster.files);
+        let session = Session::new(world, cluster, standbys(), options.is_secured);
         let place = config.place.clone();
         let slots = Slots::new(world, config.slots.max(1));
         let threads = UserThreads::new(world, config.slots);
         let worker = Arc::new(Self {
             world: world.clone(),
-            standbys: standbys(),
-            history: if options.is_secured { history.private() } else { history },
             options: Arc::new(options),
-            cluster: cluster.clone(),
+            session: Mutex::new(Arc::new(session)),
             store,
             config,
             slots,
             crashed: Arc::default(),
             threads,
-            leaving: watch::Sender::default(),
-            incarnation: world.rng().next_u64(),
             maps: AttemptMetrics::default(),
             reduces: AttemptMetrics::default(),
         });
         cluster.peers.add(&place, Arc::<Self>::downgrade(&worker));
         Ok(worker)
+    }
+
+    /// Implements [`Self::rejoin`]. `standbys` gets the world, and whether the worker is secured.
+    pub(crate) fn replace_session<S: StandbyHost + 'static>(
+        &self,
+        cluster: &Cluster,
+        standbys: impl FnOnce(&World, bool) -> Arc<S>,
+    ) {
+        self.leave();
+        let (world, is_secured) = (&self.world, self.options.is_secured);
+        let next = Session::new(world, cluster, standbys(world, is_secured), is_secured);
+        *self.session.lock() = Arc::new(next);
+    }
+
+    fn session(&self) -> Arc<Session> {
+        Arc::clone(&self.session.lock())
     }
 
     /// Adds the worker's metrics, without those of its file system.
@@ -191,10 +200,10 @@ impl Worker {
         self.threads.are_too_many()
     }
 
-    /// Rejects new attempts and aborts running ones, in preparation for process exit. Coordinators
-    /// do not count the aborted attempts against their tasks.
+    /// Rejects new attempts and aborts running ones, in preparation for process exit or
+    /// [`Self::rejoin`]. Coordinators do not count the aborted attempts against their tasks.
     pub fn leave(&self) {
-        self.leaving.send_replace(true);
+        self.session().leaving.send_replace(true);
     }
 
     /// Runs an attempt, or returns `None` if the worker shuts down first. A result that is already
@@ -203,7 +212,7 @@ impl Worker {
         &self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Option<Result<T, E>> {
-        let mut leaving = self.leaving.subscribe();
+        let mut leaving = self.session().leaving.subscribe();
         if self.threads.are_too_many() {
             self.leave();
         }
@@ -238,14 +247,14 @@ impl Worker {
         };
         self.bind_user(job, &spec.user)?;
         let store = self.admit(job, term)?;
-        let monitor = store.begin(attempt);
+        let (monitor, session) = (store.begin(attempt), self.session());
         Ok(TaskContext {
             world: self.world.clone(),
-            files: user::for_user(&self.cluster.files, &spec.user),
+            files: user::for_user(&session.cluster.files, &spec.user),
             options: self.options.clone(),
             store: self.store.clone(),
             job: store,
-            peers: self.cluster.peers.clone(),
+            peers: session.cluster.peers.clone(),
             native,
             spec: Arc::new(spec),
             job_id: job,
@@ -345,7 +354,8 @@ impl Worker {
         let read =
             async { Ok::<_, Error>(self.world.blocking(move || store.log(job, &name)).await) };
         let Ok(Some(text)) = guarded(&self.world, read).await else { return };
-        let kept = self.history.save_log((job, &label), &self.config.place.0, &text).await;
+        let session = self.session();
+        let kept = session.history.save_log((job, &label), &self.config.place.0, &text).await;
         if let Err(error) = kept {
             tracing::warn!(%error, label, "cannot save the attempt's log to the job history");
         }
@@ -355,8 +365,9 @@ impl Worker {
 #[async_trait]
 impl Service for Worker {
     async fn hello(&self) -> Result<HelloReply, Error> {
-        let slots = if *self.leaving.borrow() { 0 } else { self.config.slots.max(1) };
-        Ok(HelloReply { slots, incarnation: self.incarnation, spec_version: SPEC_VERSION })
+        let session = self.session();
+        let slots = if *session.leaving.borrow() { 0 } else { self.config.slots.max(1) };
+        Ok(HelloReply { slots, incarnation: session.incarnation, spec_version: SPEC_VERSION })
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, Error> {
@@ -448,8 +459,8 @@ impl Service for Worker {
         if !view.is_empty() && view.len() <= MAX_STATUS_BYTES {
             store.set_status(view);
         }
-        let followed = standby
-            .map(|standby| self.standbys.clone().follow(job, Term(term), &standby, submitter));
+        let standbys = Arc::clone(&self.session().standbys);
+        let followed = standby.map(|standby| standbys.follow(job, Term(term), &standby, submitter));
         let (attempts, killed) = (store.attempts(), store.is_killed());
         Ok(PingReply { attempts, killed, term, followed, ..PingReply::default() })
     }
@@ -457,7 +468,7 @@ impl Service for Worker {
     async fn end(&self, request: EndRequest) -> Result<(), Error> {
         let EndRequest { job, term } = request;
         self.admit(job, term)?;
-        self.standbys.leave(job);
+        self.session().standbys.leave(job);
         self.slots.end(job);
         let store = self.store.clone();
         self.world.blocking(move || store.end(job)).await;
@@ -469,16 +480,17 @@ impl Service for Worker {
             return Ok(JobsReply { jobs: self.store.rows() });
         }
         let failed = |error| Error::files("reading the job history", error);
-        Ok(JobsReply { jobs: self.history.rows().await.map_err(failed)? })
+        Ok(JobsReply { jobs: self.session().history.rows().await.map_err(failed)? })
     }
 
     async fn kill(&self, job: u64) -> Result<bool, Error> {
         let known = self.store.rows().into_iter().find(|row| row.job == job).map(JobInfo::from);
-        if let (Some(known), Some(_)) = (known, &self.cluster.ballots) {
+        let session = self.session();
+        if let (Some(known), Some(_)) = (known, &session.cluster.ballots) {
             let output = &known.view.output;
             // The coordinator chose the path, so a secured worker writes there as the job's user.
             let user = self.store.user(job).unwrap_or_default();
-            let files = user::for_user(&self.cluster.files, &user);
+            let files = user::for_user(&session.cluster.files, &user);
             // The marker preserves the kill request if this worker and the coordinator both die.
             let written = markers::write_kill_marker(files.as_ref(), output, job);
             match self.world.until(self.world.clock.now() + KILL_MARKER_TIMEOUT, written).await {
@@ -498,7 +510,7 @@ impl Service for Worker {
     async fn logs(&self, job: u64, kept: bool) -> Result<LogsReply, Error> {
         if kept {
             let failed = |error| Error::files("reading the saved logs", error);
-            return Ok(LogsReply { logs: self.history.logs(job).await.map_err(failed)? });
+            return Ok(LogsReply { logs: self.session().history.logs(job).await.map_err(failed)? });
         }
         let store = self.store.clone();
         Ok(LogsReply { logs: self.world.blocking(move || store.logs(job)).await? })

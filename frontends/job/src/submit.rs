@@ -182,7 +182,8 @@ pub(crate) async fn on_cluster(
     if discovers {
         addresses = workers::worker_addresses(world, config, timeout).await?;
     }
-    let options = ClientIdentity::tool("mr").options(world, timeout);
+    let mut options = ClientIdentity::tool("mr").options(world, timeout);
+    options.outage_policy(workers::outage_policy());
     let client = options.open_config(world, config).await?;
     user::limit_to_certificate(world, &mut submission.spec.user);
     let peers = Peers::new(world, Some(client.access().me));

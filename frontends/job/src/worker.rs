@@ -1,12 +1,14 @@
 //! The MapReduce worker role. It reads and writes through the file system library, without the
 //! kernel.
 
+mod connection;
+mod member;
 mod task_user;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use client::{
-    Client, OutagePolicy, config,
+    config,
     coordinators::members_file::stored_in,
     diagnose,
     failure::{Failure, Kind, OrFail as _, Outcome},
@@ -21,23 +23,20 @@ use runtime::{
     control,
     directory::lock_dir,
     endpoint::Endpoint,
-    membership, parent,
+    parent,
     reporting::{self, Endpoints},
     session::ClientIdentity,
     signals::Shutdown,
 };
-use serde_json::json;
 use wire::{NodeId, Role, ServerHandle};
-use world::{File, World};
+use world::{File, Task, World};
 
+use self::{connection::OwnConnection, member::Member};
 use crate::workers;
 
 /// After user code has crashed with a signal, how long the process stays up to report the record
 /// that caused it, and its own departure, to the job coordinators.
 const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
-
-/// How long a worker that a revert has stopped tries to close its session.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a worker from a configuration file until a shutdown signal arrives. With `exposed`, it may
 /// listen on any address without TLS.
@@ -58,34 +57,30 @@ pub async fn run(
     endpoints.attach(&worker.reporter);
     let mut shutdown = Shutdown::listen()?;
     parent::report_ready();
-    tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        () = shutdown.requested() => {}
-        failure = worker.failed() => return Err(failure),
-        failure = worker.too_many_hung_tasks() => {
-            worker.stop().await?;
-            return Err(failure);
-        }
-    }
-    worker.stop().await
+        () = shutdown.requested() => Ok(()),
+        failure = worker.failed() => Err(failure),
+        failure = worker.too_many_hung_tasks() => Err(failure),
+    };
+    worker.stop().await.and(outcome)
 }
 
 /// A running worker.
 #[non_exhaustive]
 pub struct Worker {
-    world: World,
     serving: ServerHandle,
-    worker: Arc<mapreduce::Worker>,
+    member: Arc<Member>,
     /// `None` if the worker shares the file system of this process's mount.
-    client: Option<Client>,
-    /// Takes scheduled snapshots, if the worker has its own client.
-    schedule_task: Option<world::Task>,
+    connection: Option<OwnConnection>,
+    /// See [`Worker::follow_sessions`].
+    follow_task: Option<Task>,
     reporter: Arc<dyn Reporter>,
     _lock: Arc<dyn File>,
 }
 
 impl Worker {
-    /// Starts a worker with its own session.
+    /// Starts a worker with its own session, which it replaces when it is lost.
     pub async fn start(
         world: &World,
         config: &config::Worker,
@@ -98,24 +93,18 @@ impl Worker {
         let host = Endpoint::of_worker(config).await?.advertise.host();
         let peers = Peers::new(world, Some(access.me));
         workers::check_not_running(world, access, &peers, config.node, timeout).await?;
-        let mut options = ClientIdentity::worker(config.node, Some(host)).options(world, timeout);
-        // Jobs notice a dead worker by the end of its session, so the cluster must not retain that.
-        options.outage_policy(OutagePolicy::default().with_retention(Duration::ZERO));
-        let client = options.open_access(world, access).await?;
+        let identity = ClientIdentity::worker(config.node, Some(host));
+        let connection = OwnConnection::open(world, access, identity, timeout).await?;
         let settings = Settings { programs, exposed, has_own_fs: true };
-        let fs = client.fs().clone();
-        let (worker, serving, reporter) =
-            serve(world, config, &access.volume, fs, &client.registry(), peers, settings).await?;
-        let schedule = client::run_schedule(client.connector().clone());
-        Ok(Self {
-            world: world.clone(),
-            serving,
-            worker,
-            client: Some(client),
-            schedule_task: Some(world.spawn("snapshot schedule", schedule)),
-            reporter,
-            _lock: lock,
-        })
+        let latest = connection.session_reader();
+        let (fs, registry) = latest();
+        let (member, serving, reporter) =
+            serve(world, config, &access.volume, fs, &registry, peers, settings).await?;
+        let connection = Some(connection);
+        let mut worker =
+            Self { serving, member, connection, follow_task: None, reporter, _lock: lock };
+        worker.follow_sessions(move || Some(latest()));
+        Ok(worker)
     }
 
     /// Starts a worker on the file system of this process's mount, so that both share one cache.
@@ -131,35 +120,33 @@ impl Worker {
         let lock = lock_dir(world, &config.scratch)?;
         let settings =
             Settings { programs: JobRegistry::builtin(), exposed: false, has_own_fs: false };
-        let (worker, serving, reporter) =
+        let (member, serving, reporter) =
             serve(world, config, volume, fs, registry, peers, settings).await?;
-        Ok(Self {
-            world: world.clone(),
-            serving,
-            worker,
-            client: None,
-            schedule_task: None,
-            reporter,
-            _lock: lock,
-        })
+        Ok(Self { serving, member, connection: None, follow_task: None, reporter, _lock: lock })
     }
 
-    /// Waits until the worker has lost its session. It does not reconnect, because a restart loses
-    /// only its running tasks.
+    /// Makes the worker continue whenever its session is replaced. `latest` returns the file system
+    /// and the registry of the latest session.
+    pub fn follow_sessions(
+        &mut self,
+        latest: impl Fn() -> Option<(Arc<Fs>, Registry)> + Send + Sync + 'static,
+    ) {
+        let follow = Arc::clone(&self.member).follow_sessions(latest);
+        let task = self.member.world.spawn("follow sessions", follow);
+        self.follow_task.replace(task).iter().for_each(Task::abort);
+    }
+
+    /// Waits until the worker has lost its session, and cannot get a new one.
     async fn failed(&self) -> Failure {
-        match &self.client {
-            Some(client) => client.wait_until_failed(CLOSE_TIMEOUT).await,
+        match &self.connection {
+            Some(connection) => connection.failed().await,
             None => std::future::pending().await,
         }
-        Failure::new(
-            Kind::Unreachable,
-            "the lease is lost, or the volume is reverted, repaired or deleted: the worker is exiting and must be restarted",
-        )
     }
 
     /// Waits until hung user code holds so many threads that the process should be restarted.
     async fn too_many_hung_tasks(&self) -> Failure {
-        self.worker.wait_for_hung_threads().await;
+        self.member.worker.wait_for_hung_threads().await;
         Failure::new(
             Kind::Failed,
             "too many job functions never return, and only exiting frees their memory: the \
@@ -169,11 +156,11 @@ impl Worker {
 
     /// Stops the worker. Its running tasks are abandoned and run again elsewhere.
     pub async fn stop(self) -> Outcome {
-        self.worker.leave();
-        self.schedule_task.iter().for_each(world::Task::abort);
-        self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
-        match self.client {
-            Some(client) => client.disconnect().await,
+        self.follow_task.iter().for_each(Task::abort);
+        self.member.worker.leave();
+        self.serving.stop(self.member.world.clock.now() + Duration::from_millis(500)).await;
+        match self.connection {
+            Some(connection) => connection.close().await,
             None => Ok(()),
         }
     }
@@ -194,7 +181,7 @@ async fn serve(
     registry: &Registry,
     peers: Peers,
     Settings { programs, exposed, has_own_fs }: Settings,
-) -> Outcome<(Arc<mapreduce::Worker>, ServerHandle, Arc<dyn Reporter>)> {
+) -> Outcome<(Arc<Member>, ServerHandle, Arc<dyn Reporter>)> {
     let endpoint = Endpoint::of_worker(config).await?;
     endpoint.check_exposure(world, "worker", exposed)?;
     world::raise_descriptor_limit();
@@ -211,7 +198,7 @@ async fn serve(
         memory: config.task_mib << 20,
         programs,
     };
-    let cluster = workers::job_cluster(fs.clone(), registry.clone(), peers, volume);
+    let cluster = workers::job_cluster(fs.clone(), registry.clone(), peers.clone(), volume);
     let options = options(world, config).await?;
     let worker = mapreduce::Worker::open_with(world, &cluster, settings, options)
         .await
@@ -219,30 +206,31 @@ async fn serve(
     world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));
     let server =
         wire::Server::new(world, me).service(mapreduce::server(&worker)).rules(mapreduce::rules());
-    let reporter = reporter(world.clone(), worker.clone(), fs, has_own_fs);
+    let member = Arc::new(Member {
+        world: world.clone(),
+        worker,
+        node: config.node,
+        address: address.clone(),
+        volume: volume.to_owned(),
+        peers,
+        fs: fs.into(),
+    });
+    let reporter = reporter(Arc::clone(&member), has_own_fs);
     let serving = monitor::rpc::add_to(server, reporter.clone()).serve_on(listener);
-    let info = json!({ "what": address.to_string(), "volume": volume });
-    let node = config.node.to_string();
-    // Jobs find the worker only through its registration.
-    let registered = membership::try_register(world, registry, membership::WORKERS, &node, info);
-    registered.await.or_fail(Kind::Unreachable, cannot)?;
+    member.register(registry).await.or_fail(Kind::Unreachable, cannot)?;
     tracing::info!(node = config.node, %address, version = reporting::VERSION, "worker started");
-    Ok((worker, serving, reporter))
+    Ok((member, serving, reporter))
 }
 
-fn reporter(
-    world: World,
-    worker: Arc<mapreduce::Worker>,
-    fs: Arc<Fs>,
-    has_own_fs: bool,
-) -> Arc<dyn Reporter> {
+fn reporter(member: Arc<Member>, has_own_fs: bool) -> Arc<dyn Reporter> {
     reporting::reporter(move || {
+        let fs = member.fs();
         let waiting = || fs.waiting().map(|(_, cause)| format!("waiting for {cause}"));
         reporting::report(
-            &world,
+            &member.world,
             fs.failure().map(|error| error.to_string()).or_else(waiting),
             |into| {
-                worker.collect_metrics(into);
+                member.worker.collect_metrics(into);
                 if has_own_fs {
                     fs.collect_metrics(into);
                 }

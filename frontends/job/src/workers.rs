@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{
+    OutagePolicy,
     config::Client,
     failure::{Failure, Kind, Outcome},
     remote::Access,
@@ -78,6 +79,12 @@ pub async fn worker_addresses(
         tracing::warn!("no worker is running; trying those in the configuration");
     }
     Ok(workers.iter().map(|worker| WorkerAddress::from(&worker.address)).collect())
+}
+
+/// How workers and submitters wait through an outage. The cluster must not retain their silent
+/// sessions, because a standby takes over a job only when its coordinator's session ends.
+pub(crate) fn outage_policy() -> OutagePolicy {
+    OutagePolicy::default().with_retention(Duration::ZERO)
 }
 
 /// The cluster as the jobs and workers of `volume` see it, on a started file system.

@@ -112,7 +112,9 @@ impl Embedded {
                 mounted.registry(),
                 peers.clone(),
             );
-            workers.push(start.await?);
+            let mut worker = start.await?;
+            worker.follow_sessions(mounted.session_reader());
+            workers.push(worker);
         }
         Ok(workers)
     }

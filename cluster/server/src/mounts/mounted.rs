@@ -191,6 +191,19 @@ impl Mounted {
         self.frontend.fs()
     }
 
+    /// A function that returns the file system and the registry of the current session.
+    pub(crate) fn session_reader(
+        &self,
+    ) -> impl Fn() -> Option<(Arc<Fs>, Registry)> + Send + Sync + use<> {
+        let frontend = Arc::downgrade(&self.frontend);
+        move || {
+            let frontend = frontend.upgrade()?;
+            let session = frontend.session.lock();
+            let connection = &session.as_ref()?.connection;
+            Some((Arc::clone(connection.fs()), connection.clerk().registry()))
+        }
+    }
+
     /// Reports on the mount, whichever session it uses.
     pub(crate) fn reporter(&self) -> Arc<dyn Reporter> {
         let frontend = Arc::clone(&self.frontend);

@@ -320,8 +320,11 @@ impl JobDriver {
                 journal.append(&Entry::Applied { at: at.0, event, counters, digest })?;
             }
         }
+        // The workers may be gone with the servers. The commit then waits for the end of the outage,
+        // and that time does not count toward the limit for a job without workers.
+        let has_no_worker = self.machine.scheduler.live_workers().next().is_none();
         if let Some(journal) = &mut self.journal
-            && (!effects.is_empty() || journal.pending() > MAX_UNCOMMITTED_BYTES)
+            && (!effects.is_empty() || has_no_worker || journal.pending() > MAX_UNCOMMITTED_BYTES)
         {
             journal.commit().await?;
             let durable = journal.durable();
