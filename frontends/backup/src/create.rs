@@ -140,7 +140,8 @@ impl BackupSession {
     /// Copies `snapshot` of `source`, and finishes the backup. The future may be dropped at any time.
     ///
     /// # Errors
-    /// If the volume or the storage fails, or the lock was lost. There is no new backup then.
+    /// If the volume or the storage fails, or the lock was lost. A new backup that is listed all the
+    /// same is complete.
     pub async fn copy(
         &self,
         source: Arc<dyn Source>,

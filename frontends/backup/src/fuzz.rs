@@ -11,7 +11,7 @@ use crate::{
         index::{Entry, Frame, Index, Location},
         key::Key,
         manifest::{Chunk, Manifest, Origin, SnapshotInfo, Summary, Table},
-        names::{ManifestName, PackId},
+        names::{ManifestName, PackId, PendingMarker},
     },
     lock::LockName,
 };
@@ -58,7 +58,8 @@ fn config(input: &[u8]) -> Option<()> {
 fn name(input: &[u8]) -> Option<()> {
     let name = str::from_utf8(input).ok()?;
     let is_object = PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
-    (is_object || LockName::parse(name).is_some()).then_some(())
+    let is_empty_object = LockName::parse(name).is_some() || PendingMarker::parse(name).is_some();
+    (is_object || is_empty_object).then_some(())
 }
 
 fn table(input: &[u8]) -> Option<()> {
@@ -77,10 +78,11 @@ fn check_index(chunk: u64, index: &Index) {
     assert_eq!(last.is_some(), index.page_count() > 0);
 }
 
-fn names() -> [String; 4] {
+fn names() -> [String; 5] {
     [
         format!("backups/{ID}.1.{ID}{ID}"),
         PLACE.pack.to_string(),
+        format!("pending/backups-{ID}.1.{ID}{ID}.1700000000"),
         format!("locks/{ID}{ID}.1700000000"),
         format!("locks/{ID}{ID}.1700000000.backup-{ID}.{ID}.42"),
     ]

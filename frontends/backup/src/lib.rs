@@ -9,13 +9,14 @@
 //! | `format` | Encodes, seals and names the objects; no I/O |
 //! | `store` | Objects in a directory or on S3 |
 //! | `repository` | The key check, and the list of manifests |
-//! | `lock` | Keeps prunes and backups apart |
+//! | `lock` | Keeps prunes and backups apart, and confirms their manifests |
 //! | `pack_writer`, `pack_reader` | Frames in packs |
 //! | `create` | Makes a backup |
 //! | `image`, `disk`, `restore` | Read one backup |
 //! | `scan`, `verify`, `retention`, `prune` | Work on all backups |
 
 mod block_set;
+pub mod bug;
 mod cache;
 mod create;
 mod damage;
@@ -37,6 +38,7 @@ mod retention;
 mod scan;
 mod store;
 mod task;
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod verify;

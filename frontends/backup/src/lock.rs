@@ -15,11 +15,12 @@ use world::Task;
 
 use self::process::Process;
 use crate::{
+    bug::{self, Bug},
     error::{Error, Result},
     format::{
         hex,
         manifest::Manifest,
-        names::{LOCKS, random},
+        names::{LOCKS, PendingMarker, random},
     },
     repository::{ManifestObject, Repository},
 };
@@ -124,19 +125,31 @@ impl Lock {
 
     /// Fails if the lock has been taken over at any time.
     pub(crate) async fn check(&self) -> Result<()> {
+        if bug::is_enabled(Bug::LostLockUnnoticed) {
+            return Ok(());
+        }
         let found = self.repository.store.get(&self.name.to_string(), 0).await?;
         found.map(drop).ok_or(Error::LockLost)
     }
 
-    /// Writes a manifest. If the lock was lost, a prune may have deleted its packs, so it is withdrawn.
+    /// Writes and confirms a manifest. After an error, it may count all the same.
+    ///
+    /// A manifest that arrives after the lock was lost may use packs that a prune has deleted, and
+    /// its writer may not live to delete it. So it is marked as pending until the lock is checked.
     pub(crate) async fn publish(&self, manifest: Manifest) -> Result<ManifestObject> {
-        self.check().await?;
+        let (store, time) = (&self.repository.store, self.repository.world.clock.wall().seconds);
+        let marker = PendingMarker { manifest: manifest.name, time }.to_string();
+        store.put(&marker, Bytes::new()).await?;
         let object = self.repository.save(manifest).await?;
-        if let Err(error) = self.check().await {
-            self.repository.store.delete(&object.name.to_string()).await?;
-            return Err(error);
+        let checked = self.check().await;
+        if matches!(checked, Err(Error::LockLost)) {
+            // Otherwise a prune deletes it. The marker stays, in case an earlier attempt arrives.
+            let _ = store.delete(&object.name.to_string()).await;
         }
-        Ok(object)
+        checked?;
+        store.delete(&marker).await?;
+        // A prune that has seen the marker may delete the manifest.
+        self.check().await.map(|()| object)
     }
 
     pub(crate) async fn release(self) {

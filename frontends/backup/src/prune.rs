@@ -6,28 +6,24 @@
 mod mark;
 mod repack;
 mod revisions;
+mod unfinished;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use self::mark::{mark, visit_frames};
+use self::mark::mark;
 use crate::{
     error::{Error, Result},
-    format::{
-        index::Location,
-        names::{BackupId, Kind, ManifestName, PackId},
-    },
+    format::names::{BackupId, Kind, ManifestName, PENDING, PackId, PendingMarker},
     lock::{Lock, Purpose},
     meter::Meter,
-    repository::{Backup, Listing, ManifestObject, Repository, current},
+    repository::{Backup, Listing, Repository, current},
     retention::Retention,
     scan::Packs,
     store::TEMPORARY_SUFFIX,
 };
 
-/// An interrupted backup can be continued for this long.
-const CHECKPOINT_LIFETIME: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Limit on the data that one prune copies.
 const MAX_REPACKED_BYTES: u64 = 16 << 30;
 const MAX_CONCURRENT_DELETES: usize = 16;
@@ -92,6 +88,15 @@ impl PruneSession {
     /// [`Error::Damaged`], before any change, if a backup that would remain lacks a pack or has a
     /// damaged manifest or index. Otherwise, if the storage fails or the lock was lost.
     pub async fn prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
+        let pruned = self.run_passes(request, meter).await;
+        if matches!(pruned, Err(Error::Damaged(_) | Error::Removed(_))) {
+            // Another prune may have deleted what is missing.
+            self.lock.check().await?;
+        }
+        pruned
+    }
+
+    async fn run_passes(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
         let mut pruned = Pruned::default();
         let first = self.pass(request, MAX_REPACKED_BYTES, &mut pruned, meter).await?;
         if !matches!(first, Repacking::Failed(_)) {
@@ -122,18 +127,21 @@ impl PruneSession {
         meter: &Meter,
     ) -> Result<Repacking> {
         let repository = &self.repository;
-        let mut objects = repository.manifest_objects(Kind::Backup).await?;
         let mut temporary = Vec::new();
         let mut packs = Packs::list(repository, |name| temporary.push(name)).await?;
         if !request.is_dry_run {
-            objects = revisions::settle(repository, &self.lock, objects, &packs, meter).await?;
+            revisions::settle(repository, &self.lock, &packs, meter).await?;
         }
-        let (kept, removed) = select(repository.summaries(current(&objects)).await?, request)?;
-        let checkpoints = self.checkpoints_to_keep(&kept, &packs, meter).await?;
-        let manifests: Vec<ManifestObject> = kept.iter().map(|backup| backup.object).collect();
+        let folder = repository.folder(Kind::Backup).await?;
+        let (kept, removed) =
+            select(repository.summaries(current(&folder.confirmed)).await?, request)?;
+        let unfinished = unfinished::to_keep(repository, &folder, &kept, &packs, meter).await?;
+        let kept_ids: BTreeSet<BackupId> = kept.iter().map(|backup| backup.id).collect();
+        let mut manifests = folder.confirmed;
+        manifests.retain(|object| kept_ids.contains(&object.name.id));
         mark(repository, &manifests, &mut packs, meter).await?;
 
-        let pinned: BTreeSet<PackId> = checkpoints.iter().flat_map(|(_, it)| it).copied().collect();
+        let pinned: BTreeSet<PackId> = unfinished.values().flatten().copied().collect();
         let sparse = repack::select(&packs, &pinned, limit);
         pruned.kept = kept;
         pruned.removed.extend(removed);
@@ -147,8 +155,8 @@ impl PruneSession {
             return Ok(Repacking::NotNeeded);
         }
 
-        let checkpoints: Vec<ManifestName> = checkpoints.iter().map(|(name, _)| *name).collect();
-        self.delete_manifests(pruned, &checkpoints, temporary).await?;
+        let marked = manifests.iter().map(|it| it.name).chain(unfinished.into_keys()).collect();
+        self.delete_manifests(&marked, &pruned.removed, temporary).await?;
         // Before anything is written, because the storage may be full.
         pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
         if sparse.is_empty() {
@@ -169,71 +177,50 @@ impl PruneSession {
         self.lock.release().await;
     }
 
-    /// The checkpoints from which a backup may continue, each with its packs.
-    async fn checkpoints_to_keep(
-        &self,
-        backups: &[Backup],
-        packs: &Packs,
-        meter: &Meter,
-    ) -> Result<Vec<(ManifestName, BTreeSet<PackId>)>> {
-        let (repository, mut kept) = (&self.repository, Vec::new());
-        let now = repository.world.clock.wall().seconds;
-        for Backup { summary, object, .. } in repository.list_kind(Kind::Checkpoint).await?.backups
-        {
-            let is_finished = backups.iter().any(|it| {
-                it.summary.volume.identity == summary.volume.identity
-                    && it.summary.sequence >= summary.sequence
-            });
-            if is_finished || summary.snapshot.created.abs_diff(now) > CHECKPOINT_LIFETIME.as_secs()
-            {
-                continue;
-            }
-            let mut used = BTreeSet::new();
-            let visit = |frame: Location| {
-                used.insert(frame.pack);
-                packs.holding(frame).is_some()
-            };
-            match visit_frames(repository, &[object], meter, visit).await {
-                Ok(()) => kept.push((object.name, used)),
-                Err(Error::Damaged(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(kept)
-    }
-
-    /// Deletes the removed backups, all but the given `checkpoints`, and the files that killed
-    /// commands have left. `others` has the names among the packs that are no packs.
+    /// Deletes all but the `marked` manifests, and what killed commands have left. `others` has the
+    /// names among the packs that are no packs.
     async fn delete_manifests(
         &self,
-        pruned: &Pruned,
-        checkpoints: &[ManifestName],
+        marked: &BTreeSet<ManifestName>,
+        removed: &[BackupId],
         mut others: Vec<String>,
     ) -> Result<()> {
-        let (store, mut names) = (&self.repository.store, Vec::new());
+        let (repository, mut names, mut unseen) = (&self.repository, Vec::new(), None);
         for kind in [Kind::Backup, Kind::Checkpoint] {
-            for object in store.list(kind.folder()).await? {
-                match ManifestName::parse(&object.name) {
-                    Some(name) => names.push(name),
-                    None => others.push(object.name),
+            let folder = repository.folder(kind).await?;
+            for name in folder.confirmed.iter().map(|object| object.name) {
+                if kind == Kind::Backup && !marked.contains(&name) && !removed.contains(&name.id) {
+                    unseen = Some(name);
                 }
+                names.push(name);
+            }
+            names.extend(folder.pending.iter().map(|(object, _)| object.name));
+            others.extend(folder.others);
+        }
+        let mut expired_markers = Vec::new();
+        for object in repository.store.list(PENDING).await? {
+            match PendingMarker::parse(&object.name) {
+                Some(marker) if marked.contains(&marker.manifest) => {}
+                Some(marker) if !unfinished::has_expired(repository, marker.time) => {}
+                Some(_) => expired_markers.push(object.name),
+                None => others.push(object.name),
             }
         }
         self.lock.check().await?;
-        names.retain(|name| match name.kind {
-            Kind::Backup => pruned.kept.iter().all(|backup| backup.id != name.id),
-            Kind::Checkpoint => !checkpoints.contains(name),
-        });
-        // The packs of a backup that the first listing has missed were not marked.
-        let is_new =
-            |name: &&ManifestName| name.kind == Kind::Backup && !pruned.removed.contains(&name.id);
-        if let Some(name) = names.iter().find(is_new) {
-            return Err(Error::Storage(format!("{store} did not list {name} at first; try again")));
+        // The packs of a manifest that the first listing has missed were not marked.
+        if let Some(name) = unseen {
+            let message = format!("{repository} did not list {name} at first; try again");
+            return Err(Error::Storage(message));
         }
+        names.retain(|name| !marked.contains(name));
         self.delete_all(names.iter().map(ManifestName::to_string).collect()).await?;
-        let is_own =
-            |name: &str| PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
+        let is_own = |name: &str| {
+            PackId::parse(name).is_some()
+                || ManifestName::parse(name).is_some()
+                || PendingMarker::parse(name).is_some()
+        };
         others.retain(|name| name.strip_suffix(TEMPORARY_SUFFIX).is_some_and(is_own));
+        others.append(&mut expired_markers);
         self.delete_all(others).await
     }
 

@@ -1,10 +1,13 @@
 //! An open repository, and its manifests.
 
+mod folder;
+
 use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use world::World;
 
+pub(crate) use self::folder::Folder;
 use crate::{
     error::{Error, Result},
     format::{
@@ -134,7 +137,7 @@ impl Repository {
         }
     }
 
-    fn new(world: &World, store: Store, key: Key, config: &Config) -> Self {
+    pub(crate) fn new(world: &World, store: Store, key: Key, config: &Config) -> Self {
         Self { world: world.clone(), store, key: Arc::new(key), id: config.id.as_str().into() }
     }
 
@@ -142,12 +145,6 @@ impl Repository {
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
-    }
-
-    /// The URL or the absolute path.
-    #[must_use]
-    pub fn absolute_name(&self) -> &str {
-        &self.store.absolute_name
     }
 
     /// Lists the finished backups.
@@ -196,15 +193,6 @@ impl Repository {
             }
         }
         Err(self.keeps_changing(object.name))
-    }
-
-    /// All revisions of all manifests of `kind`.
-    pub(crate) async fn manifest_objects(&self, kind: Kind) -> Result<Vec<ManifestObject>> {
-        let objects = self.store.list(kind.folder()).await?.into_iter();
-        let parsed = objects.filter_map(|object| {
-            Some(ManifestObject { name: ManifestName::parse(&object.name)?, size: object.size })
-        });
-        Ok(parsed.collect())
     }
 
     /// The current revision of the manifest `name`.

@@ -55,6 +55,13 @@ impl Place {
         self.url().is_none().then_some(&self.path)
     }
 
+    /// The URL or the absolute path.
+    #[must_use]
+    pub fn absolute_name(&self) -> String {
+        let absolute = self.directory().and_then(|path| std::path::absolute(path).ok());
+        absolute.as_ref().unwrap_or(&self.path).to_string_lossy().into_owned()
+    }
+
     fn url(&self) -> Option<(&str, &str)> {
         let (scheme, rest) = self.path.to_str()?.split_once(':')?;
         let is_url = scheme == "s3" || (rest.starts_with("//") && !scheme.contains('/'));
@@ -64,15 +71,17 @@ impl Place {
 
 /// An entry of a listing.
 #[derive(Clone, Debug)]
-pub(crate) struct Object {
+#[non_exhaustive]
+pub struct Object {
     /// The name within the repository, with its folder.
-    pub(crate) name: String,
-    pub(crate) size: u64,
+    pub name: String,
+    /// The size in bytes.
+    pub size: u64,
 }
 
 /// The calls of one kind of storage. An error is the cause, as text.
 #[async_trait]
-pub(crate) trait Backend: Send + Sync {
+pub trait Backend: Send + Sync {
     /// Stores an object atomically and durably.
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), String>;
     /// Reads an object, or as much of `range` as it has. Returns `None` if it does not exist.
@@ -89,7 +98,6 @@ pub(crate) struct Store {
     world: World,
     backend: Arc<dyn Backend>,
     shown: Arc<str>,
-    pub(crate) absolute_name: Arc<str>,
     timeout: Duration,
 }
 
@@ -110,9 +118,7 @@ impl Store {
 
     pub(crate) fn new(world: &World, backend: Arc<dyn Backend>, place: &Place) -> Self {
         let shown = place.path.to_string_lossy().into();
-        let absolute = place.directory().and_then(|path| std::path::absolute(path).ok());
-        let absolute_name = absolute.as_ref().unwrap_or(&place.path).to_string_lossy().into();
-        Self { world: world.clone(), backend, shown, absolute_name, timeout: place.timeout }
+        Self { world: world.clone(), backend, shown, timeout: place.timeout }
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {

@@ -9,6 +9,7 @@ use super::hex;
 pub(crate) const CONFIG: &str = "config";
 pub(crate) const PACKS: &str = "packs";
 pub(crate) const LOCKS: &str = "locks";
+pub(crate) const PENDING: &str = "pending";
 
 pub(crate) fn random<const N: usize>(rng: &dyn Rng) -> [u8; N] {
     let mut bytes = [0; N];
@@ -106,5 +107,28 @@ impl fmt::Display for ManifestName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kind, id, revision, salt } = self;
         write!(f, "{}/{id}.{revision}.{}", kind.folder(), hex::encode(salt))
+    }
+}
+
+/// The name of an empty object which says that a manifest does not count yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PendingMarker {
+    pub(crate) manifest: ManifestName,
+    /// Seconds since 1970.
+    pub(crate) time: i64,
+}
+
+impl PendingMarker {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (manifest, time) = name.strip_prefix(PENDING)?.strip_prefix('/')?.rsplit_once('.')?;
+        let manifest = ManifestName::parse(&manifest.replacen('-', "/", 1))?;
+        let parsed = Self { manifest, time: time.parse().ok()? };
+        (parsed.to_string() == name).then_some(parsed)
+    }
+}
+
+impl fmt::Display for PendingMarker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PENDING}/{}.{}", self.manifest.to_string().replace('/', "-"), self.time)
     }
 }

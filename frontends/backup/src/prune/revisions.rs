@@ -1,12 +1,12 @@
 //! Replaces manifests without overwriting an object.
 //!
 //! A prune deletes a revision only after it has stored a greater one itself, and has found its lock
-//! intact afterwards. It never relies on the revision of another prune, which may yet withdraw it.
+//! intact afterwards. It never relies on the revision of another prune, which a third may yet delete.
 
 use super::mark::visit_frames;
 use crate::{
     error::{Error, Result},
-    format::manifest::Manifest,
+    format::{manifest::Manifest, names::Kind},
     lock::Lock,
     meter::Meter,
     repository::{ManifestObject, Repository},
@@ -29,26 +29,29 @@ pub(super) async fn replace(
     Ok(new)
 }
 
-/// Replaces the revisions of each backup that an interrupted prune has left with several. Returns
-/// the manifests afterwards.
+/// Replaces the revisions of each backup that an interrupted prune has left with several. If the
+/// storage is full, they stay.
 pub(super) async fn settle(
     repository: &Repository,
     lock: &Lock,
-    mut objects: Vec<ManifestObject>,
     packs: &Packs,
     meter: &Meter,
-) -> Result<Vec<ManifestObject>> {
+) -> Result<()> {
+    let mut objects = repository.manifest_objects(Kind::Backup).await?;
     objects.sort_by_key(|object| object.name);
     let groups = objects.chunk_by(|one, next| one.name.id == next.name.id);
     let groups: Vec<Vec<ManifestObject>> = groups.map(<[_]>::to_vec).collect();
-    let mut settled = Vec::new();
     for revisions in groups {
-        match greatest_intact(repository, &revisions, packs, meter).await? {
-            Some(manifest) => settled.push(replace(repository, lock, manifest, &revisions).await?),
-            None => settled.extend(revisions),
+        let Some(manifest) = greatest_intact(repository, &revisions, packs, meter).await? else {
+            continue;
+        };
+        match replace(repository, lock, manifest, &revisions).await {
+            Err(error @ Error::Storage(_)) => tracing::info!(%error, "keeping several revisions"),
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
     }
-    Ok(settled)
+    Ok(())
 }
 
 /// Returns `None` for a single revision, and if all are damaged.

@@ -6,7 +6,7 @@ use blockstore::{BLOCK, PAGE};
 use parking_lot::Mutex;
 use world::{
     World,
-    testing::{FaultyDisk, simulate},
+    testing::{FakeClock, FaultyDisk, simulate},
 };
 
 use super::{Site, TIMEOUT, keep_last, origin, storage::Mode};
@@ -38,6 +38,8 @@ fn kill_at_any_request_harms_no_backup() {
     simulate(|world| async move {
         let start = site_with_work(&world).await;
         assert!(start.copy().await.prune(&keep_last(2)).await.unwrap().repacked_bytes > 0);
+        let clock = FakeClock::manual(world.clock.now() + Duration::from_secs(15 * 24 * 3600));
+        let much_later = World { clock, ..world.clone() };
         for is_prune in [false, true] {
             for requests in 0.. {
                 let site = start.copy().await;
@@ -50,7 +52,11 @@ fn kill_at_any_request_harms_no_backup() {
                 site.volume.change(3);
                 site.create().await.unwrap();
                 assert_eq!(site.assert_intact().await.len(), 3);
-                assert_eq!(site.storage.names("backups").len(), 3);
+                let late = Site::on(&much_later, site.volume.clone(), site.storage.client()).await;
+                late.prune(&keep_last(3)).await.unwrap();
+                let left =
+                    ["backups", "checkpoints", "pending"].map(|it| site.storage.names(it).len());
+                assert_eq!(left, [3, 0, 0]);
                 if *victim.storage.mode.borrow() == Mode::Working {
                     break;
                 }
@@ -85,6 +91,57 @@ fn command_that_lost_its_lock_harms_no_backup() {
             }
         }
         assert!(losses > 10, "{losses}");
+    });
+}
+
+/// A prune that keeps one backup runs during the stall. The stalled request may be the last one.
+#[test]
+fn stalled_backup_replaces_no_finished_one() {
+    simulate(|world| async move {
+        let start = site_with_work(&world).await;
+        for is_killed in [false, true] {
+            for requests in 0.. {
+                let site = start.copy().await;
+                let stalled = site.process().await;
+                stalled.storage.after(requests, Mode::Stalled);
+                let mut work = Box::pin(stalled.create());
+                if world.until(world.clock.now() + Duration::from_secs(1), &mut work).await.is_ok()
+                {
+                    break;
+                }
+                site.storage.expire_locks();
+                site.prune(&keep_last(1)).await.unwrap();
+                if is_killed {
+                    stalled.storage.after(0, Mode::Broken);
+                }
+                stalled.storage.mode.send_replace(Mode::Working);
+                let _ = work.await;
+                assert!(!site.assert_intact().await.is_empty(), "{requests}");
+                site.storage.expire_locks();
+                site.create().await.unwrap();
+                site.assert_intact().await;
+            }
+        }
+    });
+}
+
+#[test]
+fn killed_prune_does_not_stop_the_next_on_a_full_target() {
+    simulate(|world| async move {
+        let start = site_with_work(&world).await;
+        for requests in 0.. {
+            let site = start.copy().await;
+            let victim = site.process().await;
+            victim.storage.after(requests, Mode::Broken);
+            if victim.prune(&keep_last(2)).await.is_ok() {
+                break;
+            }
+            site.storage.expire_locks();
+            *site.storage.capacity.lock() = Some(0);
+            // Repacking may fail, after the removal.
+            let _ = site.prune(&keep_last(1)).await;
+            assert_eq!(site.assert_intact().await.len(), 1, "{requests}");
+        }
     });
 }
 

@@ -1,6 +1,6 @@
 //! Storage in memory. Each client can be cut off, stalled or run out of space.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use futures_util::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::store::{Backend, Object};
+use crate::testing::{Backend, MemoryStorage, Object};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Mode {
@@ -25,7 +25,7 @@ pub(super) enum Mode {
 
 #[derive(Clone, Default)]
 pub(super) struct Storage {
-    pub(super) objects: Arc<Mutex<BTreeMap<String, Bytes>>>,
+    pub(super) objects: Arc<MemoryStorage>,
     pub(super) mode: watch::Sender<Mode>,
     /// The mode that begins after this many more requests.
     fault: Arc<Mutex<Option<(usize, Mode)>>>,
@@ -77,37 +77,22 @@ impl Backend for Storage {
         if !bytes.is_empty() && self.size() + bytes.len() as u64 > capacity {
             return Err("full".to_owned());
         }
-        let old = self.objects.lock().insert(name.to_owned(), bytes.clone());
-        assert!(old.is_none_or(|old| old == bytes), "{name} was overwritten");
-        Ok(())
+        self.objects.put(name, bytes).await
     }
 
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, String> {
         self.admit().await?;
-        let range = range.unwrap_or(0..u64::MAX);
-        let part = |bytes: &Bytes| {
-            let within = |offset: u64| offset.min(bytes.len() as u64) as usize;
-            bytes.slice(within(range.start)..within(range.end))
-        };
-        Ok(self.objects.lock().get(name).map(part))
+        self.objects.get(name, range).await
     }
 
     async fn delete(&self, name: &str) -> Result<(), String> {
         self.admit().await?;
-        self.objects.lock().remove(name);
-        Ok(())
+        self.objects.delete(name).await
     }
 
     fn list(&self, folder: &'static str) -> BoxStream<'static, Result<Object, String>> {
         let storage = self.clone();
-        let list = async move {
-            storage.admit().await?;
-            let objects = storage.objects.lock().clone().into_iter();
-            let objects = objects.filter(move |(name, _)| name.starts_with(folder));
-            let object =
-                |(name, bytes): (String, Bytes)| Ok(Object { name, size: bytes.len() as u64 });
-            Ok::<_, String>(stream::iter(objects.map(object)))
-        };
+        let list = async move { storage.admit().await.map(|()| storage.objects.list(folder)) };
         stream::once(list).try_flatten().boxed()
     }
 }

@@ -1,0 +1,49 @@
+//! Lists the manifests of one kind, and tells the confirmed ones from the pending ones.
+
+use std::collections::BTreeMap;
+
+use super::{ManifestObject, Repository};
+use crate::{
+    bug::{self, Bug},
+    error::Result,
+    format::names::{Kind, ManifestName, PENDING, PendingMarker},
+};
+
+/// The objects in the folder of the backups or the checkpoints.
+#[derive(Default)]
+pub(crate) struct Folder {
+    /// All revisions that were written under their writer's lock.
+    pub(crate) confirmed: Vec<ManifestObject>,
+    /// The others, each with the time of its marker. A prune may have deleted their packs.
+    pub(crate) pending: Vec<(ManifestObject, i64)>,
+    /// The names of the objects that are no manifests.
+    pub(crate) others: Vec<String>,
+}
+
+impl Repository {
+    pub(crate) async fn folder(&self, kind: Kind) -> Result<Folder> {
+        let objects = self.store.list(kind.folder()).await?;
+        // A marker is written before its manifest, so this order cannot miss it.
+        let markers = self.store.list(PENDING).await?;
+        let markers = markers.iter().filter_map(|object| PendingMarker::parse(&object.name));
+        let times: BTreeMap<_, _> = markers.map(|it| (it.manifest, it.time)).collect();
+        let mut folder = Folder::default();
+        for object in objects {
+            let Some(name) = ManifestName::parse(&object.name) else {
+                folder.others.push(object.name);
+                continue;
+            };
+            let object = ManifestObject { name, size: object.size };
+            match times.get(&name).filter(|_| !bug::is_enabled(Bug::PendingManifestCounts)) {
+                Some(time) => folder.pending.push((object, *time)),
+                None => folder.confirmed.push(object),
+            }
+        }
+        Ok(folder)
+    }
+
+    /// All confirmed revisions of all manifests of `kind`.
+    pub(crate) async fn manifest_objects(&self, kind: Kind) -> Result<Vec<ManifestObject>> {
+        Ok(self.folder(kind).await?.confirmed)
+    }
+}
