@@ -5,11 +5,12 @@
 
 use std::path::Path;
 
-const SIMULATED: [&str; 7] = [
+const SIMULATED: [&str; 8] = [
     "blockstore/src",
     "client/src",
     "cluster/server/src/drain.rs",
     "cluster/server/src/recover",
+    "frontends/backup/src",
     "fs/src",
     "lockservice/src",
     "tools/sim/src",

@@ -15,6 +15,9 @@ pub(super) const ADDED_COORDINATORS: &str = "coordinators added";
 pub(super) const INCREMENTAL_BACKUPS: &str = "incremental backups";
 pub(super) const RESTORES: &str = "restores";
 pub(super) const INTERRUPTED_RESTORES: &str = "restores killed";
+pub(super) const CONTINUED_BACKUPS: &str = "backups continued from a checkpoint";
+pub(super) const REPACKING_PRUNES: &str = "prunes that repacked";
+pub(super) const LOST_REPOSITORY_LOCKS: &str = "repository locks lost";
 pub(super) const MAINTENANCES: &str = "servers switched off for maintenance";
 pub(super) const WEIGHT_CHANGES: &str = "weights or disk sizes changed";
 pub(super) const RATE_CHANGES: &str = "rates of repair and scrub changed";
@@ -54,6 +57,9 @@ pub const EVENTS: &[&str] = &[
     INCREMENTAL_BACKUPS,
     RESTORES,
     INTERRUPTED_RESTORES,
+    CONTINUED_BACKUPS,
+    REPACKING_PRUNES,
+    LOST_REPOSITORY_LOCKS,
     MAINTENANCES,
     WEIGHT_CHANGES,
     RATE_CHANGES,

@@ -11,7 +11,8 @@ pub(super) struct Features {
     /// The clients take, clone and delete snapshots.
     pub(super) takes_snapshots: bool,
     pub(super) has_read_replica: bool,
-    /// A client backs the volume up, and restores the backups into another volume.
+    /// A client backs the volume up, and restores the backups into another volume. Other processes
+    /// share a repository.
     pub(super) has_backups: bool,
     /// The clients set, change and remove a quota on the workload's tree.
     pub(super) has_quota: bool,

@@ -9,6 +9,7 @@ mod outage;
 mod pressure;
 mod quiet;
 mod read_replica;
+mod repository;
 mod services;
 mod setup;
 
@@ -283,6 +284,12 @@ impl Schedule {
             self.start_read_replica(Duration::from_secs(max_lag));
         }
         let backups = self.features.has_backups.then(|| self.start_backups());
+        if self.features.has_backups {
+            let Self { seed, servers, observers, recorder, .. } = self;
+            let (world, commands) =
+                repository::commands(*seed, &mut servers.executor, observers, recorder);
+            world.spawn("repository commands", commands);
+        }
         let (rounds_factor, max_gap) = if self.has_one_writer { (3, 1200) } else { (1, 5000) };
         let min_rounds = self.rng.between(8, 24) * rounds_factor;
         let mut rounds = 0;
