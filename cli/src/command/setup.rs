@@ -9,10 +9,14 @@ use client::{config::Client, failure::Outcome};
 use nodes::{NodeSettings, Token};
 use serde_json::json;
 use server::{
+    admin,
     node::setup::{self, MachineOptions, SERVER_ROLES, Setup},
     shell::quoted,
 };
-use wire::{auth::GrantKind, rights::Access};
+use wire::{
+    auth::{Grant, GrantKind},
+    rights::Access,
+};
 use world::World;
 
 use super::{cert::read_input, default_cluster};
@@ -36,7 +40,7 @@ pub(crate) async fn init(world: &World, init: &Init, output: Output) -> Outcome 
     request.ca_key.clone_from(&init.ca_key);
     let node = setup::init(world, &request, read_input).await?;
     super::cert::warn_of_ca_expiry(world, &node.dir.tls())?;
-    report(&node, output)
+    report(&node, false, output)
 }
 
 pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: Output) -> Outcome {
@@ -47,7 +51,21 @@ pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: 
     }
     .parse()?;
     let node = setup::join(world, &join.dir, &token, &machine(&join.machine), timeout).await?;
-    report(&node, output)
+    let has_backup_role = has_backup_role(world, &node, timeout).await.unwrap_or_else(|error| {
+        tracing::warn!("cannot ask whether this node has the role backup: {error:#}");
+        false
+    });
+    report(&node, has_backup_role, output)
+}
+
+/// Only the registry has that role. The certificate has `mount-ro` for it.
+async fn has_backup_role(world: &World, node: &Setup, timeout: Duration) -> Outcome<bool> {
+    if !node.settings.grants.contains(&Grant::MountReadOnly) {
+        return Ok(false);
+    }
+    let client = Client::find(node.dir.client_file())?;
+    client::tls::enable(world, &client)?;
+    Ok(admin::catalog(world, &client, timeout)?.backup_nodes().await?.contains(&node.settings.node))
 }
 
 pub(super) async fn change(world: &World, set: &NodeSet, output: Output) -> Outcome {
@@ -92,13 +110,15 @@ fn machine(flags: &MachineFlags) -> MachineOptions {
 }
 
 /// Prints what the directory is, and the next command.
-fn report(node: &Setup, output: Output) -> Outcome {
+fn report(node: &Setup, has_backup_role: bool, output: Output) -> Outcome {
     let Setup { dir, settings, changed, adopted, .. } = node;
     let principal = dir.tls().certificate()?.1.principal;
     let cluster = principal.cluster;
-    let grants: Vec<String> = settings.grants.iter().map(ToString::to_string).collect();
+    let mut grants: Vec<String> = settings.grants.iter().map(ToString::to_string).collect();
+    grants.extend(has_backup_role.then(|| "backup".to_owned()));
     let volume = Client::find(dir.client_file())?.volume().to_owned();
-    let next = next_command(dir.path(), settings, Access::on_volume(&principal, &volume));
+    let access = Access::on_volume(&principal, &volume);
+    let next = next_command(dir.path(), settings, access, has_backup_role);
     output.json(&json!({
         "cluster": cluster.to_string(),
         "node": settings.node,
@@ -137,7 +157,12 @@ fn report(node: &Setup, output: Output) -> Outcome {
 }
 
 /// `access` is the node's right to its default volume.
-fn next_command(dir: &Path, settings: &NodeSettings, access: Option<Access>) -> String {
+fn next_command(
+    dir: &Path,
+    settings: &NodeSettings,
+    access: Option<Access>,
+    has_backup_role: bool,
+) -> String {
     let has = |roles: &[GrantKind]| settings.grants.iter().any(|g| roles.contains(&g.kind()));
     let has_unit = ["/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"]
         .iter()
@@ -148,6 +173,8 @@ fn next_command(dir: &Path, settings: &NodeSettings, access: Option<Access>) -> 
         "systemctl enable --now plumeria".to_owned()
     } else if has(&SERVER_ROLES) {
         format!("plumeria run {dir}")
+    } else if has_backup_role {
+        format!("plumeria backup create {dir} REPO --key-file FILE")
     } else if has(&[GrantKind::Mount, GrantKind::MountReadOnly, GrantKind::Admin]) {
         let options = if access == Some(Access::ReadOnly) { " -o ro" } else { "" };
         format!("plumeria mount {dir} MOUNTPOINT --detach{options}")

@@ -183,7 +183,8 @@ fn check_fuse(plan: &Plan) -> Outcome {
         "this machine cannot mount: /dev/fuse: {error}; load the module with `modprobe fuse`, \
          give a container the device, or run as root"
     );
-    if plan.roles.iter().all(is_mount) {
+    // The role `backup` needs no mount, and its token names it as `mount-ro`.
+    if plan.roles.contains(&GrantKind::Mount) && plan.roles.iter().all(is_mount) {
         return Err(Failure::new(Kind::Failed, message));
     }
     tracing::warn!("{message}");
