@@ -178,6 +178,13 @@ groups:
         annotations:
           summary: "Volume {{ $labels.volume }} has had no good backup for more than a day"
           description: "See the log of the backup. `plumeria backup create --max-age` sets another limit."
+      - alert: PlumeriaNoBackup
+        expr: plumeria_volume_used_bytes unless plumeria_backup_age_seconds
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of volume {{ $labels.volume }} has reached the cluster"
+          description: "See the log of its backup, or set one up. If the volume needs none, silence this alert."
       - alert: PlumeriaQuotaFilling
         expr: plumeria_quota_used_bytes > 0.9 * plumeria_quota_max_bytes or plumeria_quota_used_inodes > 0.9 * plumeria_quota_max_inodes
         for: 15m

@@ -219,6 +219,20 @@ tests:
             exp_annotations:
               summary: "Volume main has had no good backup for more than a day"
               description: "See the log of the backup. `plumeria backup create --max-age` sets another limit."
+  - interval: 4m
+    input_series:
+      - {series: 'plumeria_volume_used_bytes{volume="main"}', values: 100x420}
+      - {series: 'plumeria_volume_used_bytes{volume="saved"}', values: 100x420}
+      - {series: 'plumeria_backup_age_seconds{volume="saved"}', values: 60x420}
+    alert_rule_test:
+      - {eval_time: 25h, alertname: PlumeriaNoBackup}
+      - eval_time: 27h
+        alertname: PlumeriaNoBackup
+        exp_alerts:
+          - exp_labels: {"volume": "main", "severity": "warning"}
+            exp_annotations:
+              summary: "No backup of volume main has reached the cluster"
+              description: "See the log of its backup, or set one up. If the volume needs none, silence this alert."
   - interval: 1m
     input_series:
       - {series: 'plumeria_quota_used_bytes{directory="/team"}', values: 90x10 91x120}

@@ -16,7 +16,10 @@ fails() {
 }
 field() { python3 -c 'import json, sys; print(json.load(sys.stdin)[sys.argv[1]])' "$1"; }
 await_checkpoint() {
-    for _ in $(seq 1200); do ls repo/checkpoints/* 2>/dev/null | grep -qv new$ && return; sleep 0.05; done
+    for _ in $(seq 1200); do
+        ls repo/checkpoints/* 2>/dev/null | grep -qv new$ && [ -z "$(ls repo/pending)" ] && return
+        sleep 0.05
+    done
     return 1
 }
 "#;
@@ -104,6 +107,31 @@ fn full_directory_keeps_its_backups_and_can_be_pruned() {
         rm small/rest; $P backup prune small/repo
         $P backup mount small/repo mnt2 --detach; cmp second mnt2/file; $P umount mnt2
         $P backup create data small/repo"#,
+    );
+}
+
+#[test]
+fn backup_that_never_opens_its_repository_becomes_overdue() {
+    check(
+        &started(),
+        r#"await_overdue() {
+            for _ in $(seq 300); do
+                $P health data >said || true
+                grep -q "no good backup in $PWD/$1 " said && return
+                sleep 0.2
+            done
+            cat said; return 1
+        }
+        is_current() { $P health data >said || true; ! grep 'no good backup' said; }
+        fails 2 'no backup repository' $P backup create data mistyped --max-age 1s
+        await_overdue mistyped
+        $P backup create data repo --max-age 1h; is_current
+
+        # The working backup of the volume does not hide another one.
+        $P backup init second --key-file second-key
+        fails 2 'wrong key' $P backup create data second --max-age 1s
+        $P backup create data repo; await_overdue second
+        $P backup create data second --key-file second-key --max-age 1h; is_current"#,
     );
 }
 

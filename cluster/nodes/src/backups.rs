@@ -34,6 +34,8 @@ pub enum BackupAction {
     DeleteSnapshot(String),
     /// Sets the record of a repository.
     SetRecord(String, Value),
+    /// Deletes the record of a repository, if it exists.
+    DeleteRecord(String),
 }
 
 /// Takes and deletes snapshots with a coordinator's rights. Both methods are safe to repeat.
@@ -55,6 +57,13 @@ pub fn is_backup_snapshot(name: &str) -> bool {
 
 fn is_hexadecimal(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn check_repository(id: &str) -> Result<(), Error> {
+    if (1..=MAX_REPOSITORY_DIGITS).contains(&id.len()) && is_hexadecimal(id) {
+        return Ok(());
+    }
+    Err(Error::Invalid("the ID of the repository is malformed".to_owned()))
 }
 
 fn records_of(volume: &str) -> Result<String, Error> {
@@ -102,13 +111,23 @@ impl Catalog {
         repository: &str,
         record: &Value,
     ) -> Result<(), Error> {
-        if !(1..=MAX_REPOSITORY_DIGITS).contains(&repository.len())
-            || !is_hexadecimal(repository)
-            || record.to_string().len() > MAX_RECORD_BYTES
-        {
-            return Err(Error::Invalid("the record of the backup is malformed".to_owned()));
+        check_repository(repository)?;
+        if record.to_string().len() > MAX_RECORD_BYTES {
+            return Err(Error::Invalid("the record of the backup is too large".to_owned()));
         }
         self.update(&records_of(volume)?, repository, |_| Ok(record.clone())).await
+    }
+
+    /// Deletes the record of the backups of `volume` in `repository`, if it exists.
+    ///
+    /// # Errors
+    /// If an argument is invalid, or the registry is unreachable or refuses.
+    pub async fn delete_backup_record(&self, volume: &str, repository: &str) -> Result<(), Error> {
+        check_repository(repository)?;
+        let (parent, writer) = (records_of(volume)?, self.writer().await?);
+        let deleted = writer.delete(&parent, repository).await;
+        writer.close().await;
+        deleted.map(drop)
     }
 }
 

@@ -206,6 +206,7 @@ impl EnrollmentClient {
         let action = match action {
             BackupAction::CreateSnapshot(name) => Action::CreateSnapshot(name),
             BackupAction::DeleteSnapshot(name) => Action::DeleteSnapshot(name),
+            BackupAction::DeleteRecord(repository) => Action::DeleteRecord(repository),
             BackupAction::SetRecord(repository, record) => {
                 Action::SetRecord(proto::BackupRecord { repository, json: record.to_string() })
             }

@@ -3,6 +3,7 @@
 pub mod check;
 pub mod create;
 pub mod mount;
+mod record;
 pub mod restore;
 mod source;
 

@@ -19,7 +19,7 @@ use world::World;
 use super::{
     damage::{Damaged, damage_found},
     progress::meter,
-    repository::{describe, list, newest, open, title},
+    repository::{describe, list, newest, open, place, title},
 };
 use crate::{
     args::backup::{Create, Restore},
@@ -34,15 +34,28 @@ pub(super) async fn create(
     output: Output,
 ) -> Outcome {
     let (client, begun) = (find_client(&request.target)?, world.clock.now());
-    let repository = open(world, &request.repository, timeout).await?;
-    let target = Target::open(world, client, timeout).await?;
+    let place = place(&request.repository, timeout);
     let mut options = backups::create::Options::default();
     options.snapshot = request.snapshot.clone();
     options.is_full = request.full;
     options.max_age = request.max_age;
     options.wait = request.wait.wait;
+    let repository = match open(world, &request.repository, timeout).await {
+        Ok(repository) => repository,
+        Err(failure) => {
+            let record = async {
+                let target = Target::open(world, client, timeout).await?;
+                backups::create::record_unopened(&target, &place, &options).await
+            };
+            if let Err(error) = record.await {
+                tracing::warn!("cannot record the failed backup in the cluster: {error:#}");
+            }
+            return Err(failure);
+        }
+    };
+    let target = Target::open(world, client, timeout).await?;
     let meter = meter(world, &request.rate, output);
-    let created = backups::create::create(&target, &repository, &options, &meter).await;
+    let created = backups::create::create(&target, &place, &repository, &options, &meter).await;
     drop(meter);
     let Created { backup, is_incremental, is_resumed, read_bytes, sent_bytes, .. } = created?;
     let mut json = describe(&backup);

@@ -10,7 +10,13 @@ fn backup_node_backs_up_and_changes_nothing() {
     let mut cluster = Machines::new();
     cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
     cluster.start("a");
-    join_from_standard_input(&cluster, "saver", &cluster.token("a", "backup", 1));
+    let token = cluster.token("a", "backup", 1);
+    // The second time, nothing changes.
+    for _ in 0..2 {
+        let joined = cluster.one(&["join", &cluster.text("saver"), &token, "--name", "saver"]);
+        assert_eq!(joined["grants"], serde_json::json!(["mount-ro", "backup"]));
+        assert!(joined["next"].as_str().unwrap().contains("backup create"), "{joined}");
+    }
     join_from_standard_input(&cluster, "reader", &cluster.token("a", "mount-ro", 1));
     let [a, saver, reader, repo, key, mnt2] =
         ["a", "saver", "reader", "repo", "key", "mnt2"].map(|name| cluster.text(name));
@@ -19,12 +25,15 @@ fn backup_node_backs_up_and_changes_nothing() {
 
     cluster.run(&["mount", &a, &cluster.text("mnt"), "--detach"]);
     cluster.run(&["snapshot", "create", &a, "kept"]);
+    assert_rejected(&["backup", "create", &saver, &repo, "--key-file", &key], 2, "key file");
+    cluster.run(&["registry", "get", &a, "/backups/main/0"]);
     cluster.run(&["backup", "init", &repo, "--key-file", &key]);
     for (text, is_incremental) in [("first", false), ("second", true)] {
         fs::write(cluster.path("mnt/file"), text).unwrap();
         let made = cluster.one(&["backup", "create", &saver, &repo, "--key-file", &key]);
         assert_eq!(made["incremental"], is_incremental);
     }
+    assert_rejected(&["registry", "get", &a, "/backups/main/0"], 1, "/backups/main/0");
     let listed = cluster.one(&["snapshot", "ls", &a, "--no-space"]);
     assert_eq!(listed["snapshots"].as_array().unwrap().len(), 2, "{listed}");
     cluster.run(&["backup", "mount", &repo, &mnt2, "--key-file", &key, "--detach"]);

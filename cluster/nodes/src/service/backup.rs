@@ -75,6 +75,9 @@ impl Enrollment {
                 }
                 self.catalog.set_backup_record(volume, &repository, &record).await
             }
+            (Some(Action::DeleteRecord(repository)), _) => {
+                self.catalog.delete_backup_record(volume, &repository).await
+            }
             _ => refuse("this coordinator does not support the request: upgrade it".to_owned()),
         }
     }

@@ -1,22 +1,19 @@
-//! The cluster's side of a backup: its snapshots, and the record from which its age is monitored.
+//! The cluster's side of a backup: takes and deletes its snapshots, and records its outcome.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use backup::{BackupSession, Created, Meter, Repository};
+use backup::{BackupSession, Created, Meter, Place, Repository};
 use blockstore::snapshot::Snapshot;
 use client::failure::Outcome;
 use runtime::signals::Shutdown;
-use serde_json::{Value, json};
 
 use super::{
     failure, origin,
+    record::Recorder,
     source::{self, Snapshots},
     until_signal,
 };
 use crate::session::{backup_source::BackupSource, snapshots::Target};
-
-/// A record has at most 1 KiB.
-const MAX_RECORDED_NAME_CHARS: usize = 120;
 
 /// How a backup is made.
 #[derive(Clone, Debug, Default)]
@@ -32,23 +29,32 @@ pub struct Options {
     pub wait: Duration,
 }
 
-/// Backs up the volume of `target`.
+/// Records that a backup of the volume of `target` could not open the repository at `place`, so that
+/// it becomes overdue even if none ever does.
+pub async fn record_unopened(target: &Target<'_>, place: &Place, options: &Options) -> Outcome {
+    Recorder::new(target, &place.absolute_name(), options.max_age).record_unopened().await
+}
+
+/// Backs up the volume of `target` to `repository`, which is at `place`.
 pub async fn create(
     target: &Target<'_>,
+    place: &Place,
     repository: &Repository,
     options: &Options,
     meter: &Meter,
 ) -> Outcome<Created> {
     let origin = origin(target.client.cluster, target.connector.volume());
     let run = Run { target, source: BackupSource::new(target), repository, options };
+    let recorder = Recorder::new(target, &place.absolute_name(), options.max_age);
     // Before anything else can fail, so that a backup that never succeeds has an age too.
-    run.record(None).await?;
+    recorder.record_start(repository.id()).await?;
     let session = repository.begin_backup(origin, options.is_full, options.wait).await;
     let session = session.map_err(failure)?;
     let created = run.copy(&session, meter).await;
     session.close().await;
     let created = created?;
-    let recorded = run.record(Some(created.backup.summary.snapshot.created)).await;
+    let (time, is_chosen) = (created.backup.summary.snapshot.created, options.snapshot.is_some());
+    let recorded = recorder.record_success(repository.id(), time, is_chosen).await;
     let step = || format!("backup {} is finished, but its time is not recorded", created.backup.id);
     recorded.map_err(|failure| failure.context(step()))?;
     Ok(created)
@@ -111,26 +117,5 @@ impl Run<'_> {
 
     fn is_own(&self, snapshot: &Snapshot) -> bool {
         snapshot.name.strip_prefix(&self.prefix()).is_some_and(|rest| rest.starts_with('-'))
-    }
-
-    /// Creates or updates the record. `good` is the time of the snapshot of a finished backup.
-    async fn record(&self, good: Option<i64>) -> Outcome {
-        let old = self.source.record(self.repository.id()).await?.unwrap_or(Value::Null);
-        let name: String =
-            self.repository.absolute_name().chars().take(MAX_RECORDED_NAME_CHARS).collect();
-        let max_age = self.options.max_age.map(|age| age.as_secs()).or(old["max_age"].as_u64());
-        // The backup of an old snapshot does not make the last good one older.
-        let earlier =
-            old["good"].as_i64().filter(|_| good.is_none() || self.options.snapshot.is_some());
-        let new = json!({
-            "repository": name,
-            "since": old["since"].as_i64().unwrap_or(self.target.world.clock.wall().seconds),
-            "good": good.max(earlier),
-            "max_age": max_age.filter(|seconds| *seconds > 0),
-        });
-        if new == old {
-            return Ok(());
-        }
-        self.source.set_record(self.repository.id(), &new).await
     }
 }

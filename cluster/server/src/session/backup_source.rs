@@ -1,7 +1,7 @@
 //! The changes that a backup makes in its cluster: its snapshots and its record. An admin makes them
 //! itself, and a coordinator makes them for a node with the role `backup`.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use blockstore::snapshot::{Command, Snapshot};
 use client::failure::{Failure, Kind, Outcome};
@@ -58,10 +58,17 @@ impl<'a> BackupSource<'a> {
         Ok(self.catalog()?.set_backup_record(self.volume(), repository, record).await?)
     }
 
-    /// The record of the volume's backups in `repository`.
-    pub async fn record(&self, repository: &str) -> Outcome<Option<Value>> {
-        let records = self.catalog()?.backup_records(self.volume()).await?;
-        Ok(records.into_iter().find(|(name, _)| name == repository).map(|(_, record)| record))
+    /// Deletes the record of the volume's backups in `repository`.
+    pub async fn delete_record(&self, repository: &str) -> Outcome {
+        if !self.is_admin() {
+            return self.delegate(BackupAction::DeleteRecord(repository.to_owned())).await;
+        }
+        Ok(self.catalog()?.delete_backup_record(self.volume(), repository).await?)
+    }
+
+    /// The records of the volume's backups, by repository.
+    pub async fn records(&self) -> Outcome<BTreeMap<String, Value>> {
+        Ok(self.catalog()?.backup_records(self.volume()).await?.into_iter().collect())
     }
 
     fn volume(&self) -> &str {
