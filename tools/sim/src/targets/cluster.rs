@@ -8,9 +8,10 @@
 //! must find every file. Meanwhile an operator replaces servers and disks, reverts the volume, and
 //! recovers from the loss of the coordinators.
 //!
-//! Mounts connect through the `client` crate. One that loses its lease with nothing unsaved
-//! reconnects and continues; one that loses more is killed and replaced. A reload passes a mount
-//! to a new session while the kernel's caches stay, and either daemon may die meanwhile.
+//! Mounts connect through the `client` crate. One that loses its session reconnects and continues,
+//! and may lack only the changes that it lists. If an open file is gone, it is killed and replaced.
+//! A reload passes a mount to a new session while the kernel's caches stay, and either daemon may
+//! die meanwhile.
 //!
 //! The `check` module has the invariants of the file system and the virtual disk. Those of Raft,
 //! the lock table and the chains come from their own targets. Three coordinators run the lock

@@ -35,6 +35,7 @@ pub(super) const OUTAGES: &str = "outages of all servers";
 pub(super) const LONG_PARTITIONS: &str = "only clients cut off for five leases";
 pub(super) const RESUMED_SESSIONS: &str = "sessions resumed";
 pub(super) const REPORTED_LOSSES: &str = "losses reported";
+pub(super) const RECONNECTIONS_AFTER_LOSS: &str = "reconnections after lost changes";
 pub(super) const RELOADS: &str = "reloads";
 pub(super) const CANCELLED_RELOADS: &str = "reloads given up before the switch";
 pub(super) const OLD_DAEMON_CRASHES: &str = "old daemons killed after the switch";
@@ -77,6 +78,7 @@ pub const EVENTS: &[&str] = &[
     LONG_PARTITIONS,
     RESUMED_SESSIONS,
     REPORTED_LOSSES,
+    RECONNECTIONS_AFTER_LOSS,
     RELOADS,
     CANCELLED_RELOADS,
     OLD_DAEMON_CRASHES,

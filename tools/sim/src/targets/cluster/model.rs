@@ -14,6 +14,15 @@ use std::collections::BTreeSet;
 
 use crate::linearizability::Model;
 
+/// The bits of a name in the history that hold the client's number. The others count how often the
+/// client has reconnected after a loss: for the checks, it has then died and been replaced.
+pub(super) const CLIENT_BITS: u32 = 32;
+
+/// The client that has the name `name` in the history.
+pub(super) const fn client_of(name: u64) -> u64 {
+    name % (1 << CLIENT_BITS)
+}
+
 /// A file, identified by inode number and generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct File {

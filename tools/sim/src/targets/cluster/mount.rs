@@ -2,7 +2,7 @@
 
 mod reload;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{Connection, Connector, Frontend, OutagePolicy};
@@ -286,14 +286,18 @@ impl SimFrontend {
         std::mem::replace(&mut self.connection.lock(), next)
     }
 
-    /// Records what a lost session says that it has lost. The schedule then replaces the client.
+    /// Records the losses of a mount that cannot reconnect. The schedule then replaces the client.
     fn record_loss(&self) {
         let fs = self.fs();
         if fs.failure() == Some(fs::Error::Expired) {
-            let lost = fs.loss().changes.into_keys().map(|ino| ino.0).collect();
-            self.recorder.lock().lost_only(self.client, lost, self.observers.clock.now().0);
+            let now = self.observers.clock.now().0;
+            self.recorder.lock().lost_only(self.client, lost_inodes(&fs), now);
         }
     }
+}
+
+fn lost_inodes(fs: &Fs) -> BTreeSet<u64> {
+    fs.loss().changes.into_keys().map(|ino| ino.0).collect()
 }
 
 #[async_trait]
@@ -309,7 +313,15 @@ impl Frontend for SimFrontend {
     }
 
     fn replace_connection(&self, next: Connection) -> Option<Connection> {
-        self.recorder.lock().reconnected(self.client, self.observers.clock.now().0);
-        Some(self.install(next))
+        let (previous, now) = (self.install(next), self.observers.clock.now().0);
+        match lost_inodes(previous.fs()) {
+            lost if lost.is_empty() => self.recorder.lock().reconnected(self.client, now),
+            lost => self.recorder.lock().reconnected_after_loss(self.client, lost, now),
+        }
+        Some(previous)
+    }
+
+    fn reports_losses(&self) -> bool {
+        true
     }
 }

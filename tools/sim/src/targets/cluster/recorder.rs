@@ -8,7 +8,7 @@ use std::{
 use super::{
     check::{atomic::Step, foreign::ForeignData},
     events,
-    model::{Access, Accesses, File, Register, RegisterOp},
+    model::{Access, Accesses, CLIENT_BITS, File, Register, RegisterOp, client_of},
 };
 use crate::{
     Counters,
@@ -107,7 +107,9 @@ pub(super) struct Recorder {
     pub(super) foreign: ForeignData,
     syncs: Vec<Synced>,
     lost_appends: Vec<LostAppend>,
-    /// By client: the earliest time at which it may have died.
+    /// By client: how often it has reconnected after a loss.
+    losses: BTreeMap<u64, u64>,
+    /// By name: the earliest time at which the client may have died.
     deaths: BTreeMap<u64, u64>,
     /// How often a mount reconnected after losing its lease.
     pub(super) reconnections: u64,
@@ -117,7 +119,7 @@ pub(super) struct Recorder {
     pub(super) events: Counters,
     /// Clients that have failed for good and have not been replaced yet.
     pub(super) lost: BTreeSet<u64>,
-    /// By client: the start of its latest operation that completed under its lease.
+    /// By name: the start of the client's latest operation that completed under its lease.
     last: BTreeMap<u64, u64>,
     in_flight: BTreeMap<u64, InFlight>,
     started: u64,
@@ -136,6 +138,12 @@ impl Recorder {
         self.value
     }
 
+    /// The current name of a client in the history.
+    fn name_of(&self, client: u64) -> u64 {
+        let client = client_of(client);
+        client | (self.losses.get(&client).copied().unwrap_or_default() << CLIENT_BITS)
+    }
+
     pub(super) fn count_event(&mut self, event: &'static str) {
         *self.events.entry(event).or_default() += 1;
     }
@@ -148,6 +156,7 @@ impl Recorder {
     /// Records the start of an operation and returns its id.
     pub(super) fn begin(&mut self, client: u64, called: u64) -> u64 {
         self.started += 1;
+        let client = self.name_of(client);
         self.in_flight.insert(self.started, InFlight { client, called, intended: Vec::new() });
         self.started
     }
@@ -210,6 +219,7 @@ impl Recorder {
         accesses: Accesses,
         when: (u64, Option<u64>),
     ) {
+        let appender = self.name_of(appender);
         self.lost_appends.push(LostAppend { appender, accesses, when });
     }
 
@@ -232,6 +242,8 @@ impl Recorder {
     }
 
     fn record_completed(&mut self, client: u64, accesses: Accesses, (called, at): (u64, u64)) {
+        // An operation that outlasts a reconnection can only have read the kernel's caches since.
+        let client = self.name_of(client);
         // A sync with nothing to write succeeds even without a lease.
         if !accesses.is_empty() {
             let last = self.last.entry(client).or_default();
@@ -241,13 +253,14 @@ impl Recorder {
     }
 
     pub(super) fn synced(&mut self, client: u64, scope: SyncScope, when: (u64, u64)) {
+        let client = self.name_of(client);
         self.syncs.push(Synced { client, scope, when, except: BTreeSet::new() });
     }
 
-    /// Records that a client reconnected after losing its lease.
+    /// Records that a client reconnected with nothing unsaved.
     ///
-    /// A mount may reconnect only if it had nothing unsaved. So this counts as a sync of everything
-    /// and not as a death: the checks fail if any earlier change of the client is missing.
+    /// This counts as a sync of everything and not as a death: the checks fail if any earlier change
+    /// of the client is missing.
     pub(super) fn reconnected(&mut self, client: u64, now: u64) {
         self.reconnections += 1;
         self.synced(client, SyncScope::Reconnection, (now, now));
@@ -259,8 +272,16 @@ impl Recorder {
     pub(super) fn lost_only(&mut self, client: u64, lost: BTreeSet<u64>, now: u64) {
         self.count_event(events::REPORTED_LOSSES);
         self.log(Duration::from_nanos(now), || format!("client {client} lost changes of {lost:?}"));
-        let scope = SyncScope::Reconnection;
+        let (client, scope) = (self.name_of(client), SyncScope::Reconnection);
         self.syncs.push(Synced { client, scope, when: (now, now), except: lost });
+    }
+
+    /// As [`Self::lost_only`], for a client that continues in a new session.
+    pub(super) fn reconnected_after_loss(&mut self, client: u64, lost: BTreeSet<u64>, now: u64) {
+        self.lost_only(client, lost, now);
+        self.session_ended(client);
+        *self.losses.entry(client).or_default() += 1;
+        self.count_event(events::RECONNECTIONS_AFTER_LOSS);
     }
 
     /// Records that a client has failed for good and must be replaced.
@@ -272,6 +293,7 @@ impl Recorder {
 
     /// Records the end of a client's session. Returns false if it was already recorded.
     pub(super) fn session_ended(&mut self, client: u64) -> bool {
+        let client = self.name_of(client);
         // Changes that were not durable may have been lost at any time since its last operation.
         let last = self.last.get(&client).copied().unwrap_or_default();
         self.deaths.insert(client, last).is_none()
@@ -281,7 +303,8 @@ impl Recorder {
     /// been frozen and recovered earlier, so its death can be any time after its last operation.
     pub(super) fn died(&mut self, client: u64, now: u64) {
         self.session_ended(client);
-        let own = self.in_flight.extract_if(.., |_, in_flight| in_flight.client == client);
+        let own =
+            self.in_flight.extract_if(.., |_, in_flight| client_of(in_flight.client) == client);
         let own: Vec<InFlight> = own.map(|(_, in_flight)| in_flight).collect();
         for in_flight in own {
             // The operation cannot take effect after the kill.
@@ -410,6 +433,30 @@ mod tests {
             assert!(passes(5, killed_later));
             assert!(!passes(0, killed_later));
         }
+    }
+
+    #[test]
+    fn reconnection_loses_only_listed_files_of_the_old_session() {
+        let sector = |ino| Register::Sector(File { ino, generation: 1 }, 0);
+        let passes = |ino, written_at| {
+            let mut recorder = Recorder::new(None);
+            let write = |recorder: &mut Recorder| {
+                let operation = recorder.begin(1, written_at);
+                let accesses = vec![(sector(ino), Access::Write(Value::Number(5)))];
+                recorder.end(operation, accesses, (written_at, written_at + 2));
+            };
+            if written_at < 50 {
+                write(&mut recorder);
+            }
+            recorder.reconnected_after_loss(1, [7].into(), 50);
+            if written_at > 50 {
+                write(&mut recorder);
+            }
+            let read = recorder.begin(1, 70);
+            recorder.end(read, vec![(sector(ino), Access::Read(Value::Number(0)))], (70, 72));
+            matches!(synced::check(&recorder.history()), Verdict::Linearizable { .. })
+        };
+        assert_eq!([passes(7, 10), passes(8, 10), passes(7, 60)], [true, false, false]);
     }
 
     #[test]

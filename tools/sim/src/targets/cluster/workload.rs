@@ -37,7 +37,7 @@ const CALLER: Caller = Caller { uid: 1000, gid: 1000, umask: 0o022 };
 
 /// One of a mount's concurrent users.
 pub(super) struct Worker {
-    /// The client's number in the history. It stays the same when the mount reconnects.
+    /// The client's number. It stays the same when the mount reconnects.
     pub(super) client: u64,
     pub(super) world: World,
     /// A clock that shows the true time.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use crate::{
     linearizability::{Model as _, Operation, Outcome},
-    targets::cluster::model::{Access, Register, RegisterOp, TreeModel, Value},
+    targets::cluster::model::{Access, Register, RegisterOp, TreeModel, Value, client_of},
 };
 
 /// The invariants' names in reports.
@@ -84,7 +84,7 @@ impl Timeline {
                     let is_synced = syncs.get(&key).is_some_and(|sync| *sync > at);
                     let death = deaths.get(&key).filter(|_| !is_synced);
                     let is_data = matches!(input.register, Register::Sector(..));
-                    let refusal = refusals.get(&input.client).filter(|_| is_data);
+                    let refusal = refusals.get(&client_of(input.client)).filter(|_| is_data);
                     (
                         at,
                         at + 1..death.into_iter().chain(refusal).copied().min().unwrap_or(u64::MAX),
