@@ -1,6 +1,8 @@
 //! Mounts wait through outages, and reconnect after a lost session. The cases are in
 //! `calls/outage.py`.
 
+mod jobs;
+
 use std::{fs, time::Duration};
 
 use crate::{
@@ -60,6 +62,22 @@ fn lost_session_fails_only_what_it_lost() {
         assert!(log.lines().any(|line| line.contains(path) && line.contains(loss)), "{log}");
     }
     assert!(!log.contains("/clean"), "{log}");
+}
+
+#[test]
+fn modified_mappings_are_unreadable_in_an_outage() {
+    run("modified_mappings_are_unreadable_in_an_outage", "defaults");
+}
+
+#[test]
+fn waiting_calls_do_not_keep_mapped_pages() {
+    run("waiting_calls_do_not_keep_mapped_pages", "defaults");
+}
+
+#[test]
+fn lost_stores_do_not_undo_other_writes() {
+    let log = run("lost_stores_do_not_undo_other_writes", "defaults");
+    assert!(log.contains("lost unsaved changes"), "{log}");
 }
 
 #[test]

@@ -1,16 +1,33 @@
 """Outages and lost sessions. The cluster's lease is two seconds."""
 
 import contextlib
+import ctypes
+import glob
 import mmap
 import os
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from fcntl import LOCK_EX, LOCK_NB, flock, lockf
 
-from support import equal, error_of, eventually, main, read, spawn, wait, wait_until_blocked, write
+from support import (
+    checked,
+    equal,
+    error_of,
+    eventually,
+    libc,
+    main,
+    read,
+    spawn,
+    wait,
+    wait_until_blocked,
+    write,
+)
 
 LEASE = 2
+PAGE = mmap.PAGESIZE
+MIB = 1 << 20
 
 
 @contextlib.contextmanager
@@ -47,6 +64,19 @@ def create(path, content=b""):
 def is_locked(path):
     with open(path, "rb") as file:
         return error_of(flock, file, LOCK_EX | LOCK_NB) == "EAGAIN"
+
+
+def map_file(path):
+    with open(path, "r+b") as file:
+        return mmap.mmap(file.fileno(), 0)
+
+
+def is_cached(mapping, offset):
+    """Whether a page can be read without a request to the mount."""
+    address = ctypes.byref(ctypes.c_char.from_buffer(mapping, offset))
+    status = ctypes.c_ubyte()
+    checked(libc.mincore(address, ctypes.c_size_t(PAGE), ctypes.byref(status)))
+    return bool(status.value & 1)
 
 
 def an_outage_loses_nothing(a, b, _daemon, coordinator):
@@ -130,13 +160,71 @@ def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
     equal((read(f"{a}/changed"), read(f"{a}/clean")), (b"again", b"from b"))
 
 
+def modified_mappings_are_unreadable_in_an_outage(a, b, _daemon, coordinator):
+    names = [f"file-{number}" for number in range(300)]
+    for name in names:
+        write(f"{b}/{name}", b"o" * 2 * PAGE)
+    mappings = [map_file(f"{b}/{name}") for name in names]
+    for mapping in mappings:
+        mapping[0] = mapping[PAGE] - 1
+    with frozen(coordinator):
+        eventually(lambda: not any(is_cached(it, PAGE) for it in mappings), "the pages are dropped")
+        reader = spawn(lambda: equal(mappings[0][:2], b"no"))
+        wait_until_blocked(reader)
+        # The stores must be saved even if nothing keeps their files open.
+        for mapping in mappings[1:]:
+            mapping.close()
+    equal({read(f"{a}/{name}")[:2] for name in names}, {b"no"})
+    equal(wait(reader), 0)
+
+
+def waiting_calls_do_not_keep_mapped_pages(a, b, _daemon, coordinator):
+    for name in ("truncated", "read"):
+        write(f"{a}/{name}", b"o" * 8 * MIB)
+    truncated, busy = mappings = [map_file(f"{b}/{name}") for name in ("truncated", "read")]
+    fds = [os.open(f"{b}/{name}", os.O_RDWR) for name in ("truncated", "read")]
+    for mapping in mappings:
+        mapping.madvise(mmap.MADV_RANDOM)
+    os.posix_fadvise(fds[1], 0, 0, os.POSIX_FADV_RANDOM)
+    last = 8 * MIB - PAGE
+    for mapping in mappings:
+        mapping[0] = mapping[last] - 1
+    servers = [coordinator, *map(read, glob.glob(f"{a}/../data/run/block-*.pid"))]
+    with ThreadPoolExecutor(100) as pool, contextlib.ExitStack() as outage:
+        for server in servers:
+            outage.enter_context(frozen(server))
+        # These calls need the block servers, so they wait before the lease lapses.
+        truncation = pool.submit(error_of, os.ftruncate, fds[0], 4 * MIB + 1)
+        reads = [pool.submit(os.pread, fds[1], 1, MIB + n * 16 * PAGE) for n in range(90)]
+        eventually(lambda: not any(is_cached(it, last) for it in mappings), "the pages are dropped")
+    equal({it.result() for it in reads}, {b"o"})
+    equal(truncation.result(), "EIO")
+    equal((truncated[:2], busy[:2], len(read(f"{a}/truncated"))), (b"no", b"no", 8 * MIB))
+
+
+def lost_stores_do_not_undo_other_writes(a, b, daemon, coordinator):
+    fd = create(f"{b}/file", b"o" * 2 * PAGE)
+    os.fsync(fd)
+    mapping = mmap.mmap(fd, 0)
+    mapping[0] = mapping[PAGE] - 1
+    with contextlib.ExitStack() as cut_off:
+        with frozen(coordinator):
+            eventually(lambda: not is_cached(mapping, PAGE), "the pages are dropped")
+            cut_off.enter_context(silent(daemon))
+        write(f"{a}/file", b"a" * 2 * PAGE)
+    equal(error_of(os.fsync, fd), "EIO")
+    equal((read(f"{b}/file"), read(f"{a}/file")), (b"a" * 2 * PAGE,) * 2)
+
+
 def calls_fail_after_the_limit(a, b, _daemon, coordinator):
+    mapped = mmap.mmap(create(f"{b}/mapped", b"before"), 6)
     dirty = create(f"{b}/dirty", b"unsaved")
+    mapped[:] = b"stored"
     with frozen(coordinator):
         time.sleep(LEASE)
         equal(error_of(os.pread, dirty, 1, 0), "EIO")
     eventually(lambda: error_of(os.fsync, dirty) is None, "the session resumes")
-    equal(read(f"{a}/dirty"), b"unsaved")
+    equal((read(f"{a}/dirty"), read(f"{a}/mapped")), (b"unsaved", b"stored"))
 
 
 main(globals())
