@@ -16,9 +16,9 @@ fn start_job() -> (Cluster, Process) {
     cluster.start(&["--processes", "--lease", "2s"]);
     fs::write(cluster.path("mnt/in"), "b\na\n").unwrap();
     let [started, go] = ["started", "go"].map(|name| cluster.text(name));
-    let mapper = format!("sh -c 'touch {started}; until [ -e {go} ]; do sleep 0.1; done; cat'");
+    let mapper = format!("touch {started}; until [ -e {go} ]; do sleep 0.1; done; cat");
     let mut job = Command::new(program());
-    job.args(["mr", "streaming", "-mapper", &mapper, "-reducer", "cat"]);
+    job.args(["mr", "streaming", "-D", "plumeria.shell=true", "-mapper", &mapper, "-reducer", "cat"]);
     job.args(["-input", &cluster.text("mnt/in"), "-output", &cluster.text("mnt/out")]);
     let job = Process::start(&mut job, &cluster.path("job.log")).unwrap();
     eventually(TIMEOUT, || {

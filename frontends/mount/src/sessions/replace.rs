@@ -29,6 +29,7 @@ impl Sessions {
         let deleted = next.reopen_existing(&failed).await?;
         // This also writes dirty mapped pages back to the failed file system, which refuses them.
         fs::KernelCache::drop_all(invalidator).await;
+        self.held_writes.wait_for_all().await;
         let lost = failed.loss();
         let changes = lost.changes.iter().map(|(ino, generation)| (ino_out(*ino).0, *generation));
         let mut loss = SessionLoss {
