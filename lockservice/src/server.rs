@@ -119,6 +119,8 @@ struct Inner {
     resent_at: BTreeMap<SessionId, Time>,
     /// When `check_slow_holders` last ran.
     last_holder_check: Option<Time>,
+    /// See [`Server::report_storage_outage`].
+    last_storage_outage: Option<Time>,
     watchers: Watchers,
     streams: BTreeMap<SessionId, Stream>,
 }

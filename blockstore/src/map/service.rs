@@ -275,6 +275,15 @@ impl MapServer {
             .then(|| format!("{feature} needs all coordinators to be upgraded and running"))
     }
 
+    /// Whether a chain waits for a server that is down, by this replica's copy of the map.
+    #[must_use]
+    pub fn has_blocked_chain(&self) -> bool {
+        self.with_map(|map| {
+            let is_down = |server| map.servers.get(&server).is_some_and(|row| !row.up);
+            map.rows.iter().any(|row| row.chain.iter().any(|replica| is_down(replica.server)))
+        })
+    }
+
     fn with_map<R>(&self, read: impl FnOnce(&Map) -> R) -> R {
         let (mut read, mut result) = (Some(read), None);
         self.log.look(&mut |map| {

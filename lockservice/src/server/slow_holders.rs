@@ -1,6 +1,9 @@
 //! Resends revocations to holders that do not release a lock, and then fences them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use world::Time;
 
@@ -8,6 +11,17 @@ use super::{Inner, MAX_WAITERS_CHECKED, Server, marks::Marks};
 use crate::protocol::group::Shard;
 
 impl Server {
+    /// Restarts the [revocation timeout](super::Config::revocation_timeout) on all shards of this
+    /// coordinator. Call this repeatedly while holders cannot write back: fencing one would lose its
+    /// changes, and its recovery would wait for the same storage.
+    pub fn report_storage_outage(&self) {
+        let now = Some(self.world.clock.now());
+        self.inner.lock().last_storage_outage = now;
+        for shard in self.siblings.get().into_iter().flatten().filter_map(Weak::upgrade) {
+            shard.inner.lock().last_storage_outage = now;
+        }
+    }
+
     /// Handles holders that have blocked a waiter for a whole lease. A holder that reports no
     /// revocation gets a new stream, which resends it, and is fenced a lease later if nothing
     /// changes. Any holder is fenced after [`super::Config::revocation_timeout`].
@@ -30,7 +44,9 @@ impl Server {
         if slow.is_empty() {
             return;
         }
-        for session in since(&inner.marks, self.config.revocation_timeout()).unwrap_or_default() {
+        let timeout = self.config.revocation_timeout();
+        let is_excused = inner.last_storage_outage.is_some_and(|last| now.since(last) < timeout);
+        for session in since(&inner.marks, timeout).filter(|_| !is_excused).unwrap_or_default() {
             tracing::error!(session = session.0, "revocation timed out; fencing the client");
             self.fence(inner, session, true, now);
         }

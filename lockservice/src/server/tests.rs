@@ -122,6 +122,17 @@ async fn flushing_holder_is_fenced_after_timeout() {
 }
 
 #[tokio::test]
+async fn storage_outage_restarts_the_revocation_timeout() {
+    let mut fixture = fixture().await;
+    let timeout = Config { lease: LEASE }.revocation_timeout();
+    for _ in 0..3 {
+        fixture.server.report_storage_outage();
+        fixture.advance(timeout - Duration::from_secs(5), 1).await.unwrap();
+    }
+    assert_eq!(fixture.advance(Duration::from_secs(12), 1).await, Err(Error::Expired));
+}
+
+#[tokio::test]
 async fn missed_revocation_is_resent() {
     let mut fixture = fixture().await;
     fixture.advance(LEASE + LEASE / 2, 0).await.unwrap();

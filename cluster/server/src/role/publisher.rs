@@ -1,5 +1,6 @@
 //! Runs the clients inside a coordinator: the publisher for read replicas while it leads the map,
-//! and the recoverer of dead sessions and the orphan sweeper while it leads the lock service.
+//! and the recoverer of dead sessions and the orphan sweeper while it leads the lock service. Also
+//! tells the lock service of outages of the block servers.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -8,7 +9,7 @@ use std::{
 
 use blockstore::map::{MapServer, MapService as _};
 use client::{config::Client, coordinators::follower::Follower, remote::Remote};
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::select};
 use runtime::session::ClientIdentity;
 use tokio::sync::oneshot;
 use world::World;
@@ -17,6 +18,8 @@ use world::World;
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a shutdown waits for the publisher's sessions to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the volume map is checked for an outage of the block servers.
+const OUTAGE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Publisher {
     stop: oneshot::Sender<()>,
@@ -51,6 +54,8 @@ impl Publisher {
             connect.clone(),
             stopped.clone(),
         );
+        let report = report_storage_outages(world.clone(), Arc::clone(&map), Arc::clone(&locks));
+        let report = select(Box::pin(report), stopped.clone()).map(drop);
         let sweep = {
             let map = Arc::clone(&map);
             let catalog = move || map.local_catalog();
@@ -63,7 +68,7 @@ impl Publisher {
             )
         };
         let publish = client::run_publisher(world.clone(), map, connect, stopped);
-        let run = futures_util::future::join3(publish, recover, sweep);
+        let run = futures_util::future::join4(publish, recover, sweep, report);
         world.spawn("publishers", async move {
             run.await;
             drop(end);
@@ -89,4 +94,17 @@ fn can_read_volumes(world: &World) -> bool {
         );
     }
     can_read
+}
+
+async fn report_storage_outages(
+    world: World,
+    map: Arc<MapServer>,
+    locks: Arc<lockservice::Server>,
+) {
+    loop {
+        world.clock.sleep(OUTAGE_POLL_INTERVAL).await;
+        if map.has_blocked_chain() {
+            locks.report_storage_outage();
+        }
+    }
 }
