@@ -14,6 +14,7 @@ use wire::{
 use world::{Address, Time, World};
 
 use crate::{
+    access_keys::AccessKey,
     adoption::Adoption,
     backups::BackupAction,
     error::Error,
@@ -180,6 +181,22 @@ impl EnrollmentClient {
     pub async fn update_machine(&mut self, machine: &Machine) -> Result<(), Error> {
         let method = |mut stub: Stub, request| async move { stub.update_machine(request).await };
         self.call(machine.encode(), method, RENEW_TIMEOUT, None).await.map(drop)
+    }
+
+    /// Returns the access keys of `volume`, for a node with the role `s3`. Tries each coordinator
+    /// once, for `timeout`.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`].
+    pub async fn access_keys(
+        &mut self,
+        volume: &str,
+        timeout: Duration,
+    ) -> Result<Vec<AccessKey>, Error> {
+        let message = proto::AccessKeysRequest { volume: volume.to_owned() };
+        let method = |mut stub: Stub, request| async move { stub.access_keys(request).await };
+        let records = self.call(message, method, timeout, None).await?.keys;
+        Ok(records.iter().filter_map(|record| AccessKey::parse(record)).collect())
     }
 
     /// Returns a successor of the certificate in `message`, with one more block server.

@@ -1,4 +1,4 @@
-//! The decoders of join tokens, node records and the record of the CA, for fuzzing.
+//! The decoders of join tokens, node records, access keys and the record of the CA, for fuzzing.
 
 use prost::Message as _;
 use wire::{
@@ -9,6 +9,7 @@ use wire::{
 use world::fuzz::Decoder;
 
 use crate::{
+    access_keys::AccessKey,
     adoption::{Adoption, UsedDisk},
     ca_record::CaRecord,
     proto,
@@ -29,6 +30,11 @@ pub const DECODERS: &[Decoder] = &[
         samples: || vec![sample_machine().encode().encode_to_vec()],
     },
     Decoder { name: "node record", decode: node_record, samples: node_records },
+    Decoder {
+        name: "access key",
+        decode: |input| AccessKey::parse(std::str::from_utf8(input).ok()?).map(drop),
+        samples: || vec![ACCESS_KEY.into()],
+    },
     Decoder { name: "CA record", decode: ca_record, samples: ca_records },
     Decoder {
         name: "adoption",
@@ -36,6 +42,10 @@ pub const DECODERS: &[Decoder] = &[
         samples: adoptions,
     },
 ];
+
+/// A record of version 1, which every later release must accept.
+const ACCESS_KEY: &str = r#"{"version":1,"id":"PLA","secret":"s","volume":0,"name":"n","uid":1,
+    "gid":2,"groups":[3],"buckets":["b"],"read_only":true,"created_at":4}"#;
 
 fn tokens() -> Vec<Vec<u8>> {
     let addresses = ["host:7100", "[::1]:7100"].iter().filter_map(|address| address.parse().ok());

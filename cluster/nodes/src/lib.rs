@@ -10,9 +10,11 @@
 //! | [`Enrollment`] | The service on the coordinators that issues certificates |
 //! | [`EnrollmentClient`] | Its client |
 //! | [`BackupAction`] | What the service does for a node with the role `backup` |
+//! | [`AccessKey`] | A key of S3 clients, which only a node with the role `s3` or an admin can read |
 //! | [`Agent`] | Renews a process's certificate and polls for revocations |
 //! | [`start_ca_replacement`] | Replaces the CA while the cluster serves |
 
+mod access_keys;
 mod adoption;
 mod agent;
 mod backups;
@@ -33,6 +35,7 @@ mod text;
 mod tls_dir;
 mod token;
 
+pub use access_keys::AccessKey;
 pub use adoption::{Adoption, UsedDisk};
 pub use agent::Agent;
 pub use backups::{BackupAction, BackupSnapshots, MAX_BACKUPS_OF_ROLE, is_backup_snapshot};

@@ -1,5 +1,6 @@
 //! The enrollment service, which every coordinator of a secured cluster serves.
 
+mod access_keys;
 mod backup;
 mod ca;
 mod join;
@@ -99,7 +100,7 @@ impl Enrollment {
                 &["UpdateMachine"],
                 Rule::AnyOf(&[GrantKind::Coordinator, GrantKind::Block, GrantKind::Worker]),
             )
-            .allow(SERVICE_NAME, &["Backup"], Rule::AnyNode)
+            .allow(SERVICE_NAME, &["Backup", "AccessKeys"], Rule::AnyNode)
     }
 
     /// Adds the service and its rules to `server`, and starts the task that watches the CA.
@@ -286,6 +287,16 @@ impl enrollment_server::Enrollment for Enrollment {
         let node = caller_of(&request)?.node;
         self.record_machine(node, Machine::decode(Some(request.into_inner()))?).await?;
         Ok(Response::new(proto::UpdateMachineReply {}))
+    }
+
+    async fn access_keys(
+        &self,
+        request: Request<proto::AccessKeysRequest>,
+    ) -> Result<Response<proto::AccessKeysReply>, Status> {
+        let caller = wire::principal(&request);
+        Ok(Response::new(
+            self.serve_access_keys(caller.as_deref(), &request.get_ref().volume).await?,
+        ))
     }
 
     async fn admit(

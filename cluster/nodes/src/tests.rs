@@ -1,5 +1,6 @@
 //! Tests of tokens, and of the enrollment service over TLS on an in-memory registry.
 
+mod access_keys;
 mod ca;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -147,6 +147,9 @@ pub struct TokenRecord {
     /// The machine also gets the role `backup`. Its certificate has `mount-ro` for that.
     #[serde(default)]
     pub backup: bool,
+    /// The machine also gets the role `s3`. Its certificate has `mount` for that.
+    #[serde(default)]
+    pub s3: bool,
     /// The end of the token's validity, in seconds since 1970.
     pub expires_at: i64,
     /// The number of machines that may join.
@@ -167,6 +170,7 @@ impl TokenRecord {
             user: user.map(|user| (user.uid, user.gids)),
             volumes: BTreeSet::new(),
             backup: false,
+            s3: false,
             expires_at,
             uses,
             hash: hash_of(&token.secret),

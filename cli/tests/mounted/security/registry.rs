@@ -79,6 +79,7 @@ pub(super) async fn check_tokens_are_hidden(callers: &Callers) {
             ("/cluster", ANY_NODE),
             ("/cluster/tokens", OPERATORS),
             ("/cluster/tokens/a", OPERATORS),
+            ("/cluster/s3-keys/main/a", OPERATORS),
         ];
         for (text, allowed) in rows {
             let query = Query { path: path(text), what: QueryKind::Data, version: None };

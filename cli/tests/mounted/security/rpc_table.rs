@@ -145,6 +145,7 @@ fn rows(own: u64, foreign: u64) -> Vec<Row> {
         (ENROLLMENT, "Poll", ANY_NODE_OR_ANONYMOUS),
         (ENROLLMENT, "Admit", "coordinator block other-block"),
         (ENROLLMENT, "Backup", NOBODY),
+        (ENROLLMENT, "AccessKeys", NOBODY),
         (ENROLLMENT, "PrepareCa", "admin"),
         (ENROLLMENT, "FetchCaKey", "coordinator"),
         (ENROLLMENT, "AddDisk", "coordinator block other-block"),

@@ -92,6 +92,9 @@ impl Enrollment {
         if token.backup {
             writer.add_backup_node(node).await?;
         }
+        if token.s3 {
+            writer.add_s3_node(node).await?;
+        }
         writer.close().await;
         tracing::info!(%principal, name = record.machine.name, token = token_id, "node joined");
 

@@ -3,7 +3,7 @@
 //! | Subtree | Changed by, besides admins and coordinators |
 //! |---|---|
 //! | `/backups` | nobody |
-//! | `/cluster` | nobody; `/cluster/tokens` is also hidden from all others |
+//! | `/cluster` | nobody; `/cluster/tokens` and `/cluster/s3-keys` are also hidden from all others |
 //! | `/mounts/SESSION` | the session's node |
 //! | `/workers/ID` | worker `ID` |
 //! | `/mapreduce`, `/mapreduce-VOLUME` | workers and job submitters of the volume |
@@ -31,7 +31,8 @@ fn components(path: &NodePath) -> Vec<&str> {
 
 /// Whether `principal` may see the node at `path`.
 pub(crate) fn is_visible(principal: &Principal, path: &NodePath) -> bool {
-    principal.has_any(OPERATORS) || !components(path).starts_with(&["cluster", "tokens"])
+    principal.has_any(OPERATORS)
+        || !matches!(components(path)[..], ["cluster", "tokens" | "s3-keys", ..])
 }
 
 /// Checks that `principal` may read or watch `path`.
