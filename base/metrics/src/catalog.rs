@@ -107,6 +107,18 @@ define! {
     VOLUME_BYTES: Counter "plumeria_volume_bytes_total" {direction}
         "Data read from or written to the block servers, counted once for all copies.";
 
+    // S3 gateways
+    S3_REQUEST_DURATION: Histogram "plumeria_s3_request_duration_seconds" {operation}
+        "Time from the headers of a request to those of its response.";
+    S3_RESPONSES: Counter "plumeria_s3_responses_total" {class}
+        "Responses with the status 2xx, 3xx, 4xx or 5xx.";
+    S3_BYTES: Counter "plumeria_s3_bytes_total" {direction}
+        "Data that S3 clients have read or written, with headers.";
+    S3_CONNECTIONS: Gauge "plumeria_s3_connections"
+        "Open connections of S3 clients.";
+    S3_CERTIFICATE_EXPIRY: Gauge "plumeria_s3_certificate_expiry_timestamp_seconds"
+        "When the certificate expires that S3 clients see.";
+
     // Workers
     WORKER_SLOTS: Gauge "plumeria_worker_slots"
         "The number of tasks that the worker runs at once.";

@@ -8,7 +8,7 @@ Coordinators have one row for each Raft group:
 Block servers:
   state        see `plumeria server ls --help`
   incarnation  increases each time the server registers
-Mounts:
+Mounts and S3 gateways:
   state        live; silent (its lease has run out); expired (awaiting recovery)
   dirty        cached data that has not been written back";
 

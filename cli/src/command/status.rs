@@ -143,11 +143,16 @@ fn print_status(observation: &Observation, output: Output) {
         &["node", "state", "free", "total", "lease left", "incarnation", "address"],
         contents.servers.iter().map(ServerRow::cells).collect(),
     );
+    let columns = ["session", "state", "lease left", "dirty", "locks", "location"];
     output.heading("mounts");
     output.table(
-        &["session", "state", "lease left", "dirty", "locks", "location"],
+        &columns,
         sessions_of(contents, SessionKind::Mount).map(SessionRow::cells).collect(),
     );
+    if gateways(contents).next().is_some() {
+        output.heading("S3 gateways");
+        output.table(&columns, gateways(contents).map(SessionRow::cells).collect());
+    }
     output.heading("workers");
     print_servers(state, Role::Worker, output);
     output.heading("registered clients");
@@ -165,7 +170,11 @@ fn print_servers(state: &ClusterState, role: Role, output: Output) {
 }
 
 fn sessions_of(contents: &Contents, kind: SessionKind) -> impl Iterator<Item = &SessionRow> {
-    contents.sessions.iter().filter(move |session| session.kind == kind)
+    contents.sessions.iter().filter(move |session| session.kind == kind && !session.is_s3_gateway())
+}
+
+fn gateways(contents: &Contents) -> impl Iterator<Item = &SessionRow> {
+    contents.sessions.iter().filter(|session| session.is_s3_gateway())
 }
 
 pub(super) fn status_json(client: &Client, observation: &Observation) -> Value {
@@ -185,6 +194,7 @@ pub(super) fn status_json(client: &Client, observation: &Observation) -> Value {
             "block_servers": contents.servers.iter().map(ServerRow::json).collect::<Value>(),
             "volume_map": map_json(&contents.map),
             "mounts": sessions_of(contents, SessionKind::Mount).map(SessionRow::json).collect::<Value>(),
+            "s3_gateways": gateways(contents).map(SessionRow::json).collect::<Value>(),
             "workers": sessions_of(contents, SessionKind::Worker).map(SessionRow::json).collect::<Value>(),
             "registered": contents.registered.iter().map(Registration::json).collect::<Value>(),
         });

@@ -66,8 +66,8 @@ async fn refuse_other_mounts(world: &World, dir: &Path, timeout: Duration) -> Ou
     Err(Failure::new(
         Kind::Failed,
         format!(
-            "the cluster has other mounts: {}; unmount them first (`plumeria umount`), or use \
-             --force and lose their unwritten changes",
+            "the cluster has other mounts: {}; unmount them first (`plumeria umount`) and stop its \
+             S3 gateways, or use --force and lose their unwritten changes",
             others.join(", ")
         ),
     ))

@@ -114,6 +114,13 @@ pub enum Finding {
         /// The age of the backup, or of the first attempt if none has finished.
         age_seconds: u64,
     },
+    /// An S3 gateway runs, but cannot serve.
+    GatewayFailed {
+        /// The host and the URL.
+        name: String,
+        /// The cause.
+        reason: String,
+    },
     /// A mount's calls fail until it is replaced.
     MountFailed {
         /// The host and the mount point.

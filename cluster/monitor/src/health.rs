@@ -15,10 +15,10 @@ use serde::Serialize;
 use self::problem::degraded;
 pub use self::problem::{Problem, Verdict};
 use crate::{
-    cluster::{ClusterState, SessionState},
+    cluster::{ClusterState, Session, SessionState},
     conditions::Conditions,
     format,
-    report::Role,
+    report::{Report, Role},
 };
 
 /// The health of a cluster.
@@ -86,15 +86,20 @@ impl Health {
 /// For example, `1 coordinator, 3 block servers, 2 workers, 2 mounts (1 silent)`. A silent mount is no
 /// problem: its session ends as soon as another client needs its locks.
 fn inventory(cluster: &ClusterState) -> String {
-    let mounts = || cluster.sessions.iter().filter(|session| session.role == Role::Mount);
-    let count = |role| {
-        let count =
-            if role == Role::Mount { mounts().count() } else { cluster.servers_of(role).count() };
-        format::count(count as u64, &role.to_string())
+    let servers =
+        |role: Role| format::count(cluster.servers_of(role).count() as u64, &role.to_string());
+    let clients = |sessions: &[&Session], noun: &str| {
+        let count = format::count(sessions.len() as u64, noun);
+        match sessions.iter().filter(|session| session.state == SessionState::Silent).count() {
+            0 => count,
+            silent => format!("{count} ({silent} silent)"),
+        }
     };
-    let counts = [Role::Coordinator, Role::Block, Role::Worker, Role::Mount].map(count).join(", ");
-    match mounts().filter(|mount| mount.state == SessionState::Silent).count() {
-        0 => counts,
-        silent => format!("{counts} ({silent} silent)"),
-    }
+    let all = cluster.sessions.iter().filter(|session| session.role == Role::Mount);
+    let (gateways, mounts): (Vec<_>, Vec<_>) =
+        all.partition(|it| it.latest.report.as_ref().is_some_and(Report::is_of_s3_gateway));
+    let mut parts = Vec::from([Role::Coordinator, Role::Block, Role::Worker].map(servers));
+    parts.push(clients(&mounts, "mount"));
+    parts.extend((!gateways.is_empty()).then(|| clients(&gateways, "S3 gateway")));
+    parts.join(", ")
 }

@@ -39,6 +39,9 @@ impl Load {
     pub fn between(role: Role, earlier: &Report, later: &Report) -> Option<Self> {
         let seconds = Some(later.time - earlier.time).filter(|seconds| *seconds > 0.0)?;
         let (operations, bytes, syncs) = match role {
+            Role::Mount if later.is_of_s3_gateway() => {
+                (catalog::S3_REQUEST_DURATION, catalog::S3_BYTES, catalog::JOURNAL_COMMIT_DURATION)
+            }
             Role::Mount => {
                 (catalog::OPERATION_DURATION, catalog::FILE_BYTES, catalog::JOURNAL_COMMIT_DURATION)
             }

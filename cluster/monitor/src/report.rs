@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use metrics::Snapshot;
+use metrics::{Snapshot, catalog};
 use serde::{Deserialize, Serialize};
 
 /// A role that can be monitored.
@@ -16,7 +16,7 @@ pub enum Role {
     Block,
     /// A MapReduce worker.
     Worker,
-    /// A mount.
+    /// A mount or an S3 gateway.
     Mount,
 }
 
@@ -55,6 +55,13 @@ pub struct Report {
     /// That copy is readable without a majority.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<Peer>,
+}
+
+impl Report {
+    /// Whether this report of a [`Role::Mount`] is an S3 gateway's.
+    pub(crate) fn is_of_s3_gateway(&self) -> bool {
+        self.metrics.number(&catalog::S3_CONNECTIONS, "").is_some()
+    }
 }
 
 /// A server and its address.

@@ -42,6 +42,8 @@ pub struct ClientIdentity {
     /// The session owner. It stays the same across restarts of a mount or worker.
     owner: String,
     mountpoint: Option<String>,
+    /// The URL of an S3 gateway.
+    s3_endpoint: Option<String>,
     /// `plumeria dev` manages this client, so it does not block `plumeria stop`.
     managed_by_dev: bool,
     /// Older sessions of this owner are known to be dead and are ended immediately.
@@ -62,6 +64,7 @@ impl ClientIdentity {
             kind: SessionKind::Mount,
             owner,
             mountpoint: Some(path),
+            s3_endpoint: None,
             managed_by_dev,
             replace_sessions: managed_by_dev,
             local_host: None,
@@ -82,9 +85,30 @@ impl ClientIdentity {
             kind: SessionKind::Worker,
             owner: format!("worker {node}"),
             mountpoint: None,
+            s3_endpoint: None,
             managed_by_dev: true,
             replace_sessions: true,
             local_host,
+            kernel_monitor: Arc::default(),
+        }
+    }
+
+    /// An S3 gateway that listens at `url`. That proves that the previous gateway at this address
+    /// of the same `network` is dead, and so does the lock on the directory of `plumeria dev`.
+    pub fn gateway(url: &str, network: Option<u64>, managed_by_dev: bool) -> Self {
+        let owner = match network {
+            _ if managed_by_dev => "dev S3 gateway".to_owned(),
+            Some(network) => format!("S3 gateway {url} in {network:016x}"),
+            None => format!("S3 gateway {url}"),
+        };
+        Self {
+            kind: SessionKind::Mount,
+            owner,
+            mountpoint: None,
+            s3_endpoint: Some(url.to_owned()),
+            managed_by_dev,
+            replace_sessions: managed_by_dev || network.is_some(),
+            local_host: None,
             kernel_monitor: Arc::default(),
         }
     }
@@ -95,6 +119,7 @@ impl ClientIdentity {
             kind: SessionKind::Tool,
             owner: identity::tool_owner(name),
             mountpoint: None,
+            s3_endpoint: None,
             managed_by_dev: false,
             replace_sessions: false,
             local_host: None,
@@ -226,6 +251,7 @@ impl StatusPublisher {
             let requests = traffic.reads + traffic.writes + traffic.flushes + traffic.discards;
             let report = json!({
                 "mountpoint": self.identity.mountpoint,
+                "s3_endpoint": self.identity.s3_endpoint,
                 "pid": std::process::id(),
                 "dev": self.identity.managed_by_dev,
                 "dirty_bytes": stats.dirty_bytes,

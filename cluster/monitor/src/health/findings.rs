@@ -166,6 +166,11 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
                 format::shell_word(&format!("/backups/{volume}/{repository_id}"))
             ),
         ),
+        Finding::GatewayFailed { name, reason } => degraded(
+            "mount_failed",
+            format!("the S3 gateway {name} cannot serve: {reason}"),
+            "correct that; restart the gateway if it does not continue by itself",
+        ),
         Finding::MountFailed { name, reason } => degraded(
             "mount_failed",
             format!("the mount {name} has failed: {reason}"),

@@ -165,7 +165,8 @@ impl From<lockservice::message::SessionRow> for SessionRow {
             Some(volume) => (qualify(latest, volume), format!(" (volume {})", volume.name)),
             None => (latest, String::new()),
         };
-        let name = stats["mountpoint"].as_str().unwrap_or(&profile.name);
+        let name =
+            stats["mountpoint"].as_str().or(stats["s3_endpoint"].as_str()).unwrap_or(&profile.name);
         Self {
             session: row.session.0,
             kind: row.client.kind,
@@ -212,6 +213,11 @@ impl SessionRow {
     /// Whether this is a mount that may still have changes to write back, and is not silent.
     pub fn is_live_mount(&self) -> bool {
         self.live && !self.lease_left.is_zero() && self.kind == Kind::Mount
+    }
+
+    /// Whether this is an S3 gateway, whose session has the kind of a mount.
+    pub fn is_s3_gateway(&self) -> bool {
+        self.stats["s3_endpoint"].is_string()
     }
 
     /// Whether `plumeria dev` manages this client.

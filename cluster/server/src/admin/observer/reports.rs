@@ -55,7 +55,12 @@ pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
         let is_waiting = report.metrics.number(&catalog::MOUNT_STATE, "waiting") > Some(0.0);
         let reason = report.not_ready.clone().filter(|_| row.kind == Kind::Tool || !is_waiting)?;
         let reason = reason.strip_prefix("failed: ").unwrap_or(&reason).to_owned();
-        Some(Finding::MountFailed { name: row.location.clone(), reason })
+        let name = row.location.clone();
+        Some(if row.is_s3_gateway() {
+            Finding::GatewayFailed { name, reason }
+        } else {
+            Finding::MountFailed { name, reason }
+        })
     };
     reporting(sessions).filter_map(failed).collect()
 }
