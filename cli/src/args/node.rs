@@ -122,15 +122,18 @@ pub(crate) enum TokenRole {
     Granted(GrantKind),
     /// The cluster records this role, and the certificate has `mount-ro`.
     Backup,
+    /// The cluster records this role, and the certificate has `mount`.
+    S3,
 }
 
 fn parse_role(text: &str) -> Result<TokenRole, String> {
     match text {
         "backup" => Ok(TokenRole::Backup),
+        "s3" => Ok(TokenRole::S3),
         _ => text
             .parse::<GrantKind>()
             .map(TokenRole::Granted)
-            .map_err(|error| format!("{error}, or backup")),
+            .map_err(|error| format!("{error}, or backup or s3")),
     }
 }
 
@@ -139,7 +142,7 @@ pub(crate) struct TokenCreate {
     #[command(flatten)]
     pub(crate) cluster: DefaultCluster,
     /// Roles of the joining machine, separated by commas: coordinator (includes admin), block,
-    /// worker, mount, mount-ro, backup (includes mount-ro), jobs, monitor, admin.
+    /// worker, mount, mount-ro, backup (includes mount-ro), s3 (includes mount), jobs, monitor, admin.
     #[arg(long, value_name = "LIST", value_delimiter = ',', required = true, value_parser = parse_role)]
     pub(crate) roles: Vec<TokenRole>,
     /// How long the token is valid.

@@ -72,6 +72,7 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
     let grant = |role: &TokenRole| match role {
         TokenRole::Granted(kind) => *kind,
         TokenRole::Backup => GrantKind::MountReadOnly,
+        TokenRole::S3 => GrantKind::Mount,
     };
     let wanted: BTreeSet<GrantKind> = create.roles.iter().map(grant).collect();
     if create.user.is_some() {
@@ -99,6 +100,7 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
     let mut record = TokenRecord::new(&token, create.user.clone(), expires_at, create.uses);
     record.volumes.extend(create.volume.iter().cloned());
     record.backup = create.roles.contains(&TokenRole::Backup);
+    record.s3 = create.roles.contains(&TokenRole::S3);
     admin::catalog(world, &client, timeout)?.add_token(&record).await?;
 
     warn_of_missing_volumes(world, client, &record, timeout).await;
@@ -155,7 +157,8 @@ async fn warn_of_missing_volumes(
 
 fn roles(token: &TokenRecord) -> Vec<String> {
     let backup = token.backup.then(|| "backup".to_owned());
-    token.roles.iter().map(ToString::to_string).chain(backup).collect()
+    let s3 = token.s3.then(|| "s3".to_owned());
+    token.roles.iter().map(ToString::to_string).chain(backup).chain(s3).collect()
 }
 
 fn volumes(token: &TokenRecord) -> Vec<String> {

@@ -23,8 +23,12 @@ pub(super) async fn run(
     output: Output,
 ) -> Outcome {
     let catalog = admin::catalog(world, client, timeout)?;
-    let (records, revoked, backup_nodes) =
-        tokio::try_join!(catalog.nodes(), catalog.revoked(), catalog.backup_nodes())?;
+    let (records, revoked, backup_nodes, s3_nodes) = tokio::try_join!(
+        catalog.nodes(),
+        catalog.revoked(),
+        catalog.backup_nodes(),
+        catalog.s3_nodes()
+    )?;
     let cluster = ClusterState::read(world, client, timeout).await?;
     let maintenance = admin::map_status(world, client, timeout).await?.maintenance;
     let (mut rows, mut values) = (Vec::new(), Vec::new());
@@ -40,6 +44,7 @@ pub(super) async fn run(
         let (machine, mounts) = (&record.machine, cluster.mounts_of(record.node));
         let mut grants: Vec<String> = record.grants.iter().map(ToString::to_string).collect();
         grants.extend(backup_nodes.contains(&record.node).then(|| "backup".to_owned()));
+        grants.extend(s3_nodes.contains(&record.node).then(|| "s3".to_owned()));
         let known = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
         let cell = |text: &str| known(text).unwrap_or_else(|| "-".to_owned());
         values.push(json!({
