@@ -37,10 +37,11 @@ pub(crate) fn init(is_daemon: bool, owns_file: bool) -> Outcome {
     let default = if is_daemon { "info,fuser=off" } else { "warn,fuser=off" };
     let directives =
         std::env::var("PLUMERIA_LOG").map(|text| compat::with_moved_log_targets(&text));
-    let filter = directives
-        .ok()
-        .and_then(|text| EnvFilter::try_new(text).ok())
-        .unwrap_or_else(|| default.into());
+    // `s3s` logs every refused request as an error, and signatures at the debug level. A later
+    // directive replaces an earlier one for the same module.
+    let parse = |text: &str| EnvFilter::try_new(format!("s3s=off,{text}")).ok();
+    let filter = directives.ok().and_then(|text| parse(&text)).or_else(|| parse(default));
+    let filter = filter.unwrap_or_default();
     let is_json = match variable(FORMAT_ENV).as_deref() {
         None | Some("text") => false,
         Some("json") => true,
