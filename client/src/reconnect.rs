@@ -42,6 +42,11 @@ pub trait Frontend: Send + Sync {
 
     /// Called after each attempt to connect, with the reason if the cluster has refused it.
     fn set_refusal(&self, _reason: Option<&str>) {}
+
+    /// The pause before an attempt to reconnect, after `failures` attempts have failed.
+    fn reconnect_delay(&self, failures: u32) -> Duration {
+        if failures == 0 { Duration::ZERO } else { RETRY_INTERVAL }
+    }
 }
 
 /// Reconnects `frontend` whenever its file system has lost its session.
@@ -52,7 +57,13 @@ pub trait Frontend: Send + Sync {
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
     let role = if connector.config.session.kind == Kind::Worker { "worker" } else { "mount" };
+    let mut failures = 0;
     while wait_until_replaceable(frontend).await {
+        let delay = frontend.reconnect_delay(failures);
+        if !delay.is_zero() {
+            world.clock.sleep(delay).await;
+        }
+        failures = failures.saturating_add(1);
         let connected = if !connector.volume.is_main() && connector.is_volume_deleted().await {
             Err(Error::Refused("the volume was deleted".to_owned()))
         } else {
@@ -63,7 +74,6 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
             Ok(next) => next,
             Err(error) => {
                 tracing::info!(?error, "{role} cannot reconnect yet; retrying");
-                world.clock.sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
@@ -78,9 +88,9 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
                 return;
             }
             tracing::warn!(%error, "mount cannot switch to its new session yet; retrying");
-            world.clock.sleep(RETRY_INTERVAL).await;
             continue;
         }
+        failures = 0;
         let session = next.clerk().session().0;
         tracing::warn!(session, "{role} reconnected to the cluster");
         if let Some(previous) = frontend.replace_connection(next) {

@@ -237,7 +237,7 @@ impl Barrier {
     }
 
     /// Stops the file system as a lost lease would, because the volume is about to be reverted or
-    /// deleted, and closes the session. A mount then reconnects, and a worker restarts.
+    /// deleted, and closes the session. A mount or a worker then reconnects.
     pub(crate) async fn leave_for_revert(&self) {
         {
             let state = self.ctx.state.lock();

@@ -1,6 +1,6 @@
 //! Repairs a volume that no client uses.
 //!
-//! 1. [`Exclusion::acquire`] refuses mounts, ends the workers and keeps new clients out. Meanwhile
+//! 1. [`Exclusion::acquire`] refuses mounts, evicts the workers and keeps new clients out. Meanwhile
 //!    [`TolerantRecovery`] recovers dead sessions, also those with a damaged journal.
 //! 2. [`Plan::new`] reads all metadata and computes the repaired state. Nothing is written yet, so
 //!    the caller can take a snapshot.

@@ -20,6 +20,10 @@ use crate::workers;
 
 /// How long a session that a revert or a deletion has stopped may take to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before the first attempt to reconnect. A repair that has ended the worker's session
+/// needs that time to lock the volume.
+const MIN_RECONNECT_DELAY: Duration = Duration::from_secs(2);
+const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(8);
 
 /// A worker's connection, and its background tasks.
 pub(super) struct OwnConnection {
@@ -126,6 +130,10 @@ impl Frontend for State {
     /// No attempt continues in the next session, and an attempt counts only once it has synced.
     fn reports_losses(&self) -> bool {
         true
+    }
+
+    fn reconnect_delay(&self, failures: u32) -> Duration {
+        MIN_RECONNECT_DELAY.saturating_mul(failures.saturating_add(1)).min(MAX_RECONNECT_DELAY)
     }
 
     fn set_refusal(&self, reason: Option<&str>) {

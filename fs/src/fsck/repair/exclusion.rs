@@ -4,7 +4,7 @@
 //! connected, and the journal slots, without which no client can write. Neither is ever
 //! requested with waiting, because that would revoke it from a running mount.
 //!
-//! Workers are ended first, as by a revert. One that restarts finds no journal slot and exits again.
+//! Workers are evicted first, as by a revert. One that reconnects finds no journal slot.
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +29,7 @@ use crate::{
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long evicted workers get to close their sessions, and how often that is checked. The locks
-/// must be taken before a supervisor has restarted the first of them.
+/// must be taken before the first of them reconnects.
 const WORKER_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const JOURNALS: Span = Span::segment(LOCK_JOURNALS, 0, MAX_JOURNAL_SLOTS);
@@ -43,7 +43,7 @@ pub struct Exclusion<'a> {
 }
 
 impl<'a> Exclusion<'a> {
-    /// Ends the workers and takes the locks. Waits up to `timeout` for the cluster's own sessions and
+    /// Evicts the workers and takes the locks. Waits up to `timeout` for the cluster's own sessions and
     /// for the recovery of dead ones, so the session needs a recoverer: see
     /// [`super::TolerantRecovery`].
     ///
