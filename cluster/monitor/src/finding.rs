@@ -16,6 +16,8 @@ pub enum Finding {
         /// Where it answers; `None` if it does not.
         address: Option<String>,
     },
+    /// The removal of a machine has left two coordinators, which tolerate no failure.
+    CoordinatorNotReplaced,
     /// A member answers, but does not follow its leader.
     CoordinatorLagging {
         /// Its number.

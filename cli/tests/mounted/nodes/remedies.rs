@@ -164,6 +164,17 @@ const SERVERS: &[Row<Nodes>] = &[
             &[Do("join another", |it| it.add("d", 4, "coordinator,block")), Run("node remove", 0)],
         )],
     },
+    Row {
+        cause: |it| {
+            it.machines.stop("d");
+            // The removal is refused until the cluster sees that the machine is down.
+            it.sh("for _ in $(seq 60); do plumeria node remove a 4 && exit; sleep 1; done; false");
+        },
+        problems: &[(
+            "coordinator_missing",
+            &[Run("token create", 0), Do("join another", |it| it.add("e", 6, "coordinator,block"))],
+        )],
+    },
 ];
 
 #[test]

@@ -40,6 +40,14 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
                 ),
             },
         ),
+        Finding::CoordinatorNotReplaced => degraded(
+            "coordinator_missing",
+            "only two coordinators are left, so the cluster stops if either fails".to_owned(),
+            format!(
+                "join another machine with a token from `plumeria token create {cluster} --roles \
+                 coordinator,block`"
+            ),
+        ),
         Finding::CoordinatorLagging { node, group, lag, moved_to, successor } => {
             let state = match lag {
                 Lag::Rebuilding => "is being rebuilt, and does not vote".to_owned(),

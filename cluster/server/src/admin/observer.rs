@@ -59,6 +59,9 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a coordinator that has already failed to answer the survey.
 const WAITING_COORDINATOR_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The current machines, and those that were removed or revoked.
+type Machines = (Vec<NodeRecord>, Vec<NodeRecord>);
+
 /// What only a majority of the coordinators can tell.
 #[non_exhaustive]
 pub struct Contents {
@@ -75,6 +78,8 @@ pub struct Contents {
     workers: Vec<KnownWorker>,
     /// The machines of a secured cluster, without the revoked ones.
     nodes: Vec<NodeRecord>,
+    /// A machine with a coordinator was removed or revoked at some time.
+    has_lost_coordinator: bool,
     /// An unfinished replacement of the CA.
     ca_replacement: Option<CaProgress>,
     /// The volumes and their snapshots; empty while the map is suspended.
@@ -198,6 +203,7 @@ impl Observer {
             );
         }
         let voters = Voters::new(&self.world, self.handles().0.me, survey);
+        let not_replaced = voters.not_replaced().filter(|_| contents.has_lost_coordinator);
         let (answers, voters) =
             tokio::join!(join_all(asked), voters.findings(&contents.nodes, state));
         let (sessions, now) = (&contents.sessions, self.world.clock.wall().seconds);
@@ -206,6 +212,7 @@ impl Observer {
         [
             reports::of_block_servers(&answers),
             voters,
+            Vec::from_iter(not_replaced),
             model::findings(contents),
             reports::of_certificates(&answers, sessions, &conditions.machines, own_ca, now),
             model::stalled_ca_replacement(contents, state, &conditions.machines, lease, now),
@@ -237,7 +244,7 @@ impl Observer {
         };
         let sessions = sessions.or_fail(Kind::Unreachable, unreachable)?;
         let registered = registered.or_fail(Kind::Unreachable, unreachable)?;
-        let (nodes, ca_replacement) = unless_unreachable(nodes)?;
+        let ((nodes, former), ca_replacement) = unless_unreachable(nodes)?;
         let volumes = match volumes {
             Err(MapError::Refused(_)) => Arc::default(),
             volumes => volumes.or_fail(Kind::Unreachable, unreachable)?,
@@ -254,26 +261,24 @@ impl Observer {
             workers: workers::known_workers(&self.client, &registered),
             registered,
             nodes,
+            has_lost_coordinator: former.iter().any(|record| record.coordinator().is_some()),
             ca_replacement,
             volumes,
             backups,
         })
     }
 
-    async fn nodes(
-        &self,
-        deadline: Time,
-    ) -> Result<(Vec<NodeRecord>, Option<CaProgress>), nodes::Error> {
+    async fn nodes(&self, deadline: Time) -> Result<(Machines, Option<CaProgress>), nodes::Error> {
         if self.client.tls.is_none() {
             return Ok(Default::default());
         }
         let (locks, timeout) =
             (&self.handles().1.services.locks, deadline.since(self.world.clock.now()));
         let catalog = Catalog::new(&self.world, locks.clone(), timeout);
-        let (mut nodes, revoked, ca_replacement) =
+        let (nodes, revoked, ca_replacement) =
             tokio::try_join!(catalog.nodes(), catalog.revoked(), catalog.ca_replacement())?;
-        nodes.retain(|record| !record.removed && !revoked.contains(&record.node));
-        Ok((nodes, ca_replacement))
+        let is_current = |record: &NodeRecord| !record.removed && !revoked.contains(&record.node);
+        Ok((nodes.into_iter().partition(is_current), ca_replacement))
     }
 
     /// Asks the coordinators that are down whether they wait for their disks.

@@ -57,6 +57,12 @@ impl<'a> Voters<'a> {
             .collect()
     }
 
+    /// The finding for a cluster that has lost a coordinator's machine, if only two voters are left.
+    pub(super) fn not_replaced(&self) -> Option<Finding> {
+        let has_two = self.leaders.iter().any(|leader| leader.voters.len() == 2);
+        has_two.then_some(Finding::CoordinatorNotReplaced)
+    }
+
     /// Only requests for its locks would notice a lock shard without a leader.
     fn leaderless_group(&self) -> Option<Finding> {
         let has_leader = |group: GroupId| {
