@@ -69,6 +69,23 @@ impl Fs {
         self.quotas.list().await
     }
 
+    /// The directory at the top of the quota that `ino` is charged to. Unlike [`Fs::quota`], this
+    /// does not interrupt other mounts.
+    ///
+    /// # Errors
+    /// [`Error::Stale`] and the general errors.
+    pub async fn quota_root(&self, ino: InodeNo) -> Result<Option<InodeNo>, Error> {
+        self.quotas.root_of(ino).await
+    }
+
+    /// The directories at the top of all quotas, each as [`Fs::quota_root`] reports it.
+    ///
+    /// # Errors
+    /// The general errors.
+    pub async fn quota_roots(&self) -> Result<Vec<InodeNo>, Error> {
+        self.quotas.roots().await
+    }
+
     /// Frees those of `inos` that are [orphans](crate::orphans). Returns the ones that another mount
     /// has open.
     ///

@@ -158,8 +158,8 @@ pub use monitoring::{ExtentInfo, FileLayout, LockActivity};
 pub use snapshots::open::SnapshotSource;
 pub use state::loss::Loss;
 pub use types::{
-    Allocate, Attributes, Caller, DirEntry, Entry, InodeFlags, InodeNo, Kind, Lookup, Node,
-    RenameMode, SetAttributes, SetTime, Statfs, Statx, XattrMode,
+    Allocate, Attributes, Caller, DirEntry, Entry, EntryChange, InodeFlags, InodeNo, Kind, Lookup,
+    Node, RenameMode, SetAttributes, SetTime, Statfs, Statx, XattrMode,
 };
 
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 
 pub(crate) mod acl;
 mod attr;
+mod conditional;
 mod create;
 mod fallocate;
 mod file;

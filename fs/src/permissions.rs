@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Caller, Error, Fs, InodeNo, ops::acl};
+use crate::{Attributes, Caller, Error, Fs, InodeNo, ops::acl};
 
 /// The permission to read, as in a file mode.
 pub const READ: u32 = 4;
@@ -12,6 +12,13 @@ pub const READ: u32 = 4;
 pub const WRITE: u32 = 2;
 /// The permission to search a directory.
 pub const SEARCH: u32 = 1;
+
+/// The extended attribute that holds the access ACL.
+pub const ACCESS_ACL: &[u8] = acl::ACCESS;
+/// The extended attribute that holds a directory's default ACL.
+pub const DEFAULT_ACL: &[u8] = acl::DEFAULT;
+
+const STICKY: u32 = 0o1000;
 
 /// Entry tags in the Linux POSIX ACL encoding.
 const USER: u16 = 0x02;
@@ -50,6 +57,15 @@ impl User {
             acl => acl?,
         };
         Ok(self.may(found.uid, found.gid, found.mode, &acl, wants))
+    }
+
+    /// Whether the sticky bit of `directory` lets this user remove or replace its `entry`.
+    #[must_use]
+    pub const fn passes_sticky_bit(&self, directory: &Attributes, entry: &Attributes) -> bool {
+        directory.mode & STICKY == 0
+            || self.uid == 0
+            || self.uid == directory.uid
+            || self.uid == entry.uid
     }
 
     /// Whether `mode` and `acl` (empty if absent) grant this user all permission bits in `wants`.

@@ -202,6 +202,19 @@ pub enum RenameMode {
     Exchange,
 }
 
+/// What [`crate::Fs::change_entry_if`] does to a name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum EntryChange {
+    /// Names an open file from [`crate::Fs::create_unnamed`], in place of any other file. Its ctime
+    /// becomes its mtime, so the two differ after any later change that restores the mtime.
+    Link(InodeNo),
+    /// Creates a directory with these permission bits.
+    MakeDirectory(u32, Caller),
+    /// Removes a file or an empty directory.
+    Remove,
+}
+
 /// An entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirEntry {

@@ -20,8 +20,6 @@ use super::{
     session::Client,
 };
 
-const STICKY: u32 = 0o1000;
-
 /// The entries in one request to the file system.
 const LIST_BATCH: usize = 1024;
 
@@ -195,10 +193,7 @@ impl Client {
     /// Fails unless the user may remove or replace the name of `inode` in `parent`.
     async fn check_removal(&self, parent: &Handle, inode: &Handle) -> io::Result<()> {
         self.check(parent, WRITE | SEARCH).await?;
-        let directory = parent.attributes().await?;
-        let is_restricted =
-            directory.mode & STICKY != 0 && directory.uid != self.user.uid && !self.is_root();
-        if is_restricted && inode.attributes().await?.uid != self.user.uid {
+        if !self.user.passes_sticky_bit(&parent.attributes().await?, &inode.attributes().await?) {
             return Err(Errno::PERM.into());
         }
         Ok(())

@@ -149,27 +149,7 @@ impl Fs {
         let mut written_back = Vec::new();
         self.driver
             .run(|tx| {
-                let inode = tx.live(ino)?;
-                let kind = inode.file_type().ok_or(Error::Stale)?;
-                if kind == FileType::Directory {
-                    return Err(Error::NotPermitted.into());
-                }
-                let unnamed = inode.links == 0;
-                let linkable = inode.is_linkable();
-                if unnamed && !(linkable && tx.state.open_files.is_open(ino)) {
-                    return Err(Error::NotFound.into());
-                }
-                tx.check_vacant(parent, name)?;
-                tx.check_unprotected(ino)?;
-                tx.check_quota_link(ino, parent)?;
-                if unnamed {
-                    tx.link_unnamed(ino, &mut written_back)?;
-                }
-                tx.insert(parent, name, ino, kind)?;
-                tx.update_directory_times(parent)?;
-                tx.add_link(ino)?;
-                let now = tx.now();
-                tx.inode_mut(ino)?.ctime = now;
+                tx.link(ino, parent, name, &mut written_back)?;
                 tx.reference(ino)
             })
             .await
@@ -177,6 +157,38 @@ impl Fs {
 }
 
 impl Tx<'_> {
+    /// See [`Fs::link`].
+    pub(super) fn link(
+        &mut self,
+        ino: InodeNo,
+        parent: InodeNo,
+        name: &[u8],
+        written_back: &mut Vec<InodeNo>,
+    ) -> Result<(), Stop> {
+        let inode = self.live(ino)?;
+        let kind = inode.file_type().ok_or(Error::Stale)?;
+        if kind == FileType::Directory {
+            return Err(Error::NotPermitted.into());
+        }
+        let unnamed = inode.links == 0;
+        let linkable = inode.is_linkable();
+        if unnamed && !(linkable && self.state.open_files.is_open(ino)) {
+            return Err(Error::NotFound.into());
+        }
+        self.check_vacant(parent, name)?;
+        self.check_unprotected(ino)?;
+        self.check_quota_link(ino, parent)?;
+        if unnamed {
+            self.link_unnamed(ino, written_back)?;
+        }
+        self.insert(parent, name, ino, kind)?;
+        self.update_directory_times(parent)?;
+        self.add_link(ino)?;
+        let now = self.now();
+        self.inode_mut(ino)?.ctime = now;
+        Ok(())
+    }
+
     /// Fails unless `name` can be added to `parent`, which must be a directory that was not
     /// removed.
     fn check_vacant(&mut self, parent: InodeNo, name: &[u8]) -> Result<(), Stop> {

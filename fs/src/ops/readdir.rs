@@ -62,6 +62,24 @@ impl Fs {
         Ok(entries)
     }
 
+    /// Locks and loads the inodes of some entries of `dir` in bulk, for a caller that looks them up
+    /// next.
+    ///
+    /// # Errors
+    /// The general errors.
+    pub async fn prefetch_entries(
+        &self,
+        dir: InodeNo,
+        mut inos: Vec<InodeNo>,
+    ) -> Result<(), Error> {
+        let dir = {
+            let state = self.ctx.state.lock();
+            inos.retain(|ino| state.borrowed.get(*ino).is_none());
+            state.replica_files.current(dir)?
+        };
+        self.prefetcher.fetch_listing(dir, &inos).await
+    }
+
     async fn list_entries(
         &self,
         ino: InodeNo,
@@ -120,13 +138,7 @@ impl Fs {
             let last = entries.last().map_or(0, |entry| entry.cookie);
             let next =
                 self.list_entries(dir, last, PREFETCH_ENTRIES.saturating_sub(inos.len())).await?;
-            let mut wanted = [&inos[..], &inodes_of(&next)].concat();
-            {
-                let state = self.ctx.state.lock();
-                wanted.retain(|ino| state.borrowed.get(*ino).is_none());
-            }
-            let dir = self.ctx.state.lock().replica_files.current(dir)?;
-            self.prefetcher.fetch_listing(dir, &wanted).await?;
+            self.prefetch_entries(dir, [&inos[..], &inodes_of(&next)].concat()).await?;
             found = self.cached_attributes(&inos).await?;
         }
         for entry in entries.iter_mut().filter(|entry| entry.cookie > DOT_DOT) {

@@ -7,6 +7,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{geometry::InodeNo, inode::FileType},
+    txn::{Stop, Tx},
 };
 
 impl Fs {
@@ -17,20 +18,7 @@ impl Fs {
     /// [`Error::NotFound`], [`Error::IsDirectory`].
     pub async fn unlink(&self, parent: InodeNo, name: &[u8]) -> Result<(), Error> {
         check_name(name)?;
-        self.driver
-            .run(|tx| {
-                tx.prepare_change()?;
-                tx.hold(parent.lock(), Mode::Exclusive)?;
-                let (ino, kind) = tx.find(parent, name)?.ok_or(Error::NotFound)?;
-                if kind == FileType::Directory {
-                    return Err(Error::IsDirectory.into());
-                }
-                tx.check_unlink(parent, ino)?;
-                tx.remove(parent, name)?;
-                tx.update_directory_times(parent)?;
-                tx.drop_link(ino)
-            })
-            .await
+        self.driver.run(|tx| tx.unlink(parent, name)).await
     }
 
     /// Removes an empty directory.
@@ -42,24 +30,41 @@ impl Fs {
             return Err(Error::NotEmpty);
         }
         check_name(name)?;
-        self.driver
-            .run(|tx| {
-                tx.prepare_change()?;
-                tx.hold(parent.lock(), Mode::Exclusive)?;
-                let (ino, kind) = tx.find(parent, name)?.ok_or(Error::NotFound)?;
-                if kind != FileType::Directory {
-                    return Err(Error::NotDirectory.into());
-                }
-                tx.check_unlink(parent, ino)?;
-                if tx.live(ino)?.size > 0 {
-                    return Err(Error::NotEmpty.into());
-                }
-                tx.remove(parent, name)?;
-                tx.update_directory_times(parent)?;
-                let parent_inode = tx.inode_mut(parent)?;
-                parent_inode.links = parent_inode.links.saturating_sub(1);
-                tx.drop_link(ino)
-            })
-            .await
+        self.driver.run(|tx| tx.rmdir(parent, name)).await
+    }
+}
+
+impl Tx<'_> {
+    /// See [`Fs::unlink`].
+    pub(super) fn unlink(&mut self, parent: InodeNo, name: &[u8]) -> Result<(), Stop> {
+        self.prepare_change()?;
+        self.hold(parent.lock(), Mode::Exclusive)?;
+        let (ino, kind) = self.find(parent, name)?.ok_or(Error::NotFound)?;
+        if kind == FileType::Directory {
+            return Err(Error::IsDirectory.into());
+        }
+        self.check_unlink(parent, ino)?;
+        self.remove(parent, name)?;
+        self.update_directory_times(parent)?;
+        self.drop_link(ino)
+    }
+
+    /// See [`Fs::rmdir`].
+    pub(super) fn rmdir(&mut self, parent: InodeNo, name: &[u8]) -> Result<(), Stop> {
+        self.prepare_change()?;
+        self.hold(parent.lock(), Mode::Exclusive)?;
+        let (ino, kind) = self.find(parent, name)?.ok_or(Error::NotFound)?;
+        if kind != FileType::Directory {
+            return Err(Error::NotDirectory.into());
+        }
+        self.check_unlink(parent, ino)?;
+        if self.live(ino)?.size > 0 {
+            return Err(Error::NotEmpty.into());
+        }
+        self.remove(parent, name)?;
+        self.update_directory_times(parent)?;
+        let parent_inode = self.inode_mut(parent)?;
+        parent_inode.links = parent_inode.links.saturating_sub(1);
+        self.drop_link(ino)
     }
 }

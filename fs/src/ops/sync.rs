@@ -35,6 +35,17 @@ impl Fs {
         self.wait_for_commit(&mut deadline).await
     }
 
+    /// Does the part of [`Fs::fsync`] that can run out of space, without the commit. The data that
+    /// this mount has written to `ino` is then durable after the next [`Fs::sync_metadata`].
+    ///
+    /// # Errors
+    /// As [`Fs::fsync`].
+    pub async fn write_back(&self, ino: InodeNo) -> Result<(), Error> {
+        let mut deadline = self.ctx.new_deadline();
+        self.wait_for_data(&mut deadline, self.writeback.write_for_commit(ino)).await?;
+        self.take_writeback_error(ino)
+    }
+
     /// Makes the directory's entries, attributes and name durable, whichever mount changed them.
     /// Its ancestors are as for [`Fs::fsync`].
     ///

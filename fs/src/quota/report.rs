@@ -16,6 +16,7 @@ use crate::{
         text::TextPage,
     },
     quota::Quotas,
+    txn::Access,
     types::Statfs,
 };
 
@@ -63,15 +64,39 @@ impl Quotas {
 
     /// Implements [`crate::Fs::quotas`].
     pub(crate) async fn list(&self) -> Result<Vec<Quota>, Error> {
-        let index = self.read_unlocked(index_address(), PAGE);
-        let index =
-            self.ctx.with_deadline(self.ctx.new_deadline(), "the virtual disk", index).await?;
-        let numbers: Vec<u32> = Bitmap::decode(&index)?.ones().collect();
         let mut quotas = Vec::new();
-        for quota in numbers.into_iter().filter_map(QuotaId::new) {
+        for quota in self.read_index().await? {
             quotas.extend(self.exact_quota(quota).await?);
         }
         Ok(quotas)
+    }
+
+    /// Implements [`crate::Fs::quota_root`].
+    pub(crate) async fn root_of(&self, ino: InodeNo) -> Result<Option<InodeNo>, Error> {
+        let quota = self.driver.run_reading(Access::Operation, |tx| {
+            tx.live(ino)?;
+            Ok(tx.quota_of(ino)?.map(|(_, record)| record.root))
+        });
+        quota.await
+    }
+
+    /// Implements [`crate::Fs::quota_roots`].
+    pub(crate) async fn roots(&self) -> Result<Vec<InodeNo>, Error> {
+        let mut roots = Vec::new();
+        for quota in self.read_index().await? {
+            let record = self.driver.run(|tx| tx.quota_record(quota)).await?;
+            roots.extend(record.map(|record| record.root));
+        }
+        Ok(roots)
+    }
+
+    /// The quotas in the index on the disk.
+    async fn read_index(&self) -> Result<Vec<QuotaId>, Error> {
+        let index = self.read_unlocked(index_address(), PAGE);
+        let index =
+            self.ctx.with_deadline(self.ctx.new_deadline(), "the virtual disk", index).await?;
+        let index = Bitmap::decode(&index)?;
+        Ok(index.ones().filter_map(QuotaId::new).collect())
     }
 
     /// Replaces the volume's size in `stat` by the limits of the quota of `ino`, if it has one.

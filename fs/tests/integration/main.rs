@@ -11,6 +11,7 @@ mod appends;
 mod cache_limit;
 mod coherence;
 mod common;
+mod conditional;
 mod diff;
 mod disk_full;
 mod durability;
