@@ -63,13 +63,29 @@ pub fn abort(path: &Path) -> Result<(), Error> {
 pub fn unmount(path: &Path, detach: bool) -> Result<(), Error> {
     let path = absolute(path);
     let flags = if detach { UnmountFlags::DETACH } else { UnmountFlags::empty() };
-    match rustix::mount::unmount(&path, flags) {
+    match unmount_without_descriptors(&path, flags) {
         Ok(()) => Ok(()),
         Err(Errno::BUSY) => Err(Error::Busy(path)),
         Err(Errno::INVAL | Errno::NOENT) => Err(Error::NotMounted(path)),
         Err(Errno::PERM) => fusermount::unmount(&path, detach),
         Err(error) => Err(Error::io(format!("unmounting {}", path.display()), error)),
     }
+}
+
+/// Calls `umount(2)` in a thread that has none of this process's descriptors. A daemon may be killed
+/// while that call waits for its reply. If the thread kept the FUSE device open, it would wait for ever.
+#[expect(unsafe_code, reason = "rustix has no close_range")]
+fn unmount_without_descriptors(path: &Path, flags: UnmountFlags) -> Result<(), Errno> {
+    let unmount = || {
+        // SAFETY: the call closes descriptors only in this thread's new table, and the thread uses none.
+        // Before Linux 5.9 it fails without an effect.
+        unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
+        rustix::mount::unmount(path, flags)
+    };
+    std::thread::scope(|scope| match std::thread::Builder::new().spawn_scoped(scope, unmount) {
+        Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_) => rustix::mount::unmount(path, flags),
+    })
 }
 
 /// Checks that FUSE is available and `path` is a suitable mount point, and returns the canonical

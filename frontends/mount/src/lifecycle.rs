@@ -205,8 +205,7 @@ impl Mount {
 
     async fn unmount_and_close(&self, timeout: Duration, force: bool) -> Result<(), Error> {
         let teardown = &self.mounted.teardown;
-        // This process's own `umount` must not wait for write-back: if the process were killed
-        // meanwhile, that thread could never exit.
+        // This process's own `umount` must not wait for the write-back, which follows it.
         let was_armed = teardown.disarm_if_idle();
         if teardown.is_requested() && self.session.is_connected() {
             // Another process waits in `umount`, and the kernel sends no further requests.
