@@ -10,6 +10,7 @@ pub mod redundancy;
 pub mod replace_ca;
 pub mod rows;
 pub mod usage;
+pub(crate) mod version;
 
 use std::time::Duration;
 

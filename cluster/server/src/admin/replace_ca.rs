@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use client::{
     config::Client,
-    failure::{Failure, Kind, Outcome},
-    remote::Remote,
+    failure::{Failure, Outcome},
     tls::renewal,
 };
 use nodes::NodeRecord;
-use replica::Status;
-use wire::{ClusterId, Role, Version, pki::Authority, tls::Mode};
+use wire::{ClusterId, Version, pki::Authority, tls::Mode};
 use world::World;
 
 /// The first version whose coordinators can switch to a new CA.
@@ -32,8 +30,7 @@ pub async fn start(
         ));
     }
     let current = super::current_client(world, client, timeout).await?;
-    let remote = Remote::new(world, &current, Role::Tool, 0)?;
-    wait_for_version(world, &remote, timeout).await?;
+    super::version::wait_for(world, &current, VERSION, "replace the CA", timeout).await?;
     let (catalog, cluster) = (super::catalog(world, client, timeout)?, ClusterId(client.cluster));
     let new = match new {
         Some(new) => new,
@@ -42,38 +39,6 @@ pub async fn start(
     };
     let addresses: Vec<_> = current.coordinators.into_iter().map(|peer| peer.address).collect();
     Ok(nodes::start_ca_replacement(world, &catalog, (cluster, &addresses), &new, timeout).await?)
-}
-
-/// Waits until the coordinators use [`VERSION`]. They report an earlier one after a restart, until a
-/// leader has committed an entry.
-async fn wait_for_version(world: &World, remote: &Remote, timeout: Duration) -> Outcome {
-    let deadline = world.clock.now() + timeout;
-    loop {
-        let survey = remote.survey(deadline).await;
-        let groups = survey.replies().flat_map(|(_, _, report)| &report.groups);
-        let statuses: Vec<_> = groups.map(|group| &group.status).collect();
-        if statuses.iter().any(|status| status.version >= VERSION) {
-            return Ok(());
-        }
-        let members = survey.members();
-        let is_old = |it: &&&Status| it.versions.newest < VERSION && members.contains(&it.me);
-        if let Some(old) = statuses.iter().find(is_old) {
-            let message = format!(
-                "coordinator {} runs a release that cannot replace the CA: finish the upgrade",
-                old.me
-            );
-            return Err(Failure::new(Kind::Failed, message));
-        }
-        if !survey.has_replies() || world.clock.now() + 2 * CHECK_INTERVAL >= deadline {
-            let message = match (survey.has_replies(), survey.has_leaders()) {
-                (false, _) => super::UNREACHABLE,
-                (true, false) => "the coordinators have no leader: see `plumeria health`",
-                (true, true) => "the upgrade ends when all coordinators run: see `plumeria health`",
-            };
-            return Err(Failure::new(Kind::Unreachable, message));
-        }
-        world.clock.sleep(CHECK_INTERVAL).await;
-    }
 }
 
 /// Waits while machines switch, and then retires the previous CA. With `force`, waits only for the
