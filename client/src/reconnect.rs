@@ -112,5 +112,11 @@ fn refusal(error: &Error) -> Option<String> {
         return Some(reason.clone());
     }
     let cause: &lockservice::Error = std::error::Error::source(error)?.downcast_ref()?;
-    cause.is_certificate_revoked().then(|| cause.to_string())
+    match cause {
+        // The error's own text would blame the versions.
+        lockservice::Error::Protocol(reason) if cause.is_certificate_revoked() => {
+            Some(reason.clone())
+        }
+        _ => None,
+    }
 }
