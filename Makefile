@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/plumeria/targe
 # The stand-in for the next release, to which `rolling-upgrade` upgrades. Only the command line is compiled once more.
 NEXT = cargo build --release --quiet --workspace --features plumeria-cli/next-version --bin plumeria-next
 
-.PHONY: help demo check test build deb need endurance test-old-kernel crash bench clean
+.PHONY: help demo check test build deb need endurance test-old-kernel test-units crash bench clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -32,6 +32,10 @@ test: ## everything that CI runs, as root; lists what it installs (STEPS="build 
 
 test-old-kernel: need ## run the mounted tests on Debian 12's Linux 6.1 under QEMU (FILTER=names::)
 	@./scripts/old-kernel-tests $(FILTER)
+
+test-units: build ## run the systemd units under a real systemd in a container, as root
+	@./scripts/need systemd-container iproute2 libnbd-bin procps
+	@./scripts/package/check-units
 
 endurance: build ## run real programs on two mounts with default settings (DURATION=30m SEED=1)
 	@./scripts/need fio git sqlite3
