@@ -161,7 +161,7 @@ impl Context {
                 Some(_) => {
                     self.limit_in_outage(*deadline, timeout).min(clock.now() + CHECK_INTERVAL)
                 }
-                None => *deadline,
+                None => (*deadline).min(clock.now() + STALL_THRESHOLD),
             };
             let result = self.world.until(wake, work.as_mut()).await;
             let progress = last_progress();
@@ -170,17 +170,18 @@ impl Context {
             if let Ok(result) = result {
                 return result;
             }
-            if outage_timeout.is_none() {
-                extended.ok_or(Error::Late(waiting_for))?;
-                continue;
-            }
-            self.state.lock().status.check()?;
             let since = progress.map_or(started, |at| at.max(started));
             let is_stalled = clock.now().since(since) >= STALL_THRESHOLD;
-            let is_given_up = self.outage.is_stopping()
-                && *deadline != Time::NEVER
-                && (is_stalled || self.jeopardy_since().is_some());
-            if is_given_up || clock.now() >= self.limit_in_outage(*deadline, timeout) {
+            let is_late = if outage_timeout.is_some() {
+                self.state.lock().status.check()?;
+                let is_given_up = self.outage.is_stopping()
+                    && *deadline != Time::NEVER
+                    && (is_stalled || self.jeopardy_since().is_some());
+                is_given_up || clock.now() >= self.limit_in_outage(*deadline, timeout)
+            } else {
+                clock.now() >= *deadline
+            };
+            if is_late {
                 return Err(Error::Late(waiting_for));
             }
             if is_stalled != stall.is_some() {

@@ -32,7 +32,7 @@ impl Fs {
     }
 
     /// Since when and for what the file system waits: its lease has lapsed, or a call has made no
-    /// progress for ten seconds. Always `None` without an outage timeout.
+    /// progress for ten seconds.
     #[must_use]
     pub fn waiting(&self) -> Option<(Time, &'static str)> {
         let cause = if self.is_follower() { "a newer snapshot" } else { COORDINATORS };
