@@ -5,12 +5,13 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use world::buffer::Buffer;
 
 use crate::{
     error::Result,
     format::{
         address,
-        block::{BLOCK_BYTES, Decoder},
+        block::{BLOCK_BYTES, Decoder, PAGE_BYTES, pages_in},
         index::{Entry, Index, Location},
         key::{Content, Key},
         names::PackId,
@@ -83,16 +84,19 @@ pub(crate) async fn read_blocks(
     let frames: Vec<Location> = frames.map(|frame| frame.location).collect();
     let (fetched, key) = (fetch(repository, frames).await?, Arc::clone(&repository.key));
     let decode = move || {
-        let (mut bytes, mut damaged) = (vec![0; blocks.len() * BLOCK_BYTES], Vec::new());
+        let (mut bytes, mut damaged) = (Buffer::new(blocks.len() * BLOCK_BYTES), Vec::new());
         let mut decoder = Decoder::new();
         for ((block, entry), into) in blocks.iter().zip(bytes.chunks_mut(BLOCK_BYTES)) {
+            for page in pages_in(!entry.as_ref().map_or(0, Entry::pages)) {
+                into[page * PAGE_BYTES..][..PAGE_BYTES].fill(0);
+            }
             let Some(entry) = entry else { continue };
             let at = address(chunk, *block);
             if let Err(pack) = assemble(&key, &fetched, &mut decoder, at, entry, into) {
                 damaged.push((*block, pack));
             }
         }
-        Blocks { bytes: bytes.into(), damaged }
+        Blocks { bytes: bytes.freeze(), damaged }
     };
     Ok(repository.world.blocking(decode).await)
 }

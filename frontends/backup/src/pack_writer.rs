@@ -2,6 +2,9 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+use world::buffer::ALIGNMENT;
+
 use crate::{
     error::Result,
     format::{
@@ -16,14 +19,31 @@ use crate::{
 
 /// A pack ends with the frame that makes it reach this size.
 const PACK_BYTES: usize = if cfg!(test) { 64 << 10 } else { 16 << 20 };
-/// More than the largest frame.
+/// More than the largest frame and the alignment.
 const PACK_HEADROOM_BYTES: usize = 256 << 10;
 const MAX_CONCURRENT_UPLOADS: usize = 4;
 
 struct OpenPack {
     id: PackId,
     cipher: Cipher,
-    bytes: Vec<u8>,
+    buffer: Vec<u8>,
+    /// Where the pack begins in `buffer`. That address is aligned for direct I/O.
+    start: usize,
+}
+
+impl OpenPack {
+    fn new(repository: &Repository, mut buffer: Vec<u8>) -> Self {
+        let id = PackId(random(repository.world.rng()));
+        buffer.clear();
+        buffer.reserve(PACK_BYTES + PACK_HEADROOM_BYTES);
+        let start = buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
+        buffer.resize(start, 0);
+        Self { id, cipher: repository.key.cipher(id), buffer, start }
+    }
+
+    const fn len(&self) -> usize {
+        self.buffer.len() - self.start
+    }
 }
 
 pub(crate) struct PackWriter {
@@ -31,7 +51,10 @@ pub(crate) struct PackWriter {
     meter: Meter,
     /// The packs for pages and for indexes. Apart, the indexes can be read with few requests.
     open: [Option<OpenPack>; 2],
-    uploads: VecDeque<Running<()>>,
+    /// Each returns its buffer.
+    uploads: VecDeque<Running<Bytes>>,
+    /// The buffers of finished uploads. Fresh memory costs more than the copy that fills it.
+    idle_buffers: Vec<Vec<u8>>,
     /// The size of all frames so far.
     pub(crate) written_bytes: u64,
     /// The packs whose uploads have begun since the caller last cleared this.
@@ -45,6 +68,7 @@ impl PackWriter {
             meter: meter.clone(),
             open: [None, None],
             uploads: VecDeque::new(),
+            idle_buffers: Vec::new(),
             written_bytes: 0,
             written_packs: Vec::new(),
         }
@@ -55,13 +79,11 @@ impl PackWriter {
         let (repository, slot) =
             (&self.repository, usize::from(matches!(content, Content::Index { .. })));
         let pack = self.open[slot].get_or_insert_with(|| {
-            let id = PackId(random(repository.world.rng()));
-            let bytes = Vec::with_capacity(PACK_BYTES + PACK_HEADROOM_BYTES);
-            OpenPack { id, cipher: repository.key.cipher(id), bytes }
+            OpenPack::new(repository, self.idle_buffers.pop().unwrap_or_default())
         });
-        let offset = pack.bytes.len();
-        pack.cipher.seal(&mut pack.bytes, content, plain);
-        let (end, id) = (pack.bytes.len(), pack.id);
+        let offset = pack.len();
+        pack.cipher.seal_at(offset, content, plain, &mut pack.buffer);
+        let (end, id) = (pack.len(), pack.id);
         let location = Location { pack: id, offset: offset as u32, length: (end - offset) as u32 };
         self.written_bytes += u64::from(location.length);
         self.meter.throttle(&repository.world, location.length.into()).await;
@@ -89,10 +111,13 @@ impl PackWriter {
     }
 
     async fn upload(&mut self, slot: usize) -> Result<()> {
-        let Some(OpenPack { id, bytes, .. }) = self.open[slot].take() else { return Ok(()) };
+        let Some(OpenPack { id, buffer, start, .. }) = self.open[slot].take() else {
+            return Ok(());
+        };
         self.wait_for_uploads(MAX_CONCURRENT_UPLOADS - 1).await?;
-        let store = self.repository.store.clone();
-        let upload = async move { store.put(&id.to_string(), bytes.into()).await };
+        let (store, buffer) = (self.repository.store.clone(), Bytes::from(buffer));
+        let upload =
+            async move { store.put(&id.to_string(), buffer.slice(start..)).await.map(|()| buffer) };
         self.uploads.push_back(task::spawn(&self.repository.world, upload));
         self.written_packs.push(id);
         Ok(())
@@ -102,7 +127,8 @@ impl PackWriter {
         while self.uploads.len() > may_remain
             && let Some(upload) = self.uploads.pop_front()
         {
-            upload.await?;
+            // An attempt that has timed out may still use the buffer.
+            self.idle_buffers.extend(upload.await?.try_into_mut().map(Vec::from));
         }
         Ok(())
     }

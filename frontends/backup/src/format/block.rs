@@ -64,6 +64,10 @@ impl Decoder {
         used: u16,
         block: &mut [u8],
     ) -> Option<()> {
+        if stored & used == u16::MAX {
+            let length = self.context.decompress_to_buffer(compressed, block).ok()?;
+            return (length == BLOCK_BYTES).then_some(());
+        }
         self.pages.clear();
         let length = self.context.decompress_to_buffer(compressed, &mut self.pages).ok()?;
         if length != stored.count_ones() as usize * PAGE_BYTES {

@@ -12,13 +12,15 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use world::{Disk, OpenMode, World};
+use world::{Disk, File, OpenMode, World, buffer::ALIGNMENT};
 
 use super::{Backend, Object};
 use crate::{error::Result, format::names::PACKS};
 
 /// Ends the name of a file until it is complete.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".new";
+/// Objects of this size bypass the page cache, whose pages cost more than compressing their data.
+const MIN_DIRECT_WRITE_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
 pub(super) struct Directory {
@@ -103,7 +105,7 @@ fn write(disk: &dyn Disk, path: &Path, folders: usize, bytes: &[u8]) -> io::Resu
     // An attempt that has timed out may still be writing. It writes the same bytes, so the file must
     // not be truncated below their length.
     let written = disk.open(&temporary, OpenMode::Create).and_then(|file| {
-        file.write_all_at(bytes, 0)?;
+        write_content(&*file, bytes)?;
         file.set_size(bytes.len() as u64)?;
         file.sync()
     });
@@ -112,6 +114,15 @@ fn write(disk: &dyn Disk, path: &Path, folders: usize, bytes: &[u8]) -> io::Resu
         return Err(error);
     }
     path.ancestors().skip(1).take(folders).try_for_each(|folder| disk.sync_dir(folder))
+}
+
+fn write_content(file: &dyn File, bytes: &[u8]) -> io::Result<()> {
+    if bytes.len() < MIN_DIRECT_WRITE_BYTES {
+        return file.write_all_at(bytes, 0);
+    }
+    let (aligned, rest) = bytes.split_at(bytes.len() / ALIGNMENT * ALIGNMENT);
+    file.write_direct_at(&[aligned], 0)?;
+    file.write_all_at(rest, aligned.len() as u64)
 }
 
 fn read(disk: &dyn Disk, path: &Path, range: Range<u64>) -> io::Result<Bytes> {
