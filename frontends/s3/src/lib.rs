@@ -1,1 +1,41 @@
-//! Serves the files of a volume over the S3 protocol.
+//! Serves the files of a volume over the S3 protocol. The design is in
+//! `docs/decisions/0062-s3-gateway.md`.
+//!
+//! [`Objects`] implements the operations. Its modules, each of which uses only those before it:
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `limits`, `error`, `identity`, `key` | Limits, replies to errors, rights of a key, valid names |
+//! | `checksum`, `headers`, `record` | What is stored about an object |
+//! | `node`, `object`, `conditions` | Open inodes, how they appear as objects, and preconditions |
+//! | `writer`, `reader`, `body` | Moving data |
+//! | `bucket` | Finding, storing and deleting objects |
+//! | `names`, `listing` | Listings in key order |
+//! | `upload`, `cleanup` | Multipart uploads |
+//! | `objects` | The requests and replies of the protocol |
+
+mod body;
+mod bucket;
+mod checksum;
+mod cleanup;
+mod conditions;
+mod error;
+#[doc(hidden)]
+pub mod fuzz;
+mod headers;
+mod identity;
+mod key;
+mod limits;
+mod listing;
+mod names;
+mod node;
+mod object;
+mod objects;
+mod reader;
+mod record;
+mod upload;
+mod writer;
+
+pub use identity::Identity;
+pub use key::BucketNames;
+pub use objects::{Objects, Options};

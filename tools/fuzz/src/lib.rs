@@ -19,6 +19,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "mount", decoders: mount::fuzz::DECODERS },
     Target { name: "nbd", decoders: nbd::fuzz::DECODERS },
     Target { name: "backup", decoders: backup::fuzz::DECODERS },
+    Target { name: "s3", decoders: s3::fuzz::DECODERS },
     Target { name: "mapreduce", decoders: mapreduce::fuzz::DECODERS },
     Target { name: "job", decoders: job::fuzz::DECODERS },
     Target { name: "nodes", decoders: nodes::fuzz::DECODERS },

@@ -1,0 +1,209 @@
+//! Gives a finished file its key, and creates the directories that the key implies.
+
+use std::sync::Arc;
+
+use fs::{
+    EntryChange, SetAttributes,
+    permissions::{ACCESS_ACL, SEARCH, WRITE},
+};
+
+use super::{Bucket, Walk};
+use crate::{
+    conditions::Conditions,
+    error::{Code, Error, Result, no_such_bucket, reply, retry},
+    headers::StoredHeaders,
+    key::Key,
+    node::Node,
+    object::Object,
+    record::{self, ATTRIBUTE, Content, Record},
+    writer::NewFile,
+};
+
+/// The place of a new object.
+struct Target {
+    walk: Walk,
+    replaced: Option<Arc<Node>>,
+}
+
+fn conflict(problem: &str) -> Error {
+    reply(Code::InvalidArgument, format!("The key cannot be a path: {problem}."))
+}
+
+impl Bucket {
+    /// Fails unless the user may store a file under `key` now. Returns the deepest directory of the
+    /// key that exists.
+    pub(crate) async fn check_store(
+        &self,
+        key: &Key,
+        conditions: &Conditions,
+    ) -> Result<Arc<Node>> {
+        Ok(self.target(key, conditions).await?.walk.directory)
+    }
+
+    /// Starts a file for `key`. The directories that are still missing would inherit the same quota,
+    /// group and default ACL as the file does.
+    pub(crate) async fn new_file(&self, key: &Key, conditions: &Conditions) -> Result<NewFile> {
+        retry(|| async move {
+            let directory = self.check_store(key, conditions).await?;
+            NewFile::create(&self.world, &directory, 0o666, self.user.caller()).await
+        })
+        .await
+    }
+
+    /// Makes the finished `file` the object of `key`, atomically and durably.
+    pub(crate) async fn store(
+        &self,
+        key: &Key,
+        conditions: &Conditions,
+        file: Arc<Node>,
+    ) -> Result<()> {
+        let (bucket, key, conditions) = (self.clone(), key.clone(), conditions.clone());
+        let store = async move { retry(|| bucket.try_store(&key, &conditions, &file)).await };
+        self.change_durably(store).await
+    }
+
+    /// Creates the directory that `key` names, and marks it as an object of its own.
+    pub(crate) async fn store_directory(
+        &self,
+        key: &Key,
+        conditions: &Conditions,
+        headers: &StoredHeaders,
+    ) -> Result<()> {
+        let (bucket, key, conditions) = (self.clone(), key.clone(), conditions.clone());
+        let headers = headers.clone();
+        self.change_durably(async move {
+            retry(|| bucket.try_store_directory(&key, &conditions, &headers)).await
+        })
+        .await
+    }
+
+    /// As [`Self::walk`], and fails unless the user may complete the path and write in it.
+    async fn walk_for_writing(&self, key: &Key) -> Result<Walk> {
+        if !self.root.is_in_place().await? {
+            return Err(no_such_bucket());
+        }
+        let walk = self.walk(&key.directories()).await?;
+        if walk.is_blocked {
+            return Err(conflict("a part of it before a slash is a file or a symbolic link"));
+        }
+        walk.directory.require(&self.user, WRITE | SEARCH).await?;
+        Ok(walk)
+    }
+
+    async fn target(&self, key: &Key, conditions: &Conditions) -> Result<Target> {
+        let name = key.file_name().ok_or_else(|| {
+            conflict("it ends in a slash, so it is a directory and holds no data")
+        })?;
+        let walk = self.walk_for_writing(key).await?;
+        let is_complete = walk.depth == key.directories().len();
+        let replaced = if is_complete { walk.directory.child(name).await? } else { None };
+        let mut object = None;
+        if let Some(replaced) = &replaced {
+            if !replaced.is_file() {
+                return Err(conflict("a directory, symbolic link or special file has this name"));
+            }
+            if !conditions.is_empty() {
+                object = Object::load(Arc::clone(replaced), &self.user).await?;
+            }
+        }
+        conditions.check(object.as_ref())?;
+        if let Some(replaced) = &replaced {
+            replaced.require(&self.user, WRITE).await?;
+            replaced.require_removal(&self.user).await?;
+        }
+        Ok(Target { walk, replaced })
+    }
+
+    async fn try_store(&self, key: &Key, conditions: &Conditions, file: &Node) -> Result<()> {
+        let Target { walk, replaced } = self.target(key, conditions).await?;
+        if let Some(replaced) = &replaced {
+            self.copy_permissions(replaced, file).await?;
+        }
+        let directory = self.make_directories(key, &walk).await?;
+        let seen = replaced.as_ref().map(|node| node.attributes);
+        let name = key.file_name().unwrap_or_default();
+        let link =
+            directory.change(&self.root, name, EntryChange::Link(file.ino()), |now| {
+                match (&seen, now) {
+                    (Some(seen), Some(now)) => conditions.still_hold(seen, now),
+                    (Some(_), None) => conditions.is_empty(),
+                    (None, now) => now.is_none(),
+                }
+            });
+        let linked = link.await;
+        if linked.is_err() {
+            self.remove_new_directories(directory, &walk).await;
+        }
+        linked
+    }
+
+    async fn try_store_directory(
+        &self,
+        key: &Key,
+        conditions: &Conditions,
+        headers: &StoredHeaders,
+    ) -> Result<()> {
+        let walk = self.walk_for_writing(key).await?;
+        let exists = walk.depth == key.directories().len();
+        let existing = if exists {
+            Object::load(Arc::clone(&walk.directory), &self.user).await?
+        } else {
+            None
+        };
+        conditions.check(existing.as_ref())?;
+        let directory = self.make_directories(key, &walk).await?;
+        let record = Record::new(&directory.attributes, headers.clone(), Content::empty());
+        directory.put_xattr(ATTRIBUTE, Some(&record::encode(&record))).await?;
+        // Until it was marked, a deletion could remove the directory.
+        if directory.is_in_place().await? { Ok(()) } else { Err(Error::Raced) }
+    }
+
+    /// Creates the directories of `key` that `walk` did not find. Returns the last one.
+    async fn make_directories(&self, key: &Key, walk: &Walk) -> Result<Arc<Node>> {
+        let mut directory = Arc::clone(&walk.directory);
+        for name in &key.directories()[walk.depth..] {
+            match self.make_subdirectory(&directory, name).await {
+                Ok(made) => directory = made,
+                Err(error) => {
+                    self.remove_new_directories(directory, walk).await;
+                    return Err(error);
+                }
+            }
+        }
+        Ok(directory)
+    }
+
+    async fn make_subdirectory(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
+        let made = parent.make_directory(&self.root, name, 0o777, self.user.caller()).await?;
+        // Another directory may have taken the name already.
+        made.require(&self.user, WRITE | SEARCH).await?;
+        Ok(made)
+    }
+
+    /// Removes `deepest` and the directories above it that were made after `walk`, if they are empty.
+    async fn remove_new_directories(&self, deepest: Arc<Node>, walk: &Walk) {
+        for directory in deepest.ancestors() {
+            if directory.ino() == walk.directory.ino()
+                || !directory.try_remove(&self.root).await.unwrap_or(false)
+            {
+                break;
+            }
+        }
+    }
+
+    /// Gives `new` the mode and the ACL of `old`, and its owner and group as far as the user may. An
+    /// overwrite thus does not expose a private file.
+    async fn copy_permissions(&self, old: &Node, new: &Node) -> Result<()> {
+        let user = &self.user;
+        let was = &old.attributes;
+        let is_member = user.gid == was.gid || user.groups.contains(&was.gid);
+        let change = SetAttributes {
+            mode: Some(was.mode & 0o777),
+            uid: (user.uid == 0).then_some(was.uid),
+            gid: (user.uid == 0 || is_member).then_some(was.gid),
+            ..SetAttributes::default()
+        };
+        new.fs.setattr(new.ino(), change).await?;
+        new.put_xattr(ACCESS_ACL, old.xattr(ACCESS_ACL).await?.as_deref()).await
+    }
+}

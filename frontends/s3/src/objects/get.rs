@@ -1,0 +1,174 @@
+//! GET and HEAD of an object.
+
+use std::ops::Range;
+
+use http::{HeaderMap, HeaderValue};
+use s3s::{S3Error, S3Request, S3Response, dto};
+
+use super::{Context, Objects, check_version};
+use crate::{
+    conditions::{Conditions, has_etag},
+    error::{Code, Error, Result, reply, retry},
+    headers::text,
+    key::Key,
+    object::Object,
+    reader::Reader,
+    upload::part_number,
+};
+
+/// What a GET or a HEAD asks for.
+struct Selector<'a> {
+    bucket: &'a str,
+    key: Key,
+    headers: &'a HeaderMap,
+    range: Option<dto::Range>,
+    part: Option<i32>,
+}
+
+/// The answer, without the data.
+struct Selection {
+    object: Object,
+    bytes: Range<u64>,
+    /// Set if only a part of the object was asked for.
+    content_range: Option<String>,
+    headers: HeaderMap,
+}
+
+fn insert(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        headers.insert(name, value);
+    }
+}
+
+impl Selector<'_> {
+    async fn select(&self, context: &Context) -> Result<Selection> {
+        let object = context.bucket(self.bucket).await?.readable_object(&self.key).await?;
+        let mut headers = object.headers.to_reply();
+        insert(&mut headers, "etag", &format!("\"{}\"", object.content.etag));
+        if !Conditions::of_target(self.headers).is_modified(&object)? {
+            let mut error = S3Error::new(Code::NotModified);
+            error.set_headers(headers);
+            return Err(Error::Reply(error));
+        }
+        let size = object.size();
+        let partial = self.partial(&object)?;
+        let content_range =
+            partial.as_ref().map(|it| format!("bytes {}-{}/{size}", it.start, it.end - 1));
+        let wants_checksum = text(self.headers, "x-amz-checksum-mode") == Some("ENABLED");
+        if let Some(checksum) = &object.content.checksum
+            && wants_checksum
+            && partial.is_none()
+        {
+            checksum.add_to(&mut headers);
+        }
+        if self.part.is_some() && !object.content.parts.is_empty() {
+            headers.insert("x-amz-mp-parts-count", object.content.part_count().into());
+        }
+        let bytes = partial.unwrap_or(0..size);
+        headers.insert("content-length", (bytes.end - bytes.start).into());
+        insert(&mut headers, "accept-ranges", "bytes");
+        Ok(Selection { object, bytes, content_range, headers })
+    }
+
+    /// The bytes of the requested range or part, which are never empty. `None` for the whole object.
+    fn partial(&self, object: &Object) -> Result<Option<Range<u64>>> {
+        let (content, size) = (&object.content, object.size());
+        // A client that resumes the download of another version needs all of this one.
+        let is_current =
+            text(self.headers, "if-range").is_none_or(|etag| has_etag(etag, &content.etag));
+        match (self.range, self.part.map(part_number).transpose()?) {
+            (Some(_), Some(_)) => {
+                Err(reply(Code::InvalidRequest, "Give either a range or a part number."))
+            }
+            (Some(range), None) if is_current => {
+                let bytes = range.check(size).ok().filter(|bytes| !bytes.is_empty());
+                let message = || format!("The range is outside of the object's {size} bytes.");
+                bytes.map(Some).ok_or_else(|| reply(Code::InvalidRange, message()))
+            }
+            (_, None) => Ok(None),
+            (None, Some(1)) if content.parts.is_empty() || size == 0 => Ok(None),
+            (None, Some(number)) => {
+                let bytes = content.part_range(number - 1);
+                let bytes = bytes.filter(|bytes| !bytes.is_empty() && bytes.end <= size);
+                bytes.map(Some).ok_or_else(|| reply(Code::InvalidPart, "There is no such part."))
+            }
+        }
+    }
+}
+
+pub(super) async fn get_object(
+    objects: &Objects,
+    request: S3Request<dto::GetObjectInput>,
+) -> Result<S3Response<dto::GetObjectOutput>> {
+    let context = &objects.reader(&request)?;
+    let input = &request.input;
+    check_version(input.version_id.as_deref())?;
+    let selector = &Selector {
+        bucket: &input.bucket,
+        key: Key::parse(&input.key)?,
+        headers: &request.headers,
+        range: input.range,
+        part: input.part_number,
+    };
+    let (selection, body) = retry(|| async move {
+        let selection = selector.select(context).await?;
+        let body = Reader::new(&selection.object.node, selection.bytes.clone()).into_body().await?;
+        Ok((selection, body))
+    })
+    .await?;
+    let Selection { object, content_range, mut headers, .. } = selection;
+    // `s3s` adds the headers that the query overrides.
+    for (name, is_overridden) in [
+        ("cache-control", input.response_cache_control.is_some()),
+        ("content-disposition", input.response_content_disposition.is_some()),
+        ("content-encoding", input.response_content_encoding.is_some()),
+        ("content-language", input.response_content_language.is_some()),
+        ("content-type", input.response_content_type.is_some()),
+        ("expires", input.response_expires.is_some()),
+    ] {
+        if is_overridden {
+            headers.remove(name);
+        }
+    }
+    let output = dto::GetObjectOutput {
+        body: Some(body),
+        content_range,
+        last_modified: Some(object.last_modified()),
+        ..Default::default()
+    };
+    Ok(S3Response::with_headers(output, headers))
+}
+
+pub(super) async fn head_object(
+    objects: &Objects,
+    request: S3Request<dto::HeadObjectInput>,
+) -> Result<S3Response<dto::HeadObjectOutput>> {
+    let context = objects.reader(&request)?;
+    let input = &request.input;
+    check_version(input.version_id.as_deref())?;
+    let selector = Selector {
+        bucket: &input.bucket,
+        key: Key::parse(&input.key)?,
+        headers: &request.headers,
+        range: input.range,
+        part: input.part_number,
+    };
+    let Selection { object, content_range, headers, .. } =
+        retry(|| selector.select(&context)).await?;
+    let last_modified = Some(object.last_modified());
+    let output = dto::HeadObjectOutput { content_range, last_modified, ..Default::default() };
+    Ok(S3Response::with_headers(output, headers))
+}
+
+/// No object has tags. The AWS CLI asks for them before it copies a large object.
+pub(super) async fn get_object_tagging(
+    objects: &Objects,
+    request: S3Request<dto::GetObjectTaggingInput>,
+) -> Result<S3Response<dto::GetObjectTaggingOutput>> {
+    let input = &request.input;
+    let bucket = objects.reader(&request)?.bucket(&input.bucket).await?;
+    check_version(input.version_id.as_deref())?;
+    let key = Key::parse(&input.key)?;
+    retry(|| bucket.readable_object(&key)).await?;
+    Ok(S3Response::new(dto::GetObjectTaggingOutput { tag_set: Vec::new(), version_id: None }))
+}

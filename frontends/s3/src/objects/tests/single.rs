@@ -1,0 +1,217 @@
+//! Operations on one object.
+
+use bytes::Bytes;
+use fs::{SetAttributes, SetTime};
+use futures_util::future::join_all;
+use s3s::Body;
+
+use super::{MIB, Reply, Volume, pattern};
+
+const HELLO_ETAG: &str = "\"5d41402abc4b2a76b9719d911017c592\"";
+
+#[tokio::test]
+async fn object_is_a_file_with_its_headers() {
+    let (volume, s3) = Volume::new().await;
+    let headers = [
+        ("content-type", "text/plain"),
+        ("content-encoding", "gzip, aws-chunked"),
+        ("x-amz-meta-color", "red"),
+        ("x-amz-checksum-crc32", "NhCmhg=="),
+    ];
+    let put = s3.send("PUT /data/a/b/c", &headers, "hello").await.ok();
+    assert_eq!(put.header("etag"), HELLO_ETAG);
+    assert_eq!(volume.read("/data/a/b/c").await, b"hello");
+
+    let other = volume.gateway().await;
+    let got = other.send("GET /data/a/b/c", &[("x-amz-checksum-mode", "ENABLED")], "").await.ok();
+    assert_eq!((got.text().as_str(), got.header("etag")), ("hello", HELLO_ETAG));
+    assert_eq!(got.header("content-encoding"), "gzip");
+    assert_eq!(got.header("x-amz-checksum-crc32"), "NhCmhg==");
+    let overridden = other.get("/data/a/b/c?response-content-type=a/b").await.ok();
+    assert_eq!(overridden.header("content-type"), "a/b");
+
+    s3.send("PUT /data/copy", &[("x-amz-copy-source", "/data/a/b/c")], "").await.ok();
+    let head = s3.send("HEAD /data/copy", &[], "").await.ok();
+    assert_eq!((head.header("content-length"), head.header("etag")), ("5", HELLO_ETAG));
+    assert_eq!(
+        (head.header("content-type"), head.header("x-amz-meta-color")),
+        ("text/plain", "red")
+    );
+}
+
+#[tokio::test]
+async fn ranges_and_conditions_of_a_get() {
+    let (_volume, s3) = Volume::new().await;
+    let data = pattern(2 * MIB + 77);
+    let etag = s3.put("/data/x", data.clone()).await.ok().header("etag").to_owned();
+    assert!(s3.get("/data/x").await.ok().body == data);
+    for (range, bytes) in [("bytes=5-1048600", 5..MIB + 25), ("bytes=-7", 2 * MIB + 70..data.len())]
+    {
+        let got = s3.send("GET /data/x", &[("range", range)], "").await;
+        assert!(got.status == 206 && got.body == data[bytes]);
+    }
+    let list = format!("\"other\", {etag}");
+    for (headers, status) in [
+        (&[("range", "bytes=9999999-")][..], 416),
+        (&[("if-match", "\"other\"")], 412),
+        (&[("if-match", &list), ("if-unmodified-since", "Sat, 29 Oct 1994 19:43:31 GMT")], 200),
+        (&[("if-none-match", &list)], 304),
+        (&[("if-modified-since", "Fri, 29 Oct 2100 19:43:31 GMT")], 304),
+        (&[("if-range", "\"other\""), ("range", "bytes=5-")], 200),
+    ] {
+        assert_eq!(s3.send("GET /data/x", headers, "").await.status, status, "{headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn refused_put_changes_nothing() {
+    let (volume, s3) = Volume::new().await;
+    let metadata = "x".repeat(2048);
+    for (header, status, code) in [
+        (("content-md5", "1B2M2Y8AsgTpgAmY7PhCfg=="), 400, "BadDigest"),
+        (("content-md5", "AAAA"), 400, "InvalidDigest"),
+        (("x-amz-checksum-crc32", "AAAAAA=="), 400, "BadDigest"),
+        (("x-amz-trailer", "x-amz-checksum-crc32"), 400, "IncompleteBody"),
+        (("content-length", "6"), 400, "IncompleteBody"),
+        (("x-amz-decoded-content-length", "4"), 400, "IncompleteBody"),
+        (("content-length", "5368709121"), 400, "EntityTooLarge"),
+        (("x-amz-meta-long", &metadata), 400, "MetadataTooLarge"),
+        (("x-amz-server-side-encryption", "AES256"), 501, "NotImplemented"),
+        (("x-amz-checksum-sha512", "AAAA"), 501, "NotImplemented"),
+        (("x-amz-acl", "public-read"), 501, "NotImplemented"),
+        (("if-match", "*"), 404, "NoSuchKey"),
+    ] {
+        s3.send("PUT /data/a/b", &[header], "hello").await.fails(status, code);
+        assert!(volume.names("/data").await.is_empty(), "{header:?}");
+    }
+}
+
+#[tokio::test]
+async fn every_change_through_a_mount_gives_a_new_etag() {
+    let (volume, s3) = Volume::new().await;
+    s3.send("PUT /data/x", &[("x-amz-meta-a", "b")], "hello").await.ok();
+    let ino = volume.ino("/data/x").await;
+    let mtime = Some(SetTime::At(volume.mount.getattr(ino).await.unwrap().attributes.mtime));
+    let mut etags = vec![HELLO_ETAG.to_owned()];
+    for (data, restores_mtime) in [("jello", true), ("cello", true), ("bello", false)] {
+        volume.mount.write(ino, 0, Bytes::from(data)).await.unwrap();
+        if restores_mtime {
+            volume.mount.setattr(ino, SetAttributes { mtime, ..Default::default() }).await.unwrap();
+        }
+        let got = s3.get("/data/x").await.ok();
+        let etag = got.header("etag").to_owned();
+        assert!(got.text() == data && etag.ends_with("-1\"") && !etags.contains(&etag));
+        assert_eq!(got.header("x-amz-meta-a").is_empty(), !restores_mtime);
+        assert_eq!(s3.get("/data?list-type=2").await.all("ETag"), [etag.as_str()]);
+        etags.push(etag);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn conditional_writes_of_several_gateways_lose_no_update() {
+    let (volume, first) = Volume::new().await;
+    let gateways = [first.clone(), first, volume.gateway().await, volume.gateway().await];
+    let create = |s3| super::Gateway::send(s3, "PUT /data/a/n", &[("if-none-match", "*")], "0");
+    let mut statuses: Vec<u16> =
+        join_all(gateways.iter().map(create)).await.iter().map(|it| it.status).collect();
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 412, 412, 412]);
+
+    join_all(gateways.iter().map(|s3| async move {
+        let mut increments = 0;
+        while increments < 10 {
+            let got = s3.get("/data/a/n").await.ok();
+            let next = (got.text().parse::<u32>().unwrap() + 1).to_string();
+            let put = s3.send("PUT /data/a/n", &[("if-match", got.header("etag"))], next).await;
+            assert!(matches!(put.status, 200 | 412), "{}", put.text());
+            increments += u32::from(put.status == 200);
+        }
+    }))
+    .await;
+    assert_eq!(volume.read("/data/a/n").await, b"40");
+}
+
+#[tokio::test]
+async fn conditional_put_notices_a_mount_during_its_upload() {
+    let (volume, s3) = Volume::new().await;
+    s3.put("/data/old", "hello").await.ok();
+    let append = async {
+        volume.mount.append(volume.ino("/data/old").await, Bytes::from("!")).await.unwrap();
+    };
+    let put = s3.put_during("/data/old", &[("if-match", HELLO_ETAG)], append).await;
+    put.fails(412, "PreconditionFailed");
+    let create = async {
+        assert_eq!(volume.names("/data").await, ["old"]);
+        volume.write("/data/new/x", b"mount").await;
+    };
+    let put = s3.put_during("/data/new/x", &[("if-none-match", "*")], create).await;
+    put.fails(412, "PreconditionFailed");
+    assert_eq!(volume.read("/data/old").await, b"hello!");
+    assert_eq!(volume.read("/data/new/x").await, b"mount");
+}
+
+#[tokio::test]
+async fn get_never_mixes_two_versions() {
+    let (volume, s3) = Volume::new().await;
+    let data = pattern(2 * MIB);
+    s3.put("/data/x", data.clone()).await.ok();
+    let started = s3.call("GET /data/x", &[], Body::empty()).await;
+    s3.put("/data/x", vec![0; 2 * MIB]).await.ok();
+    assert!(Reply::of(started).await.ok().body == data);
+
+    let ino = volume.ino("/data/x").await;
+    for restores_mtime in [false, true] {
+        let started = s3.call("GET /data/x", &[], Body::empty()).await;
+        let mtime = Some(SetTime::At(volume.mount.getattr(ino).await.unwrap().attributes.mtime));
+        volume.mount.write(ino, MIB as u64, Bytes::from("new")).await.unwrap();
+        if restores_mtime {
+            volume.mount.setattr(ino, SetAttributes { mtime, ..Default::default() }).await.unwrap();
+        }
+        let got = Reply::of(started).await;
+        assert!(!got.is_whole && got.body.len() == MIB);
+    }
+}
+
+#[tokio::test]
+async fn delete_removes_only_implied_directories() {
+    let (volume, s3) = Volume::new().await;
+    volume.set_quota("/data/quota", MIB).await;
+    volume.write("/data/by-mount/a/x", b"").await;
+    s3.put("/data/marked/", "").await.ok();
+    let keys = ["by-mount/a/x", "implied/a/x", "marked/a/x", "private/a/x", "quota/a/x"];
+    for key in keys {
+        s3.put(&format!("/data/{key}"), "x").await.ok();
+    }
+    volume.chmod("/data/private", 0o700).await;
+    let objects = keys.map(|key| format!("<Object><Key>{key}</Key></Object>")).concat();
+    let request = format!("<Delete>{objects}<Object><Key>../x</Key></Object></Delete>");
+    let reply = s3.send("POST /data?delete", &[], request).await.ok();
+    assert_eq!(
+        (reply.all("Deleted").len(), reply.all("Code")),
+        (5, vec!["InvalidArgument".into()])
+    );
+    assert_eq!(s3.keys().await, ["marked/", "private/", "quota/"]);
+    s3.delete("/data").await.fails(409, "BucketNotEmpty");
+
+    s3.put("/data/marked/x", "x").await.ok();
+    s3.send("DELETE /data/marked/x", &[("if-match", "other")], "")
+        .await
+        .fails(412, "PreconditionFailed");
+    for key in ["marked/", "marked/x", "private/", "quota/", "missing"] {
+        s3.delete(&format!("/data/{key}")).await.ok();
+    }
+    s3.delete("/data").await.ok();
+    s3.get("/data/x").await.fails(404, "NoSuchBucket");
+}
+
+#[tokio::test]
+async fn put_survives_the_removal_of_its_directory() {
+    let (volume, s3) = Volume::new().await;
+    s3.put("/data/a/b/old", "").await.ok();
+    let delete = async {
+        s3.delete("/data/a/b/old").await.ok();
+        assert!(volume.names("/data").await.is_empty());
+    };
+    s3.put_during("/data/a/b/new", &[], delete).await.ok();
+    assert!(volume.read("/data/a/b/new").await == pattern(MIB).repeat(3));
+}
