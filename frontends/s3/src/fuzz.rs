@@ -10,6 +10,7 @@ use crate::{
     headers::{StoredHeaders, check_supported},
     key::{Key, is_usable},
     record::{Content, Record, UploadRecord},
+    server,
 };
 
 const RECORD: &str = r#"{"size":9,"mtime":[1,2],"headers":{"x-amz-meta-a":"b"},"content":{
@@ -32,6 +33,8 @@ const HEADERS: [&str; 10] = [
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
+    server::fuzz::REQUEST,
+    server::fuzz::CHUNKS,
     Decoder { name: "object key", decode: key, samples: || vec![b"a/b.c".into(), b"a/b/".into()] },
     Decoder { name: "object headers", decode: headers, samples: || vec![join(HEADERS)] },
     Decoder { name: "object record", decode: record, samples: || vec![RECORD.into()] },

@@ -1,7 +1,8 @@
 //! Serves the files of a volume over the S3 protocol. The design is in
 //! `docs/decisions/0062-s3-gateway.md`.
 //!
-//! [`Objects`] implements the operations. Its modules, each of which uses only those before it:
+//! [`Objects`] implements the operations, and a [`Server`] offers them over HTTP. Each module uses
+//! only those before it:
 //!
 //! | Module | Role |
 //! |---|---|
@@ -13,6 +14,7 @@
 //! | `names`, `listing` | Listings in key order |
 //! | `upload`, `cleanup` | Multipart uploads |
 //! | `objects` | The requests and replies of the protocol |
+//! | `server` | Connections, TLS, signatures and access keys |
 
 mod body;
 mod bucket;
@@ -33,9 +35,13 @@ mod object;
 mod objects;
 mod reader;
 mod record;
+mod server;
 mod upload;
 mod writer;
 
 pub use identity::Identity;
 pub use key::BucketNames;
 pub use objects::{Objects, Options};
+pub use server::{
+    Certificate, Credential, KeyError, KeySource, Keys, Server, ServerOptions, Stats,
+};

@@ -25,7 +25,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
     ("mount", Allowed::Only(&["fuse", "fs", "world", "metrics"])),
     ("nbd", Allowed::Only(&["blockstore", "world"])),
     ("backup", Allowed::Only(&["blockstore", "world"])),
-    ("s3", Allowed::Only(&["fs", "world"])),
+    ("s3", Allowed::Only(&["fs", "wire", "world", "metrics"])),
     ("mapreduce", Allowed::Only(&["fs", "lockservice", "wire", "world", "metrics"])),
     ("nodes", Allowed::Only(&["lockservice", "wire", "world"])),
     ("monitor", Allowed::Only(&["metrics", "wire", "world"])),

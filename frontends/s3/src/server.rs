@@ -1,0 +1,160 @@
+//! The HTTP server: accepts connections, authenticates their requests, and passes them to
+//! [`Objects`].
+
+mod auth;
+mod body;
+mod certificate;
+mod checks;
+mod chunks;
+mod connection;
+pub(crate) mod fuzz;
+mod hosts;
+mod keys;
+mod pace;
+mod slots;
+mod socket;
+mod stats;
+
+use std::{sync::Arc, time::Duration};
+
+use s3s::{
+    config::{S3Config, StaticConfigProvider},
+    service::{S3Service, S3ServiceBuilder},
+};
+use wire::Acceptor;
+use world::{Listener, Task, Time, World, watch};
+
+use self::{auth::Authenticator, checks::check_request, hosts::Hosts, slots::Slots};
+pub use self::{
+    certificate::Certificate,
+    keys::{Credential, KeyError, KeySource, Keys},
+    stats::Stats,
+};
+use crate::{BucketNames, Objects, limits::MAX_XML_BYTES};
+
+/// The settings of a [`Server`].
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct ServerOptions {
+    /// Serve HTTPS with this certificate.
+    pub certificate: Option<Arc<Certificate>>,
+    /// `BUCKET.DOMAIN` names a bucket for each of these, and for `localhost`.
+    pub domains: Vec<String>,
+    /// The limit on connections that have sent a valid signature.
+    pub max_connections: usize,
+    /// How long a client may take for the headers of its next request, or for 64 KiB of a body.
+    pub client_timeout: Duration,
+    /// How long a request waits for the cluster.
+    pub outage_timeout: Duration,
+}
+
+impl Default for ServerOptions {
+    fn default() -> Self {
+        Self {
+            certificate: None,
+            domains: Vec::new(),
+            max_connections: 512,
+            client_timeout: Duration::from_secs(60),
+            // Amazon's SDKs give up after a minute of silence.
+            outage_timeout: Duration::from_secs(50),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Serving,
+    /// Requests in flight may finish.
+    Draining,
+    Stopped,
+}
+
+/// What all connections share.
+struct Shared {
+    world: World,
+    service: S3Service,
+    options: ServerOptions,
+    slots: Slots,
+    stats: Arc<Stats>,
+    phase: watch::Sender<Phase>,
+}
+
+impl Shared {
+    fn is_serving(&self) -> bool {
+        *self.phase.borrow() == Phase::Serving
+    }
+
+    async fn wait_for(&self, phase: Phase) {
+        drop(self.phase.subscribe().wait_for(|current| *current >= phase).await);
+    }
+}
+
+/// A running server. It keeps its address until it is dropped.
+pub struct Server {
+    shared: Arc<Shared>,
+    accept_task: Task,
+}
+
+impl Server {
+    /// Starts serving. The caller must not pass a listener that other machines can reach, unless
+    /// `options` has a certificate.
+    #[must_use]
+    pub fn start(
+        world: &World,
+        listener: Box<dyn Listener>,
+        objects: Objects,
+        keys: Arc<Keys>,
+        options: ServerOptions,
+        stats: Arc<Stats>,
+    ) -> Self {
+        let authenticator = Authenticator::new(keys, options.outage_timeout);
+        let mut config = S3Config::default();
+        config.xml_max_body_size = MAX_XML_BYTES;
+        let mut service = S3ServiceBuilder::new(objects);
+        service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        service.set_auth(authenticator.clone());
+        service.set_access(authenticator);
+        service.set_host(Hosts::new(&options.domains));
+        service.set_validation(BucketNames);
+        let (slots, listener) = Slots::limit(listener, options.max_connections);
+        let shared = Arc::new(Shared {
+            world: world.clone(),
+            service: service.build(),
+            options,
+            slots,
+            stats,
+            phase: watch::Sender::new(Phase::Serving),
+        });
+        let accept = accept(Arc::clone(&shared), Acceptor::new(world, listener));
+        Self { shared, accept_task: world.spawn("s3 server", accept) }
+    }
+
+    /// Closes new and idle connections at once, and the others after their current request or at
+    /// `deadline`.
+    pub async fn drain(&self, deadline: Time) {
+        let Shared { world, phase, stats, .. } = &*self.shared;
+        phase.send_replace(Phase::Draining);
+        if world.until(deadline, stats.wait_for_no_connections()).await.is_err() {
+            tracing::warn!("S3 gateway is stopping before all requests have ended; they fail");
+        }
+        phase.send_replace(Phase::Stopped);
+        stats.wait_for_no_connections().await;
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.accept_task.abort();
+        self.shared.phase.send_replace(Phase::Stopped);
+    }
+}
+
+async fn accept(shared: Arc<Shared>, acceptor: Acceptor) {
+    loop {
+        let (stream, handshake) = acceptor.accept().await;
+        if shared.is_serving() {
+            let serve = connection::serve(Arc::clone(&shared), stream, handshake);
+            shared.world.spawn("s3 connection", serve);
+        }
+    }
+}
