@@ -14,6 +14,7 @@ pub(crate) mod quota;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
+pub(crate) mod s3;
 pub(crate) mod settings;
 mod size;
 pub(crate) mod snapshot;
@@ -150,6 +151,9 @@ pub(crate) enum Command {
     /// Back up volumes to a directory or to S3, and mount, restore, verify and prune the backups.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Serve a volume over S3, and manage the access keys.
+    #[command(subcommand)]
+    S3(s3::S3Command),
     /// Limit the bytes and inodes of directory trees, and show their usage.
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
@@ -196,7 +200,7 @@ impl Command {
         match self {
             Self::Dev(Dev { detach, .. }) | Self::Mount(Mount { detach, .. }) => !*detach,
             Self::Run(_) | Self::Coordinator(_) | Self::Block(_) | Self::Worker(_) => true,
-            Self::Volume(VolumeCommand::Export(_)) => true,
+            Self::Volume(VolumeCommand::Export(_)) | Self::S3(s3::S3Command::Serve(_)) => true,
             Self::Backup(backup::BackupCommand::Mount(mount)) => !mount.detach,
             _ => false,
         }
@@ -236,6 +240,10 @@ pub(crate) struct Dev {
     /// Serve no dashboard.
     #[arg(long, conflicts_with = "dashboard")]
     pub(crate) no_dashboard: bool,
+    /// Also serve the files over S3 on a loopback address, and print a key [default: 127.0.0.1:9000,
+    /// or the next free port].
+    #[arg(long, value_name = "ADDRESS", require_equals = true)]
+    pub(crate) s3: Option<Option<std::net::SocketAddr>>,
 }
 
 #[derive(Args, Debug)]

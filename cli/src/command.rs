@@ -23,6 +23,7 @@ pub(crate) mod recover;
 pub(crate) mod registry;
 pub(crate) mod reload;
 pub(crate) mod run;
+pub(crate) mod s3;
 mod scrub;
 pub(crate) mod server;
 pub(crate) mod sessions;

@@ -3,18 +3,21 @@
 
 use std::{
     ffi::OsString,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use client::failure::{Kind, OrFail as _, Outcome};
+use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use monitor::HttpServer;
 use runtime::parent;
 use server::{
     dev::{
+        S3Login,
         datadir::{DataDir, Options},
         run_embedded, run_processes,
     },
+    gateway,
     mounts::mountpoint,
     process::child,
 };
@@ -28,11 +31,14 @@ use crate::{
 
 /// The file in the data directory that has the URL of the dashboard.
 const DASHBOARD_FILE: &str = "run/dashboard.url";
+/// How many ports the S3 gateway tries, from the default one on, before it takes any free port.
+const S3_PORTS: u16 = 10;
 
 /// Starts the same command in the background and returns when the mount is ready.
 pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output) -> Outcome {
     let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
+    let s3 = s3_address(dev)?;
     // Create and validate the directory here, where errors reach the user. Then release its lock
     // for the child.
     let dir = open(world, dev)?;
@@ -44,12 +50,13 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
         arguments.push("--processes".into());
     }
     arguments.extend(dev.dashboard.as_ref().map(|address| format!("--dashboard={address}").into()));
+    arguments.extend(s3.map(|address| format!("--s3={address}").into()));
     arguments.extend(dev.no_dashboard.then(|| "--no-dashboard".into()));
     arguments.extend(["--timeout".into(), humantime::format_duration(timeout).to_string().into()]);
     let pid = child::detach(&arguments, &run.join("dev.log"), timeout)?;
     print_summary(output, &root, &mountpoint, layout.coordinators, started_at.elapsed());
     output.line(&format!("stop:            plumeria stop {}", dev.dir.display()));
-    output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid, "dashboard": dashboard_url(&root)}));
+    output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid, "dashboard": dashboard_url(&root), "s3": S3Login::read(&root)}));
     Ok(())
 }
 
@@ -57,6 +64,7 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
 pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Output) -> Outcome {
     let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
+    let s3 = s3_address(dev)?;
     let dir = open(world, dev)?;
     let _dashboard = start_dashboard(world, dev, &dir).await?;
     let on_ready = || {
@@ -72,9 +80,9 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
         }
     };
     if dev.processes {
-        run_processes(world, &dir, &mountpoint, timeout, on_ready).await
+        run_processes(world, &dir, &mountpoint, s3, timeout, on_ready).await
     } else {
-        run_embedded(world, &dir, &mountpoint, timeout, on_ready).await
+        run_embedded(world, &dir, &mountpoint, s3, timeout, on_ready).await
     }
 }
 
@@ -93,6 +101,24 @@ fn check_mountpoint(dev: &Dev) -> Outcome<PathBuf> {
     let mountpoint = mountpoint::check(&dev.mountpoint, &dev.dir)?;
     mountpoint::warn_if_not_empty(&mountpoint);
     Ok(mountpoint)
+}
+
+/// The gateway's address, with a fixed port, which it keeps if its process is restarted.
+fn s3_address(dev: &Dev) -> Outcome<Option<SocketAddr>> {
+    let Some(given) = dev.s3 else { return Ok(None) };
+    if given.is_some_and(|address| !address.ip().is_loopback()) {
+        return Err(Failure::usage(
+            "--s3 takes only a loopback address: serve other machines with `plumeria s3 serve`",
+        ));
+    }
+    if given.is_some_and(|address| address.port() != 0) {
+        return Ok(given);
+    }
+    let ports = (gateway::DEFAULT_PORT..gateway::DEFAULT_PORT + S3_PORTS).chain([0]);
+    let defaults: Vec<SocketAddr> = ports.map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
+    let candidates = given.map_or(defaults, |address| vec![address]);
+    let free = TcpListener::bind(candidates.as_slice()).and_then(|it| it.local_addr());
+    free.map(Some).or_fail(Kind::Failed, || "cannot find a port for S3".to_owned())
 }
 
 /// Starts the dashboard, and stores its URL. The cluster runs without one if it cannot have the
@@ -140,6 +166,12 @@ fn print_summary(
     ));
     if let Some(url) = dashboard_url(root) {
         output.line(&format!("dashboard:       {url}"));
+    }
+    if let Some(S3Login { endpoint, access_key_id, secret_access_key, .. }) = S3Login::read(root) {
+        output.line(&format!(
+            "list buckets:    AWS_ACCESS_KEY_ID={access_key_id} \
+             AWS_SECRET_ACCESS_KEY={secret_access_key} aws s3 ls --endpoint-url {endpoint}"
+        ));
     }
     output.line(&format!("mount again:     plumeria mount {dir} OTHER_MOUNTPOINT"));
     output.line(&format!("show status:     plumeria status {dir}"));

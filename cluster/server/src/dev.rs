@@ -2,10 +2,12 @@
 
 pub mod datadir;
 pub mod embedded;
+mod gateway;
 mod processes;
 
 use std::{
     ffi::OsString,
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -19,6 +21,7 @@ use job::worker::Worker;
 use runtime::{parent, signals::Shutdown};
 use world::World;
 
+pub use self::gateway::S3Login;
 use self::{datadir::DataDir, embedded::Embedded, processes::Processes};
 use crate::mounts::{
     Plan, attachment::Attachment, handover::supervision::Supervision, mounted::Mounted,
@@ -29,11 +32,12 @@ use crate::mounts::{
 const TICK: Duration = Duration::from_millis(200);
 
 /// Runs every role in this process, until a shutdown signal arrives or the mount ends. A reload
-/// moves the mount to a child process.
+/// moves the mount to a child process. With `s3`, a gateway listens there.
 pub async fn run_embedded(
     world: &World,
     dir: &DataDir,
     mountpoint: &Path,
+    s3: Option<SocketAddr>,
     timeout: Duration,
     on_ready: impl FnOnce(),
 ) -> Outcome {
@@ -49,11 +53,19 @@ pub async fn run_embedded(
         job_proxy: None,
     };
     let (access, supervision) = (embedded.access(), Supervision::of_embedded_mount()?);
-    let mounted =
-        Mounted::start(world, access, &plan, &attachment, supervision, None, None, timeout).await;
-    let (mounted, mut listener, mut shutdown) = match mounted {
-        Ok(mounted) => mounted,
-        Err(failure) => {
+    // After a crash, each may need locks of the session that the other one replaces.
+    let (mounted, gateway) = tokio::join!(
+        Mounted::start(world, access, &plan, &attachment, supervision, None, None, timeout),
+        gateway::start(world, dir, access, s3, timeout),
+    );
+    let ((mounted, mut listener, mut shutdown), gateway) = match (mounted, gateway) {
+        (Ok(mounted), Ok(gateway)) => (mounted, gateway),
+        (Ok((mounted, ..)), Err(failure)) => {
+            mounted.stop(timeout).await.and(embedded.stop().await)?;
+            return Err(failure);
+        }
+        (Err(failure), gateway) => {
+            gateway::stop(dir, gateway.ok().flatten(), timeout).await;
             embedded.stop().await?;
             return Err(failure);
         }
@@ -80,6 +92,7 @@ pub async fn run_embedded(
             (mounted.stop(timeout).await, stopped)
         }
     };
+    gateway::stop(dir, gateway, timeout).await;
     embedded.stop().await?;
     let _ = std::fs::remove_file(pid_file);
     unmounted.and(stopped)
@@ -103,11 +116,18 @@ pub async fn run_processes(
     world: &World,
     dir: &DataDir,
     mountpoint: &Path,
+    s3: Option<SocketAddr>,
     timeout: Duration,
     on_ready: impl FnOnce(),
 ) -> Outcome {
     let pid_file = write_run_files(dir)?;
-    let mut processes = Processes::start(world, dir, mountpoint, timeout).await?;
+    let mut processes = Processes::start(world, dir, mountpoint, s3, timeout).await?;
+    if let Some(address) = s3
+        && let Err(failure) = S3Login::publish(world, dir, address, timeout).await
+    {
+        processes.stop().await;
+        return Err(failure);
+    }
     let mut shutdown = Shutdown::listen()?;
     parent::report_ready();
     on_ready();
@@ -120,6 +140,7 @@ pub async fn run_processes(
         processes.tick().await;
     }
     processes.stop().await;
+    S3Login::remove(dir);
     let _ = std::fs::remove_file(pid_file);
     Ok(())
 }
@@ -127,6 +148,7 @@ pub async fn run_processes(
 /// Writes the files through which other processes find the cluster. Returns the pid file.
 fn write_run_files(dir: &DataDir) -> Outcome<PathBuf> {
     config::write(&dir.client_file(), &dir.client())?;
+    S3Login::remove(dir);
     let pid_file = dir.run().join("dev.pid");
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
         .or_fail(Kind::Failed, || format!("cannot write {}", pid_file.display()))?;

@@ -1,6 +1,6 @@
 //! Runs and administers the servers and mounts of a cluster.
 //!
-//! [`role`] and [`mounts`] assemble one role each from the library crates. [`dev`] runs a whole
+//! [`role`], [`mounts`] and [`gateway`] assemble one role each from the library crates. [`dev`] runs a whole
 //! cluster, and [`node`] the servers of one machine. [`admin`] reads and changes a running cluster, and
 //! [`recover`] rebuilds one that has lost its coordinators.
 //!
@@ -17,6 +17,7 @@ pub mod backups;
 pub mod dev;
 pub mod doctor;
 pub mod drain;
+pub mod gateway;
 pub mod mounts;
 pub mod node;
 pub mod process;

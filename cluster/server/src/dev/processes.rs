@@ -2,6 +2,7 @@
 
 use std::{
     ffi::OsString,
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -19,7 +20,7 @@ pub(super) struct Processes<'a> {
     dir: &'a DataDir,
     /// The limit on the start of a process, and on its stop.
     timeout: Duration,
-    /// Each has its node ID, except for the mount.
+    /// Each has its node ID, except for the mount and the S3 gateway.
     services: Vec<Service<Option<u64>>>,
 }
 
@@ -29,6 +30,7 @@ impl<'a> Processes<'a> {
         world: &'a World,
         dir: &'a DataDir,
         mountpoint: &Path,
+        s3: Option<SocketAddr>,
         timeout: Duration,
     ) -> Outcome<Self> {
         let mut processes = Self { world, dir, timeout, services: Vec::new() };
@@ -37,6 +39,9 @@ impl<'a> Processes<'a> {
         }
         processes.update_block_servers().await?;
         processes.add_mount(mountpoint);
+        if let Some(address) = s3 {
+            processes.add_gateway(address);
+        }
         for config in dir.workers() {
             processes.add("worker", Tier::Client, config.node, &config)?;
         }
@@ -62,6 +67,13 @@ impl<'a> Processes<'a> {
         let log = self.dir.run().join(format!("mount-{name}.log"));
         let arguments = super::mount_arguments(self.dir, mountpoint);
         let spec = Spec { restart: Restart::Never, ..self.spec(Tier::Client, arguments, log) };
+        self.services.push(Service::new(None, spec));
+    }
+
+    fn add_gateway(&mut self, address: SocketAddr) {
+        let flags = ["s3", "serve", "--of-dev", &format!("--listen={address}")].map(OsString::from);
+        let arguments = flags.into_iter().chain([self.dir.client_file().into()]).collect();
+        let spec = self.spec(Tier::Client, arguments, self.dir.run().join("s3.log"));
         self.services.push(Service::new(None, spec));
     }
 
