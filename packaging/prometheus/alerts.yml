@@ -264,3 +264,17 @@ groups:
         annotations:
           summary: "Files on {{ $labels.instance }} have lost changes or locks"
           description: "`plumeria doctor` on its machine names them."
+      - alert: PlumeriaS3Errors
+        expr: rate(plumeria_s3_responses_total{class="5xx"}[5m]) > 0.05 * ignoring(class) sum without(class) (rate(plumeria_s3_responses_total[5m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The S3 gateway {{ $labels.instance }} fails more than 5% of its requests"
+          description: "See its log and `plumeria health`. Unsupported requests and those above --max-connections count too."
+      - alert: PlumeriaS3CertificateExpiring
+        expr: plumeria_s3_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the S3 gateway {{ $labels.instance }} expires within a week"
+          description: "Replace the files of --tls-cert and --tls-key. The gateway needs no restart."

@@ -465,3 +465,28 @@ tests:
             exp_annotations:
               summary: "Files on a:/mnt have lost changes or locks"
               description: "`plumeria doctor` on its machine names them."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_s3_responses_total{instance="a", class="2xx"}', values: 0+100x130}
+      - {series: 'plumeria_s3_responses_total{instance="a", class="5xx"}', values: 0+1x29 30+10x100}
+    alert_rule_test:
+      - {eval_time: 25m, alertname: PlumeriaS3Errors}
+      - eval_time: 60m
+        alertname: PlumeriaS3Errors
+        exp_alerts:
+          - exp_labels: {"instance": "a", "severity": "warning"}
+            exp_annotations:
+              summary: "The S3 gateway a fails more than 5% of its requests"
+              description: "See its log and `plumeria health`. Unsupported requests and those above --max-connections count too."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_s3_certificate_expiry_timestamp_seconds{instance="a"}', values: 606600x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaS3CertificateExpiring}
+      - eval_time: 60m
+        alertname: PlumeriaS3CertificateExpiring
+        exp_alerts:
+          - exp_labels: {"instance": "a", "severity": "warning"}
+            exp_annotations:
+              summary: "The certificate of the S3 gateway a expires within a week"
+              description: "Replace the files of --tls-cert and --tls-key. The gateway needs no restart."
