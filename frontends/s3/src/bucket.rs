@@ -1,5 +1,6 @@
 //! A bucket as one user sees it, and the lookup of keys in it.
 
+mod permissions;
 mod remove;
 mod store;
 
@@ -79,18 +80,21 @@ impl Bucket {
         Ok(object)
     }
 
-    /// Runs `change` and makes its result durable. It goes on if the client disconnects, so that it
-    /// leaves no directory behind that it was about to fill or to remove.
+    /// Runs `change`, and makes durable what it did or was refused by. It goes on if the client
+    /// disconnects, so that it leaves no directory behind that it was about to fill or to remove.
     pub(crate) async fn change_durably<T: Send + 'static>(
         &self,
         change: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let (sender, receiver) = oneshot::channel();
+        let fs = Arc::clone(&self.root.fs);
         self.world.spawn("S3 change", async move {
-            let _ = sender.send(change.await);
+            let outcome = match change.await {
+                Err(Error::Fs(error)) => Err(Error::Fs(error)),
+                outcome => fs.sync_metadata().await.map_err(Error::from).and(outcome),
+            };
+            let _ = sender.send(outcome);
         });
-        let result = receiver.await.map_err(|_| fs::Error::Closed)??;
-        self.root.fs.sync_metadata().await?;
-        Ok(result)
+        receiver.await.map_err(|_| fs::Error::Closed)?
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fs::{
     Attributes,
-    permissions::{ACCESS_ACL, DEFAULT_ACL, WRITE},
+    permissions::{ACCESS_ACL, DEFAULT_ACL},
 };
 
 use super::Bucket;
@@ -14,7 +14,6 @@ use crate::{
     key::Key,
     node::{Node, is_same_version},
     object::Object,
-    record::ATTRIBUTE,
 };
 
 impl Bucket {
@@ -40,8 +39,7 @@ impl Bucket {
             conditions.check(Some(&object))?;
         }
         if node.is_directory() && !node.is_empty().await? {
-            node.require(&self.user, WRITE).await?;
-            node.put_xattr(ATTRIBUTE, None).await?;
+            self.mark_directory(&node, None).await?;
             return Ok(Some(node));
         }
         node.require_removal(&self.user).await?;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use fs::{
-    EntryChange, SetAttributes,
-    permissions::{ACCESS_ACL, SEARCH, WRITE},
+    EntryChange,
+    permissions::{SEARCH, WRITE},
 };
 
-use super::{Bucket, Walk};
+use super::{Bucket, Walk, permissions::Permissions};
 use crate::{
     conditions::Conditions,
     error::{Code, Error, Result, no_such_bucket, reply, retry},
@@ -43,11 +43,16 @@ impl Bucket {
     /// Starts a file for `key`. The directories that are still missing would inherit the same quota,
     /// group and default ACL as the file does.
     pub(crate) async fn new_file(&self, key: &Key, conditions: &Conditions) -> Result<NewFile> {
-        retry(|| async move {
+        let created = retry(|| async move {
             let directory = self.check_store(key, conditions).await?;
             NewFile::create(&self.world, &directory, 0o666, self.user.caller()).await
         })
-        .await
+        .await;
+        // A client that repeats a request may take the object that refuses it for its own.
+        if matches!(created, Err(Error::Reply(_))) && !conditions.is_empty() {
+            self.root.fs.sync_metadata().await?;
+        }
+        created
     }
 
     /// Makes the finished `file` the object of `key`, atomically and durably.
@@ -58,8 +63,11 @@ impl Bucket {
         file: Arc<Node>,
     ) -> Result<()> {
         let (bucket, key, conditions) = (self.clone(), key.clone(), conditions.clone());
-        let store = async move { retry(|| bucket.try_store(&key, &conditions, &file)).await };
-        self.change_durably(store).await
+        let initial = Permissions::of(&file).await?;
+        self.change_durably(async move {
+            retry(|| bucket.try_store(&key, &conditions, &file, &initial)).await
+        })
+        .await
     }
 
     /// Creates the directory that `key` names, and marks it as an object of its own.
@@ -114,11 +122,19 @@ impl Bucket {
         Ok(Target { walk, replaced })
     }
 
-    async fn try_store(&self, key: &Key, conditions: &Conditions, file: &Node) -> Result<()> {
+    async fn try_store(
+        &self,
+        key: &Key,
+        conditions: &Conditions,
+        file: &Node,
+        initial: &Permissions,
+    ) -> Result<()> {
         let Target { walk, replaced } = self.target(key, conditions).await?;
-        if let Some(replaced) = &replaced {
-            self.copy_permissions(replaced, file).await?;
-        }
+        let permissions = match &replaced {
+            Some(old) => Permissions::of(old).await?.for_replacement(&self.user, initial),
+            None => initial.clone(),
+        };
+        permissions.apply_to(file).await?;
         let directory = self.make_directories(key, &walk).await?;
         let seen = replaced.as_ref().map(|node| node.attributes);
         let name = key.file_name().unwrap_or_default();
@@ -153,9 +169,29 @@ impl Bucket {
         conditions.check(existing.as_ref())?;
         let directory = self.make_directories(key, &walk).await?;
         let record = Record::new(&directory.attributes, headers.clone(), Content::empty());
-        directory.put_xattr(ATTRIBUTE, Some(&record::encode(&record))).await?;
+        self.mark_directory(&directory, Some(&record::encode(&record))).await?;
         // Until it was marked, a deletion could remove the directory.
         if directory.is_in_place().await? { Ok(()) } else { Err(Error::Raced) }
+    }
+
+    /// Sets or removes the record of a directory, with the rights that a mount needs for that.
+    pub(super) async fn mark_directory(
+        &self,
+        directory: &Node,
+        record: Option<&[u8]>,
+    ) -> Result<()> {
+        let own = &directory.attributes;
+        directory.require(&self.user, WRITE).await?;
+        if !self.user.passes_sticky_bit(own, own) {
+            return Err(reply(
+                Code::AccessDenied,
+                "The directory is sticky, and has another owner.",
+            ));
+        }
+        if !directory.is_in_place().await? {
+            return Err(Error::Raced);
+        }
+        directory.put_xattr(ATTRIBUTE, record).await
     }
 
     /// Creates the directories of `key` that `walk` did not find. Returns the last one.
@@ -189,21 +225,5 @@ impl Bucket {
                 break;
             }
         }
-    }
-
-    /// Gives `new` the mode and the ACL of `old`, and its owner and group as far as the user may. An
-    /// overwrite thus does not expose a private file.
-    async fn copy_permissions(&self, old: &Node, new: &Node) -> Result<()> {
-        let user = &self.user;
-        let was = &old.attributes;
-        let is_member = user.gid == was.gid || user.groups.contains(&was.gid);
-        let change = SetAttributes {
-            mode: Some(was.mode & 0o777),
-            uid: (user.uid == 0).then_some(was.uid),
-            gid: (user.uid == 0 || is_member).then_some(was.gid),
-            ..SetAttributes::default()
-        };
-        new.fs.setattr(new.ino(), change).await?;
-        new.put_xattr(ACCESS_ACL, old.xattr(ACCESS_ACL).await?.as_deref()).await
     }
 }

@@ -79,6 +79,22 @@ async fn modes_groups_and_acls_apply() {
 }
 
 #[tokio::test]
+async fn overwrite_does_not_give_the_rights_of_one_group_to_another() {
+    let (volume, s3) = Volume::new().await;
+    let file = volume.write("/data/file", b"").await;
+    let change = fs::SetAttributes { mode: Some(0o664), gid: Some(77), ..Default::default() };
+    volume.mount.setattr(file, change).await.unwrap();
+    let member = fs::permissions::User { groups: vec![77], ..user(ALICE) };
+    for (user, gid, mode) in
+        [(user(0), 77, 0o664), (member, 77, 0o664), (user(ALICE), ALICE, 0o644)]
+    {
+        s3.with_key(user, &[], false).put("/data/file", "new").await.ok();
+        let now = fs::path::stat(&volume.mount, "/data/file").await.unwrap();
+        assert_eq!((now.uid, now.gid, now.mode), (ALICE, gid, mode));
+    }
+}
+
+#[tokio::test]
 async fn no_key_and_no_link_leaves_the_bucket() {
     let (volume, s3) = Volume::new().await;
     volume.write("/other/secret", b"secret").await;
