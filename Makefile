@@ -34,7 +34,7 @@ test-old-kernel: need ## run the mounted tests on Debian 12's Linux 6.1 under QE
 	@./scripts/old-kernel-tests $(FILTER)
 
 test-units: build ## run the systemd units under a real systemd in a container, as root
-	@./scripts/need systemd-container iproute2 libnbd-bin procps
+	@./scripts/need systemd-container iproute2 libnbd-bin procps curl openssl
 	@./scripts/package/check-units
 
 endurance: build ## run real programs on two mounts with default settings (DURATION=30m SEED=1)
