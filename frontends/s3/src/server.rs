@@ -7,6 +7,7 @@ mod certificate;
 mod checks;
 mod chunks;
 mod connection;
+mod failed_condition;
 pub(crate) mod fuzz;
 mod hosts;
 mod keys;

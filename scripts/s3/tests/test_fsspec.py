@@ -6,7 +6,7 @@ from fsspec.tests import abstract
 
 
 class Fixtures(abstract.AbstractFixtures):
-    @pytest.fixture(scope="class")
+    @pytest.fixture
     def fs(self, cluster, gateway):
         key, secret = cluster.key["access_key_id"], cluster.key["secret_access_key"]
         return s3fs.S3FileSystem(key=key, secret=secret, endpoint_url=gateway.url)
@@ -37,4 +37,9 @@ class TestPipe(abstract.AbstractPipeTests, Fixtures):
 
 
 class TestOpen(abstract.AbstractOpenTests, Fixtures):
-    pass
+    def test_open_exclusive(self, fs, fs_target):
+        """fsspec expects the error from `open`, but s3fs sends no request before `close`."""
+        fs.pipe_file(fs_target, b"data")
+        with pytest.raises(FileExistsError), fs.open(fs_target, "xb") as file:
+            file.write(b"other")
+        assert fs.cat_file(fs_target) == b"data"

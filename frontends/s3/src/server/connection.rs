@@ -15,8 +15,8 @@ use wire::Handshake;
 use world::Stream;
 
 use super::{
-    Phase, Shared, auth::Exchange, body::RequestBody, check_request, pace::Pace, slots::Admission,
-    socket::Socket,
+    Phase, Shared, auth::Exchange, body::RequestBody, check_request, failed_condition, pace::Pace,
+    slots::Admission, socket::Socket,
 };
 
 /// The limit on the request line and the headers together. hyper also allows only 100 headers.
@@ -90,6 +90,7 @@ async fn respond(
     // The query is left out, because it may hold a signature.
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let expects_continue = request.headers().contains_key(header::EXPECT);
+    let condition = failed_condition::only_condition(request.headers());
     let response = match check_request(request.method(), request.uri(), request.headers()) {
         Err(refusal) => refusal.to_http_response().ok(),
         Ok(()) => {
@@ -101,6 +102,9 @@ async fn respond(
         }
     };
     let mut response = response.unwrap_or_else(internal_error);
+    if let Some(condition) = condition {
+        failed_condition::add_to(&mut response, condition);
+    }
     let (status, duration) = (response.status(), clock.now().since(started_at));
     // The body of a failed request may be unread. An empty body gets no `100 Continue`, after which
     // older releases of botocore misread the next response.
