@@ -179,27 +179,29 @@ def modified_mappings_are_unreadable_in_an_outage(a, b, _daemon, coordinator):
 
 
 def waiting_calls_do_not_keep_mapped_pages(a, b, _daemon, coordinator):
+    # A truncation that extends the file must read its partial last page.
+    size = 12 * MIB + 1
     for name in ("truncated", "read"):
-        write(f"{a}/{name}", b"o" * 8 * MIB)
+        write(f"{a}/{name}", b"o" * size)
     truncated, busy = mappings = [map_file(f"{b}/{name}") for name in ("truncated", "read")]
     fds = [os.open(f"{b}/{name}", os.O_RDWR) for name in ("truncated", "read")]
     for mapping in mappings:
         mapping.madvise(mmap.MADV_RANDOM)
     os.posix_fadvise(fds[1], 0, 0, os.POSIX_FADV_RANDOM)
-    last = 8 * MIB - PAGE
+    late = 8 * MIB
     for mapping in mappings:
-        mapping[0] = mapping[last] - 1
+        mapping[0] = mapping[late] - 1
     servers = [coordinator, *map(read, glob.glob(f"{a}/../data/run/block-*.pid"))]
     with ThreadPoolExecutor(100) as pool, contextlib.ExitStack() as outage:
         for server in servers:
             outage.enter_context(frozen(server))
         # These calls need the block servers, so they wait before the lease lapses.
-        truncation = pool.submit(error_of, os.ftruncate, fds[0], 4 * MIB + 1)
+        truncation = pool.submit(error_of, os.ftruncate, fds[0], size + PAGE)
         reads = [pool.submit(os.pread, fds[1], 1, MIB + n * 16 * PAGE) for n in range(90)]
-        eventually(lambda: not any(is_cached(it, last) for it in mappings), "the pages are dropped")
+        eventually(lambda: not any(is_cached(it, late) for it in mappings), "the pages are dropped")
     equal({it.result() for it in reads}, {b"o"})
     equal(truncation.result(), "EIO")
-    equal((truncated[:2], busy[:2], len(read(f"{a}/truncated"))), (b"no", b"no", 8 * MIB))
+    equal((truncated[:2], busy[:2], len(read(f"{a}/truncated"))), (b"no", b"no", size))
 
 
 def lost_stores_do_not_undo_other_writes(a, b, daemon, coordinator):
