@@ -265,7 +265,7 @@ groups:
           summary: "Files on {{ $labels.instance }} have lost changes or locks"
           description: "`plumeria doctor` on its machine names them."
       - alert: PlumeriaS3Errors
-        expr: rate(plumeria_s3_responses_total{class="5xx"}[5m]) > 0.05 * ignoring(class) sum without(class) (rate(plumeria_s3_responses_total[5m]))
+        expr: rate(plumeria_s3_responses_total{class="5xx"}[5m]) > ignoring(class) 0.05 * sum without(class) (rate(plumeria_s3_responses_total[5m]))
         for: 10m
         labels: {severity: warning}
         annotations:
