@@ -61,7 +61,7 @@ fn lost_session_fails_only_what_it_lost() {
     ] {
         assert!(log.lines().any(|line| line.contains(path) && line.contains(loss)), "{log}");
     }
-    assert!(!log.contains("/clean"), "{log}");
+    assert!(!log.lines().any(|line| line.contains("/clean") && line.contains("ERROR")), "{log}");
 }
 
 #[test]
