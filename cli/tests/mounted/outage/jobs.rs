@@ -18,7 +18,16 @@ fn start_job() -> (Cluster, Process) {
     let [started, go] = ["started", "go"].map(|name| cluster.text(name));
     let mapper = format!("touch {started}; until [ -e {go} ]; do sleep 0.1; done; cat");
     let mut job = Command::new(program());
-    job.args(["mr", "streaming", "-D", "plumeria.shell=true", "-mapper", &mapper, "-reducer", "cat"]);
+    job.args([
+        "mr",
+        "streaming",
+        "-D",
+        "plumeria.shell=true",
+        "-mapper",
+        &mapper,
+        "-reducer",
+        "cat",
+    ]);
     job.args(["-input", &cluster.text("mnt/in"), "-output", &cluster.text("mnt/out")]);
     let job = Process::start(&mut job, &cluster.path("job.log")).unwrap();
     eventually(TIMEOUT, || {
