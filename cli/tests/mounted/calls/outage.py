@@ -200,7 +200,8 @@ def waiting_calls_do_not_keep_mapped_pages(a, b, _daemon, coordinator):
         reads = [pool.submit(os.pread, fds[1], 1, MIB + n * 16 * PAGE) for n in range(90)]
         eventually(lambda: not any(is_cached(it, late) for it in mappings), "the pages are dropped")
     equal({it.result() for it in reads}, {b"o"})
-    equal(truncation.result(), "EIO")
+    # The truncation fails only if it blocked the invalidation: the page may have been clean.
+    size = {"EIO": size, None: size + PAGE}[truncation.result()]
     equal((truncated[:2], busy[:2], len(read(f"{a}/truncated"))), (b"no", b"no", size))
 
 
