@@ -66,8 +66,8 @@ impl Sessions {
         Err(error_out(error))
     }
 
-    /// Like other write-back, a held write outlasts the limit of calls. The kernel can no longer be
-    /// told of an error, so any error counts as a loss.
+    /// Like other write-back, a held write outlasts the limit of calls. The kernel already has its
+    /// reply, so any error counts as a loss.
     async fn finish_held(
         self: Arc<Self>,
         write: MappedWrite,
