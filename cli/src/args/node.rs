@@ -12,6 +12,8 @@ use wire::{
 const MIN_CERT_LIFETIME: Duration = Duration::from_secs(4);
 /// The longest lifetime of a certificate or token.
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+/// The number of machines that fit into the record of a token.
+pub(crate) const MAX_RECORDED_USES: u32 = 3000;
 
 /// The flags that describe a machine.
 #[derive(Args, Debug)]
@@ -81,6 +83,9 @@ pub(crate) struct Join {
     /// Read the token from a file, which keeps it out of the process list.
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub(crate) token_file: Option<PathBuf>,
+    /// Join with the role mount although /dev/fuse is unusable, as in an unprivileged container.
+    #[arg(long)]
+    pub(crate) skip_fuse_check: bool,
     #[command(flatten)]
     pub(crate) machine: MachineFlags,
 }
@@ -137,6 +142,21 @@ fn parse_role(text: &str) -> Result<TokenRole, String> {
     }
 }
 
+/// The number of machines that may join with a token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum TokenUses {
+    Limited(u32),
+    Unlimited,
+}
+
+fn parse_uses(text: &str) -> Result<TokenUses, String> {
+    match text.parse() {
+        Ok(uses @ 1..=MAX_RECORDED_USES) => Ok(TokenUses::Limited(uses)),
+        _ if text == "unlimited" => Ok(TokenUses::Unlimited),
+        _ => Err(format!("expected a number from 1 to {MAX_RECORDED_USES}, or unlimited")),
+    }
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct TokenCreate {
     #[command(flatten)]
@@ -148,9 +168,9 @@ pub(crate) struct TokenCreate {
     /// How long the token is valid.
     #[arg(long, value_name = "D", value_parser = parse_ttl, default_value = "1h")]
     pub(crate) ttl: Duration,
-    /// Number of machines that may join with the token.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=3000))]
-    pub(crate) uses: u32,
+    /// Number of machines that may join with the token: up to 3000, or unlimited.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = parse_uses)]
+    pub(crate) uses: TokenUses,
     /// Limit the jobs role to this user and these groups.
     #[arg(long, value_name = "UID:GID[:GID...]", value_parser = parse_user)]
     pub(crate) user: Option<JobUser>,

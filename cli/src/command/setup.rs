@@ -50,7 +50,9 @@ pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: 
         _ => read_input(Path::new("-"))?,
     }
     .parse()?;
-    let node = setup::join(world, &join.dir, &token, &machine(&join.machine), timeout).await?;
+    let mut options = machine(&join.machine);
+    options.skip_fuse_check = join.skip_fuse_check;
+    let node = setup::join(world, &join.dir, &token, &options, timeout).await?;
     let has_backup_role = has_backup_role(world, &node, timeout).await.unwrap_or_else(|error| {
         tracing::warn!("cannot ask whether this node has the role backup: {error:#}");
         false

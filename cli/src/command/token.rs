@@ -19,7 +19,7 @@ use super::{
     default_cluster,
 };
 use crate::{
-    args::node::{TokenCommand, TokenCreate, TokenRole},
+    args::node::{MAX_RECORDED_USES, TokenCommand, TokenCreate, TokenRole, TokenUses},
     output::Output,
 };
 
@@ -44,7 +44,7 @@ pub(crate) async fn run(
                     } else {
                         volumes(token).join(",")
                     },
-                    format!("{} of {}", token.used(), token.uses),
+                    describe_use(token),
                     time_left(world, token.expires_at),
                 ]
             };
@@ -97,7 +97,13 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
     let addresses = current.coordinators.into_iter().map(|peer| peer.address).collect();
     let token = Token::generate(world.rng(), ClusterId(client.cluster), ca, addresses, wanted);
     let expires_at = world.clock.wall().seconds + create.ttl.as_secs().cast_signed();
-    let mut record = TokenRecord::new(&token, create.user.clone(), expires_at, create.uses);
+    let (uses, admitted) = match create.uses {
+        TokenUses::Limited(1) => (1, "1 machine".to_owned()),
+        TokenUses::Limited(uses) => (uses, format!("{uses} machines")),
+        TokenUses::Unlimited => (MAX_RECORDED_USES, "any number of machines".to_owned()),
+    };
+    let mut record = TokenRecord::new(&token, create.user.clone(), expires_at, uses);
+    record.unlimited = create.uses == TokenUses::Unlimited;
     record.volumes.extend(create.volume.iter().cloned());
     record.backup = create.roles.contains(&TokenRole::Backup);
     record.s3 = create.roles.contains(&TokenRole::S3);
@@ -117,14 +123,9 @@ async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: 
         let dir = if is_server { "/var/lib/plumeria" } else { "/etc/plumeria" };
         let disk = if record.roles.contains(&GrantKind::Block) { " --disk PATH" } else { "" };
         crate::output::notice(&format!(
-            "token {} admits {} and expires {}\nnext, on the new machine: plumeria join {dir} \
-             TOKEN{disk}",
+            "token {} admits {admitted} and expires {}\nnext, on the new machine: plumeria join \
+             {dir} TOKEN{disk}",
             record.id,
-            if record.uses == 1 {
-                "1 machine".to_owned()
-            } else {
-                format!("{} machines", record.uses)
-            },
             time_left(world, expires_at),
         ));
     }
@@ -155,6 +156,15 @@ async fn warn_of_missing_volumes(
     }
 }
 
+fn describe_use(token: &TokenRecord) -> String {
+    let used = token.used();
+    if !token.unlimited {
+        return format!("{used} of {}", token.uses);
+    }
+    let or_more = if used < token.uses as usize { "" } else { "+" };
+    format!("{used}{or_more} of unlimited")
+}
+
 fn roles(token: &TokenRecord) -> Vec<String> {
     let backup = token.backup.then(|| "backup".to_owned());
     let s3 = token.s3.then(|| "s3".to_owned());
@@ -172,6 +182,7 @@ fn to_json(token: &TokenRecord) -> Value {
         "volumes": volumes(token),
         "user": token.user.as_ref().map(|(uid, gids)| json!({ "uid": uid, "gids": gids })),
         "uses": token.uses,
+        "unlimited": token.unlimited,
         "used": token.used(),
         "expires_at": timestamp(token.expires_at),
     })

@@ -189,6 +189,30 @@ async fn retried_and_concurrent_joins_use_a_token_once_each() {
 }
 
 #[tokio::test]
+async fn unlimited_token_admits_more_machines_than_it_records() {
+    let cluster = Fixture::start().await;
+    let token = cluster.token(GrantKind::Mount, 3600, 1).await;
+    let mut record = cluster.catalog.tokens().await.unwrap().remove(0);
+    record.unlimited = true;
+    cluster.catalog.add_token(&record).await.unwrap();
+
+    let (a, b, c) = (key(), key(), key());
+    let joined = tokio::try_join!(
+        cluster.join(&token, &a),
+        cluster.join(&token, &b),
+        cluster.join(&token, &c)
+    );
+    let (first, second, third) = joined.unwrap();
+    assert_eq!(BTreeSet::from([first.node, second.node, third.node]).len(), 3);
+    assert_eq!(cluster.join(&token, &c).await.unwrap(), third);
+    assert_eq!(cluster.catalog.tokens().await.unwrap()[0].used(), 1);
+
+    record.expires_at -= 3601;
+    cluster.catalog.add_token(&record).await.unwrap();
+    assert_refused(cluster.join(&token, &key()).await, "has expired");
+}
+
+#[tokio::test]
 async fn join_needs_a_valid_token_and_a_reachable_machine() {
     let cluster = Fixture::start().await;
     let expired = cluster.token(GrantKind::Mount, -1, 1).await;

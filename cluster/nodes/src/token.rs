@@ -154,6 +154,9 @@ pub struct TokenRecord {
     pub expires_at: i64,
     /// The number of machines that may join.
     pub uses: u32,
+    /// Further machines may join after those. They are not recorded, which bounds the record's size.
+    #[serde(default)]
+    pub unlimited: bool,
     /// The SHA-256 hash of the secret.
     hash: String,
     /// The key fingerprints of the machines that have used the token.
@@ -173,12 +176,13 @@ impl TokenRecord {
             s3: false,
             expires_at,
             uses,
+            unlimited: false,
             hash: hash_of(&token.secret),
             used_by: BTreeSet::new(),
         }
     }
 
-    /// The number of machines that have used the token.
+    /// The number of machines that have used the token, up to `uses`.
     #[must_use]
     pub fn used(&self) -> usize {
         self.used_by.len()
@@ -208,8 +212,9 @@ impl TokenRecord {
         if now.seconds >= record.expires_at {
             return Err(refuse("has expired"));
         }
-        record.used_by.insert(key.to_owned());
-        if record.used() > record.uses as usize {
+        if record.used() < record.uses as usize {
+            record.used_by.insert(key.to_owned());
+        } else if !record.unlimited && !record.used_by.contains(key) {
             return Err(refuse("is used up"));
         }
         Ok(record)

@@ -9,6 +9,33 @@ use crate::{
 };
 
 #[test]
+fn containers_without_fuse_join_with_an_unlimited_token() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
+    cluster.start("a");
+    let a = cluster.text("a");
+    let create = |uses| ["token", "create", a.as_str(), "--roles", "mount", "--uses", uses];
+    assert_rejected(&create("3001"), 2, "or unlimited");
+    let created = cluster.one(&create("unlimited"));
+    assert_eq!(created["unlimited"], true);
+
+    let join = |name: &str, flags: &[&str]| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", r#"mount -t tmpfs none /dev && exec "$@""#, "-"]);
+        command.arg(program()).args(["join", &cluster.text(name)]).args(flags);
+        command.arg(created["token"].as_str().unwrap()).output().unwrap()
+    };
+    let refused = describe(&join("first", &[]));
+    assert!(refused.contains("pass --skip-fuse-check"), "{refused}");
+    for name in ["first", "second", "first"] {
+        let joined = join(name, &["--skip-fuse-check"]);
+        assert!(joined.status.success(), "{}", describe(&joined));
+    }
+    let listed = describe(&cluster.run(&["token", "ls", &a]));
+    assert!(listed.contains("2 of unlimited"), "{listed}");
+}
+
+#[test]
 fn tokens_are_revoked_and_a_mounted_client_is_removed_by_force() {
     let mut cluster = Machines::new();
     cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);

@@ -282,6 +282,9 @@ pub async fn join(
     if existing.is_none() {
         preflight::check_directory(&dir, &plan)?;
     }
+    if !machine.skip_fuse_check {
+        preflight::check_fuse(&plan)?;
+    }
     let _lock = lock_unchanged(&dir, existing.as_ref())?;
     let listeners = preflight::check_machine(world, &plan, existing.as_ref()).await?;
     let application = Application {

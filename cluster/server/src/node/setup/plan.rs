@@ -41,6 +41,8 @@ pub struct MachineOptions {
     pub port: Option<u16>,
     /// The address on which its servers listen.
     pub listen: Option<IpAddr>,
+    /// The machine may get the role `mount` although it cannot open `/dev/fuse`.
+    pub skip_fuse_check: bool,
 }
 
 /// What the machine will be, apart from its number.

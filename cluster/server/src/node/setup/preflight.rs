@@ -51,7 +51,7 @@ pub(super) fn check_directory(dir: &NodeDir, plan: &Plan) -> Outcome {
     Ok(())
 }
 
-/// Checks the new disks, FUSE and the ports.
+/// Checks the new disks and the ports.
 pub(super) async fn check_machine(
     world: &World,
     plan: &Plan,
@@ -68,7 +68,6 @@ pub(super) async fn check_machine(
         check_differs(disk, &others)?;
         others.push(disk.clone());
     }
-    check_fuse(plan)?;
     let mut listeners = Listeners { addresses: Vec::new(), open: Vec::new() };
     // The ports do not depend on the node number.
     for grant in nodes::grants_for(0, &plan.roles, plan.disks.len(), None) {
@@ -171,7 +170,8 @@ pub(crate) fn check_differs(disk: &Path, others: &[PathBuf]) -> Outcome {
     Ok(())
 }
 
-fn check_fuse(plan: &Plan) -> Outcome {
+/// Checks that a machine with a role for mounting can mount.
+pub(super) fn check_fuse(plan: &Plan) -> Outcome {
     let is_mount = |role: &GrantKind| matches!(role, GrantKind::Mount | GrantKind::MountReadOnly);
     if !plan.roles.iter().any(is_mount) {
         return Ok(());
@@ -185,6 +185,7 @@ fn check_fuse(plan: &Plan) -> Outcome {
     );
     // The role `backup` needs no mount, and its token names it as `mount-ro`.
     if plan.roles.contains(&GrantKind::Mount) && plan.roles.iter().all(is_mount) {
+        let message = format!("{message}. If it need not mount, pass --skip-fuse-check");
         return Err(Failure::new(Kind::Failed, message));
     }
     tracing::warn!("{message}");
