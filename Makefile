@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/plumeria/targe
 # The stand-in for the next release, to which `rolling-upgrade` upgrades. Only the command line is compiled once more.
 NEXT = cargo build --release --quiet --workspace --features plumeria-cli/next-version --bin plumeria-next
 
-.PHONY: help demo check test build deb need endurance test-old-kernel test-units crash bench clean
+.PHONY: help demo check test build deb need endurance test-all test-old-kernel test-units crash bench clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -27,8 +27,11 @@ check: ## everyday checks, without root: formatting, lints, and the tests that m
 	@./scripts/need --build-only
 	@./scripts/test-steps --check
 
-test: ## everything that CI runs, as root; lists what it installs (STEPS="build mounted" selects; scripts/test-steps --list)
+test: ## what CI runs, as root; lists what it installs (STEPS="build mounted" selects; scripts/test-steps --list)
 	@./scripts/test-steps $(STEPS)
+
+test-all: ## `make test` with all of the long scenarios instead of a third
+	@./scripts/test-steps --all
 
 test-old-kernel: need ## run the mounted tests on Debian 12's Linux 6.1 under QEMU (FILTER=names::)
 	@./scripts/old-kernel-tests $(FILTER)
