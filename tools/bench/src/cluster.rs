@@ -1,7 +1,8 @@
-//! A file system under test: Plumeria, MooseFS, bindfs or a local directory.
+//! A file system under test: Plumeria, MooseFS, JuiceFS, bindfs or a local directory.
 //!
 //! Each lives in its own directory, and is unmounted, stopped and removed on drop.
 
+pub(crate) mod juicefs;
 pub(crate) mod moosefs;
 mod tcp;
 
@@ -10,10 +11,13 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
+    thread,
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail};
 use launcher::{Launcher, Process, detach, is_mounted};
+use rustix::process::{Pid, Signal, kill_process};
 
 use self::tcp::Layout;
 use crate::{
@@ -25,12 +29,15 @@ use crate::{
 const LOG_LINES: usize = 3;
 /// The exit code of `plumeria` for an unknown command.
 const USAGE_ERROR: i32 = 2;
+/// How long the daemon of a peer may take to exit after its unmount, before it is killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The software that serves a [`Cluster`].
 pub(crate) enum Backend {
     /// The path is that of the `plumeria` binary.
     Plumeria(PathBuf),
     MooseFs,
+    JuiceFs,
     Bindfs,
     Local,
 }
@@ -61,9 +68,7 @@ pub(crate) struct Mount {
 enum Daemon {
     /// A detached daemon of this `plumeria` binary.
     Plumeria(PathBuf),
-    Child {
-        _process: Process,
-    },
+    Child(Process),
 }
 
 /// A fresh directory on a file system.
@@ -75,7 +80,7 @@ pub(crate) struct TestDir<'a> {
 /// A view of a [`TestDir`] with cold caches.
 pub(crate) struct ColdDir {
     pub(crate) dir: PathBuf,
-    _mount: Option<Mount>,
+    mount: Option<Mount>,
 }
 
 impl Cluster {
@@ -103,7 +108,8 @@ impl Cluster {
     ) -> Result<Self> {
         let program = match &backend {
             Backend::Plumeria(program) => program.clone(),
-            _ => find_program()?,
+            // The launcher only tries it on mounts that are left over.
+            _ => PathBuf::from("plumeria"),
         };
         let launcher = Launcher::new(program, scratch_in(parent)?);
         for dir in ["data", "mnt"] {
@@ -121,6 +127,7 @@ impl Cluster {
                 tcp::start(&mut self.launcher, &self.network.servers(), layout)?;
             }
             Backend::MooseFs => moosefs::start(&mut self.launcher, &self.network)?,
+            Backend::JuiceFs => juicefs::start(&mut self.launcher, &client)?,
             Backend::Bindfs => {}
             Backend::Local => return Ok(()),
         }
@@ -152,6 +159,15 @@ impl Cluster {
         Ok(rustix::fs::syncfs(fs::File::open(self.launcher.root())?)?)
     }
 
+    /// Suspends one of Plumeria's block servers for `duration`. Its connections stay open.
+    pub(crate) fn freeze_block_server(&self, duration: Duration) -> Result<()> {
+        let id = self.launcher.process_id(&format!("block-{}", tcp::BLOCK_SERVERS[0]))?;
+        let pid = Pid::from_raw(id.cast_signed()).context("the block server has no process")?;
+        kill_process(pid, Signal::STOP)?;
+        thread::sleep(duration);
+        Ok(kill_process(pid, Signal::CONT)?)
+    }
+
     /// Where the file system is mounted.
     pub(crate) fn mounted(&self) -> PathBuf {
         self.launcher.path("mnt")
@@ -174,6 +190,7 @@ impl Cluster {
                 return Ok(mount);
             }
             Backend::MooseFs => moosefs::mount(host, &self.network, &path, &log)?,
+            Backend::JuiceFs => juicefs::mount(host, &path, &log)?,
             Backend::Bindfs => Process::start(
                 Command::new("bindfs").arg("-f").arg(self.launcher.path("data")).arg(&path),
                 &log,
@@ -181,7 +198,7 @@ impl Cluster {
             Backend::Local => bail!("a local directory has no second mount"),
         };
         wait_for(&format!("a mount on {}", path.display()), || Ok(is_mounted(&path)?))?;
-        Ok(Mount { path, pid: process.id(), daemon: Daemon::Child { _process: process } })
+        Ok(Mount { path, pid: process.id(), daemon: Daemon::Child(process) })
     }
 
     /// Mounts Plumeria with a detached daemon.
@@ -223,17 +240,20 @@ impl Cluster {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        let result = match &self.daemon {
+        let result = match &mut self.daemon {
             Daemon::Plumeria(program) => {
                 let umount = |flags: &[&str]| {
-                    let mut umount = Command::new(program);
+                    let mut umount = Command::new(&*program);
                     run_checked(
                         umount.arg("umount").args(flags).arg(&self.path).stdout(Stdio::null()),
                     )
                 };
                 umount(&[]).or_else(|_| umount(&["--force"]))
             }
-            Daemon::Child { .. } => detach(&self.path).map_err(Into::into),
+            Daemon::Child(process) => detach(&self.path)
+                .and_then(|()| process.wait_for_exit(EXIT_TIMEOUT))
+                .map(drop)
+                .map_err(Into::into),
         };
         if let Err(error) = result {
             eprintln!("warning: {error:#}");
@@ -257,14 +277,24 @@ impl<'a> TestDir<'a> {
     /// Syncs and drops the kernel's caches. A distributed file system also gets a fresh mount.
     pub(crate) fn cold(&self) -> Result<ColdDir> {
         run_checked(Command::new("sync").arg("-f").arg(self.dir()))?;
-        let is_distributed =
-            matches!(self.cluster.backend, Backend::Plumeria(_) | Backend::MooseFs);
+        let is_distributed = !matches!(self.cluster.backend, Backend::Bindfs | Backend::Local);
         let mount = is_distributed.then(|| self.cluster.mount("cold")).transpose()?;
         run_checked(&mut Command::new("sync"))?;
         fs::write("/proc/sys/vm/drop_caches", "3")
             .context("drop the kernel caches (needs root)")?;
         let dir = mount.as_ref().map_or_else(|| self.dir(), |mount| mount.path.join(&self.name));
-        Ok(ColdDir { dir, _mount: mount })
+        Ok(ColdDir { dir, mount })
+    }
+
+    /// Takes a snapshot, and returns the directory in it with cold caches. Only Plumeria has one.
+    pub(crate) fn cold_snapshot(&self) -> Result<Option<ColdDir>> {
+        let Backend::Plumeria(program) = &self.cluster.backend else { return Ok(None) };
+        let mut create = self.cluster.network.clients()[0].command(program);
+        create.args(["snapshot", "create"]).arg(self.cluster.launcher.path("data")).arg(&self.name);
+        run_checked(create.stdout(Stdio::null()))?;
+        let mount = self.cold()?.mount.context("Plumeria has no mount")?;
+        let dir = mount.path.join(".snapshots").join(&self.name).join(&self.name);
+        Ok(Some(ColdDir { dir, mount: Some(mount) }))
     }
 }
 

@@ -1,12 +1,15 @@
-//! Compares Plumeria with MooseFS, bindfs and the local disk.
+//! Compares Plumeria with MooseFS, JuiceFS, bindfs and the local disk.
 
 mod chart;
+mod data_set;
+mod databases;
 mod large_file;
 mod multi_mount;
 mod page;
 pub(crate) mod paired;
 mod results;
 mod runner;
+mod sections;
 mod shared_files;
 mod single_mount;
 mod table;
@@ -15,19 +18,19 @@ mod workloads;
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
-    time::{Duration, Instant},
 };
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Parser};
 
 use self::{
     results::{Kind, System},
     runner::Runner,
-    table::{Report, format_value},
-    workloads::Workload,
+    sections::SECTIONS,
+    table::{Format, format_value},
+    workloads::{WORKLOADS, Workload},
 };
-use crate::supervisor;
+use crate::{cluster::find_program, supervisor, tree::Tree};
 
 /// The options that all comparisons of mounted file systems share.
 #[derive(Args)]
@@ -35,14 +38,15 @@ pub(crate) struct Options {
     /// Runs of each workload on each file system; the median is reported.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Number of files in the small-file workloads.
+    /// Number of files in the small-file workloads. `loader` uses 20 times as many, and `many-files`
+    /// 100 times.
     #[arg(long, default_value_t = 5_000)]
     files: usize,
     /// Size of the sequentially written and read file, in MiB.
     #[arg(long, default_value_t = 256)]
     mib: u64,
     /// Only these workloads, separated by commas.
-    #[arg(long, value_delimiter = ',', value_parser = workloads::all().map(|workload| workload.name).collect::<Vec<_>>())]
+    #[arg(long, value_delimiter = ',', value_parser = WORKLOADS.iter().map(|workload| workload.name).collect::<Vec<_>>())]
     only: Vec<String>,
     /// A directory on the disk to measure; a scratch directory is created in it.
     #[arg(long, default_value = "/var/tmp")]
@@ -50,6 +54,16 @@ pub(crate) struct Options {
     /// Print one JSON line per result.
     #[arg(long)]
     json: bool,
+    /// The `plumeria` binary to measure [default: the one beside this program].
+    #[arg(long)]
+    program: Option<PathBuf>,
+}
+
+impl Options {
+    fn program(&self) -> Result<PathBuf> {
+        let Some(program) = &self.program else { return find_program() };
+        program.canonicalize().with_context(|| format!("`--program`: {}", program.display()))
+    }
 }
 
 /// Options of the comparison with other file systems.
@@ -57,6 +71,9 @@ pub(crate) struct Options {
 pub(crate) struct CompareOptions {
     #[command(flatten)]
     shared: Options,
+    /// Only these sections, separated by commas.
+    #[arg(long, value_delimiter = ',', value_parser = SECTIONS.iter().map(|section| section.name).collect::<Vec<_>>())]
+    sections: Vec<String>,
     /// Add a column for another `plumeria` binary, such as the last release.
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
@@ -73,8 +90,8 @@ pub(crate) struct CompareOptions {
     /// Run only the workloads of `--round-trip`.
     #[arg(long, requires = "round_trip")]
     no_loopback: bool,
-    /// Replace the tables in this Markdown page, and write the chart to images/benchmarks.svg beside
-    /// it.
+    /// In this Markdown page, replace each section of which all workloads ran, and redraw
+    /// images/benchmarks.svg beside it.
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
 }
@@ -85,6 +102,7 @@ struct Input {
     mib: u64,
     /// A tar archive of a source tree.
     tar: PathBuf,
+    tree: Tree,
 }
 
 impl Input {
@@ -102,6 +120,7 @@ pub(crate) fn run(options: &CompareOptions) -> Result<ExitCode> {
         *rounds > 0 && *files > 0 && *mib > 0,
         "`--rounds`, `--files` and `--mib` must not be 0"
     );
+    options.shared.program()?;
     if let Some(program) = &options.baseline {
         ensure!(program.is_file(), "`--baseline`: {} is not a file", program.display());
     }
@@ -115,28 +134,26 @@ pub(crate) fn run(options: &CompareOptions) -> Result<ExitCode> {
 }
 
 fn measure_and_report(options: &CompareOptions, scratch: &Path) -> Result<()> {
-    let started = Instant::now();
     let mut runner = Runner::new(options, scratch)?;
-    let mut report = Report::default();
-    if !options.no_loopback {
-        report.loopback = runner.run_on_loopback()?;
+    let mut wrong = Vec::new();
+    while let Some(report) = runner.run_next_section()? {
+        if !options.shared.json {
+            let text = report.render(Format::Text);
+            runner.suspend_progress(|| println!("{}\n{text}", report.section.title));
+        }
+        if let Some(path) = &options.page {
+            let outcome = if report.is_complete {
+                page::write(path, &report, options)?;
+                "replaced the section"
+            } else {
+                "some workloads did not run, so the page keeps its section"
+            };
+            runner.log(&format!("{}: {outcome} `{}`", path.display(), report.section.name));
+        }
+        let errors = report.measurements.iter().filter(|one| one.row.kind == Kind::Errors);
+        let errors = errors.filter(|one| one.value(System::Plumeria) != Some(0.0));
+        wrong.extend(errors.map(|one| one.row.name));
     }
-    if options.round_trip > 0 {
-        report.delayed = runner.run_with_delay(Duration::from_millis(options.round_trip))?;
-    }
-    drop(runner);
-    if !options.shared.json {
-        print!("{}", report.to_text());
-    }
-    if let Some(path) = &options.page {
-        page::write(path, &report, &page::describe_run(options, started.elapsed()))?;
-        eprintln!("wrote the tables in {}, and the chart", path.display());
-    }
-    let all = report.loopback.measurements.iter().chain(&report.delayed.measurements);
-    let wrong: Vec<_> = all
-        .filter(|one| one.row.kind == Kind::Errors && one.value(System::Plumeria) != Some(0.0))
-        .map(|one| one.row.name)
-        .collect();
     ensure!(wrong.is_empty(), "Plumeria returned wrong results: {}", wrong.join("; "));
     Ok(())
 }

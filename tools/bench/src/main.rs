@@ -14,6 +14,7 @@ mod disk;
 mod locks;
 mod measure;
 mod network;
+mod postgres;
 mod raft_core;
 mod replication;
 mod scale;
@@ -36,11 +37,11 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare Plumeria with MooseFS, bindfs and the local disk (default).
+    /// Compare Plumeria with MooseFS, JuiceFS, bindfs and the local disk (default).
     ///
-    /// Plumeria runs as three coordinators and three block servers on TCP. MooseFS, `--round-trip`
-    /// and the workloads with cold caches need root. The exit code is 1 if Plumeria returns stale
-    /// or damaged data.
+    /// Plumeria runs as three coordinators and three block servers on TCP. MooseFS, JuiceFS,
+    /// `--round-trip` and the workloads with cold caches need root. The exit code is 1 if Plumeria
+    /// returns stale or damaged data.
     #[command(args_override_self = true)]
     Compare(compare::CompareOptions),
     /// Compare TLS with plain TCP, on two clusters of separate processes on loopback.

@@ -4,15 +4,40 @@ use std::{
     fs,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
+    ptr,
+    thread::ScopedJoinHandle,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result};
 use launcher::Scratch;
+use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
 /// Creates the scratch directory of a benchmark in `parent`.
 pub(crate) fn scratch_in(parent: &Path) -> Result<Scratch> {
     Ok(Scratch::new(parent, "plumeria-bench.")?)
+}
+
+/// Waits for a thread, and returns its result.
+pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
+    thread.join().ok().context("a workload thread panicked")?
+}
+
+/// Whether every page of `file`, which must not be empty, is in the kernel's page cache.
+#[expect(unsafe_code, reason = "`mincore` needs a mapping, and rustix has no safe call for either")]
+pub(crate) fn is_resident(file: &fs::File) -> Result<bool> {
+    let length = usize::try_from(file.metadata()?.len())?;
+    let mut pages = vec![0_u8; length.div_ceil(rustix::param::page_size())];
+    // SAFETY: the kernel chooses the address, nothing accesses the mapping, and `pages` has one
+    // byte for each of its pages.
+    unsafe {
+        let address = mmap(ptr::null_mut(), length, ProtFlags::READ, MapFlags::PRIVATE, file, 0)?;
+        let failed = libc::mincore(address, length, pages.as_mut_ptr()) != 0;
+        let error = failed.then(std::io::Error::last_os_error);
+        munmap(address, length)?;
+        error.map_or(Ok(()), Err).context("mincore")?;
+    }
+    Ok(pages.iter().all(|page| page & 1 == 1))
 }
 
 /// Synced appends per second from one thread, written like a Raft log: 64 bytes at a time into
@@ -58,9 +83,7 @@ pub(crate) fn synced_writes(path: &Path, threads: u32, time: Duration) -> Result
     std::thread::scope(|scope| {
         let all: Vec<_> =
             paths.iter().map(|path| scope.spawn(|| write_and_sync(path, time))).collect();
-        let times =
-            all.into_iter().map(|one| one.join().ok().context("a writer thread panicked")?);
-        Ok(times.collect::<Result<Vec<_>>>()?.concat())
+        Ok(all.into_iter().map(join).collect::<Result<Vec<_>>>()?.concat())
     })
 }
 
@@ -135,4 +158,21 @@ pub(crate) fn system_cpu_time() -> Result<Duration> {
         stat.lines().next().context("stat")?.split_whitespace().flat_map(str::parse).collect();
     let busy = all.iter().take(7).sum::<u64>() - all[3] - all[4];
     Ok(Duration::from_millis(busy * 1000 / rustix::param::clock_ticks_per_second()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, io::Write as _};
+
+    use super::{is_resident, scratch_in};
+
+    #[test]
+    fn a_file_is_resident_only_if_all_its_pages_are() {
+        let scratch = scratch_in(&std::env::temp_dir()).unwrap();
+        let mut file = fs::File::create_new(scratch.path().join("file")).unwrap();
+        file.write_all(&[1; 10_000]).unwrap();
+        assert!(is_resident(&file).unwrap());
+        file.set_len(64 << 20).unwrap();
+        assert!(!is_resident(&file).unwrap());
+    }
 }

@@ -8,7 +8,7 @@ use std::{
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -37,6 +37,12 @@ pub(crate) fn worker_scratch() -> Option<PathBuf> {
 /// Restarts [`RUN_TIMEOUT`], and records what the worker does next.
 pub(crate) fn heartbeat(scratch: &Path, activity: &str) -> Result<()> {
     fs::write(scratch.join(HEARTBEAT_FILE), activity).context("write the heartbeat file")
+}
+
+/// Restarts [`RUN_TIMEOUT`] within a long run, if this process is the worker.
+pub(crate) fn extend_deadline() -> Result<()> {
+    let Some(scratch) = worker_scratch() else { return Ok(()) };
+    Ok(fs::File::open(scratch.join(HEARTBEAT_FILE))?.set_modified(SystemTime::now())?)
 }
 
 /// Runs this program again as the worker, with a scratch directory in `parent`.

@@ -10,7 +10,7 @@ use world::World;
 use crate::network::Host;
 
 const CLUSTER: ClusterId = ClusterId(0xbe);
-const BLOCK_SERVERS: [u64; 3] = [11, 12, 13];
+pub(super) const BLOCK_SERVERS: [u64; 3] = [11, 12, 13];
 
 /// The variable parts of a Plumeria cluster.
 #[derive(Clone, Copy)]

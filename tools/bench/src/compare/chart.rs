@@ -1,37 +1,39 @@
-//! Draws Plumeria's speed relative to MooseFS and bindfs as an SVG bar chart on a logarithmic scale.
+//! Draws Plumeria's speed relative to its peers as an SVG bar chart on a logarithmic scale.
 
 use maud::{Markup, html};
 
 use super::{
     results::{Kind, Measurement, System},
-    table::{Report, Section, format_value},
+    table::format_value,
 };
 
 /// Each panel's reference system, and the x coordinate at which both are equally fast.
-const PANELS: [(System, f64); 2] = [(System::MooseFs, 510.0), (System::Bindfs, 850.0)];
-const WIDTH: usize = 1040;
+const PANELS: [(System, f64); 3] =
+    [(System::MooseFs, 510.0), (System::JuiceFs, 770.0), (System::Bindfs, 1030.0)];
+const WIDTH: usize = 1180;
 const MARGIN: usize = 16;
-const LABEL_RIGHT: usize = 345;
+const LABEL_RIGHT: usize = 385;
 const HEADER_HEIGHT: usize = 56;
 const SECTION_HEADER_HEIGHT: usize = 48;
 const ROW_HEIGHT: usize = 19;
 /// The length of a bar for a factor of ten.
-const DECADE_WIDTH: f64 = 68.0;
+const DECADE_WIDTH: f64 = 50.0;
 /// The ratios with a grid line. Longer bars are cut at the outermost lines.
 const GRID: [f64; 5] = [0.01, 0.1, 1.0, 10.0, 100.0];
 const FASTER: &str = "#2166ac";
 const SLOWER: &str = "#d6604d";
 
-pub(super) fn render(report: &Report) -> String {
+/// Draws the measurements of each section below its title.
+pub(super) fn render(tables: &[(&str, Vec<Measurement>)]) -> String {
     let mut height = HEADER_HEIGHT;
     let mut sections = Vec::new();
-    for section in [&report.loopback, &report.delayed] {
+    for (title, measurements) in tables {
         let is_compared = |one: &&Measurement| {
             one.row.kind != Kind::Errors && PANELS.iter().any(|panel| one.speed(panel.0).is_some())
         };
-        let rows: Vec<_> = section.measurements.iter().filter(is_compared).collect();
+        let rows: Vec<_> = measurements.iter().filter(is_compared).collect();
         if !rows.is_empty() {
-            sections.push(draw_section(section, &rows, height));
+            sections.push(draw_section(title, &rows, height));
             height += SECTION_HEADER_HEIGHT + rows.len() * ROW_HEIGHT + MARGIN;
         }
     }
@@ -52,10 +54,7 @@ pub(super) fn render(report: &Report) -> String {
     chart.into_string() + "\n"
 }
 
-fn draw_section(section: &Section, rows: &[&Measurement], top: usize) -> Markup {
-    let title = section.round_trip.map_or("On loopback".to_owned(), |(wanted, _)| {
-        format!("With a {} ms round trip between hosts", wanted.as_millis())
-    });
+fn draw_section(title: &str, rows: &[&Measurement], top: usize) -> Markup {
     let first = top + SECTION_HEADER_HEIGHT;
     let bottom = first + rows.len() * ROW_HEIGHT;
     let panels = PANELS.iter().filter(|panel| rows.iter().any(|one| one.speed(panel.0).is_some()));
@@ -110,7 +109,7 @@ fn without_unit(name: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::{FASTER, Kind, Report, SLOWER, bar_length, render};
+    use super::{FASTER, Kind, SLOWER, bar_length, render};
     use crate::compare::results::{
         System::{MooseFs, Plumeria},
         testing::measurement,
@@ -119,28 +118,27 @@ mod tests {
     #[test]
     fn wins_point_right_and_losses_point_left() {
         let values = [(Plumeria, 10.0), (MooseFs, 1.0)];
-        let mut report = Report::default();
-        report.loopback.measurements = vec![
+        let measurements = vec![
             measurement("a & b, 1/s", Kind::Rate, &values),
             measurement("latency, ms", Kind::Cost, &values),
             measurement("stale reads", Kind::Errors, &values),
             measurement("idle mount, MiB", Kind::Cost, &values[..1]),
         ];
-        let svg = render(&report);
+        let svg = render(&[("compared", measurements), ("empty", Vec::new())]);
         assert!(
-            svg.contains(&format!(r#"x="510" y="107" width="68" height="13" fill="{FASTER}""#))
+            svg.contains(&format!(r#"x="510" y="107" width="50" height="13" fill="{FASTER}""#))
         );
         assert!(
-            svg.contains(&format!(r#"x="442" y="126" width="68" height="13" fill="{SLOWER}""#))
+            svg.contains(&format!(r#"x="460" y="126" width="50" height="13" fill="{SLOWER}""#))
         );
         assert!(svg.contains(">a &amp; b<"));
-        for absent in ["stale", "idle", "bindfs", "round trip"] {
+        for absent in ["stale", "idle", "bindfs", "empty"] {
             assert!(!svg.contains(absent), "{absent}");
         }
     }
 
     #[test]
     fn extreme_ratios_stay_inside_the_panel() {
-        assert_eq!([0.0, 1.0, f64::INFINITY].map(bar_length), [-136.0, 0.0, 136.0]);
+        assert_eq!([0.0, 1.0, f64::INFINITY].map(bar_length), [-100.0, 0.0, 100.0]);
     }
 }

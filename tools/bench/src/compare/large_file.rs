@@ -1,23 +1,19 @@
 //! Workloads on one large file of incompressible data: sequential I/O and random reads.
 
-use std::{
-    fs,
-    io::{Read as _, Write as _},
-    os::unix::fs::FileExt as _,
-    path::Path,
-};
+use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path};
 
 use anyhow::{Result, ensure};
 use rand_xoshiro::{
     SplitMix64,
     rand_core::{RngCore as _, SeedableRng as _},
 };
+use rustix::fs::{Advice, fadvise};
 
-use super::{
-    Input,
-    single_mount::{rate, timed},
+use super::{Input, results::NOT_MEASURED, single_mount::timed};
+use crate::{
+    cluster::TestDir,
+    measure::{is_resident, system_cpu_time},
 };
-use crate::cluster::TestDir;
 
 const FILE_NAME: &str = "large";
 /// The size of a sequential read or write, in bytes.
@@ -29,7 +25,7 @@ const RANDOM_DATA_MIB: usize = 16;
 /// The largest file for random reads, in MiB.
 pub(super) const MAX_RANDOM_FILE_MIB: u64 = 512;
 /// The number of random reads, in percent of `--files`.
-const RANDOM_READS: u64 = 40;
+const RANDOM_READS: u64 = 200;
 
 /// Writes and syncs the file, and returns the duration in seconds.
 fn write(dir: &Path, mib: u64) -> Result<f64> {
@@ -54,21 +50,43 @@ fn check_offset(buffer: &[u8], offset: u64) -> Result<()> {
     Ok(())
 }
 
+/// Reads and checks the whole file.
+fn read(file: &fs::File, mib: u64) -> Result<()> {
+    let mut buffer = vec![0; IO_SIZE];
+    (0..mib).try_for_each(|number| {
+        file.read_exact_at(&mut buffer, number << 20)?;
+        check_offset(&buffer, number << 20)
+    })
+}
+
+/// Returns the duration of `work`, and the CPU time of the whole machine meanwhile, in seconds.
+fn timed_with_cpu(work: impl FnOnce() -> Result<()>) -> Result<(f64, f64)> {
+    let before = system_cpu_time()?;
+    let seconds = timed(work)?;
+    Ok((seconds, (system_cpu_time()? - before).as_secs_f64()))
+}
+
+/// Passes the file through the daemon of the mount in both directions.
+pub(super) fn write_and_read(dir: &Path, mib: u64) -> Result<()> {
+    write(dir, mib)?;
+    let file = fs::File::open(dir.join(FILE_NAME))?;
+    fadvise(&file, 0, None, Advice::DontNeed)?;
+    read(&file, mib)
+}
+
 pub(super) fn stream(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let rate = |seconds: f64| (input.mib << 20) as f64 / 1e6 / seconds;
     let written = write(&test_dir.dir(), input.mib)?;
     let cold = test_dir.cold()?;
-    let mut buffer = vec![0; IO_SIZE];
-    let mut read = || {
-        let mut file = fs::File::open(cold.dir.join(FILE_NAME))?;
-        (0..input.mib).try_for_each(|number| {
-            file.read_exact(&mut buffer)?;
-            check_offset(&buffer, number << 20)
-        })
-    };
-    let times = [written, timed(&mut read)?, timed(&mut read)?];
-    drop(cold);
+    let open = || fs::File::open(cold.dir.join(FILE_NAME));
+    let (seconds, cpu) = timed_with_cpu(|| read(&open()?, input.mib))?;
+    // The check follows the open, at which some file systems drop the cached pages.
+    let file = open()?;
+    let warm =
+        if is_resident(&file)? { rate(timed(|| read(&file, input.mib))?) } else { NOT_MEASURED };
+    drop((file, cold));
     fs::remove_file(test_dir.dir().join(FILE_NAME))?;
-    Ok(times.map(|time| (input.mib << 20) as f64 / 1e6 / time).to_vec())
+    Ok(vec![rate(written), rate(seconds), cpu * 1e3 / input.mib as f64, warm])
 }
 
 pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
@@ -81,7 +99,7 @@ pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     let cold = test_dir.cold()?;
     let file = fs::File::open(cold.dir.join(FILE_NAME))?;
     let mut block = [0; BLOCK_SIZE];
-    let reads = rate(offsets.len(), || {
+    let (seconds, cpu) = timed_with_cpu(|| {
         offsets.iter().try_for_each(|offset| {
             file.read_exact_at(&mut block, *offset)?;
             check_offset(&block, *offset)
@@ -89,5 +107,6 @@ pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     })?;
     drop((file, cold));
     fs::remove_file(test_dir.dir().join(FILE_NAME))?;
-    Ok(vec![reads])
+    let count = offsets.len() as f64;
+    Ok(vec![count / seconds, cpu * 1e6 / count])
 }

@@ -10,13 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{Input, single_mount};
 use crate::{
     cluster::Cluster,
-    measure::{cpu_time_of, median, percentile, resident_memory_of, system_cpu_time},
+    measure::{cpu_time_of, join, median, percentile, resident_memory_of, system_cpu_time},
 };
 
 /// The number of changes of each kind in the visibility workload, in percent of `--files`.
@@ -33,6 +33,27 @@ const COUNTER_DURATION: Duration = Duration::from_secs(2);
 const IDLE_DURATION: Duration = Duration::from_secs(10);
 /// How long a change may take to become visible before the workload fails.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How a writer opens its file. A file that is open for reading too can be mapped, which limits
+/// how a mount can share it.
+#[derive(Clone, Copy)]
+struct AccessMode {
+    file_name: &'static str,
+    can_read: bool,
+}
+
+/// `O_RDWR` and `O_WRONLY`.
+const ACCESS_MODES: [AccessMode; 2] = [
+    AccessMode { file_name: "read-write", can_read: true },
+    AccessMode { file_name: "write-only", can_read: false },
+];
+
+impl AccessMode {
+    fn create(self, dir: &Path) -> std::io::Result<fs::File> {
+        let path = dir.join(self.file_name);
+        fs::File::options().read(self.can_read).write(true).create_new(true).open(path)
+    }
+}
 
 /// Counts up to `count`, but ends after [`MAX_SAMPLE_TIME`].
 pub(super) fn samples(count: u64) -> impl Iterator<Item = u64> {
@@ -96,19 +117,24 @@ pub(super) fn visible(input: &Input, cluster: &Cluster, name: &str) -> Result<Ve
     let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
     let second_path = other.path.join(name);
-    let same = fs::File::create_new(first_path.join("same"))?;
-    let (mut times, mut stale) = ([const { Vec::new() }; 3], 0);
+    let [read_write, write_only] = ACCESS_MODES.map(|mode| mode.create(&first_path));
+    let (read_write, write_only) = (read_write?, write_only?);
+    let (mut times, mut stale) = ([const { Vec::new() }; 4], 0);
     for number in samples(input.percent_of_files(CHANGES)) {
         let (new, content) = (format!("new-{number}"), format!("{number:08}"));
         ensure!(!second_path.join(&new).exists(), "{new} already exists");
         fs::write(first_path.join(&new), &content)?;
         let fresh = wait_until_visible(&second_path.join(&new), content.as_bytes())?;
-        same.write_all_at(content.as_bytes(), 0)?;
-        let overwritten = wait_until_visible(&second_path.join("same"), content.as_bytes())?;
+        let overwrite = |file: &fs::File, mode: AccessMode| {
+            file.write_all_at(content.as_bytes(), 0)?;
+            wait_until_visible(&second_path.join(mode.file_name), content.as_bytes())
+        };
+        let first = overwrite(&read_write, ACCESS_MODES[0])?;
+        let second = overwrite(&write_only, ACCESS_MODES[1])?;
         fs::write(first_path.join("next"), &content)?;
         fs::rename(first_path.join("next"), first_path.join("replaced"))?;
         let replaced = wait_until_visible(&second_path.join("replaced"), content.as_bytes())?;
-        for (times, (time, was_stale)) in times.iter_mut().zip([fresh, overwritten, replaced]) {
+        for (times, (time, was_stale)) in times.iter_mut().zip([fresh, first, second, replaced]) {
             times.push(time);
             stale += u32::from(was_stale);
         }
@@ -123,8 +149,17 @@ pub(super) fn tail(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f
     let lines = input.percent_of_files(LINES);
     let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
-    let mut log = fs::File::create_new(first_path.join("log"))?;
-    let mut reader = fs::File::open(other.path.join(name).join("log"))?;
+    let follow = |mode: AccessMode| {
+        let log = mode.create(&first_path)?;
+        follow_log(log, fs::File::open(other.path.join(name).join(mode.file_name))?, lines)
+    };
+    let (read_write, write_only) = (follow(ACCESS_MODES[0])?, follow(ACCESS_MODES[1])?);
+    Ok(vec![read_write.0, write_only.0, (read_write.1 + write_only.1) as f64])
+}
+
+/// Appends lines to `log`, and polls `reader` for them. Returns the median delay in milliseconds,
+/// and the number of corrupt lines.
+fn follow_log(mut log: fs::File, mut reader: fs::File, lines: u64) -> Result<(f64, u64)> {
     let started = Instant::now();
     let write = move || {
         for number in 0..lines {
@@ -144,19 +179,19 @@ pub(super) fn tail(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f
         );
         if reader.read_to_end(&mut rest)? == 0 {
             thread::sleep(LINE_INTERVAL / 10);
+            continue;
         }
+        let read_at = started.elapsed();
         let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         for line in rest.drain(..whole).collect::<Vec<_>>().split_inclusive(|byte| *byte == b'\n') {
             match line_timestamp(line, times.len() as u64 + corrupt) {
-                Some(written_at) => {
-                    times.push(started.elapsed().saturating_sub(written_at));
-                }
+                Some(written_at) => times.push(read_at.saturating_sub(written_at)),
                 None => corrupt += 1,
             }
         }
     }
     writer.join().map_err(|_| anyhow::anyhow!("the writer thread panicked"))??;
-    Ok(vec![median(times).as_secs_f64() * 1e3, corrupt as f64])
+    Ok((median(times).as_secs_f64() * 1e3, corrupt))
 }
 
 /// Returns the timestamp of `line` if it is intact and has the expected `number`.
@@ -193,11 +228,7 @@ pub(super) fn counter(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f6
         let both = [&first_path, &second_path].map(|path| scope.spawn(|| count(path, &stop)));
         thread::sleep(COUNTER_DURATION);
         stop.store(true, Relaxed);
-        let ended = both.into_iter().map(|one| match one.join() {
-            Ok(counted) => counted,
-            Err(_) => bail!("a counter thread panicked"),
-        });
-        ended.sum::<Result<u64>>()
+        both.into_iter().map(join).sum::<Result<u64>>()
     })?;
     let took = started.elapsed();
     let number = fs::read(&first_path)?
@@ -227,10 +258,7 @@ fn cpu_per_create(input: &Input, cluster: &Cluster, name: &str, mounts: usize) -
         let fill = |number: usize| single_mount::fill(&own(number), input.files);
         let all: Vec<_> =
             (0..mounts.len()).map(|number| scope.spawn(move || fill(number))).collect();
-        all.into_iter().try_for_each(|one| match one.join() {
-            Ok(filled) => filled,
-            Err(_) => bail!("a workload thread panicked"),
-        })
+        all.into_iter().try_for_each(join)
     })?;
     let used = system_cpu_time()? - before;
     Ok(used.as_secs_f64() / (mounts.len() * input.files) as f64)

@@ -14,10 +14,10 @@ use clap::Args;
 
 use super::{
     Input, Options, Series, add, format_value, median,
-    workloads::{Row, Run, UNPACK, WORKLOADS, Workload},
+    workloads::{Row, Run, WORKLOADS, Workload},
 };
 use crate::{
-    cluster::{Cluster, TestDir, find_program},
+    cluster::{Cluster, TestDir},
     measure::{cpu_time_of, scratch_in},
     tree,
 };
@@ -60,7 +60,7 @@ struct Comparison<'a> {
 }
 
 pub(crate) fn tls(options: &Options) -> Result<()> {
-    let program = &find_program()?;
+    let program = &options.program()?;
     let comparison = Comparison {
         options,
         sides: [("plain", false), ("tls", true)].map(|(name, tls)| Side { name, program, tls }),
@@ -70,7 +70,7 @@ pub(crate) fn tls(options: &Options) -> Result<()> {
 }
 
 pub(crate) fn overhead(OverheadOptions { baseline, options }: &OverheadOptions) -> Result<()> {
-    let program = find_program()?;
+    let program = options.program()?;
     let sides = [("baseline", baseline), ("current", &program)];
     let comparison = Comparison {
         options,
@@ -93,7 +93,7 @@ impl Comparison<'_> {
             [] => self.workloads.contains(&workload.name),
             only => only.iter().any(|name| name == workload.name),
         };
-        for workload in WORKLOADS.iter().chain([&UNPACK]).filter(wanted) {
+        for workload in WORKLOADS.iter().filter(wanted) {
             self.measure(scratch.path(), workload)
                 .with_context(|| format!("the workload `{}`", workload.name))?;
         }
@@ -115,9 +115,9 @@ impl Comparison<'_> {
         let mut series: [Series; 2] = Default::default();
         let slices = if SLICED_WORKLOADS.contains(&workload.name) { SLICES } else { 1 };
         let tar = scratch.join("tree.tar");
-        tree::pack(&tar, TREE_FILES / slices)?;
+        let tree = tree::pack(&tar, TREE_FILES / slices)?;
         let input =
-            &Input { files: self.options.files.div_ceil(slices), mib: self.options.mib, tar };
+            &Input { files: self.options.files.div_ceil(slices), mib: self.options.mib, tar, tree };
         let rounds = Vec::from_iter(0..self.options.rounds * slices);
         for (start, rounds) in rounds.chunks(ROUNDS_PER_START * slices).enumerate() {
             let clusters = self.start(start)?;

@@ -2,6 +2,9 @@
 
 use clap::ValueEnum;
 
+/// The result of a run that has no value for a row.
+pub(super) const NOT_MEASURED: f64 = f64::NAN;
+
 /// A column of the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum System {
@@ -11,13 +14,15 @@ pub(super) enum System {
     Baseline,
     #[value(name = "moosefs")]
     MooseFs,
+    #[value(name = "juicefs")]
+    JuiceFs,
     Bindfs,
     Local,
 }
 
 impl System {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Plumeria, Self::Baseline, Self::MooseFs, Self::Bindfs, Self::Local];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Plumeria, Self::Baseline, Self::MooseFs, Self::JuiceFs, Self::Bindfs, Self::Local];
 
     /// The name in tables and messages. The JSON key is the same in lower case.
     pub(super) fn name(self) -> &'static str {
@@ -25,6 +30,7 @@ impl System {
             Self::Plumeria => "Plumeria",
             Self::Baseline => "baseline",
             Self::MooseFs => "MooseFS",
+            Self::JuiceFs => "JuiceFS",
             Self::Bindfs => "bindfs",
             Self::Local => "local",
         }
@@ -57,6 +63,7 @@ impl Row {
 
     /// Combines the values of all rounds into one.
     pub(super) fn combine(&self, mut values: Vec<f64>) -> Option<f64> {
+        values.retain(|value| !value.is_nan());
         values.sort_unstable_by(f64::total_cmp);
         let (lower, upper) = (values.len().checked_sub(1)? / 2, values.len() / 2);
         Some(match self.kind {
@@ -88,6 +95,15 @@ impl Measurement {
     }
 }
 
+/// Separates the thousands of a whole number with commas. Other text is unchanged.
+pub(super) fn group_digits(number: &str) -> String {
+    if number.len() <= 3 || !number.bytes().all(|byte| byte.is_ascii_digit()) {
+        return number.to_owned();
+    }
+    let (thousands, rest) = number.split_at(number.len() - 3);
+    format!("{},{rest}", group_digits(thousands))
+}
+
 #[cfg(test)]
 pub(super) mod testing {
     use super::{Kind, Measurement, Row, System};
@@ -105,7 +121,7 @@ pub(super) mod testing {
 #[cfg(test)]
 mod tests {
     use super::{
-        Kind,
+        Kind, NOT_MEASURED,
         System::{Local, MooseFs, Plumeria},
         testing::measurement,
     };
@@ -125,6 +141,7 @@ mod tests {
         assert_eq!(row(Kind::Errors).combine(vec![0.0, 1.0, 0.0]), Some(1.0));
         assert_eq!(row(Kind::Rate).combine(vec![9.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(row(Kind::Rate).combine(vec![4.0, 2.0]), Some(3.0));
-        assert_eq!(row(Kind::Cost).combine(Vec::new()), None);
+        assert_eq!(row(Kind::Rate).combine(vec![NOT_MEASURED, 2.0]), Some(2.0));
+        assert_eq!(row(Kind::Cost).combine(vec![NOT_MEASURED]), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the workloads. Each round visits all file systems, in rotating order.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, VecDeque, btree_map::Entry},
     io::Write as _,
     path::Path,
     sync::Arc,
@@ -13,30 +13,36 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use super::{
     CompareOptions, Input, Series, add,
+    data_set::{LOADER_FILES, MANY_FILES},
     large_file::MAX_RANDOM_FILE_MIB,
     results::{Measurement, Row, System},
-    table::{self, Section},
-    workloads::{self, LARGE_FILES, METADATA, Run, Workload},
+    sections::{ROUND_TRIP, SECTIONS, Section},
+    table::{self, Report},
+    workloads::{self, OWN_SERVERS, POSTGRES, Run, Workload},
 };
 use crate::{
-    cluster::{Backend, Cluster, TestDir, find_program, moosefs},
+    cluster::{Backend, Cluster, TestDir, juicefs, moosefs},
     network::Network,
-    supervisor, tree,
+    postgres, supervisor, tree,
 };
 
 /// The least number of files in the source tree.
 const TREE_FILES: usize = 3_300;
 /// With a delay between the hosts, the workloads are smaller by this factor.
 const DELAYED_SIZE_DIVISOR: usize = 10;
-/// The disk space that everything but the large file may take, in MiB.
+/// The disk space that everything but the large files and data sets may take, in MiB.
 const SPARE_MIB: u64 = 1024;
+/// An estimate of how many small files, with their metadata, fit in a MiB.
+const FILES_PER_MIB: u64 = 128;
 
 /// Runs workloads and shows the progress.
 pub(super) struct Runner<'a> {
     options: &'a CompareOptions,
     scratch: &'a Path,
     systems: Vec<System>,
-    /// The file systems that have been needed so far.
+    /// The sections that have yet to run, with their selected workloads.
+    pending: VecDeque<(&'static Section, Vec<&'static Workload>)>,
+    /// The file systems that have been needed in this section.
     clusters: BTreeMap<System, Cluster>,
     /// The network with a delay, while its workloads run.
     delayed: Option<Arc<Network>>,
@@ -48,92 +54,98 @@ impl<'a> Runner<'a> {
         let mut systems = System::ALL.to_vec();
         systems.retain(|system| !options.without.contains(system));
         systems.retain(|system| *system != System::Baseline || options.baseline.is_some());
-        if systems.contains(&System::MooseFs)
-            && let Err(error) = moosefs::check_available()
-        {
-            eprintln!("warning: MooseFS is left out: {error}");
-            systems.retain(|system| *system != System::MooseFs);
-        }
+        systems.retain(|system| {
+            let available = match system {
+                System::MooseFs => moosefs::check_available(),
+                System::JuiceFs => juicefs::check_available(),
+                _ => Ok(()),
+            };
+            is_available(system.name(), available)
+        });
+        let pending = select(options);
+        ensure!(
+            !pending.is_empty(),
+            "the options select no workload: check `--only`, `--sections` and `--round-trip`"
+        );
+        let count = pending.iter().map(|(_, workloads)| workloads.len() as u64).sum();
         let style = ProgressStyle::with_template("{elapsed_precise} {bar:24} {pos}/{len} {msg}")?;
-        let progress = ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear);
+        let progress =
+            ProgressBar::new(count).with_style(style).with_finish(ProgressFinish::AndClear);
         progress.enable_steady_tick(Duration::from_secs(1));
-        let runner =
-            Self { options, scratch, systems, clusters: BTreeMap::new(), delayed: None, progress };
-        let passes = [(false, !options.no_loopback), (true, options.round_trip > 0)];
-        for (is_delayed, _) in passes.into_iter().filter(|(_, runs)| *runs) {
-            runner.progress.inc_length(runner.selected(is_delayed).len() as u64);
+        let clusters = BTreeMap::new();
+        Ok(Self { options, scratch, systems, pending, clusters, delayed: None, progress })
+    }
+
+    /// Returns `None` once all sections have run.
+    pub(super) fn run_next_section(&mut self) -> Result<Option<Report>> {
+        let Some((section, workloads)) = self.pending.pop_front() else { return Ok(None) };
+        let (mut divisor, mut round_trip) = (1, None);
+        if section.name == ROUND_TRIP {
+            let wanted = Duration::from_millis(self.options.round_trip);
+            let network = Arc::new(Network::delayed(wanted)?);
+            (divisor, round_trip) =
+                (DELAYED_SIZE_DIVISOR, Some((wanted, network.measure_round_trip()?)));
+            // The data of the others does not cross the network. This section is the last one.
+            let networked = [System::Plumeria, System::Baseline, System::MooseFs];
+            self.systems.retain(|system| networked.contains(system));
+            self.delayed = Some(network);
         }
-        Ok(runner)
+        let input = self.prepare(divisor)?;
+        self.check_space(&workloads, &input)?;
+        let mut report = Report {
+            section,
+            is_complete: workloads.len() == section.workloads.len(),
+            sizes: (section.sizes)(&input),
+            round_trip,
+            measurements: Vec::new(),
+        };
+        self.run_all(&workloads, &input, &mut report)?;
+        Ok(Some(report))
     }
 
-    /// The workloads that the options select.
-    fn selected(&self, is_delayed: bool) -> Vec<&'static Workload> {
-        let only = &self.options.shared.only;
-        workloads::all()
-            .filter(|workload| only.is_empty() || only.iter().any(|name| name == workload.name))
-            .filter(|workload| !is_delayed || METADATA.contains(&workload.name))
-            .collect()
-    }
-
-    pub(super) fn run_on_loopback(&mut self) -> Result<Section> {
-        let workloads = self.selected(false);
-        self.check_space(&workloads)?;
-        let (input, mut section) = self.prepare(1)?;
-        self.run_all(&workloads, &input, &mut section)?;
-        Ok(section)
-    }
-
-    pub(super) fn run_with_delay(&mut self, round_trip: Duration) -> Result<Section> {
-        let workloads = self.selected(true);
-        let network = Arc::new(Network::delayed(round_trip)?);
-        let (input, mut section) = self.prepare(DELAYED_SIZE_DIVISOR)?;
-        section.round_trip = Some((round_trip, network.measure_round_trip()?));
-        self.systems.retain(|system| ![System::Bindfs, System::Local].contains(system));
-        self.delayed = Some(network);
-        self.run_all(&workloads, &input, &mut section)?;
-        Ok(section)
-    }
-
-    fn check_space(&self, workloads: &[&Workload]) -> Result<()> {
-        let file_mib = |workload: &&Workload| match workload.name {
-            "stream" => self.options.shared.mib,
-            "random" => self.options.shared.mib.min(MAX_RANDOM_FILE_MIB),
+    fn check_space(&self, workloads: &[&Workload], input: &Input) -> Result<()> {
+        let data_mib = |workload: &&Workload| match workload.name {
+            "stream" => input.mib,
+            "random" => input.mib.min(MAX_RANDOM_FILE_MIB),
+            "loader" => input.percent_of_files(LOADER_FILES) / FILES_PER_MIB,
+            "many-files" => {
+                input.mib.saturating_add(input.percent_of_files(MANY_FILES) / FILES_PER_MIB)
+            }
             _ => 0,
         };
-        let needed = workloads.iter().map(file_mib).max().unwrap_or(0).saturating_mul(3);
+        let needed = workloads.iter().map(data_mib).max().unwrap_or(0).saturating_mul(3);
         let disk = rustix::fs::statvfs(self.scratch)?;
         let free = (disk.f_bavail * disk.f_frsize) >> 20;
         ensure!(
             needed == 0 || free.saturating_sub(SPARE_MIB) >= needed,
-            "three copies of the large file need {needed} MiB, and {free} MiB are free: lower \
-             `--mib`, or choose another `--dir`"
+            "three copies of the data need {needed} MiB, and {free} MiB are free: lower `--mib` or \
+             `--files`, or choose another `--dir`"
         );
         Ok(())
     }
 
-    fn prepare(&self, divisor: usize) -> Result<(Input, Section)> {
+    fn prepare(&self, divisor: usize) -> Result<Input> {
         let tar = self.scratch.join("tree.tar");
         let tree = tree::pack(&tar, TREE_FILES / divisor)?;
         let files = self.options.shared.files.div_ceil(divisor);
-        let input = Input { files, mib: self.options.shared.mib, tar };
-        Ok((input, Section { files, tree, ..Section::default() }))
+        Ok(Input { files, mib: self.options.shared.mib, tar, tree })
     }
 
-    fn run_all(&mut self, all: &[&Workload], input: &Input, section: &mut Section) -> Result<()> {
+    fn run_all(&mut self, all: &[&Workload], input: &Input, report: &mut Report) -> Result<()> {
         for workload in all {
             let measurements = self
                 .measure(workload, input)
                 .with_context(|| format!("the workload `{}`", workload.name))?;
             for measurement in measurements {
                 // `tree` repeats the row of `unpack`.
-                if section.measurements.iter().any(|other| other.row.name == measurement.row.name) {
+                if report.measurements.iter().any(|other| other.row.name == measurement.row.name) {
                     continue;
                 }
                 if self.options.shared.json {
-                    let line = table::to_json(&measurement, section.round_trip);
+                    let line = table::to_json(&measurement, report.round_trip);
                     self.progress.suspend(|| writeln!(std::io::stdout(), "{line}"))?;
                 }
-                section.measurements.push(measurement);
+                report.measurements.push(measurement);
             }
             self.progress.inc(1);
         }
@@ -196,10 +208,9 @@ impl<'a> Runner<'a> {
             format!("{} on {}{delay}, round {}", workload.name, system.name(), round + 1);
         supervisor::heartbeat(self.scratch, &activity)?;
         self.progress.set_message(activity);
-        // Distributed file systems free space in the background, so the next run would pay for it.
-        let is_large = LARGE_FILES.contains(&workload.name);
+        let is_shared = !OWN_SERVERS.contains(&workload.name);
         let cluster = match self.clusters.entry(system) {
-            Entry::Occupied(entry) if !is_large => entry.remove(),
+            Entry::Occupied(entry) if is_shared => entry.remove(),
             _ => self.start(system)?,
         };
         let name = format!("{}-{round}", workload.name);
@@ -208,31 +219,35 @@ impl<'a> Runner<'a> {
             Run::Mounts(run) => run(input, &cluster, &name),
         };
         let results = results.inspect_err(|_| self.progress.suspend(|| cluster.print_logs()))?;
-        if is_large {
-            drop(cluster);
-            rustix::fs::syncfs(std::fs::File::open(self.scratch)?)?;
-        } else {
+        if is_shared {
             // Otherwise this system's write-back would slow the next one.
             cluster.sync()?;
             self.clusters.insert(system, cluster);
+        } else {
+            drop(cluster);
+            rustix::fs::syncfs(std::fs::File::open(self.scratch)?)?;
         }
         Ok(results)
     }
 
     fn start(&self, system: System) -> Result<Cluster> {
         let backend = match system {
-            System::Plumeria => Backend::Plumeria(find_program()?),
+            System::Plumeria => Backend::Plumeria(self.options.shared.program()?),
             System::Baseline => Backend::Plumeria(
                 self.options.baseline.as_ref().context("no baseline")?.canonicalize()?,
             ),
             System::MooseFs => Backend::MooseFs,
+            System::JuiceFs => Backend::JuiceFs,
             System::Bindfs => Backend::Bindfs,
             System::Local => Backend::Local,
         };
         let network = match &self.delayed {
             Some(network) => Arc::clone(network),
-            // The MooseFS master rejects chunk servers at 127.0.0.0/8.
-            None if system == System::MooseFs => Arc::new(Network::private_loopback()?),
+            // The MooseFS master rejects chunk servers at 127.0.0.0/8, and JuiceFS must not reach
+            // other machines.
+            None if matches!(system, System::MooseFs | System::JuiceFs) => {
+                Arc::new(Network::private_loopback()?)
+            }
             None => Arc::new(Network::loopback()),
         };
         let cluster = Cluster::start(self.scratch, backend, network)
@@ -246,7 +261,42 @@ impl<'a> Runner<'a> {
         Ok(cluster)
     }
 
-    fn log(&self, message: &str) {
+    pub(super) fn log(&self, message: &str) {
         self.progress.suspend(|| eprintln!("{message}"));
     }
+
+    /// Hides the progress bar while `print` runs.
+    pub(super) fn suspend_progress(&self, print: impl FnOnce()) {
+        self.progress.suspend(print);
+    }
+}
+
+/// Warns if `check` has failed.
+fn is_available(name: &str, check: Result<()>) -> bool {
+    check.inspect_err(|error| eprintln!("warning: {name} is left out: {error}")).is_ok()
+}
+
+/// The sections and workloads that the options select, and that this machine can run.
+fn select(options: &CompareOptions) -> VecDeque<(&'static Section, Vec<&'static Workload>)> {
+    let allows = |names: &[String], name: &str| {
+        names.is_empty() || names.iter().any(|allowed| allowed == name)
+    };
+    let has_network = |section: &Section| match section.name {
+        ROUND_TRIP => options.round_trip > 0,
+        _ => !options.no_loopback,
+    };
+    let can_run = |name: &str| {
+        !POSTGRES.contains(&name) || is_available(name, postgres::find_programs().map(drop))
+    };
+    let with_workloads = |section: &'static Section| {
+        let names = section.workloads.iter().copied();
+        let names = names.filter(|name| allows(&options.shared.only, name) && can_run(name));
+        (section, names.filter_map(workloads::find).collect::<Vec<_>>())
+    };
+    SECTIONS
+        .iter()
+        .filter(|section| allows(&options.sections, section.name) && has_network(section))
+        .map(with_workloads)
+        .filter(|(_, workloads)| !workloads.is_empty())
+        .collect()
 }

@@ -10,7 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
+use rustix::fs::{FlockOperation, flock};
 
 use super::{
     Input,
@@ -19,7 +20,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, Mount},
-    measure::percentile,
+    measure::{join, percentile},
 };
 
 /// The number of files that one mount writes and the other reads, in percent of `--files`.
@@ -134,7 +135,7 @@ pub(super) fn creates(input: &Input, cluster: &Cluster, name: &str) -> Result<Ve
         thread::scope(|scope| {
             let second = scope.spawn(|| create_half(1));
             create_half(0)?;
-            second.join().map_err(|_| anyhow!("a workload thread panicked"))?
+            join(second)
         })
     })?;
     let (started, before) = (Instant::now(), count);
@@ -178,6 +179,22 @@ pub(super) fn reopen(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec
     let log = fs::read(cluster.mount("check")?.path.join(name).join("log"))?;
     let LogErrors { torn, lost, misplaced } = check_log(&log, opens.len() as u64);
     Ok(vec![milliseconds(&opens, 50), milliseconds(&totals, 50), (torn + lost + misplaced) as f64])
+}
+
+/// Opens a lock file for reading and writing, locks it and closes it, on both mounts in turn.
+pub(super) fn lock_file(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+    let shared = SharedDir::new(cluster, name)?;
+    fs::File::create_new(shared.paths[0].join("lock"))?;
+    let mut times = Vec::new();
+    for number in samples(input.percent_of_files(TURNS)) {
+        let path = shared.in_turn(number).join("lock");
+        let started = Instant::now();
+        let file = fs::File::options().read(true).write(true).open(path)?;
+        flock(&file, FlockOperation::LockExclusive)?;
+        drop(file);
+        times.push(started.elapsed());
+    }
+    Ok(vec![milliseconds(&times, 50), milliseconds(&times, 99)])
 }
 
 #[cfg(test)]

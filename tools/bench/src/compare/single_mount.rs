@@ -22,17 +22,6 @@ const FILES_PER_FSYNC: usize = 5;
 const DIRECTORIES: u64 = 40;
 /// The contents of a small file.
 pub(super) const SMALL_FILE: [u8; 4096] = [0x5a; 4096];
-/// A Python script that commits one row at a time and prints commits per second.
-const SQLITE_SCRIPT: &str = "
-import sqlite3, sys, time
-db = sqlite3.connect(sys.argv[1], isolation_level=None)
-db.execute('create table t (number integer, text text)')
-begun = time.monotonic()
-for number in range(500):
-    db.execute('insert into t values (?, ?)', (number, 'x' * 100))
-print(500 / (time.monotonic() - begun))
-assert db.execute('pragma integrity_check').fetchone()[0] == 'ok'
-";
 
 /// Returns the duration of `work` in seconds.
 pub(super) fn timed(work: impl FnOnce() -> Result<()>) -> Result<f64> {
@@ -150,15 +139,4 @@ pub(super) fn append(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     let count = input.files.div_ceil(FILES_PER_FSYNC);
     let times: Vec<Duration> = (0..count).map(|_| one()).collect::<Result<_>>()?;
     Ok([median(times.clone()), percentile(times, 99)].map(|time| time.as_secs_f64() * 1e6).to_vec())
-}
-
-pub(super) fn sqlite(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
-    let mut python = Command::new("python3");
-    let output = python.args(["-c", SQLITE_SCRIPT]).arg(test_dir.dir().join("db")).output();
-    let output = output.context("start python3 for the SQLite workload")?;
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let rate = stdout.trim().parse().with_context(|| {
-        format!("python3 and sqlite: {}", String::from_utf8_lossy(&output.stderr))
-    })?;
-    Ok(vec![rate])
 }

@@ -1,31 +1,30 @@
-//! Formats the results as tables for a terminal or for Markdown, and as JSON.
+//! Formats the results as tables for a terminal or for Markdown, and as JSON. Reads the Markdown
+//! tables back.
 
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
-use super::results::{Kind, Measurement, System};
-use crate::tree::Tree;
+use super::{
+    results::{Kind, Measurement, System, group_digits},
+    sections::Section,
+    workloads::WORKLOADS,
+};
 
 /// The systems whose figure is bold in Markdown if it is better than Plumeria's.
-const PEERS: [System; 2] = [System::MooseFs, System::Bindfs];
+const PEERS: [System; 3] = [System::MooseFs, System::JuiceFs, System::Bindfs];
 
-/// The results on one network.
-#[derive(Default)]
-pub(super) struct Section {
-    pub(super) measurements: Vec<Measurement>,
+/// The results of one section.
+pub(super) struct Report {
+    pub(super) section: &'static Section,
+    /// Whether all workloads of the section ran.
+    pub(super) is_complete: bool,
+    /// Sentences that give the size of the input.
+    pub(super) sizes: String,
     /// The requested and the measured round trip; `None` on loopback.
     pub(super) round_trip: Option<(Duration, Duration)>,
-    pub(super) files: usize,
-    pub(super) tree: Tree,
-}
-
-/// All results of a run.
-#[derive(Default)]
-pub(super) struct Report {
-    pub(super) loopback: Section,
-    pub(super) delayed: Section,
+    pub(super) measurements: Vec<Measurement>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,40 +34,37 @@ pub(super) enum Format {
 }
 
 impl Report {
-    pub(super) fn to_text(&self) -> String {
-        let sections = [&self.loopback, &self.delayed];
-        let measured = sections.iter().filter(|section| !section.measurements.is_empty());
-        measured.map(|section| section.render(Format::Text)).collect::<Vec<_>>().join("\n")
+    /// The table of speeds, the wrong results, and the size of the run.
+    pub(super) fn render(&self, format: Format) -> String {
+        let (errors, speeds): (Vec<_>, Vec<_>) =
+            self.measurements.iter().partition(|one| one.row.kind == Kind::Errors);
+        let mut lines = Vec::new();
+        lines.extend((!errors.is_empty()).then(|| describe_errors(&errors)));
+        lines.extend((!self.sizes.is_empty()).then(|| self.sizes.clone()));
+        lines.extend(self.round_trip.map(|(_, measured)| {
+            format!("The measured round trip is {:.2} ms.", measured.as_secs_f64() * 1e3)
+        }));
+        let notes: String = lines.into_iter().map(|line| line + "\n").collect();
+        format!("{}\n\n{notes}", layout(&cells(&speeds, format), format))
     }
 }
 
-impl Section {
-    /// The size of the run, the table of speeds, and the wrong results.
-    pub(super) fn render(&self, format: Format) -> String {
-        if self.measurements.is_empty() {
-            return "This run did not include these workloads.\n".to_owned();
-        }
-        let (errors, speeds): (Vec<_>, Vec<_>) =
-            self.measurements.iter().partition(|one| one.row.kind == Kind::Errors);
-        let mut text =
-            format!("{}\n\n{}\n", self.summary(), layout(&cells(&speeds, format), format));
-        if !errors.is_empty() {
-            text += &format!("\n{}\n", describe_errors(&errors));
-        }
-        text
-    }
-
-    fn summary(&self) -> String {
-        let network = self.round_trip.map_or("On loopback".to_owned(), |(_, measured)| {
-            format!("With a measured round trip of {:.2} ms", measured.as_secs_f64() * 1e3)
-        });
-        format!(
-            "{network}, with {} small files and a source tree of {} files and {} MB.",
-            group_digits(&self.files.to_string()),
-            group_digits(&self.tree.files.to_string()),
-            self.tree.bytes.div_ceil(1_000_000)
-        )
-    }
+/// Reads the figures of the table in `markdown`, which [`Report::render`] wrote.
+pub(super) fn parse(markdown: &str) -> Vec<Measurement> {
+    let lines = markdown.lines().filter_map(|line| line.strip_prefix('|'));
+    let mut lines = lines.map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
+    let heading = lines.next().unwrap_or_default();
+    let parse_cell = |(name, cell): (&&str, &&str)| {
+        let system = System::ALL.into_iter().find(|system| system.name() == *name)?;
+        Some((system, cell.replace(['*', ','], "").parse().ok()?))
+    };
+    let parse_line = |cells: Vec<&str>| {
+        let mut rows = WORKLOADS.iter().flat_map(|workload| workload.rows);
+        let row = *rows.find(|row| row.name == cells[0])?;
+        let values = heading.iter().zip(&cells).filter_map(parse_cell).collect();
+        Some(Measurement { row, values, failed: Vec::new(), rounds: 0 })
+    };
+    lines.filter_map(parse_line).collect()
 }
 
 /// A sentence for each system, with its wrong results in all rounds.
@@ -144,15 +140,6 @@ pub(super) fn to_json(one: &Measurement, round_trip: Option<(Duration, Duration)
     line
 }
 
-/// Separates the thousands of a whole number with commas. Other text is unchanged.
-fn group_digits(number: &str) -> String {
-    if number.len() <= 3 || !number.bytes().all(|byte| byte.is_ascii_digit()) {
-        return number.to_owned();
-    }
-    let (thousands, rest) = number.split_at(number.len() - 3);
-    format!("{},{rest}", group_digits(thousands))
-}
-
 /// Formats a value with about three significant digits.
 pub(super) fn format_value(value: f64) -> String {
     match value.abs() {
@@ -167,14 +154,31 @@ pub(super) fn format_value(value: f64) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::{Format, Kind, Measurement, Section, to_json};
+    use super::{Format, Kind, Measurement, Report, parse, to_json};
     use crate::compare::results::{
         System::{Bindfs, Local, MooseFs, Plumeria},
         testing::measurement,
     };
+    use crate::compare::sections::SECTIONS;
 
     fn appends() -> Measurement {
         measurement("appends", Kind::Rate, &[(Plumeria, 8000.0), (MooseFs, 400.0)])
+    }
+
+    fn markdown(measurements: Vec<Measurement>) -> String {
+        let (section, sizes) = (&SECTIONS[0], String::new());
+        Report { section, is_complete: true, sizes, round_trip: None, measurements }
+            .render(Format::Markdown)
+    }
+
+    #[test]
+    fn a_markdown_table_can_be_read_back() {
+        let values = [(Plumeria, 0.5), (MooseFs, 12_000.0), (Local, 31.5)];
+        let mut rename = measurement("rename, 1/s", Kind::Rate, &values);
+        rename.failed = vec![Bindfs];
+        let read = parse(&markdown(vec![rename]));
+        assert_eq!(read.len(), 1);
+        assert_eq!(read[0].values, values);
     }
 
     #[test]
@@ -183,8 +187,7 @@ mod tests {
         let mut read = measurement("read", Kind::Cost, &values);
         read.failed = vec![Bindfs];
         let stale = measurement("stale reads", Kind::Errors, &[(Plumeria, 0.0), (MooseFs, 7.0)]);
-        let section = Section { measurements: vec![appends(), stale, read], ..Section::default() };
-        let expected = "
+        let expected = "\
 | workload | Plumeria | MooseFS | bindfs | local |
 |---|--:|--:|--:|--:|
 | appends | 8,000 | 400 |  |  |
@@ -192,14 +195,15 @@ mod tests {
 
 Wrong results on Plumeria: none. Wrong results on MooseFS: 7 stale reads.
 ";
-        assert_eq!(section.render(Format::Markdown).split_once('\n').unwrap().1, expected);
+        assert_eq!(markdown(vec![appends(), stale, read]), expected);
     }
 
     #[test]
     fn json_keeps_the_released_keys() {
         let expected = json!({
             "what": "appends", "plumeria": 8000.0, "bindfs": null, "local": null,
-            "moosefs": 400.0, "baseline": null, "rounds": 3, "round_trip_ms": null,
+            "moosefs": 400.0, "juicefs": null, "baseline": null,
+            "rounds": 3, "round_trip_ms": null,
             "goal": "none", "value": null, "reached": null, "required": null, "target": null,
         });
         assert_eq!(to_json(&appends(), None), expected);

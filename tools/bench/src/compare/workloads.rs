@@ -4,10 +4,10 @@ use anyhow::Result;
 
 pub(super) use super::results::Row;
 use super::{
-    Input, large_file, multi_mount,
+    Input, data_set, databases, large_file, multi_mount,
     results::{
         Kind,
-        System::{self, Baseline, Bindfs, Local, MooseFs, Plumeria},
+        System::{self, Baseline, Bindfs, JuiceFs, Local, MooseFs, Plumeria},
     },
     shared_files, single_mount,
 };
@@ -32,19 +32,20 @@ impl Workload {
     pub(super) fn runs_on(&self, system: System) -> bool {
         match system {
             Plumeria | Baseline => true,
-            MooseFs => !PLUMERIA_ONLY.contains(&self.name),
+            MooseFs | JuiceFs => !PLUMERIA_ONLY.contains(&self.name),
             Bindfs | Local => matches!(self.run, Run::Everywhere(_)),
         }
     }
 }
 
-/// The workloads that measure Plumeria's own overhead, or that `listing` covers for MooseFS.
-const PLUMERIA_ONLY: [&str; 4] = ["messages", "stat", "scale", "idle"];
-/// The workloads that also run with a delay between the hosts.
-pub(super) const METADATA: [&str; 8] =
-    ["create", "unpack", "names", "handoff", "appends", "creates", "listing", "reopen"];
-/// The workloads whose files take so much space that each run gets its own servers.
-pub(super) const LARGE_FILES: [&str; 2] = ["stream", "random"];
+/// The workloads that measure Plumeria's own servers or daemon, or that `listing` covers for peers.
+const PLUMERIA_ONLY: [&str; 6] = ["messages", "stat", "scale", "idle", "frozen", "many-files"];
+/// The workloads that get new servers for each run, because they leave work in the background that
+/// would slow the next one.
+pub(super) const OWN_SERVERS: [&str; 6] =
+    ["stream", "random", "loader", "many-files", "pgbench", "frozen"];
+/// The workloads that run PostgreSQL.
+pub(super) const POSTGRES: [&str; 2] = ["pgbench", "frozen"];
 
 const fn rate(name: &'static str) -> Row {
     Row { name, kind: Kind::Rate }
@@ -60,17 +61,11 @@ const fn errors(name: &'static str) -> Row {
 
 const UNPACK_ROW: Row = cost("unpack the tree, s");
 
-/// The first row of `tree` alone, which is short enough for many rounds.
-pub(super) const UNPACK: Workload =
-    Workload { name: "unpack", rows: &[UNPACK_ROW], run: Run::Everywhere(single_mount::unpack) };
-
-/// [`WORKLOADS`] with [`UNPACK`] before `tree`.
-pub(super) fn all() -> impl Iterator<Item = &'static Workload> {
-    let tree = WORKLOADS.iter().take_while(|workload| workload.name != "tree").count();
-    WORKLOADS[..tree].iter().chain([&UNPACK]).chain(&WORKLOADS[tree..])
+/// The workload with this name.
+pub(super) fn find(name: &str) -> Option<&'static Workload> {
+    WORKLOADS.iter().find(|workload| workload.name == name)
 }
 
-/// The workloads in the order in which they run.
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "create",
@@ -82,6 +77,8 @@ pub(super) const WORKLOADS: &[Workload] = &[
         rows: &[rate("create, fsync file and directory, files/s")],
         run: Run::Everywhere(single_mount::create_synced),
     },
+    // The first row of `tree` alone, which is short enough for many rounds.
+    Workload { name: "unpack", rows: &[UNPACK_ROW], run: Run::Everywhere(single_mount::unpack) },
     Workload {
         name: "tree",
         rows: &[
@@ -114,19 +111,54 @@ pub(super) const WORKLOADS: &[Workload] = &[
         rows: &[
             rate("sequential write and fsync, MB/s"),
             rate("sequential read, cold, MB/s"),
+            cost("CPU time of a cold sequential read, ms/MiB"),
             rate("sequential read, warm, MB/s"),
         ],
         run: Run::Everywhere(large_file::stream),
     },
     Workload {
         name: "random",
-        rows: &[rate("random 4 KiB reads, cold, 1/s")],
+        rows: &[rate("random 4 KiB reads, cold, 1/s"), cost("CPU time of a cold random read, us")],
         run: Run::Everywhere(large_file::random),
     },
     Workload {
         name: "sqlite",
         rows: &[rate("SQLite commits, 1/s")],
-        run: Run::Everywhere(single_mount::sqlite),
+        run: Run::Everywhere(databases::sqlite),
+    },
+    Workload {
+        name: "pgbench",
+        rows: &[rate("pgbench, transactions/s"), cost("pgbench latency, p99, ms")],
+        run: Run::Everywhere(databases::pgbench),
+    },
+    Workload {
+        name: "frozen",
+        rows: &[
+            cost("longest append and fsync of 128 KiB, s"),
+            cost("longest SQLite WAL commit, s"),
+            cost("longest pgbench transaction, s"),
+        ],
+        run: Run::Mounts(databases::frozen),
+    },
+    Workload {
+        name: "loader",
+        rows: &[
+            rate("data loader, first epoch, cold, files/s"),
+            rate("data loader, second epoch, files/s"),
+            rate("data loader, from a snapshot, cold, files/s"),
+        ],
+        run: Run::Everywhere(data_set::loader),
+    },
+    Workload {
+        name: "many-files",
+        rows: &[
+            cost("peak resident memory of the daemon, MiB"),
+            rate("second walk of a tenth of the files, files/s"),
+            rate("second walk of all files, files/s"),
+            cost("rm -rf of a tenth of the files, us/file"),
+            cost("rm -rf of all files, us/file"),
+        ],
+        run: Run::Mounts(data_set::many_files),
     },
     Workload {
         name: "handoff",
@@ -192,7 +224,8 @@ pub(super) const WORKLOADS: &[Workload] = &[
         name: "visible",
         rows: &[
             cost("create visible on another mount, median, ms"),
-            cost("overwrite visible on another mount, median, ms"),
+            cost("overwrite visible on another mount, O_RDWR, median, ms"),
+            cost("overwrite visible on another mount, O_WRONLY, median, ms"),
             cost("rename visible on another mount, median, ms"),
             cost("change visible on another mount, p99, ms"),
             errors("stale reads"),
@@ -201,8 +234,20 @@ pub(super) const WORKLOADS: &[Workload] = &[
     },
     Workload {
         name: "tail",
-        rows: &[cost("tail latency across mounts, median, ms"), errors("corrupt lines")],
+        rows: &[
+            cost("tail latency across mounts, O_RDWR, median, ms"),
+            cost("tail latency across mounts, O_WRONLY, median, ms"),
+            errors("corrupt lines"),
+        ],
         run: Run::Mounts(multi_mount::tail),
+    },
+    Workload {
+        name: "lock-file",
+        rows: &[
+            cost("open, flock and close on alternating mounts, median, ms"),
+            cost("open, flock and close on alternating mounts, p99, ms"),
+        ],
+        run: Run::Mounts(shared_files::lock_file),
     },
     Workload {
         name: "counter",
