@@ -212,6 +212,10 @@ impl Locks for SnapshotLocks {
 
     fn report(&self, _: String) {}
 
+    fn memory(&self) -> u64 {
+        (2 * self.table.lock().granted.len() * size_of::<Name>()) as u64
+    }
+
     fn messages(&self) -> u64 {
         0
     }

@@ -133,6 +133,11 @@ pub trait Locks: Send + Sync {
     /// The number of calls that this clerk has made, excluding renewals.
     fn messages(&self) -> u64;
 
+    /// Approximate bytes of memory for the record of held locks.
+    fn memory(&self) -> u64 {
+        0
+    }
+
     /// Stops renewing the lease and releases no further lock, so that the session expires and
     /// another client recovers it. A holder calls this when it cannot flush.
     fn abandon(&self) {}

@@ -65,6 +65,11 @@ impl HeldLocks {
         self.map.len()
     }
 
+    /// Approximate bytes of memory. The nodes of the map may be half empty.
+    pub(crate) fn memory(&self) -> u64 {
+        (2 * self.map.len() * size_of::<(Name, Entry)>()) as u64
+    }
+
     /// Returns up to `limit` spans in `within` that were last used at or before `until`, oldest
     /// first.
     pub(crate) fn unused(&self, within: Span, until: Time, limit: usize) -> Vec<Span> {

@@ -145,6 +145,10 @@ impl Locks for Clerk {
         *self.shared.report.lock() = stats;
     }
 
+    fn memory(&self) -> u64 {
+        self.shared.state.lock().machine.held.memory()
+    }
+
     fn messages(&self) -> u64 {
         self.shared.messages.load(Ordering::Relaxed)
     }
