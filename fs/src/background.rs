@@ -14,6 +14,8 @@ use crate::{context::signals::Signals, error::Error, fs::Fs};
 const TICK: Duration = Duration::from_secs(1);
 /// How often unused ranges are dropped from the write intents.
 const INTENTS_TRIM_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the inodes that were not used since the last time are packed.
+const PACK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long orphans accumulate before they are freed together.
 const RECLAIM_DELAY: Duration = Duration::from_millis(200);
 
@@ -24,6 +26,7 @@ pub(crate) fn start(fs: &Arc<Fs>) {
     spawn_loop(fs, "journal commit", |s| &s.commit, commit_interval, commit_task);
     spawn_loop(fs, "write-back", |s| &s.write_back, TICK, write_back_task);
     spawn_loop(fs, "maintenance", |s| &s.never, TICK, maintenance_task);
+    spawn_loop(fs, "pack inodes", |s| &s.never, PACK_INTERVAL, pack_task);
     spawn_loop(fs, "checkpoint", |s| &s.checkpoint, TICK, checkpoint_task);
     spawn_loop(fs, "reclaim", |s| &s.reclaim, TICK, reclaim_task);
     spawn_loop(fs, "write intents", |s| &s.never, INTENTS_TRIM_INTERVAL, intents_task);
@@ -72,6 +75,7 @@ async fn commit_task(fs: Arc<Fs>, _signalled: bool) {
 async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     {
         let state = &mut *fs.ctx.state.lock();
+        state.external_memory.locks = fs.ctx.locks.memory();
         state.scans.tick();
         state.intents.settle(&state.allocator, state.journal.checkpointed());
         state.loan_hints.tick(fs.ctx.world.clock.now());
@@ -92,6 +96,10 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     fs.retained.lock().expire(&fs.ctx);
     // A safety net: a missing wake-up delays a call until the next tick, not until its deadline.
     fs.ctx.signals.state_changed.notify_waiters();
+}
+
+async fn pack_task(fs: Arc<Fs>, _signalled: bool) {
+    while fs.ctx.state.lock().cache.pack_unused_inodes() {}
 }
 
 async fn write_back_task(fs: Arc<Fs>, _signalled: bool) {

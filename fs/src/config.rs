@@ -5,7 +5,8 @@ use std::time::Duration;
 /// The configuration of a mount.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The capacity of the cache: file pages and metadata, clean and dirty.
+    /// The capacity of the cache: file pages and metadata, clean and dirty. The tables of held locks
+    /// and of the kernel's inodes, and the caches of open snapshots, count against it too.
     pub cache_bytes: u64,
     /// The interval between journal commits, which bounds how long a metadata change stays
     /// volatile.

@@ -235,7 +235,7 @@ impl Follower {
         for names in names.chunks(INODES_PER_READ as usize) {
             let state = self.fs.ctx.state.lock();
             let is_cached = |ino: &InodeNo| {
-                state.cache.inode(*ino).is_some() || state.open_files.is_referenced(*ino)
+                state.cache.has_inode_in_any_form(*ino) || state.open_files.is_referenced(*ino)
             };
             cached
                 .extend(names.iter().filter_map(|name| InodeNo::of_lock(*name)).filter(is_cached));

@@ -115,6 +115,7 @@ mod fsck;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod handover;
+mod inode_map;
 pub mod journal;
 mod journal_slot;
 mod kernel;
@@ -148,6 +149,7 @@ pub use config::{Config, Stats};
 pub use error::{Error, RefusalKind};
 pub use fs::Fs;
 pub use fsck::{check, repair, salvage};
+pub use inode_map::InodeMap;
 pub use journal::recover::Recovery;
 pub use kernel::{CurrentSize, KernelCache, MAX_IO_PAUSE};
 pub use lockservice::{

@@ -127,6 +127,20 @@ impl Fs {
         }
     }
 
+    /// The configured [size of the cache](crate::Config::cache_bytes).
+    #[must_use]
+    pub fn cache_capacity(&self) -> u64 {
+        self.ctx.config.cache_bytes
+    }
+
+    /// Counts `bytes` of the caller's own tables against the cache, in place of the previous value.
+    /// The file system's lookup counts are added. The cache keeps at least a quarter of its size.
+    pub fn set_frontend_memory(&self, bytes: u64) {
+        let mut state = self.ctx.state.lock();
+        let references = state.open_files.memory() + state.replica_files.memory();
+        state.external_memory.frontend = bytes + references;
+    }
+
     /// When write-back last brought file data to stable storage. A call that waits for write-back
     /// is slow rather than stuck as long as this advances.
     #[must_use]

@@ -210,7 +210,7 @@ impl Prefetcher {
     fn missing_inodes(&self, inos: &[InodeNo], mode: Mode) -> Vec<InodeNo> {
         let state = self.ctx.state.lock();
         let is_usable = |ino: &InodeNo| {
-            state.cache.has_inode(*ino)
+            state.cache.has_inode_in_any_form(*ino)
                 && self.ctx.locks.held(ino.lock(), mode).is_some()
                 && !state.gates.blocks(ino.lock(), mode)
         };
@@ -260,7 +260,7 @@ impl Prefetcher {
         {
             let state = self.ctx.state.lock();
             let is_held = |ino: &InodeNo| self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
-            inos.retain(|ino| !state.cache.has_inode(*ino) && is_held(ino));
+            inos.retain(|ino| !state.cache.has_inode_in_any_form(*ino) && is_held(ino));
         }
         self.loader.load_inodes(inos.clone()).await?;
         self.load_first_pages(&inos).await;
@@ -318,8 +318,11 @@ impl Prefetcher {
         let distance = (INITIAL_DIRECTORY_DISTANCE * scale).min(MAX_INODES_PER_READ) as u64;
         let around = InodeNo(ino.0.saturating_sub(distance))..InodeNo(ino.0 + distance);
         if scale > 1 {
-            let nearby: Vec<InodeNo> =
-                self.ctx.state.lock().cache.inodes_in(around).map(|(ino, _)| ino).collect();
+            let nearby: Vec<InodeNo> = {
+                let cache = &mut self.ctx.state.lock().cache;
+                cache.unpack_in(around.clone(), FileType::Directory);
+                cache.inodes_in(around).map(|(ino, _)| ino).collect()
+            };
             self.load_first_pages(&nearby).await;
         }
     }
@@ -375,6 +378,7 @@ impl Prefetcher {
             }
             let range = InodeNo(ino.0.saturating_sub(MAX_SMALL_FILE_DISTANCE))
                 ..InodeNo(ino.0 + MAX_SMALL_FILE_DISTANCE);
+            state.cache.unpack_in(range.clone(), FileType::Regular);
             let is_unread = |(other, cached): &(InodeNo, &CachedInode)| {
                 *other != ino && is_small(cached) && cached.data.bytes() == 0
             };

@@ -10,14 +10,16 @@
 pub(crate) mod contention;
 pub(crate) mod gates;
 pub(crate) mod loss;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod revocation;
 pub(crate) mod status;
 
 use bytes::Bytes;
 use world::Time;
 
-use self::{contention::Contention, gates::Gates, loss::Loss, status::Status};
+use self::{
+    contention::Contention, gates::Gates, loss::Loss, memory::ExternalMemory, status::Status,
+};
 use crate::{
     barrier::state::BarrierState,
     cache::state::{Cache, file_pages::FilePages},
@@ -69,6 +71,7 @@ pub(crate) struct State {
     pub barrier: BarrierState,
     pub handover: Phase,
     pub cache: Cache,
+    pub external_memory: ExternalMemory,
     pub journal: JournalState,
     pub writeback: WritebackQueue,
     pub throttle: Throttle,
@@ -100,6 +103,7 @@ impl State {
             barrier: BarrierState::default(),
             handover: Phase::default(),
             cache: Cache::default(),
+            external_memory: ExternalMemory::default(),
             journal: JournalState::default(),
             writeback: WritebackQueue::default(),
             throttle: Throttle::default(),

@@ -389,6 +389,9 @@ impl<'a> Tx<'a> {
             cached.referenced = true;
             return Ok(());
         }
+        if self.state.cache.unpack(ino) {
+            return Ok(());
+        }
         let Some(image) = self.state.journal.image(ino.address()) else {
             return Err(Need::Inode(ino).into());
         };

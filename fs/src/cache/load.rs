@@ -149,9 +149,9 @@ impl Loader {
         access: Access,
     ) -> Result<(), Error> {
         let ticket = {
-            let state = self.ctx.state.lock();
+            let mut state = self.ctx.state.lock();
             let ticket = Self::ticket(&state, access);
-            if !self.is_still_held(&state, &ticket, ino.lock()) {
+            if !self.is_still_held(&state, &ticket, ino.lock()) || state.cache.unpack(ino) {
                 return Ok(());
             }
             ticket
@@ -214,7 +214,7 @@ impl Loader {
         let mut state = self.ctx.state.lock();
         for (index, block) in indices.zip(bytes.chunks_exact(INODE_BYTES as usize)) {
             let Some(ino) = InodeNo::new(segment, index) else { continue };
-            if state.cache.has_inode(ino)
+            if state.cache.has_inode_in_any_form(ino)
                 || state.journal.image(ino.address()).is_some()
                 || !held.contains(&ino.lock())
                 || !self.may_cache_metadata(&state, ticket, ino.lock())

@@ -6,6 +6,7 @@ pub(crate) mod entry;
 pub(crate) mod evict;
 mod file_data;
 pub(crate) mod file_pages;
+mod packed;
 pub(crate) mod read_ahead_limit;
 pub(crate) mod stream;
 pub(crate) mod write_data;
@@ -21,12 +22,17 @@ use lockservice::{Name, Span};
 use self::{
     entry::{CachedInode, CachedPage, Content},
     evict::{Clock, Key},
+    packed::PackedInode,
     read_ahead_limit::ReadAheadLimit,
 };
-use crate::layout::{geometry::InodeNo, inode::InodeBlock};
+use crate::{
+    inode_map::InodeMap,
+    layout::{geometry::InodeNo, inode::InodeBlock},
+};
 
-/// Approximate bytes of memory for a cached inode.
-pub(crate) const INODE_COST: u64 = 1024;
+/// Approximate bytes of memory for the entry of an inode, with its extents and the first nodes of its
+/// page index.
+pub(crate) const INODE_COST: u64 = 1280;
 /// Approximate bytes of memory for a cached metadata page.
 pub(crate) const PAGE_COST: u64 = 4096 + 256;
 
@@ -36,12 +42,20 @@ pub(crate) const PAGE_COST: u64 = 4096 + 256;
 /// - `bytes` and `dirty_bytes` are the sums over all entries. File pages are therefore added and
 ///   removed only by methods of this type, such as [`Cache::update_pages`].
 /// - A metadata page that belongs to an inode is cached only while the inode is.
-/// - Every entry has a key in `clock`. A key may outlive its entry.
+/// - Every page and stream buffer has a key in `clock`. A key may outlive its entry.
+/// - No inode is in both `inodes` and `packed`.
 pub(crate) struct Cache {
-    inodes: BTreeMap<InodeNo, CachedInode>,
+    inodes: BTreeMap<InodeNo, Box<CachedInode>>,
+    /// Clean inodes without pages that were not used lately.
+    packed: InodeMap<PackedInode>,
+    /// Where the searches for inodes to pack, and for packed inodes to evict, continue.
+    inode_hand: InodeNo,
+    packed_hand: InodeNo,
+    /// The inodes that got an entry since the last eviction.
+    added_inodes: u64,
     /// Metadata pages, by disk address.
     pages: BTreeMap<Offset, CachedPage>,
-    /// Memory used by all entries.
+    /// Memory used by all entries, without the table `packed`.
     bytes: u64,
     /// Memory used by dirty file pages.
     dirty_bytes: u64,
@@ -57,6 +71,10 @@ impl Default for Cache {
     fn default() -> Self {
         Self {
             inodes: BTreeMap::new(),
+            packed: InodeMap::default(),
+            inode_hand: InodeNo(0),
+            packed_hand: InodeNo(0),
+            added_inodes: 0,
             pages: BTreeMap::new(),
             bytes: 0,
             dirty_bytes: 0,
@@ -78,8 +96,8 @@ impl Index<InodeNo> for Cache {
 }
 
 impl Cache {
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes + self.packed.memory()
     }
 
     pub(crate) const fn dirty_bytes(&self) -> u64 {
@@ -98,11 +116,11 @@ impl Cache {
     }
 
     pub(crate) fn inode(&self, ino: InodeNo) -> Option<&CachedInode> {
-        self.inodes.get(&ino)
+        self.inodes.get(&ino).map(Box::as_ref)
     }
 
     pub(crate) fn inode_mut(&mut self, ino: InodeNo) -> Option<&mut CachedInode> {
-        self.inodes.get_mut(&ino)
+        self.inodes.get_mut(&ino).map(Box::as_mut)
     }
 
     pub(crate) fn has_inode(&self, ino: InodeNo) -> bool {
@@ -118,10 +136,10 @@ impl Cache {
         &self,
         range: impl RangeBounds<InodeNo>,
     ) -> impl Iterator<Item = (InodeNo, &CachedInode)> {
-        self.inodes.range(range).map(|(ino, cached)| (*ino, cached))
+        self.inodes.range(range).map(|(ino, cached)| (*ino, &**cached))
     }
 
-    /// Adds an inode that is not cached yet. `is_new` means that it was not read from the disk.
+    /// Adds an inode that has no entry yet. `is_new` means that it was not read from the disk.
     pub(crate) fn insert_inode(
         &mut self,
         ino: InodeNo,
@@ -130,8 +148,9 @@ impl Cache {
     ) {
         let cached = CachedInode::new(inode.into(), is_new, self.next_sequence());
         self.bytes += INODE_COST;
-        self.clock.push(Key::Inode(ino));
-        self.inodes.entry(ino).or_insert(cached);
+        self.added_inodes += 1;
+        self.remove_packed(ino);
+        self.inodes.entry(ino).or_insert_with(|| Box::new(cached));
     }
 
     /// Stores the new version of an inode that a transaction has changed or created.
@@ -150,10 +169,16 @@ impl Cache {
     }
 
     /// Removes an inode with all its pages, clean or dirty.
-    pub(crate) fn remove_inode(&mut self, ino: InodeNo) -> Option<CachedInode> {
+    pub(crate) fn remove_inode(&mut self, ino: InodeNo) -> Option<Box<CachedInode>> {
+        self.remove_packed(ino);
         for range in self.inodes.get(&ino)?.metadata_ranges() {
             self.remove_pages(range);
         }
+        self.remove_entry(ino)
+    }
+
+    /// Removes the entry of an inode that has no metadata pages in the cache.
+    fn remove_entry(&mut self, ino: InodeNo) -> Option<Box<CachedInode>> {
         let cached = self.inodes.remove(&ino)?;
         self.bytes -= INODE_COST + cached.data.bytes();
         self.dirty_bytes -= cached.data.dirty_bytes();
@@ -195,8 +220,9 @@ impl Cache {
             cached.metadata_pages += 1;
         }
         self.bytes += PAGE_COST;
-        self.clock.push(Key::Page(at));
-        self.pages.insert(at, CachedPage::new(content, lock));
+        let key = self.next_sequence();
+        self.clock.push(Key::Page(at, key));
+        self.pages.insert(at, CachedPage::new(content, lock, key));
         true
     }
 

@@ -97,9 +97,8 @@ impl Invalidator {
         let invalidate = |ino| async move {
             let kind = {
                 let state = self.ctx.state.lock();
-                let borrowed = state.borrowed.get(ino).map(|loan| &loan.inode);
-                let inode = borrowed.or_else(|| state.cache.inode(ino).map(|it| &it.inode));
-                inode.and_then(|inode| inode.file_type())
+                let borrowed = state.borrowed.get(ino);
+                borrowed.map_or_else(|| state.cache.file_type(ino), |loan| loan.inode.file_type())
             };
             let ino = self.ctx.state.lock().replica_files.kernel_number(ino);
             // If the inode is not cached, it may be a directory.
@@ -116,13 +115,16 @@ impl Invalidator {
 
     /// Implements [`crate::Fs::cached_size`].
     pub(crate) fn cached_size(&self, ino: InodeNo) -> Option<u64> {
-        let state = self.ctx.state.lock();
+        let mut state = self.ctx.state.lock();
         let ino = state.replica_files.current(ino).ok()?;
         if let Some(loan) = state.borrowed.get(ino) {
             return loan
                 .file
                 .filter(|_| self.ctx.world.clock.now() < loan.until)
                 .map(|(size, _)| size);
+        }
+        if state.open_files.is_open(ino) {
+            state.cache.unpack(ino);
         }
         let cached = state.cache.inode(ino).filter(|cached| cached.is_regular())?;
         let is_held = !state.gates.blocks_io(ino.lock(), Mode::Shared)

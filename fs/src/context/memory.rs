@@ -31,10 +31,11 @@ impl Context {
         if state.has_dirty_pressure(capacity) {
             self.signals.write_back.notify_one();
         }
-        if state.journal.uncommitted_cost() > capacity / 8 {
+        let share = state.available(capacity) / 8;
+        if state.journal.uncommitted_cost() > share {
             self.signals.commit.notify_one();
         }
-        if state.journal.checkpoint_cost() > capacity / 8 {
+        if state.journal.checkpoint_cost() > share {
             self.signals.checkpoint.notify_one();
         }
     }
@@ -42,7 +43,7 @@ impl Context {
     /// Admits the waiting writers if there is room. Called whenever dirty data may have shrunk.
     pub(crate) fn admit_writers(&self, state: &mut State) {
         if state.throttle.has_waiters()
-            && state.throttle.has_room(state.dirty_cost(), self.config.cache_bytes)
+            && state.throttle.has_room(state.dirty_cost(), state.available(self.config.cache_bytes))
         {
             state.throttle.admit_waiters();
             self.signals.state_changed.notify_waiters();

@@ -76,6 +76,12 @@ const fn ino_of(number: InodeNo) -> InodeNo {
 }
 
 impl ReplicaFiles {
+    /// Approximate bytes of memory. The nodes of the maps may be half empty.
+    pub(crate) fn memory(&self) -> u64 {
+        let known = self.known.len() * size_of::<(InodeNo, Identity)>();
+        2 * (known + self.deleted.len() * size_of::<(InodeNo, Deleted)>()) as u64
+    }
+
     /// The number of the file that has `ino` in the current snapshot.
     pub(crate) fn kernel_number(&self, ino: InodeNo) -> InodeNo {
         self.aliases.get(&ino).copied().unwrap_or(ino)

@@ -87,6 +87,7 @@ impl State {
     /// Drops everything that is cached under `span`.
     pub(crate) fn drop_span(&mut self, span: Span) {
         if let Some(range) = inodes_in(span) {
+            self.cache.remove_packed_in(range.clone());
             let inos: Vec<InodeNo> = self.cache.inodes_in(range).map(|(ino, _)| ino).collect();
             inos.into_iter().for_each(|ino| self.drop_inode(ino));
         }

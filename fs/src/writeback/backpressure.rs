@@ -25,7 +25,7 @@ impl Writeback {
                     self.ctx.signals.write_back.notify_one();
                 }
                 // Files whose write-back failed do not drain, so only the hard limit applies.
-                state.dirty_cost() < hard_limit(capacity)
+                state.dirty_cost() < hard_limit(state.available(capacity))
                     && state.writeback.all_failed(&state.cache)
             })
             .await

@@ -1,7 +1,7 @@
 //! The cache size limit also holds for dirty entries, which cannot be evicted until they are
 //! written.
 
-use fs::Config;
+use fs::{Config, InodeNo};
 
 use crate::common::{Mount, ROOT, Volume};
 
@@ -45,4 +45,57 @@ async fn tiny_files_stay_within_limit() {
     }
     small.fs.close().await.unwrap();
     volume.check().await;
+}
+
+/// Creates more files than fit the cache as entries, and writes everything to the disk.
+async fn create_empty_files(volume: &Volume) -> Vec<InodeNo> {
+    let creator = volume.mount().await;
+    let mut files = Vec::new();
+    for number in 0..1500 {
+        files.push(creator.file(ROOT, &number.to_string(), b"").await);
+    }
+    creator.fs.close().await.unwrap();
+    files
+}
+
+async fn total_size(mount: &Mount, files: &[InodeNo]) -> u64 {
+    let mut total = 0;
+    for number in 0..files.len() {
+        total += mount.find(ROOT, &number.to_string()).await.unwrap().attributes.size;
+    }
+    total
+}
+
+#[tokio::test]
+async fn packed_inodes_need_no_read_and_follow_revocations() {
+    let volume = Volume::new().await;
+    let files = create_empty_files(&volume).await;
+    let small = mount_with_limit(&volume).await;
+    assert_eq!(total_size(&small, &files).await, 0);
+    let before = small.disk.traffic().read_bytes;
+    assert_eq!(total_size(&small, &files).await, 0);
+    // Only pages of the directory may have been evicted.
+    let read = small.disk.traffic().read_bytes - before;
+    assert!(read < 128 << 10, "the second walk read {read} bytes");
+    assert_within_limit(&small);
+
+    let writer = volume.mount().await;
+    for ino in files.iter().step_by(100) {
+        writer.fs.write(*ino, 0, vec![1].into()).await.unwrap();
+    }
+    writer.fs.close().await.unwrap();
+    assert_eq!(total_size(&small, &files).await, 15);
+}
+
+#[tokio::test]
+async fn frontend_memory_counts_against_the_limit() {
+    let volume = Volume::new().await;
+    let small = mount_with_limit(&volume).await;
+    small.fs.set_frontend_memory(CACHE_LIMIT / 2);
+    for number in 0..40 {
+        small.file(ROOT, &number.to_string(), &[7; 32 << 10]).await;
+        assert_within_limit(&small);
+    }
+    small.fs.set_frontend_memory(0);
+    assert!(small.fs.stats().cached_bytes < CACHE_LIMIT / 4 * 3);
 }

@@ -81,6 +81,16 @@ impl CachedInode {
         }
     }
 
+    /// Whether the entry holds anything besides a clean inode.
+    pub(super) fn is_pinned(&self) -> bool {
+        self.changed
+            || self.busy
+            || self.queue_key.is_some()
+            || self.error.is_some()
+            || self.metadata_pages > 0
+            || !self.data.is_empty()
+    }
+
     pub(crate) fn is_regular(&self) -> bool {
         self.inode.file_type() == Some(FileType::Regular)
     }
@@ -178,10 +188,12 @@ pub(crate) struct CachedPage {
     pub(crate) record_bytes: u64,
     /// The reference bit for CLOCK eviction.
     pub referenced: bool,
+    /// Identifies the page in the eviction clock.
+    pub(super) key: u64,
 }
 
 impl CachedPage {
-    pub(super) const fn new(content: Content, lock: Name) -> Self {
-        Self { content, lock, base: None, changed: false, record_bytes: 0, referenced: true }
+    pub(super) const fn new(content: Content, lock: Name, key: u64) -> Self {
+        Self { content, lock, base: None, changed: false, record_bytes: 0, referenced: true, key }
     }
 }

@@ -1,35 +1,45 @@
 //! Evicts clean entries with the CLOCK algorithm. Each call does a bounded amount of work, because
 //! it runs under the mutex.
+//!
+//! Pages and stream buffers share one clock. Inodes have their own, in the order of their numbers,
+//! which [packs](super::packed) them once their entries take an eighth of the cache. Packed inodes
+//! are evicted only while they take more than a quarter, so a stream does not displace them.
 
 use std::collections::VecDeque;
 
 use blockstore::{Offset, PAGE};
 
 use crate::{
-    cache::state::{Cache, INODE_COST},
+    cache::state::{Cache, INODE_COST, file_pages},
     layout::geometry::InodeNo,
 };
 
 /// The fewest and the most keys that one eviction visits. Each takes about 100 ns.
 const MIN_STEPS: u64 = 64;
 const MAX_STEPS: u64 = 8192;
-/// A sweep starts when the clock has this many keys more than twice what the last sweep left.
+/// A sweep starts when the clock has this many keys more than twice what the last sweep left, or
+/// than the cache can have entries.
 const SWEEP_SLACK: usize = 4096;
 /// The most keys that one step of a sweep visits.
 const SWEEP_STEP: usize = 1024;
+/// The inodes that are visited for each new entry, and in each step of an eviction. An inode is
+/// packed at its second visit, so this keeps up even if half of the entries are pinned.
+const INODE_VISITS: u64 = 4;
+/// This many entries of inodes are packed only if the cache is full.
+const MIN_UNPACKED_INODES: u64 = 4096;
 
 /// Identifies an entry of the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Key {
-    Inode(InodeNo),
-    Page(Offset),
+    /// A metadata page, and the sequence number of its insertion.
+    Page(Offset, u64),
     /// A file page: the file, the page number, and the sequence number of its insertion.
     Data(InodeNo, u64, u64),
     /// A stream buffer, identified in the same way by its first page.
     Buffer(InodeNo, u64, u64),
 }
 
-/// The keys of all entries, in the order in which eviction visits them.
+/// The keys of all pages and buffers, in the order in which eviction visits them.
 #[derive(Default)]
 pub(super) struct Clock {
     keys: VecDeque<Key>,
@@ -48,26 +58,63 @@ impl Clock {
 impl Cache {
     /// Evicts entries until the cache and `other_bytes` fit `capacity`, or the work limit is hit.
     pub(crate) fn evict(&mut self, capacity: u64, other_bytes: u64) {
-        let excess = (self.bytes + other_bytes).saturating_sub(capacity);
-        if excess == 0 {
-            return;
+        let added = std::mem::take(&mut self.added_inodes);
+        if added > 0 && self.entry_bytes() > (capacity / 8).max(MIN_UNPACKED_INODES * INODE_COST) {
+            self.visit_inodes((INODE_VISITS * added).min(MAX_STEPS));
         }
+        let excess = (self.bytes() + other_bytes).saturating_sub(capacity);
+        let clean_capacity = capacity.saturating_sub(other_bytes + self.dirty_bytes);
         // A referenced entry is skipped once, so evicting it takes more than one step.
-        let steps = (MIN_STEPS + 3 * excess / 4096).min(MAX_STEPS);
-        for _ in 0..steps {
-            let Some(key) = self.clock.keys.pop_front() else { break };
-            let is_kept = match key {
-                Key::Inode(ino) => self.visit_inode(ino),
-                Key::Page(at) => self.visit_page(at),
-                Key::Data(ino, page, key) => self.visit_file_page(ino, page, key),
-                Key::Buffer(ino, first, key) => self.visit_buffer(ino, first, key),
-            };
-            if is_kept {
-                self.clock.push(key);
-            }
-            if self.bytes + other_bytes <= capacity {
+        for _ in 0..(MIN_STEPS + 3 * excess / 4096).min(MAX_STEPS) {
+            if self.bytes() + other_bytes <= capacity {
                 return;
             }
+            if self.entry_bytes() > clean_capacity / 8 {
+                self.visit_inodes(INODE_VISITS);
+            }
+            if self.packed.memory() > clean_capacity / 4 {
+                self.evict_packed();
+            }
+            self.visit_next_key();
+        }
+    }
+
+    /// One step of a pass that packs the inodes that were not used since the previous pass. Returns
+    /// whether the pass has more inodes to visit.
+    pub(crate) fn pack_unused_inodes(&mut self) -> bool {
+        self.inodes.len() as u64 > MIN_UNPACKED_INODES && self.visit_inodes(SWEEP_STEP as u64)
+    }
+
+    /// The memory of the inodes' entries, without their pages.
+    fn entry_bytes(&self) -> u64 {
+        self.inodes.len() as u64 * INODE_COST
+    }
+
+    /// Packs those of the next `count` inodes that are neither referenced nor pinned. Returns `false`
+    /// if it has reached the last inode.
+    fn visit_inodes(&mut self, count: u64) -> bool {
+        let mut entries = self.inodes.range_mut(self.inode_hand..);
+        let mut unused = Vec::new();
+        for (ino, cached) in entries.by_ref().take(count as usize) {
+            if !std::mem::take(&mut cached.referenced) && !cached.is_pinned() {
+                unused.push(*ino);
+            }
+        }
+        let next = entries.next().map(|(ino, _)| *ino);
+        self.inode_hand = next.unwrap_or(InodeNo(0));
+        unused.into_iter().for_each(|ino| self.pack(ino));
+        next.is_some()
+    }
+
+    fn visit_next_key(&mut self) {
+        let Some(key) = self.clock.keys.pop_front() else { return };
+        let is_kept = match key {
+            Key::Page(at, key) => self.visit_page(at, key),
+            Key::Data(ino, page, key) => self.visit_file_page(ino, page, key),
+            Key::Buffer(ino, first, key) => self.visit_buffer(ino, first, key),
+        };
+        if is_kept {
+            self.clock.push(key);
         }
     }
 
@@ -75,7 +122,9 @@ impl Cache {
     /// more keys to visit.
     pub(crate) fn sweep_clock(&mut self) -> bool {
         if self.clock.sweep_remaining == 0 {
-            if self.clock.keys.len() <= 2 * self.clock.len_after_sweep + SWEEP_SLACK {
+            let most_entries = (self.bytes / file_pages::OVERHEAD) as usize;
+            let expected = most_entries.min(2 * self.clock.len_after_sweep);
+            if self.clock.keys.len() <= expected + SWEEP_SLACK {
                 return false;
             }
             self.clock.sweep_remaining = self.clock.keys.len();
@@ -88,13 +137,15 @@ impl Cache {
             }
         }
         self.clock.len_after_sweep = self.clock.keys.len();
+        if self.clock.sweep_remaining == 0 {
+            self.clock.keys.shrink_to(2 * self.clock.len_after_sweep);
+        }
         self.clock.sweep_remaining > 0
     }
 
     fn has_entry(&self, key: Key) -> bool {
         match key {
-            Key::Inode(ino) => self.has_inode(ino),
-            Key::Page(at) => self.has_page(at),
+            Key::Page(at, key) => self.page(at).is_some_and(|page| page.key == key),
             Key::Data(ino, page, key) => {
                 let found = self.inode(ino).and_then(|cached| cached.data.get(page));
                 found.is_some_and(|page| page.key == key)
@@ -105,29 +156,12 @@ impl Cache {
         }
     }
 
-    /// Evicts the entry if it is clean and not referenced. Like the other `visit_` functions, this
-    /// returns whether the entry is still cached.
-    fn visit_inode(&mut self, ino: InodeNo) -> bool {
-        let Some(cached) = self.inodes.get_mut(&ino) else { return false };
-        if std::mem::take(&mut cached.referenced) {
-            return true;
-        }
-        let is_pinned = cached.changed
-            || cached.busy
-            || cached.queue_key.is_some()
-            || cached.error.is_some()
-            || cached.metadata_pages > 0
-            || !cached.data.is_empty();
-        if is_pinned {
-            return true;
-        }
-        self.bytes -= INODE_COST + cached.data.bytes();
-        self.inodes.remove(&ino);
-        false
-    }
-
-    fn visit_page(&mut self, at: Offset) -> bool {
-        let Some(page) = self.pages.get_mut(&at) else { return false };
+    /// Evicts the page if it is clean and not referenced. Like the next two functions, this returns
+    /// whether the entry is still cached.
+    fn visit_page(&mut self, at: Offset, key: u64) -> bool {
+        let Some(page) = self.pages.get_mut(&at).filter(|page| page.key == key) else {
+            return false;
+        };
         if std::mem::take(&mut page.referenced) || page.changed {
             return true;
         }

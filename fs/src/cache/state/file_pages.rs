@@ -20,8 +20,9 @@ use crate::{
     },
 };
 
-/// Approximate bytes of memory for a file page, besides its data.
-const OVERHEAD: u64 = 128;
+/// Approximate bytes of memory for a file page, besides its data: its [`FilePage`], its entries in the
+/// index and the clock, and the allocator's headers.
+pub(super) const OVERHEAD: u64 = 208;
 
 /// A page of zeros.
 pub(crate) static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
@@ -68,7 +69,8 @@ impl std::iter::Sum for Delta {
 /// The cached pages of a file.
 #[derive(Default)]
 pub(crate) struct FilePages {
-    pages: BTreeMap<u64, FilePage>,
+    /// Boxed, because the first node of the map has room for eleven values however small the file is.
+    pages: BTreeMap<u64, Box<FilePage>>,
     /// The numbers of the dirty pages, so that a small sync need not scan all pages.
     dirty_numbers: BTreeSet<u64>,
     /// Bytes of memory.
@@ -129,11 +131,11 @@ impl FilePages {
     }
 
     pub(crate) fn get(&self, page: u64) -> Option<&FilePage> {
-        self.pages.get(&page)
+        self.pages.get(&page).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, page: u64) -> Option<&mut FilePage> {
-        self.pages.get_mut(&page)
+        self.pages.get_mut(&page).map(Box::as_mut)
     }
 
     /// Stores a dirty or clean page. A page that was not cached gets `key`.
@@ -153,7 +155,7 @@ impl FilePages {
         } else {
             self.dirty_numbers.remove(&page);
         }
-        if let Some(old) = self.pages.insert(page, new) {
+        if let Some(old) = self.pages.insert(page, Box::new(new)) {
             self.bytes -= old.cost();
             if old.dirty.is_some() {
                 self.dirty_bytes -= old.cost();

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, ops::RangeBounds};
 
 use lockservice::Span;
 
-use crate::{error::Error, handover::state::SavedFile, layout::geometry::InodeNo, span::inodes_in};
+use crate::{
+    error::Error, handover::state::SavedFile, inode_map::InodeMap, layout::geometry::InodeNo,
+    span::inodes_in,
+};
 
 /// An inode that is open on this mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,7 +24,7 @@ struct OpenFile {
 #[derive(Default)]
 pub(crate) struct OpenFiles {
     /// FUSE lookup counts.
-    lookups: BTreeMap<InodeNo, u64>,
+    lookups: InodeMap<u64>,
     open: BTreeMap<InodeNo, OpenFile>,
     /// The number of opens of each file that allow a shared writable mapping.
     mapped: BTreeMap<InodeNo, u32>,
@@ -30,29 +33,35 @@ pub(crate) struct OpenFiles {
 }
 
 impl OpenFiles {
+    /// Approximate bytes of memory for the lookup counts.
+    pub(crate) fn memory(&self) -> u64 {
+        self.lookups.memory()
+    }
+
     pub(crate) fn add_lookup(&mut self, ino: InodeNo) {
-        *self.lookups.entry(ino).or_default() += 1;
+        *self.lookups.get_or_insert_with(ino, || 0) += 1;
     }
 
     /// Drops `count` references, as `FUSE_FORGET` does.
     pub(crate) fn forget(&mut self, ino: InodeNo, count: u64) {
-        if let Some(remaining) = self.lookups.get_mut(&ino) {
+        if let Some(remaining) = self.lookups.get_mut(ino) {
             *remaining = remaining.saturating_sub(count);
             if *remaining == 0 {
-                self.lookups.remove(&ino);
+                self.lookups.remove(ino);
             }
         }
     }
 
     /// The inodes under `span` that the kernel references. It always references the root.
     pub(crate) fn referenced_in(&self, span: Span) -> impl Iterator<Item = InodeNo> {
-        let looked_up = inodes_in(span).into_iter().flat_map(|range| self.lookups.range(range));
+        let looked_up =
+            inodes_in(span).into_iter().flat_map(|range| self.lookups.entries_in(range));
         let root = span.contains(InodeNo::ROOT.lock()).then_some(InodeNo::ROOT);
-        looked_up.map(|(ino, _)| *ino).chain(root)
+        looked_up.map(|(ino, _)| ino).chain(root)
     }
 
     pub(crate) fn is_referenced(&self, ino: InodeNo) -> bool {
-        ino == InodeNo::ROOT || self.lookups.contains_key(&ino)
+        ino == InodeNo::ROOT || self.lookups.contains(ino)
     }
 
     pub(crate) fn open(&mut self, ino: InodeNo, generation: u32) {
@@ -81,7 +90,7 @@ impl OpenFiles {
     /// Removes the lookups and the handles of `ino`, and returns their counts.
     pub(crate) fn take_references(&mut self, ino: InodeNo) -> (u64, u32) {
         let handles = self.open.remove(&ino).map_or(0, |file| file.handles);
-        (self.lookups.remove(&ino).unwrap_or(0), handles)
+        (self.lookups.remove(ino).unwrap_or(0), handles)
     }
 
     /// Closes all handles, at unmount.
@@ -162,9 +171,9 @@ impl OpenFiles {
         &'a self,
         cached_error: impl Fn(InodeNo) -> Option<&'a Error>,
     ) -> Vec<SavedFile> {
-        let only_open = self.open.keys().filter(|ino| !self.lookups.contains_key(ino));
-        let all = self.lookups.iter().chain(only_open.map(|ino| (ino, &0)));
-        let save = |(&ino, &lookups): (&InodeNo, &u64)| {
+        let only_open = self.open.keys().copied().filter(|ino| !self.lookups.contains(*ino));
+        let all = self.lookups.entries().chain(only_open.map(|ino| (ino, &0)));
+        let save = |(ino, &lookups): (InodeNo, &u64)| {
             let saved = SavedFile { ino: ino.0, lookups, ..SavedFile::default() };
             let Some(&OpenFile { handles, generation }) = self.open.get(&ino) else { return saved };
             let mappings = self.mapped.get(&ino).copied().unwrap_or(0);
@@ -192,7 +201,7 @@ impl OpenFiles {
     /// Copies the counts of the `previous` session, whose files were each reopened once in this
     /// one. Returns the files that were closed in the meantime; the caller must close them here.
     pub(crate) fn inherit(&mut self, previous: &Self) -> Vec<InodeNo> {
-        self.lookups.clone_from(&previous.lookups);
+        self.lookups = previous.lookups.entries().map(|(ino, count)| (ino, *count)).collect();
         let is_kept = |ino: InodeNo| previous.is_open(ino) && self.is_open(ino);
         let mapped = previous.mapped.iter().filter(|(ino, _)| is_kept(**ino));
         self.mapped = mapped.map(|(ino, count)| (*ino, *count)).collect();

@@ -104,6 +104,9 @@ impl Sharing {
 
     /// Copies an inode if it may be lent. With `want`, the copy includes data and text pages.
     fn copy_inode(&self, state: &mut State, ino: InodeNo, want: Option<Want>) -> Option<LentInode> {
+        if state.journal.image(ino.address()).is_some() {
+            state.cache.unpack(ino);
+        }
         let cached =
             state.cache.inode(ino).filter(|cached| self.policy.may_lend(state, ino, cached))?;
         let mut copy = LentInode {
