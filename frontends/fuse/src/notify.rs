@@ -6,6 +6,7 @@
 
 mod invalidation;
 mod names;
+mod prune;
 mod queue;
 mod size;
 
@@ -86,6 +87,7 @@ struct Shared {
     /// the thread that took it.
     sizes: Queue<Ino, Vec<(SizeHint, Arc<AtomicI32>)>>,
     names: Queue<Ino, Batches>,
+    prunes: Queue<(), Vec<Ino>>,
     barrier: Arc<ReplyBarrier>,
     readers: Arc<Readers>,
     pending: Arc<PendingOperations>,
@@ -120,6 +122,7 @@ impl Notifier {
             pages: Queue::new(MAX_QUEUED_INODES),
             sizes: Queue::new(MAX_QUEUED_INODES),
             names: Queue::new(MAX_QUEUED_INODES),
+            prunes: Queue::new(1),
             barrier,
             readers,
             pending,
@@ -135,6 +138,8 @@ impl Notifier {
             let (names, for_names) = (device.try_clone()?, shared.clone());
             world.tasks.thread("fuse-names", Box::new(move || for_names.serve_names(&names)));
         }
+        let (prunes, for_prunes) = (device.try_clone()?, shared.clone());
+        world.tasks.thread("fuse-prune", Box::new(move || for_prunes.serve_prunes(&prunes)));
         Ok(Self { shared })
     }
 
@@ -295,12 +300,16 @@ impl Notifier {
         self.shared.pages.pause(STOP_TIMEOUT);
         self.shared.sizes.pause(STOP_TIMEOUT);
         self.shared.names.pause(STOP_TIMEOUT);
+        self.shared.prunes.pause(STOP_TIMEOUT);
     }
 
     /// Pauses notifications if none is queued or in progress. Returns whether it did.
     pub(crate) fn pause_if_idle(&self) -> bool {
-        let Shared { pages, sizes, names, .. } = &*self.shared;
-        let is_idle = pages.pause_if_idle() && sizes.pause_if_idle() && names.pause_if_idle();
+        let Shared { pages, sizes, names, prunes, .. } = &*self.shared;
+        let is_idle = pages.pause_if_idle()
+            && sizes.pause_if_idle()
+            && names.pause_if_idle()
+            && prunes.pause_if_idle();
         if !is_idle {
             self.resume();
         }
@@ -312,14 +321,16 @@ impl Notifier {
         self.shared.pages.resume();
         self.shared.sizes.resume();
         self.shared.names.resume();
+        self.shared.prunes.resume();
     }
 
-    /// Stops all notifications and releases their waiters. Blocks for up to three seconds if
+    /// Stops all notifications and releases their waiters. Blocks for up to four seconds if
     /// notifications are stuck.
     pub(crate) fn stop(&self) {
         self.shared.pages.stop(STOP_TIMEOUT);
         self.shared.sizes.stop(STOP_TIMEOUT);
         self.shared.names.stop(STOP_TIMEOUT);
+        self.shared.prunes.stop(STOP_TIMEOUT);
     }
 }
 
