@@ -50,6 +50,9 @@ pub fn plumeria() -> ExitCode {
         Err(error) => return finish_parsing(&error, &words),
     };
     let output = Output::new(arguments.global.json);
+    if matches!(arguments.command, Command::Mount(_)) {
+        world::heap::use_one_arena();
+    }
     let mut runtime = Builder::new_multi_thread();
     if matches!(arguments.command, Command::Block(_)) {
         // The block server commits and reads on dedicated threads. Async workers beyond the

@@ -37,6 +37,7 @@ pub use net::{Address, AddressError, Listener, Net, Stream};
 pub use process::{Command, Exit, Process, Spawn, UserIds};
 pub use real::{
     descriptors::raise_descriptor_limit,
+    heap,
     resolve::resolve,
     user::{find_user, peer_groups},
 };

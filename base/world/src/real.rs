@@ -11,6 +11,7 @@ pub(crate) mod crash;
 pub(crate) mod descriptors;
 mod direct;
 pub(crate) mod disk;
+pub mod heap;
 pub(crate) mod net;
 mod private;
 pub(crate) mod process;

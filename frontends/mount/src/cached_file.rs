@@ -161,6 +161,8 @@ impl CachedFile {
     }
 
     pub(crate) fn add(&mut self, id: RangeId, range: Range, state: RangeState) {
+        // Most files never have a second range.
+        self.invalid.reserve_exact(usize::from(self.invalid.is_empty()));
         self.invalid.push(InvalidRange { id, range, state });
     }
 

@@ -19,6 +19,7 @@ mod invalidate;
 mod lifecycle;
 mod lock_owners;
 mod lookups;
+mod memory;
 mod monitoring;
 mod names;
 mod paths;

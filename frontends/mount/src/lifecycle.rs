@@ -15,9 +15,9 @@ use world::World;
 
 use crate::{
     convert::ino_in, error::Error, filesystem::MountedFs, in_flight::InFlightIo,
-    invalidate::Invalidator, lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor,
-    retry_handles::RetryHandles, sessions::Sessions, size_hints::SizeHints, status::Status,
-    teardown::Teardown,
+    invalidate::Invalidator, lock_owners::LockOwners, lookups::LookupCounts, memory,
+    monitoring::Monitor, retry_handles::RetryHandles, sessions::Sessions, size_hints::SizeHints,
+    status::Status, teardown::Teardown,
 };
 
 /// An invalidation can only be blocked by a request, so it gets this much longer than a request.
@@ -149,6 +149,9 @@ impl Mount {
             mounted.connection.get_or_init(|| connection);
         }
         let notifier = session.notifier();
+        let supervise =
+            memory::supervise(world.clone(), Arc::downgrade(&mounted), notifier.clone());
+        world.spawn("mount memory", supervise);
         let invalidator = Arc::new(Invalidator {
             world: world.clone(),
             in_flight: mounted.in_flight.clone(),

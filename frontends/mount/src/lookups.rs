@@ -2,11 +2,9 @@
 //! The counts tell an invalidation whether the kernel should have an inode, and list the inodes to
 //! invalidate after a lost lease.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use fs::{InodeMap, InodeNo};
 use fuse::Ino;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -18,10 +16,17 @@ use crate::{
     sharing::Sharing,
 };
 
+/// Approximate bytes of memory for the invalid ranges of an inode. Most files that were read have one.
+const RANGES_COST: u64 = 48;
+/// The most inodes that one call of [`LookupCounts::select_unused`] visits.
+const MAX_VISITS: u64 = 1 << 18;
+
 /// The inodes that the kernel references, by inode number.
 #[derive(Default)]
 pub(crate) struct LookupCounts {
-    inodes: Mutex<BTreeMap<u64, CachedInode>>,
+    inodes: Mutex<InodeMap<CachedInode>>,
+    /// The inode number at which [`LookupCounts::select_unused`] continues.
+    hand: AtomicU64,
     next_range: AtomicU64,
     /// Signalled when an invalid range is removed, or a READ has lowered the kernel's size.
     pub(crate) changed: Notify,
@@ -34,6 +39,8 @@ pub(crate) struct CachedInode {
     pub(crate) generation: u64,
     /// Whether the kernel has read pages since the last [`LookupCounts::take_read`].
     read: bool,
+    /// Whether there was a lookup since [`LookupCounts::select_unused`] visited the inode.
+    referenced: bool,
     handles: u64,
     /// Whether the file is open, and a read or a seek may use the kernel's size.
     uses_size: bool,
@@ -66,7 +73,8 @@ impl LookupCounts {
     /// Counts a lookup that is about to be sent to the kernel.
     pub(crate) fn add(&self, ino: Ino, generation: u64) {
         let mut counts = self.inodes.lock();
-        let inode = counts.entry(ino.0).or_default();
+        let inode = counts.get_or_insert_with(InodeNo(ino.0), CachedInode::default);
+        inode.referenced = true;
         inode.lookups += 1;
         if std::mem::replace(&mut inode.generation, generation) != generation {
             inode.file.reset_min_size();
@@ -76,7 +84,7 @@ impl LookupCounts {
 
     /// Applies `apply` to the state of `ino`, if the kernel references it.
     pub(crate) fn with<T>(&self, ino: Ino, apply: impl FnOnce(&mut CachedInode) -> T) -> Option<T> {
-        self.inodes.lock().get_mut(&ino.0).map(apply)
+        self.inodes.lock().get_mut(InodeNo(ino.0)).map(apply)
     }
 
     /// Waits until `condition` holds, or the kernel has forgotten `ino`.
@@ -122,16 +130,16 @@ impl LookupCounts {
 
     /// Whether the kernel knows this inode number under a different generation.
     pub(crate) fn is_reused(&self, ino: Ino, generation: u64) -> bool {
-        self.inodes.lock().get(&ino.0).is_some_and(|inode| inode.generation != generation)
+        self.inodes.lock().get(InodeNo(ino.0)).is_some_and(|inode| inode.generation != generation)
     }
 
     /// Handles FUSE_FORGET: subtracts `count` lookups.
     pub(crate) fn forget(&self, ino: Ino, count: u64) {
         let mut counts = self.inodes.lock();
-        if let Some(CachedInode { lookups: remaining, .. }) = counts.get_mut(&ino.0) {
+        if let Some(CachedInode { lookups: remaining, .. }) = counts.get_mut(InodeNo(ino.0)) {
             *remaining = remaining.saturating_sub(count);
             if *remaining == 0 {
-                counts.remove(&ino.0);
+                counts.remove(InodeNo(ino.0));
             }
         }
     }
@@ -152,23 +160,23 @@ impl LookupCounts {
 
     /// Whether the kernel references `ino`. The root needs no lookup and is always referenced.
     pub(crate) fn contains(&self, ino: Ino) -> bool {
-        ino == Ino::ROOT || self.inodes.lock().contains_key(&ino.0)
+        ino == Ino::ROOT || self.inodes.lock().contains(InodeNo(ino.0))
     }
 
     pub(crate) fn all(&self) -> Vec<Ino> {
         let mut all = vec![Ino::ROOT];
-        all.extend(self.inodes.lock().keys().map(|ino| Ino(*ino)));
+        all.extend(self.inodes.lock().entries().map(|(ino, _)| Ino(ino.0)));
         all
     }
 
     /// The regular files that are open, which includes all mapped ones.
     pub(crate) fn open_files(&self) -> Vec<Ino> {
         let inodes = self.inodes.lock();
-        inodes.iter().filter(|(_, inode)| inode.handles > 0).map(|(ino, _)| Ino(*ino)).collect()
+        inodes.entries().filter(|(_, inode)| inode.handles > 0).map(|(ino, _)| Ino(ino.0)).collect()
     }
 
     pub(crate) fn save(&self) -> Vec<SavedInode> {
-        let save = |(&ino, inode): (&u64, &CachedInode)| {
+        let save = |(InodeNo(ino), inode): (InodeNo, &CachedInode)| {
             let CachedInode { lookups, generation, read, handles, uses_size, .. } = *inode;
             let mut saved = SavedInode {
                 ino,
@@ -182,7 +190,7 @@ impl LookupCounts {
             inode.sharing.save_in(&mut saved);
             saved
         };
-        self.inodes.lock().iter().map(save).collect()
+        self.inodes.lock().entries().map(save).collect()
     }
 
     /// The inverse of [`Self::save`], without the invalid ranges.
@@ -190,13 +198,60 @@ impl LookupCounts {
         let restore = |saved: &SavedInode| {
             let SavedInode { ino, lookups, generation, read, handles, uses_size, .. } = *saved;
             let (file, sharing) = (CachedFile::restore(saved), Sharing::restore(saved));
-            (ino, CachedInode { lookups, generation, read, handles, uses_size, file, sharing })
+            let referenced = false;
+            (
+                InodeNo(ino),
+                CachedInode {
+                    lookups,
+                    generation,
+                    read,
+                    referenced,
+                    handles,
+                    uses_size,
+                    file,
+                    sharing,
+                },
+            )
         };
         *self.inodes.lock() = inodes.iter().map(restore).collect();
     }
 
     pub(crate) fn count(&self) -> usize {
         self.inodes.lock().len()
+    }
+
+    /// Approximate bytes of memory.
+    pub(crate) fn memory(&self) -> u64 {
+        let inodes = self.inodes.lock();
+        inodes.memory() + inodes.len() as u64 * RANGES_COST
+    }
+
+    /// If the table takes more than `limit` bytes, selects inodes for the kernel to evict, with the
+    /// CLOCK algorithm: enough to leave seven eighths of `limit`. Open files are never selected.
+    pub(crate) fn select_unused(&self, limit: u64) -> Vec<Ino> {
+        let (memory, mut selected) = (self.memory(), Vec::new());
+        if memory <= limit {
+            return selected;
+        }
+        let count = self.count() as u64;
+        let wanted = (memory - limit / 8 * 7) / (memory / count.max(1)).max(1);
+        // The lock is released between steps. No inode is visited twice in one call.
+        let mut visits = count.min(MAX_VISITS);
+        while visits > 0 && (selected.len() as u64) < wanted {
+            let step = visits.min(wanted - selected.len() as u64).min(1024);
+            let mut inodes = self.inodes.lock();
+            let mut entries = inodes.entries_from_mut(InodeNo(self.hand.load(Ordering::Relaxed)));
+            let mut visited = 0;
+            for (ino, inode) in entries.by_ref().take(step as usize) {
+                visited += 1;
+                if !std::mem::take(&mut inode.referenced) && inode.handles == 0 {
+                    selected.push(Ino(ino.0));
+                }
+            }
+            self.hand.store(entries.next().map_or(0, |(ino, _)| ino.0), Ordering::Relaxed);
+            visits -= visited.max(1);
+        }
+        selected
     }
 }
 
@@ -218,5 +273,19 @@ mod tests {
         counts.forget(Ino(7), 5);
         assert!(counts.contains(Ino::ROOT));
         assert_eq!(counts.all(), [Ino::ROOT]);
+    }
+
+    #[test]
+    fn only_unused_inodes_beyond_the_limit_are_selected() {
+        let counts = LookupCounts::default();
+        (0..640).for_each(|ino| counts.add(Ino(ino), 1));
+        assert_eq!(counts.select_unused(counts.memory()), []);
+        let limit = counts.memory() / 2;
+        assert_eq!(counts.select_unused(limit), [], "all were looked up since the last visit");
+        counts.add(Ino(5), 1);
+        counts.with(Ino(6), |inode| inode.note_open(false));
+        let selected = counts.select_unused(limit);
+        assert!((350..370).contains(&selected.len()), "{}", selected.len());
+        assert!(!selected.contains(&Ino(5)) && !selected.contains(&Ino(6)));
     }
 }

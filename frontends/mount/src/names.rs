@@ -35,6 +35,9 @@ const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the memory of the records. Names of directories may use as many again.
 const MAX_RECORDS: usize = 100_000;
+/// Approximate bytes of memory for a record, and for a directory.
+const RECORD_COST: usize = 128;
+const DIRECTORY_COST: usize = 768;
 
 /// The numbers of the file types in a saved name.
 const FILE_TYPES: [(u32, Kind); 7] = [
@@ -163,6 +166,12 @@ impl Names {
         directory.names.insert(reply.name.into(), record);
         self.records += 1;
         lifetime
+    }
+
+    /// Approximate bytes of memory, after the records that have timed out are dropped.
+    pub(crate) fn memory(&mut self, now: Time) -> u64 {
+        self.sweep(now);
+        (self.records * RECORD_COST + self.directories.len() * DIRECTORY_COST) as u64
     }
 
     /// Notes that this mount changed `directory`.

@@ -19,6 +19,8 @@ const GENERATION_SIZE: usize = 16_384;
 const RECENT_NAMES: usize = 32;
 /// Limits the components of a path, because outdated names can form a cycle.
 const MAX_DEPTH: usize = 64;
+/// Approximate bytes of memory for a name.
+const LINK_COST: usize = 128;
 
 /// One name of an inode.
 struct Link {
@@ -122,6 +124,13 @@ impl Paths {
             table.insert(Arc::new(Link { ino, directory, name: path.name[..].into() }));
         }
         restored
+    }
+
+    /// Approximate bytes of memory.
+    pub(crate) fn memory(&self) -> u64 {
+        let tables = [&self.directories, &self.files];
+        let links: usize = tables.iter().map(|it| it.current.len() + it.previous.len()).sum();
+        (links * LINK_COST) as u64
     }
 
     /// The inodes that were looked up or created last.

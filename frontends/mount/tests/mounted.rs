@@ -66,11 +66,15 @@ impl Volume {
     }
 
     fn mount(&self) -> Option<Mounted<'_>> {
+        self.mount_with_cache(Config::default().cache_bytes)
+    }
+
+    fn mount_with_cache(&self, cache_bytes: u64) -> Option<Mounted<'_>> {
         let dir = tempfile::tempdir().unwrap();
         let (fs, clerk, mount) = self.runtime.block_on(async {
             let clerk = self.locks.open("test").await.unwrap();
             let disk: Arc<dyn VirtualDisk> = self.disk.open(Fence(clerk.session().0));
-            let config = Config { patience: TIMEOUT, ..Config::default() };
+            let config = Config { cache_bytes, patience: TIMEOUT, ..Config::default() };
             let fs = Fs::new(self.world.clone(), disk.clone(), clerk.clone() as _, config);
             clerk.attach(fs.clone() as _, Some(Recovery::new(self.world.clone(), disk)));
             fs.start().await.unwrap();
@@ -272,4 +276,30 @@ fn cached_stats_and_durable_unmount() {
     let Some(mount) = volume.mount() else { return };
     assert_eq!(os::read(mount.path("file")).unwrap(), b"content");
     assert_eq!(os::read(mount.path("other")).unwrap(), b"still works");
+}
+
+#[test]
+fn kernel_evicts_unused_inodes_beyond_their_share() {
+    const FILES: u64 = 3000;
+    let release = os::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    if fuse::KernelVersion::parse(&release) < Some(fuse::KernelVersion(6, 18)) {
+        return eprintln!("skipped: this kernel cannot evict inodes on request");
+    }
+    let volume = Volume::new();
+    let Some(mount) = volume.mount_with_cache(1 << 20) else { return };
+    let mut open = os::File::create_new(mount.path("open")).unwrap();
+    for number in 0..FILES {
+        os::File::create_new(mount.path(&number.to_string())).unwrap();
+    }
+    let known = || mount.mount.as_ref().unwrap().stats().known;
+    for _ in 0..600 {
+        if known() < FILES / 3 * 2 {
+            break;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert!(known() < FILES / 3 * 2, "the kernel still references {} inodes", known());
+    open.write_all(b"still open").unwrap();
+    assert_eq!(os::read(mount.path("open")).unwrap(), b"still open");
+    assert!((0..FILES).all(|number| mount.path(&number.to_string()).exists()));
 }
