@@ -233,6 +233,11 @@ world::seeded_bugs! {
             "a server that starts from an image of a clean stop counts as up to date",
             Test("old_copy_of_a_clean_stop_is_not_up_to_date")
         ),
+        AdmitOldImage(
+            "admit-old-image",
+            "a server that runs on an old image of its disk counts as a copy of its chains",
+            Test("cluster_schedules_pass_with_full_coverage")
+        ),
         ReplaceInMaintenance(
             "replace-in-maintenance",
             "the replicas of a machine in maintenance are reassigned while it is off",

@@ -24,7 +24,7 @@ use crate::{
     map::{
         Change, Map, Setting,
         codec::{self, decode_command, decode_map, encode_command, encode_map},
-        machine::{Command, NewWeight},
+        machine::{Command, DiskVersion, NewWeight},
     },
     pb,
     protocol::{
@@ -205,10 +205,12 @@ fn setting_commands() -> Vec<Command> {
         Setting::ScrubRate(None),
         Setting::BeginMaintenance { machine: 1, servers: vec![server], duration },
         Setting::EndMaintenance(2),
+        Setting::AcceptRollback(vec![server]),
     ];
     let reweight = Command::Reweight(vec![NewWeight { server, weight: 30, adjustment: Some(500) }]);
     let commands = settings.map(|setting| Command::Configure { setting, now: 1 });
-    commands.into_iter().chain([reweight]).collect()
+    let report = DiskVersion { server, incarnation: crate::ids::Incarnation(1), version: 3 };
+    commands.into_iter().chain([reweight, Command::RecordDiskVersions(vec![report])]).collect()
 }
 
 fn snapshot_commands() -> Vec<Command> {

@@ -33,6 +33,7 @@ pub use service::{MapConfig, MapServer};
 pub use crate::protocol::{
     journal_loss::{JournalLoss, LossRequest},
     machines::{MachineReport, MachineStatus, RefusedClone, ServerFailure},
+    rollback::RolledBackServer,
     settings::{Maintenance, Rates, ReweightedServer, Reweighting, Setting},
 };
 

@@ -13,6 +13,7 @@
 //! - `settings`: what an operator sets for the whole cluster while it serves.
 //! - `machines`: what the supervisor of a machine reports and learns.
 //! - `journal_loss`: journals without a read quorum, and the consent to recover them.
+//! - `rollback`: block servers that run on old images of their disks.
 
 pub mod bulk;
 pub(crate) mod chain_record;
@@ -28,6 +29,7 @@ pub(crate) mod map_file;
 pub mod message;
 pub(crate) mod mutation;
 pub(crate) mod request;
+pub(crate) mod rollback;
 pub(crate) mod settings;
 
 pub use message::extended;

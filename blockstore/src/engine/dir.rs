@@ -151,6 +151,9 @@ impl Dir {
             );
             disk.replace(&format, text.as_bytes()).map_err(|error| unusable(&format, &error))?;
         }
+        // A killed process may have replaced the stamp without a sync, and the map relies on a stamp
+        // that was reported to it.
+        disk.sync_dir(path).map_err(|error| unusable(path, &error))?;
         let clean = path.join("clean");
         let was_clean = disk.exists(&clean) || !disk.exists(&path.join("index"));
         Ok(Self { path: path.to_owned(), directory, was_clean, can_punch, _lock: lock })

@@ -7,6 +7,7 @@ pub(crate) mod empty_disk;
 pub(crate) mod identity;
 pub(crate) mod loss;
 pub(crate) mod machines;
+mod rollback;
 pub(crate) mod settings;
 
 use std::time::Duration;

@@ -8,6 +8,7 @@ mod fences;
 mod grants;
 mod history;
 mod placement;
+mod rollbacks;
 mod rows;
 mod servers;
 mod settings;
@@ -36,6 +37,7 @@ use crate::{
 pub(crate) use fences::Fences;
 pub(crate) use grants::Grants;
 pub(crate) use history::{Epoch, History, Mismatch};
+pub(crate) use rollbacks::DiskVersion;
 pub(crate) use rows::{Replica, Row};
 pub(crate) use settings::{NewWeight, Settings};
 
@@ -115,6 +117,8 @@ pub(crate) enum Command {
     Configure { setting: Setting, now: i64 },
     /// Sets the weights that the leader has derived from the disks. Needs version 6.
     Reweight(Vec<NewWeight>),
+    /// Records how far the disks of these incarnations have advanced. Needs version 6.
+    RecordDiskVersions(Vec<DiskVersion>),
 }
 
 /// The map's record of a block server.
@@ -132,6 +136,9 @@ pub(crate) struct Server {
     /// The version of the map that the last registration produced. Zero if the map is from a
     /// checkpoint of an earlier release, so no command may depend on it.
     pub(crate) registered_at: u64,
+    /// The highest version of the map that the server has reported as recorded in its directory.
+    /// Zero if unknown.
+    pub(crate) disk_version: u64,
     /// The space at the last registration.
     pub(crate) space: Space,
     pub(crate) weight: u32,
@@ -153,7 +160,7 @@ pub struct Map {
     /// Log2 of the number of groups.
     pub(crate) bits: u8,
     pub(crate) replication: u8,
-    /// Increases with every change of a server or row.
+    /// Increases with every change of a server or row, and so also while data is written.
     pub(crate) version: u64,
     pub(crate) servers: BTreeMap<ServerId, Server>,
     /// One row per group, indexed by group number.
@@ -251,6 +258,7 @@ impl Map {
             }
             Command::Configure { setting, now } => self.configure(setting, now),
             Command::Reweight(weights) => Ok(self.reweight(&weights)),
+            Command::RecordDiskVersions(reports) => Ok(self.record_disk_versions(&reports)),
         }
     }
 
@@ -334,6 +342,9 @@ impl Map {
         server.incarnation.0 += 1;
         server.address = Some(new.address);
         server.up = true;
+        if new_directory {
+            server.disk_version = 0;
+        }
         server.directory = new.directory;
         server.start = new.start;
         server.space = new.space;
@@ -405,7 +416,7 @@ impl Map {
 
     /// The number of groups that the server has, and no other running server.
     pub(crate) fn sole_copies(&self, id: ServerId) -> usize {
-        self.rows.iter().filter(|row| row.depends_on(id, &self.servers)).count()
+        self.rows_that_depend_on(id).count()
     }
 
     /// Grants space. The total of all grants never grows beyond `available`.

@@ -24,6 +24,7 @@ mod prune;
 mod publications;
 mod reports;
 mod requests;
+mod rollbacks;
 mod row_index;
 mod slow;
 mod snapshots;
@@ -64,6 +65,7 @@ struct LeaderState {
     newcomers: duplicates::Newcomers,
     clones: duplicates::Clones,
     waiting: disks::Waiting,
+    rolled_back: rollbacks::RolledBack,
     machines: machines::Machines,
     balancer: balancer::Balancer,
     /// This leader has proposed the creation of the map, and has yet to give it its settings.
@@ -153,11 +155,12 @@ impl MapServer {
         self.config.lease
     }
 
-    /// Runs one round of the leader's background work: expiry, weights, splits, abandoned grants
-    /// and fence pruning.
+    /// Runs one round of the leader's background work: disk versions, expiry, weights, splits,
+    /// abandoned grants and fence pruning.
     pub(super) async fn run_monitor(&self) -> Result<(), MapError> {
         let deadline = self.world.clock.now() + self.config.lease;
         self.check_leader(deadline).await?;
+        self.record_disk_versions(deadline).await?;
         for command in self.due() {
             monitor::log_command(&command);
             self.propose(&command, deadline).await?;

@@ -7,6 +7,7 @@ mod journals;
 mod machine;
 mod machines;
 mod placement;
+mod rollbacks;
 mod service;
 mod snapshots;
 mod space;

@@ -13,6 +13,7 @@ use crate::{
         inventory::Inventory,
         journal_loss::JournalLoss,
         machines::{RefusedClone, ServerFailure},
+        rollback::RolledBackServer,
         settings::{Maintenance, Rates, Reweighting},
     },
 };
@@ -85,6 +86,8 @@ pub struct MapStatus {
     pub slow: Vec<ServerId>,
     /// Servers that wait for their disks.
     pub waiting: Vec<WaitingServer>,
+    /// Servers that wait, because they run on old images of their disks.
+    pub rolled_back: Vec<RolledBackServer>,
     /// The recoveries that wait for a consent, and the accepted losses that are not acknowledged.
     pub journal_losses: Vec<JournalLoss>,
     /// The copies of running block servers that were refused.

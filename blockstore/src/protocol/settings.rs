@@ -36,6 +36,9 @@ pub enum Setting {
     },
     /// Ends the maintenance of the machine with this node number.
     EndMaintenance(u64),
+    /// Lets the groups that no running server has continue with the old data of these
+    /// [rolled-back servers](crate::map::RolledBackServer). Newer copies are then overwritten.
+    AcceptRollback(Vec<ServerId>),
 }
 
 /// Limits for each block server, in bytes per second. Zero means unlimited, and `None` leaves the

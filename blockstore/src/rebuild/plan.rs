@@ -17,7 +17,10 @@ use crate::{
         MAIN, Map, MapConfig,
         machine::{DEFAULT_WEIGHT, Epoch, Fences, History, Replica, Row, Server},
     },
-    protocol::link::{FenceWatermark, ReplicaState},
+    protocol::{
+        identity::Claim,
+        link::{FenceWatermark, ReplicaState},
+    },
     snapshot::Catalog,
     store::HashRange,
 };
@@ -111,6 +114,7 @@ impl Plan {
             unreported: listed.into_iter().filter(|id| !by_server.contains_key(id)).collect(),
             has_records,
             copies: usize::from(assumed_copies).min(reports.len()),
+            rolled_back: rolled_back(reports, survivor),
         };
         let choose = |group| {
             let (first, last) = bits.hashes(Group(group));
@@ -189,6 +193,16 @@ impl Plan {
         });
         map
     }
+}
+
+/// The servers that run on old images, as far as the survivor knows.
+fn rolled_back(reports: &[Report], survivor: Option<&Map>) -> BTreeSet<ServerId> {
+    let is_old = |report: &&Report| {
+        let claim =
+            Claim { directory: report.directory, recorded: report.stamp, ..Claim::default() };
+        survivor.is_some_and(|map| map.is_rolled_back(report.server, &claim))
+    };
+    reports.iter().filter(is_old).map(|report| report.server).collect()
 }
 
 /// The newest catalog that a server has recorded. No server has blocks of a later epoch. A survivor's
@@ -287,6 +301,8 @@ fn server(report: &Report, survivor: Option<&Map>) -> Server {
         up: false,
         directory: report.directory,
         start: 0,
+        // The new chains already account for a rollback.
+        disk_version: 0,
         ..known.unwrap_or_else(|| Server { weight: DEFAULT_WEIGHT, ..Server::default() })
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct Cluster<'a> {
     pub(super) has_records: bool,
     /// The number of replicas that a group is expected to have among the reports.
     pub(super) copies: usize,
+    /// Servers that are known to run on old images of their disks.
+    pub(super) rolled_back: BTreeSet<ServerId>,
 }
 
 type Holders = BTreeMap<ServerId, Summary>;
@@ -96,6 +98,7 @@ impl Cluster<'_> {
     ) -> Replicas {
         // An emptied directory, or an old copy of one, does not stand for the member.
         let is_original = |report: &&&Report| match report.inventory.record.chain_at(hashes.first) {
+            _ if self.rolled_back.contains(&report.server) => false,
             Some(own) => own.version == chain.version || !has_served,
             None => report.lacks_record(),
         };

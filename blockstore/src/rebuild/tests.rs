@@ -6,7 +6,7 @@ use super::{Doubt, Plan, Report, Settings};
 use crate::{
     disk::Fence,
     ids::{BlockId, BlockVersion, ChainVersion, Group, GroupBits, Incarnation, Order, ServerId},
-    map::{MAIN, MapConfig},
+    map::{MAIN, Map, MapConfig},
     protocol::{chain_record::ChainRecord, identity::Stamp, inventory::Inventory},
 };
 
@@ -36,6 +36,10 @@ fn report(server: u64, chain: &str, blocks: &[(u64, u64)]) -> Report {
 
 /// Plans for a cluster that was created with servers 1 and 2.
 fn try_plan(reports: &[Report]) -> Result<Plan, String> {
+    try_plan_with(reports, None)
+}
+
+fn try_plan_with(reports: &[Report], survivor: Option<&Map>) -> Result<Plan, String> {
     let config = MapConfig {
         cluster: 1,
         servers: [ServerId(1), ServerId(2)].into(),
@@ -46,8 +50,7 @@ fn try_plan(reports: &[Report]) -> Result<Plan, String> {
         replace: MapConfig::REPLACE,
         rate: 0,
     };
-    Plan::new(reports, &Settings { config: &config, survivor: None })
-        .map_err(|error| error.to_string())
+    Plan::new(reports, &Settings { config: &config, survivor }).map_err(|error| error.to_string())
 }
 
 /// The members, spares, missing servers and doubt of the group.
@@ -160,4 +163,17 @@ fn new_map_accepts_old_stamps_and_fences_old_sessions() {
     assert_eq!(map.check_stamp(STAMP), Ok(()));
     assert!(map.is_formatted());
     assert!(map.fences.contains(Fence(499)) && !map.fences.contains(Fence(500)));
+}
+
+#[test]
+fn survivor_exposes_an_old_image() {
+    let reports = [1, 2].map(|server| report(server, "5 synced 1:serving 2:serving", &[(1, 5)]));
+    let mut survivor = try_plan(&reports).unwrap().to_map(1000, 1000, 9);
+    let mut with_old_image = |server| {
+        survivor.servers.get_mut(&ServerId(server)).unwrap().disk_version = STAMP.version + 1;
+        try_plan_with(&reports, Some(&survivor)).unwrap()
+    };
+    let map = with_old_image(1).to_map(2000, 2000, 9);
+    assert_eq!((&map.rows[0].spare[..], map.disk_version(ServerId(1))), (&[ServerId(1)][..], 0));
+    assert_eq!(with_old_image(2).doubts[&Group(0)], Doubt::Stale);
 }

@@ -35,6 +35,7 @@ use crate::{
     bug::{self, Bug},
     chain::Phase,
     protocol::{
+        extended::JournalOp,
         link::{LinkError, MapLink, RestartState},
         message::{Dial, Refusal, ServerStatus},
         request::{ServerReply, ServerRequest},
@@ -59,6 +60,7 @@ pub(super) struct ServerCore {
     peers: Arc<Peers>,
     reports: Arc<Reports>,
     space: Arc<SpaceAdmission>,
+    stamps: Arc<Stamps>,
     sync_latency: Arc<SyncLatency>,
     pub(super) scrub_rate: watch::Sender<Option<u64>>,
 }
@@ -136,6 +138,7 @@ impl ServerCore {
             peers,
             reports,
             space,
+            stamps,
             sync_latency,
             scrub_rate: watch::Sender::new(None),
         })
@@ -154,6 +157,7 @@ impl ServerCore {
             backfills: Arc::clone(&self.backfills),
             ended: Arc::clone(&self.ended),
             journals: Arc::clone(&self.journals),
+            stamps: Arc::clone(&self.stamps),
         };
         let confirmer = FenceConfirmer::new(&self.context, &self.fences, &self.members, &self.map);
         let prober = PeerProber::new(&self.context, &self.peers, &self.map, &self.sync_latency);
@@ -221,7 +225,16 @@ impl ServerCore {
     ) -> ServerReply {
         let histogram = self.context.metrics.count(&request);
         let started = self.context.world.clock.now();
+        let is_change = matches!(
+            request,
+            ServerRequest::Mutate { .. }
+                | ServerRequest::Forward(..)
+                | ServerRequest::Journal(_, JournalOp::Append { .. })
+        );
         let answer = self.dispatch(request, verify, deadline).await;
+        if is_change {
+            self.stamps.note_change();
+        }
         if let Some(histogram) = histogram.filter(|_| answer.is_ok()) {
             histogram.record(self.context.world.clock.now().since(started));
         }

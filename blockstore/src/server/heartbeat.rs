@@ -1,6 +1,6 @@
 //! Heartbeats, which renew the server's lease and report its state to the map.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use world::Time;
 
@@ -14,6 +14,7 @@ use super::{
     map_session::{MAP_TIMEOUT, MapSession, RETRY_INTERVAL, unexpected_answer},
     reports::{Reports, Versions},
     space::SpaceAdmission,
+    stamps::Stamps,
     updates::MapUpdates,
 };
 use crate::protocol::link::{Answer, Call, Heartbeat, LinkError, RestartState};
@@ -29,6 +30,7 @@ pub(super) struct Heartbeats {
     pub(super) backfills: Arc<Backfills>,
     pub(super) ended: Arc<EndedSessions>,
     pub(super) journals: Arc<Journals>,
+    pub(super) stamps: Arc<Stamps>,
 }
 
 impl Heartbeats {
@@ -40,6 +42,7 @@ impl Heartbeats {
                 return self.context.fail(&fatal.to_string());
             }
         }
+        let mut next_stamp = Time::ZERO;
         loop {
             if let Some(reason) = self.context.store.failure() {
                 // An idle server would not notice the failure otherwise.
@@ -62,6 +65,7 @@ impl Heartbeats {
                     self.context.lease.extend(until);
                     self.ended.drop_state(granted.lease);
                     self.journals.catch_up();
+                    self.record_progress(&mut next_stamp, granted.lease);
                     pause = granted.lease / 3;
                 }
                 Ok(_) => return self.context.fail(&unexpected_answer().to_string()),
@@ -91,6 +95,20 @@ impl Heartbeats {
             // A lost wake-up delays a report by at most one heartbeat.
             let _ = self.context.world.until(wake, self.reports.heartbeat_requested()).await;
         }
+    }
+
+    /// Writes and reports a newer stamp in the background, if data has changed and `next` has passed.
+    fn record_progress(&self, next: &mut Time, lease: Duration) {
+        let now = self.context.world.clock.now();
+        if now < *next || !self.stamps.can_record_progress() {
+            return;
+        }
+        *next = now + lease / 4;
+        let (stamps, reports) = (Arc::clone(&self.stamps), Arc::clone(&self.reports));
+        self.context.world.spawn("block-stamp", async move {
+            stamps.record_progress().await;
+            reports.request_heartbeat();
+        });
     }
 
     /// Registers again after the lease expired. No acknowledged write is lost.

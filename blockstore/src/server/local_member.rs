@@ -47,7 +47,13 @@ impl LocalMember {
         request: MemberRequest,
         deadline: Time,
     ) -> Result<ServerReply, Refusal> {
-        match request {
+        let is_change = matches!(
+            request,
+            MemberRequest::Flush { .. }
+                | MemberRequest::Install { .. }
+                | MemberRequest::Serve { .. }
+        );
+        let reply = match request {
             MemberRequest::Flush { groups } => self.flush(&groups).await,
             MemberRequest::Digests { group, chain, level, ranges } => {
                 self.digests(group, chain, level, ranges).await.map(ServerReply::Digests)
@@ -60,7 +66,11 @@ impl LocalMember {
                 self.install(group, chain, block, content, deadline).await
             }
             MemberRequest::Serve { group, chain, seen } => self.serve(group, chain, &seen).await,
+        };
+        if is_change {
+            self.stamps.note_change();
         }
+        reply
     }
 
     /// Commits `groups`, each of which must be serving the given chain version.

@@ -4,22 +4,32 @@
 //! chain version, installs a block or drops a group. Receiving a version changes nothing on disk,
 //! so a server that could not recognize a wrong map still accepts the correct one afterwards.
 //!
+//! The server also records a newer stamp after its data has changed, so that the map can recognize
+//! an old image of the disk; see `map::machine::rollbacks`.
+//!
 //! The stamp is followed by the server's chains and the catalog of snapshots, so that the map can be rebuilt if it is lost.
 
 mod scan;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use world::{Address, Time, World};
 
 use self::scan::InventoryScan;
 use crate::{
+    ids::ServerId,
     protocol::{
         chain_record::ChainRecord,
         identity::{Claim, Sample, Stamp},
         inventory::REBUILD_IN_PROGRESS,
-        link::{Answer, Call, Checked, LinkError, MapLink, MapUpdate},
+        link::{Answer, Call, Chain, Checked, LinkError, MapLink, MapUpdate},
         map_file,
     },
     snapshot::Catalog,
@@ -44,6 +54,8 @@ pub(super) struct Stamps {
     /// Held while the stamp is written, which continues if its caller is cancelled.
     writing: Mutex<()>,
     scan: Arc<InventoryScan>,
+    /// Data has changed since the last call of [`Self::record_progress`].
+    has_changes: AtomicBool,
 }
 
 #[derive(Default)]
@@ -57,6 +69,8 @@ struct State {
     refusal: Option<String>,
     /// The last write of the stamp failed.
     failed: bool,
+    /// The store does not keep stamps, so the map must not expect one after a restart.
+    is_volatile: bool,
     chains: ChainRecord,
     /// The number of changes of `chains`.
     chain_changes: u64,
@@ -65,10 +79,11 @@ struct State {
 }
 
 impl State {
-    /// The stamp to write, if the stamp or the chains on disk are outdated.
-    fn unrecorded(&self) -> Option<Stamp> {
+    /// The stamp to write, if the chains on disk are outdated, or the stamp is older than `required`
+    /// or than `wanted`.
+    fn unrecorded(&self, wanted: u64) -> Option<Stamp> {
         let due = match self.claim.recorded {
-            Some(recorded) => recorded.version < self.required,
+            Some(recorded) => recorded.version < self.required.max(wanted),
             None => !self.provisional,
         };
         let chains_due = self.recorded_chain_changes < self.chain_changes;
@@ -86,7 +101,7 @@ impl Stamps {
         let bytes = store.map_stamp()?;
         let (recorded, chains) = bytes.as_deref().and_then(map_file::decode).unzip();
         if bytes.is_some() && recorded.is_none() {
-            tracing::warn!("the map file is damaged; checking the volume map against the blocks");
+            tracing::warn!("the map file is damaged, so the age of this server's data is unknown");
         }
         let samples = if recorded.is_some() { Vec::new() } else { sample(&*store)? };
         let directory = store.directory();
@@ -95,7 +110,8 @@ impl Stamps {
             Mutex::new(State { claim, chains: chains.unwrap_or_default(), ..State::default() });
         let scan = InventoryScan::new(world.clone(), Arc::clone(&store), address);
         let turn = tokio::sync::Mutex::new(());
-        Ok(Arc::new(Self { world, store, state, turn, writing: Mutex::new(()), scan }))
+        let (writing, has_changes) = (Mutex::new(()), AtomicBool::new(false));
+        Ok(Arc::new(Self { world, store, state, turn, writing, scan, has_changes }))
     }
 
     /// Sends `call` with this server's claim. A wrong map counts as unreachable: the server keeps
@@ -106,7 +122,11 @@ impl Stamps {
         call: Call,
         deadline: Time,
     ) -> Result<(Answer, Option<Arc<Catalog>>), LinkError> {
-        let claim = self.scan.attach(self.state.lock().claim.clone());
+        let claim = {
+            let state = self.state.lock();
+            let recorded = state.claim.recorded.filter(|_| !state.is_volatile);
+            self.scan.attach(Claim { recorded, ..state.claim.clone() })
+        };
         let sent_inventory = claim.inventory.is_some();
         let Checked { answer, stamp, provisional, catalog } =
             link.checked(claim, call, deadline).await?;
@@ -153,10 +173,19 @@ impl Stamps {
         state.required = state.required.max(version.min(received));
     }
 
-    /// Notes the chains of `update`, which are recorded before the server acts on them.
-    pub(super) fn note_chains(&self, update: &MapUpdate) {
+    /// Notes the chains of `update`, which are recorded before `server` acts on them.
+    pub(super) fn note_chains(&self, server: ServerId, update: &MapUpdate) {
         let mut state = self.state.lock();
-        let changed = state.chains.apply(update);
+        // After a rollback, the server also receives the chains that it has never belonged to.
+        let is_own = |chain: &&Chain| {
+            chain.members.iter().any(|member| member.server == server)
+                || chain.spare.contains(&server)
+                || state.chains.chain_at(update.bits.hashes(chain.group).0).is_some()
+        };
+        let chains = update.chains.iter().filter(is_own).cloned().collect();
+        let own =
+            MapUpdate { chains, fenced: Vec::new(), bygone: update.bygone.clone(), ..*update };
+        let changed = state.chains.apply(&own);
         state.chain_changes += u64::from(changed);
     }
 
@@ -174,7 +203,7 @@ impl Stamps {
 
     /// Whether the stamp or the chains on disk are older than required.
     pub(super) fn is_stale(&self) -> bool {
-        self.state.lock().unrecorded().is_some()
+        self.state.lock().unrecorded(0).is_some()
     }
 
     /// Writes the stamp if it is stale. A failure does not stop the server: a full disk must still
@@ -186,19 +215,49 @@ impl Stamps {
         let _turn = self.turn.lock().await;
         if self.is_stale() {
             let stamps = Arc::clone(self);
-            self.world.blocking(move || stamps.write()).await;
+            self.world.blocking(move || stamps.write(0)).await;
         }
     }
 
-    fn write(&self) {
+    /// Notes that a request has changed the data, or has made changes durable.
+    pub(super) fn note_change(&self) {
+        self.has_changes.store(true, SeqCst);
+    }
+
+    /// Whether data has changed, and the map has a newer stamp than the disk.
+    pub(super) fn can_record_progress(&self) -> bool {
+        let Claim { recorded, received, .. } = self.state.lock().claim;
+        let is_newer = recorded.zip(received).is_some_and(|(old, new)| old.version < new.version);
+        is_newer && self.has_changes.load(SeqCst)
+    }
+
+    /// Writes the newest stamp. No request waits for this.
+    pub(super) async fn record_progress(self: Arc<Self>) {
+        let _turn = self.turn.lock().await;
+        if !self.can_record_progress() {
+            return;
+        }
+        self.has_changes.store(false, SeqCst);
+        let wanted = self.state.lock().claim.received.map_or(0, |stamp| stamp.version);
+        let stamps = Arc::clone(&self);
+        self.world.blocking(move || stamps.write(wanted)).await;
+        if self.state.lock().failed {
+            self.note_change();
+        }
+    }
+
+    fn write(&self, wanted: u64) {
         let _writing = self.writing.lock();
-        let (stamp, chain_changes, text) = {
+        let (stamp, chain_changes, text, is_first) = {
             let state = self.state.lock();
-            let Some(stamp) = state.unrecorded() else { return };
-            (stamp, state.chain_changes, map_file::encode(stamp, &state.chains))
+            let Some(stamp) = state.unrecorded(wanted) else { return };
+            let text = map_file::encode(stamp, &state.chains);
+            (stamp, state.chain_changes, text, state.claim.recorded.is_none())
         };
         let written = self.store.set_map_stamp(text.as_bytes());
+        let is_volatile = is_first && written.is_ok() && self.store.map_stamp() == Ok(None);
         let mut state = self.state.lock();
+        state.is_volatile |= is_volatile;
         match &written {
             Ok(()) => {
                 (state.claim.recorded, state.recorded_chain_changes) = (Some(stamp), chain_changes);

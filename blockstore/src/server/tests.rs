@@ -383,7 +383,7 @@ async fn dropped_blocks_match_no_real_version() {
     let me = config.members[2].clone();
     let without = Chain { members: config.members[..2].to_vec(), ..config.clone() };
     // With the chain on disk already, the server drops the blocks at once.
-    tail.core.updates.stamps().note_chains(&update_of(tail, known + 1, without.clone()));
+    tail.core.updates.stamps().note_chains(me.server, &update_of(tail, known + 1, without.clone()));
     tail.core.updates.stamps().record().await;
     deliver(tail, known + 1, incarnation, without.clone());
     deliver(tail, known + 2, incarnation, Chain { joiner: Some(me), ..without });

@@ -127,7 +127,7 @@ impl MapUpdates {
             if has_catalog || update.chains.iter().any(|chain| self.must_record(chain)) {
                 self.stamps.require(update.known.map);
             }
-            self.stamps.note_chains(update);
+            self.stamps.note_chains(self.context.server, update);
             new_catalog.into_iter().for_each(|catalog| self.stamps.note_catalog(catalog));
             let catalog = self.stamps.catalog();
             self.apply_split(update.bits);

@@ -67,6 +67,15 @@ impl MemStore {
         Self { state: Arc::new(Mutex::new(state)), directory: self.directory, was_clean }
     }
 
+    /// Returns a copy of the committed data, like an image of the disk. This store keeps running.
+    #[must_use]
+    pub fn image(&self) -> Self {
+        let own = self.state.lock();
+        let (blocks, map_stamp) = (own.blocks.clone(), own.map_stamp.clone());
+        let state = Arc::new(Mutex::new(State { blocks, map_stamp, ..State::default() }));
+        Self { state, directory: self.directory, was_clean: own.stopped && own.clean }
+    }
+
     /// Flips a bit in the committed page at `offset`. Returns whether the page exists.
     pub fn damage(&self, volume: Volume, offset: u64) -> bool {
         let gather = Gather::new(volume, offset, 512);
@@ -312,7 +321,11 @@ impl Store for MemStore {
     }
 
     fn set_map_stamp(&self, stamp: &[u8]) -> Result<(), StoreError> {
-        self.state.lock().map_stamp = Some(stamp.to_vec());
+        let mut state = self.state.lock();
+        if state.stopped {
+            return Err(StoreError::Unusable("the store has stopped".to_owned()));
+        }
+        state.map_stamp = Some(stamp.to_vec());
         Ok(())
     }
 

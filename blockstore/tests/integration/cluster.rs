@@ -39,7 +39,7 @@ pub(crate) struct Cluster {
     serving: BTreeMap<u64, ServerHandle>,
     pub(crate) world: World,
     coordinator: Arc<MapServer>,
-    map: MapClient,
+    pub(crate) map: MapClient,
     pool: ConnectionPool,
     servers: BTreeMap<u64, (MemStore, Arc<Server>)>,
 }
@@ -114,6 +114,23 @@ impl Cluster {
             self.pool.attach(id, Arc::clone(&running) as _);
         }
         self.servers.insert(server, (store, running));
+    }
+
+    /// Starts a server that may have to wait for the map. It cannot be killed.
+    pub(crate) fn run_in_background(&self, server: u64, store: MemStore) {
+        let (id, address) = (ServerId(server), Address::Unix(format!("/server/{server}").into()));
+        let config = ServerConfig { reserve: 0, ..ServerConfig::new(id, address) };
+        let (world, link, pool) =
+            (self.world.clone(), Arc::new(self.map.clone()), self.pool.clone());
+        self.world.spawn("start", async move {
+            let started =
+                Server::start(&world, config, Arc::new(store), link, Arc::new(pool.clone()));
+            pool.attach(id, started.await.unwrap() as _);
+        });
+    }
+
+    pub(crate) fn store(&self, server: u64) -> &MemStore {
+        &self.servers[&server].0
     }
 
     pub(crate) fn server(&self, server: u64) -> Arc<Server> {

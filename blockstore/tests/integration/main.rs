@@ -9,4 +9,5 @@ mod fake;
 mod map;
 mod memory;
 mod rates;
+mod rollbacks;
 mod suite;

@@ -28,6 +28,9 @@ use crate::harness::{Cluster, describe, eventually, plumeria, program};
 
 const REFUSES: &str = "refuses the volume map";
 const REMEDY: &str = "Start the coordinators on their current data directories";
+/// With this lease the map records no disk version during a test, so that a server without its `map`
+/// file does not count as restored from an image.
+const LONG_LEASE: [&str; 2] = ["--lease", "1h"];
 
 fn content(seed: u8) -> Vec<u8> {
     (0..300_000_u32).map(|index| (index % 251) as u8 ^ seed).collect()
@@ -62,7 +65,7 @@ fn empty_coordinator_is_refused() {
     let dev = || plumeria(&["dev", &cluster.text("data"), &cluster.text("mnt"), "--detach"]);
     let blocks = [11, 12, 13].map(|node| cluster.path(&format!("data/block-{node}")));
     let (coordinator, kept) = (cluster.path("data/coordinator-1"), cluster.path("kept"));
-    cluster.start(&[]);
+    cluster.start(&LONG_LEASE);
     write(&cluster.path("mnt"), 1);
     cluster.stop();
     // Without the `map` file a directory is as version 4 left it.
@@ -74,7 +77,7 @@ fn empty_coordinator_is_refused() {
 
         fs::remove_dir_all(&coordinator).unwrap();
         fs::rename(&kept, &coordinator).unwrap();
-        cluster.start(&[]);
+        cluster.start(&LONG_LEASE);
         verify(&cluster.path("mnt"), 1);
         cluster.run(&["fsck", &cluster.text("data")]);
         eventually(TIMEOUT, || {
@@ -170,7 +173,7 @@ fn wrong_map_cannot_format_empty_servers() {
 #[test]
 fn volume_with_lost_blocks_is_not_formatted() {
     let cluster = Cluster::new();
-    cluster.start(&[]);
+    cluster.start(&LONG_LEASE);
     write(&cluster.path("mnt"), 1);
     cluster.stop();
     for node in [11, 12, 13] {

@@ -29,6 +29,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         has_fixed_weight: x.has_fixed_weight,
         adjustment: x.adjustment,
         registered_at: x.registered_at,
+        disk_version: x.disk_version,
     };
     let replica = |x: &Replica| pb::Seat {
         server: x.server.0,
@@ -87,6 +88,7 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
                 has_fixed_weight: x.has_fixed_weight,
                 adjustment: x.adjustment,
                 registered_at: x.registered_at,
+                disk_version: x.disk_version,
             },
         ))
     };

@@ -6,7 +6,7 @@ use prost::Message;
 use super::{
     Malformed, Result, change, failure, from_bits, from_change, from_copies, from_failure,
     from_joined, from_registration, from_uuid, from_versions, from_watermark, joined, loss,
-    registration, settings, unversioned, uuid, versioned, versions, watermark,
+    registration, rollback, settings, unversioned, uuid, versioned, versions, watermark,
 };
 use crate::{
     disk::{Fence, SpaceRequest},
@@ -79,6 +79,7 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
             What::Configure(pb::Configure { setting: Some(settings::setting(setting)), now: *now })
         }
         Command::Reweight(weights) => What::Reweight(settings::reweight(weights)),
+        Command::RecordDiskVersions(x) => What::RecordDiskVersions(rollback::disk_versions(x)),
     };
     versioned(&pb::Command { what: Some(what), leadership: leadership.and_then(uuid) })
 }
@@ -143,6 +144,9 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
             now: x.now,
         },
         What::Reweight(x) => Command::Reweight(settings::from_reweight(&x)),
+        What::RecordDiskVersions(x) => {
+            Command::RecordDiskVersions(rollback::from_disk_versions(&x))
+        }
         What::Snapshot(x) => {
             let (volume, command) = super::from_snapshot_command(x)?;
             Command::Snapshot(volume, command)

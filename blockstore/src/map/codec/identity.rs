@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    Malformed, Result, empty_disk, from_address, from_uuid, machines, settings, unversioned, uuid,
+    Malformed, Result, empty_disk, from_address, from_uuid, machines, rollback, settings,
+    unversioned, uuid,
 };
 use crate::{
     ids::{ChainVersion, Group, ServerId},
@@ -93,6 +94,7 @@ pub(crate) fn status(x: MapStatus) -> pb::MapStatus {
         refusals: x.refusals.into_iter().map(refusal).collect(),
         slow: x.slow.iter().map(|id| id.0).collect(),
         waiting: x.waiting.into_iter().map(empty_disk::waiting).collect(),
+        rolled_back: x.rolled_back.iter().map(rollback::server).collect(),
         journal_losses: x.journal_losses.iter().map(super::loss::loss).collect(),
     }
 }
@@ -118,6 +120,7 @@ pub(crate) fn from_status(x: pb::MapStatus) -> MapStatus {
         absent: x.absent.into_iter().map(ServerId).collect(),
         slow: x.slow.into_iter().map(ServerId).collect(),
         waiting: x.waiting.into_iter().map(empty_disk::from_waiting).collect(),
+        rolled_back: x.rolled_back.into_iter().map(rollback::from_server).collect(),
         journal_losses: x.journal_losses.into_iter().map(super::loss::from_loss).collect(),
         refusals: x.refusals.into_iter().map(refusal).collect(),
     }

@@ -28,6 +28,9 @@ pub(crate) fn setting(x: &Setting) -> pb::Setting {
             })
         }
         Setting::EndMaintenance(machine) => What::EndMaintenance(*machine),
+        Setting::AcceptRollback(servers) => What::AcceptRollback(pb::AcceptRollback {
+            servers: servers.iter().map(|id| id.0).collect(),
+        }),
     };
     pb::Setting { what: Some(what) }
 }
@@ -45,6 +48,9 @@ pub(crate) fn from_setting(x: pb::Setting) -> Result<Setting> {
             duration: Duration::from_secs(x.seconds),
         },
         What::EndMaintenance(machine) => Setting::EndMaintenance(machine),
+        What::AcceptRollback(x) => {
+            Setting::AcceptRollback(x.servers.into_iter().map(ServerId).collect())
+        }
     })
 }
 

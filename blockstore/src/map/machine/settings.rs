@@ -77,6 +77,7 @@ impl Map {
                 self.settings.maintenance.push(Maintenance { machine, servers, since, until });
             }
             Setting::EndMaintenance(machine) => drop(self.settings.end_maintenance(machine)),
+            Setting::AcceptRollback(servers) => self.accept_rollback(&servers),
         }
         Ok(self.version)
     }

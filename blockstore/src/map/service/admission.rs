@@ -91,6 +91,7 @@ impl MapServer {
         if !claim.knows_epochs {
             self.check_without_epochs(server)?;
         }
+        self.check_not_rolled_back(claim, &call, deadline).await?;
         if let Call::Register(registration) = &mut call {
             self.distrust_old_copy(claim, registration);
         }
@@ -99,8 +100,10 @@ impl MapServer {
             let mut leader = self.leader.lock();
             let until = self.world.clock.now() + self.lease();
             if self.check(server, heartbeat.incarnation).is_ok() {
-                leader.lease_mut(server, heartbeat.incarnation, until).knows_epochs =
-                    claim.knows_epochs;
+                let lease = leader.lease_mut(server, heartbeat.incarnation, until);
+                lease.knows_epochs = claim.knows_epochs;
+                let recorded = claim.recorded.map_or(0, |stamp| stamp.version);
+                lease.disk_version = lease.disk_version.max(recorded);
             }
         }
         let mut answer = call_unchecked(self, call, deadline).await?;
@@ -111,8 +114,9 @@ impl MapServer {
         }))
     }
 
-    /// Treats a clean stop as a crash if the server has registered since, as after a restore from an
-    /// image. Its copies would otherwise overwrite those of members that have lost power.
+    /// Treats a clean stop as a crash if the server has registered since. The directory may be an
+    /// image of a server that then ran too briefly for the map to record a disk version, and its
+    /// copies would otherwise overwrite those of members that have lost power.
     ///
     /// A server records the version of its registration before it serves. One that stopped before
     /// that looks the same, and loses nothing by this.
@@ -165,6 +169,7 @@ impl MapServer {
         let slow = self.leader.lock().slow.excluded(now);
         let journal_losses = self.journal_losses();
         let waiting = self.waiting_servers();
+        let rolled_back = self.rolled_back_servers();
         let (clones, failures) = self.with_processes(|processes| processes.clones_and_failures());
         let reweighting = {
             let mut leader = self.leader.lock();
@@ -180,6 +185,7 @@ impl MapServer {
             fixed_weights: map.fixed_weights().collect(),
             slow,
             waiting,
+            rolled_back,
             journal_losses,
             stamp: map.stamp(),
             formatted: map.is_formatted(),

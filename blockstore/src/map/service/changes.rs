@@ -43,6 +43,9 @@ impl MapServer {
         if self.log.version() < SETTINGS_VERSION {
             return configure_before_version_6(self, setting, deadline).await;
         }
+        if let Setting::AcceptRollback(servers) = &setting {
+            return self.consent_to_rollback(servers, deadline).await;
+        }
         let leaving = match &setting {
             Setting::BeginMaintenance { servers, .. } => servers.clone(),
             _ => Vec::new(),

@@ -37,6 +37,8 @@ pub(super) struct Lease {
     pub(super) dirty: u64,
     /// The bytes of the server's blocks. `None` until it reports them, which version 5 never does.
     pub(super) stored: Option<u64>,
+    /// The version in the stamp that the server has on its disk.
+    pub(super) disk_version: u64,
     /// The server has contacted this leader.
     pub(super) contacted: bool,
     /// A heartbeat has said that the incarnation supports snapshots.

@@ -76,6 +76,13 @@ pub(super) fn to_expire(
 #[derive(Default)]
 pub(super) struct DownServers(BTreeMap<(ServerId, Incarnation), Absence>);
 
+impl DownServers {
+    /// Counts the absence of `servers` from the next round on.
+    pub(super) fn reset(&mut self, servers: &[ServerId]) {
+        self.0.retain(|(server, _), _| !servers.contains(server));
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Absence {
     /// When this leader first saw the server down.

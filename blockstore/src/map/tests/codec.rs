@@ -16,7 +16,7 @@ use crate::{
             decode_command, decode_map, decode_outcome, encode_command, encode_map, encode_outcome,
         },
         log::apply,
-        machine::{Command, Map, NewWeight},
+        machine::{Command, DiskVersion, Map, NewWeight},
     },
     protocol::link::FenceWatermark,
 };
@@ -55,7 +55,7 @@ fn commands() -> impl Strategy<Value = Command> {
         (0..9_u64, prop::collection::btree_set((0..9_u64).prop_map(Fence), 0..4))
             .prop_map(|(below, but)| Command::EndSessions(FenceWatermark { below, but })),
         (0..9_u64).prop_map(|volume| Command::ReserveEpochs(crate::ids::Volume(volume))),
-        (0..5_u64, 0..6_u8, prop::option::of(0..9_u64)).prop_map(|(number, what, rate)| {
+        (0..5_u64, 0..7_u8, prop::option::of(0..9_u64)).prop_map(|(number, what, rate)| {
             let (server, duration) = (ServerId(number), Duration::from_secs(number));
             let setting = match what {
                 0 => Setting::WeighBySize,
@@ -63,6 +63,7 @@ fn commands() -> impl Strategy<Value = Command> {
                 2 => Setting::AutomaticWeight(server),
                 3 => Setting::ScrubRate(rate),
                 4 => Setting::BeginMaintenance { machine: 1, servers: vec![server], duration },
+                5 => Setting::AcceptRollback(vec![server]),
                 _ => Setting::EndMaintenance(number),
             };
             Command::Configure { setting, now: 7 }
@@ -72,6 +73,10 @@ fn commands() -> impl Strategy<Value = Command> {
                 Command::Reweight(vec![NewWeight { server: ServerId(server), weight, adjustment }])
             }
         ),
+        (1..5_u64, 1..3_u64, 0..9_u64).prop_map(|(server, incarnation, version)| {
+            let (server, incarnation) = (ServerId(server), Incarnation(incarnation));
+            Command::RecordDiskVersions(vec![DiskVersion { server, incarnation, version }])
+        }),
         (0..9_u8).prop_map(|bits| Command::Split(GroupBits(bits))),
         (0..9_u64, 0..99_u64, 0..999_u64, 0..9999_u64).prop_map(
             |(session, least, more, available)| {

@@ -1,0 +1,180 @@
+//! Keeps a block server that runs on an old image of its disk or memory from serving that data.
+//!
+//! Such a server is treated like one that has lost its disk. It stays down until no chain and no
+//! journal depends on it, and is then backfilled. It receives no stamp meanwhile, so its disk stays
+//! recognizable, and the current disk can still take its place.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use world::Time;
+
+use super::{LeaderState, MapServer};
+use crate::{
+    bug::InternalBug,
+    ids::ServerId,
+    map::{
+        Map, MapError, RolledBackServer, Setting,
+        machine::{Command, DiskVersion},
+    },
+    protocol::{
+        identity::Claim,
+        link::{Call, Registration},
+    },
+};
+
+/// The version from which on the map records the versions of the disks.
+const DISK_VERSIONS_VERSION: wire::Version = wire::Version(6);
+/// How long a server counts as waiting after its last attempt to register.
+const ATTEMPT_LIFETIME: Duration = Duration::from_secs(5);
+
+/// The servers that wait on old images, with the expiry of their last attempts.
+#[derive(Default)]
+pub(super) struct RolledBack(BTreeMap<ServerId, Time>);
+
+impl LeaderState {
+    /// The servers that wait on old images.
+    pub(super) fn rolled_back_servers(&mut self, map: &Map, now: Time) -> Vec<RolledBackServer> {
+        let is_held = |id: &ServerId| map.servers.get(id).is_some_and(|it| !it.up);
+        self.rolled_back.0.retain(|id, expiry| now < *expiry && is_held(id));
+        let waiting = &self.rolled_back.0;
+        let describe = |&server: &ServerId| {
+            let members = map.rows_that_depend_on(server).flat_map(|row| &row.chain);
+            let mut awaited: Vec<ServerId> = members.map(|replica| replica.server).collect();
+            awaited.retain(|id| !waiting.contains_key(id));
+            awaited.sort_unstable();
+            awaited.dedup();
+            RolledBackServer { server, unavailable_groups: map.sole_copies(server) as u64, awaited }
+        };
+        waiting.keys().map(describe).collect()
+    }
+
+    /// The reports of heartbeats that the map has not recorded.
+    fn new_disk_versions(&self, map: &Map) -> Vec<DiskVersion> {
+        let running = map.servers.iter().filter(|(_, server)| server.up);
+        let new = running.filter_map(|(id, server)| {
+            let version = self.current_lease(*id, server)?.disk_version;
+            let report = DiskVersion { server: *id, incarnation: server.incarnation, version };
+            (version > server.disk_version).then_some(report)
+        });
+        new.collect()
+    }
+}
+
+impl MapServer {
+    /// Records the disk versions of all servers with one command, because each command wakes the clients.
+    pub(super) async fn record_disk_versions(&self, deadline: Time) -> Result<(), MapError> {
+        let reports = {
+            let leader = self.leader.lock();
+            self.with_map(|map| leader.new_disk_versions(map))
+        };
+        if reports.is_empty() || self.log.version() < DISK_VERSIONS_VERSION {
+            return Ok(());
+        }
+        self.propose(&Command::RecordDiskVersions(reports), deadline).await.map(drop)
+    }
+
+    /// Fails if `call` comes from an old image that must not serve yet.
+    pub(super) async fn check_not_rolled_back(
+        &self,
+        claim: &Claim,
+        call: &Call,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        let server = call.server();
+        let is_rolled_back = || self.with_map(|map| map.is_rolled_back(server, claim));
+        if !is_rolled_back() || InternalBug::AdmitOldImage.is_enabled() {
+            return Ok(());
+        }
+        // A deposed leader may not know that the rollback was accepted.
+        self.log.barrier(deadline).await?;
+        let incarnation = match call {
+            _ if !is_rolled_back() => return Ok(()),
+            Call::Register(new) => return self.admit_old_image(new, deadline).await,
+            Call::Heartbeat(heartbeat) => heartbeat.incarnation,
+            Call::News(_, incarnation, _) => *incarnation,
+        };
+        self.check(server, incarnation)?;
+        // The call may only be late, so this changes nothing. A process that was resumed from an image
+        // of its memory stops serving, and registers again.
+        Err(MapError::Expired(server))
+    }
+
+    /// Succeeds once the cluster needs nothing from the server's disk.
+    async fn admit_old_image(&self, new: &Registration, deadline: Time) -> Result<(), MapError> {
+        let server = new.server;
+        let wait = |reason: &str| {
+            Err(MapError::NotYet(format!(
+                "block server {server} runs on an old image of its disk, and waits because {reason}"
+            )))
+        };
+        self.with_processes(|processes| processes.check_not_running(new))?;
+        let row = self.with_map(|map| map.servers.get(&server).map(|it| (it.up, it.incarnation)));
+        let Some((false, incarnation)) = row else {
+            return wait("its previous lease has not expired");
+        };
+        let now = self.world.clock.now();
+        let last = self.leader.lock().rolled_back.0.insert(server, now + ATTEMPT_LIFETIME);
+        if last.is_none_or(|expiry| expiry <= now) {
+            tracing::warn!(%server, "block server runs on an old image of its disk; its data is not used");
+        }
+        if self.with_map(|map| map.rows.iter().any(|row| row.can_lose(server, &map.servers))) {
+            self.propose(&Command::Abandon { server, incarnation }, deadline).await?;
+        }
+        let chains = self
+            .with_map(|map| map.rows.iter().filter(|row| row.replica(server).is_some()).count());
+        if chains > 0 {
+            return wait(&format!(
+                "no running server has a newer copy of {chains} of its groups; see `plumeria health`"
+            ));
+        }
+        match self.journal_risk(server) {
+            Some(risk) => wait(&risk),
+            None => self.accept_rollback(vec![server], deadline).await,
+        }
+    }
+
+    /// Handles an operator's [`Setting::AcceptRollback`]. Skips the servers that need no consent.
+    pub(super) async fn consent_to_rollback(
+        &self,
+        servers: &[ServerId],
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        let waiting = self.rolled_back_servers();
+        let mut needed = Vec::new();
+        for &id in servers {
+            let is_held = |map: &Map| {
+                map.servers.get(&id).is_some_and(|server| !server.up && server.disk_version > 0)
+            };
+            match waiting.iter().find(|it| it.server == id) {
+                Some(found) if found.unavailable_groups > 0 => needed.push(id),
+                None if self.with_map(is_held) => {
+                    return Err(MapError::NotYet(format!(
+                        "block server {id} is not running on an old image"
+                    )));
+                }
+                _ => {}
+            }
+        }
+        if needed.is_empty() {
+            return Ok(());
+        }
+        tracing::warn!(servers = ?needed, "an operator has accepted the data of old images");
+        self.accept_rollback(needed, deadline).await
+    }
+
+    pub(super) fn rolled_back_servers(&self) -> Vec<RolledBackServer> {
+        let (now, mut leader) = (self.world.clock.now(), self.leader.lock());
+        self.with_map(|map| leader.rolled_back_servers(map, now))
+    }
+
+    async fn accept_rollback(
+        &self,
+        servers: Vec<ServerId>,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        // A chain must not continue with the first of these servers before the others have registered.
+        self.leader.lock().down.reset(&servers);
+        let (setting, now) = (Setting::AcceptRollback(servers), self.world.clock.wall().seconds);
+        self.propose(&Command::Configure { setting, now }, deadline).await.map(drop)
+    }
+}
