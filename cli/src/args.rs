@@ -32,7 +32,7 @@ pub(crate) use self::mount::{
 };
 pub(crate) use self::mr::{Job, Mr};
 pub(crate) use self::parse::{Invocation, command, parse};
-pub(crate) use self::recover::{LossTarget, Recover};
+pub(crate) use self::recover::{LossTarget, Recover, RollbackTarget};
 
 /// A distributed file system for Linux with coherent client-side caching.
 ///

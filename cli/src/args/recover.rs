@@ -36,6 +36,25 @@ pub(crate) enum Recover {
     AcceptLoss(LossTarget),
     /// Remove an accepted loss from `plumeria health`, after you have checked the files.
     AcknowledgeLoss(LossTarget),
+    /// Continue with the data of block servers that were restored from old images.
+    ///
+    /// Such a server waits while no running server has a newer copy of its data, and `plumeria
+    /// health` reports that. This command gives up the changes since the images for good: newer
+    /// copies that return later are overwritten. Start the servers that have them instead, if they
+    /// still exist. Unmount the volumes first, and run `plumeria fsck --repair` afterwards.
+    ///
+    /// Exit codes: 4 the loss is accepted, 1 a server does not wait for a consent.
+    AcceptRollback(RollbackTarget),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RollbackTarget {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// All restored block servers that wait, as `plumeria health` lists them.
+    #[arg(required = true)]
+    pub(crate) servers: Vec<u64>,
 }
 
 #[derive(Args, Debug)]

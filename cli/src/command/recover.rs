@@ -1,4 +1,4 @@
-//! `plumeria recover`: brings a cluster back after a disaster, and decides about lost journals.
+//! `plumeria recover`: brings a cluster back after a disaster, and decides about lost data.
 
 mod terminal;
 
@@ -14,6 +14,7 @@ use server::{
     recover::{
         self, Options,
         loss::{self, AcceptedLoss, Session},
+        rollback,
     },
     shell::quoted,
 };
@@ -21,7 +22,7 @@ use world::World;
 
 use self::terminal::Terminal;
 use crate::{
-    args::{LossTarget, Recover},
+    args::{LossTarget, Recover, RollbackTarget},
     output::{self, Output},
 };
 
@@ -37,6 +38,9 @@ pub(crate) async fn run(
         Recover::AcceptLoss(target) => return accept_loss(world, target, timeout, output).await,
         Recover::AcknowledgeLoss(target) => {
             return acknowledge_loss(world, target, timeout, output).await;
+        }
+        Recover::AcceptRollback(target) => {
+            return accept_rollback(world, target, timeout, output).await;
         }
     };
     let mut options = Options::default();
@@ -88,6 +92,27 @@ async fn acknowledge_loss(
     output.json(&loss_json(&session.acknowledge_loss().await?));
     output.line(&format!("`plumeria health` no longer reports the loss of session {number}"));
     Ok(())
+}
+
+/// Lets restored servers serve their old data, and fails with the description of the loss.
+async fn accept_rollback(
+    world: &World,
+    target: &RollbackTarget,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    rollback::accept(world, &Client::find(&target.cluster)?, &target.servers, timeout).await?;
+    output.json(&json!({"servers": target.servers}));
+    output.line(&format!(
+        "next: run `plumeria fsck {} --repair`, with `--volume` for each further volume",
+        quoted(&target.cluster)
+    ));
+    let servers: Vec<String> = target.servers.iter().map(u64::to_string).collect();
+    let message = format!(
+        "some data continues from the image of block server {}; its later changes are lost",
+        servers.join(", ")
+    );
+    Err(Failure::new(Kind::Damage, message))
 }
 
 fn loss_json(loss: &JournalLoss) -> Value {

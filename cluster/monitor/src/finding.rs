@@ -58,6 +58,15 @@ pub enum Finding {
         /// Where the copy calls from.
         address: String,
     },
+    /// A block server runs on an old image of its disk, and is kept out of service.
+    RolledBack {
+        /// The server's number.
+        node: u64,
+        /// The number of its groups that no running server has.
+        unavailable_groups: u64,
+        /// The servers that have newer copies of those groups.
+        awaited: Vec<u64>,
+    },
     /// An operator has taken a machine out of service.
     Maintenance {
         /// The number of the machine.

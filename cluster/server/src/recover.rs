@@ -12,6 +12,7 @@ pub mod plan;
 pub mod progress;
 pub mod record;
 pub mod report;
+pub mod rollback;
 mod survey;
 pub mod target;
 mod volume;

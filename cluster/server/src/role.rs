@@ -13,3 +13,4 @@ pub mod exit_watcher;
 pub(crate) mod generation;
 mod publisher;
 mod quota_reader;
+pub(crate) mod rollback;

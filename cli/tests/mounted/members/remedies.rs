@@ -106,6 +106,29 @@ fn slow_down_until_reported(site: &mut Processes) {
     found.unwrap();
 }
 
+/// Stops all block servers, and starts the first one on an image.
+fn restore_a_block_server(site: &mut Processes) {
+    let client = Site::cluster(site);
+    let write = |site: &mut Processes| {
+        site.mount(&client);
+        sh(site, "date >> mnt/file");
+        site.unmount();
+    };
+    let map_version = |site: &Processes| {
+        site.cluster.json(&["status", &client])[0]["volume_map"]["version"].as_u64()
+    };
+    write(site);
+    restart_after(site, &["b11"], "cp -a b11 image");
+    await_healthy(&client);
+    let before = map_version(site);
+    write(site);
+    // The version rises when the map records the progress of the disks.
+    eventually(TIMEOUT, || (map_version(site) > before).then_some(()).ok_or_else(String::new));
+    kill(site, &["b12", "b13", "b11"]);
+    sh(site, "rm -r b11 && mv image b11");
+    start(site, &["b11"]);
+}
+
 const SERVERS: &[Row<Processes>] = &[
     Row {
         cause: |it| kill(it, &["c2", "c3"]),
@@ -142,6 +165,13 @@ const SERVERS: &[Row<Processes>] = &[
     Row {
         cause: slow_down_until_reported,
         problems: &[("server_slow", &[Do("restart it", |it| restart_after(it, &["b13"], "true"))])],
+    },
+    Row {
+        cause: restore_a_block_server,
+        problems: &[
+            ("server_rolled_back", &[Run("accept-rollback", 4)]),
+            ("server_down", &[Do("start it", |it| start(it, &["b12", "b13"]))]),
+        ],
     },
     Row {
         cause: |it| {

@@ -102,6 +102,9 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
             "stop the copy; to use its machine, empty its node directory and its disks, and join it \
              with a new token",
         ),
+        Finding::RolledBack { node, unavailable_groups, awaited } => {
+            rolled_back(*node, *unavailable_groups, awaited, conditions)
+        }
         Finding::Maintenance { machine, until } => degraded(
             "maintenance",
             format!("{} is in maintenance, at most until {until}", name_of(machine)),
@@ -183,6 +186,42 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
             "mount_failed",
             format!("the mount {name} has failed: {reason}"),
             "correct that, then mount it again or restart its unit, which replaces it",
+        ),
+    }
+}
+
+fn rolled_back(node: u64, groups: u64, awaited: &[u64], conditions: &Conditions) -> Problem {
+    const CODE: &str = "server_rolled_back";
+    let summary = format!("block server {node} runs on an old image of its disk");
+    if groups == 0 {
+        let remedy =
+            "it rejoins by itself once no journal has a replica there, and is then repaired";
+        return degraded(CODE, summary, remedy);
+    }
+    // One command names all servers, because the first to serve overwrites those that still wait.
+    let needs_consent = |finding: &Finding| match finding {
+        Finding::RolledBack { node, unavailable_groups: 1.., .. } => Some(node.to_string()),
+        _ => None,
+    };
+    let all: Vec<String> = conditions.findings.iter().filter_map(needs_consent).collect();
+    let others: Vec<String> = awaited.iter().map(u64::to_string).collect();
+    let start_others = match &others[..] {
+        [] => String::new(),
+        [only] => format!("start block server {only}, or "),
+        _ => format!("start block servers {}, or ", others.join(", ")),
+    };
+    Problem {
+        code: CODE,
+        severity: Verdict::Unavailable,
+        summary: format!(
+            "{summary}, and no running server has a newer copy of {}",
+            format::count(groups, "placement group")
+        ),
+        remedy: format!(
+            "{start_others}put its current disk back; if the newer data is lost for good, give it up \
+             with `plumeria recover accept-rollback {} {}`",
+            conditions.cluster(),
+            all.join(" ")
         ),
     }
 }

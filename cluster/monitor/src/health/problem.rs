@@ -63,6 +63,7 @@ impl Problem {
         "server_slow",
         "disk_missing",
         "disk_full",
+        "server_rolled_back",
         "clone_refused",
         "maintenance",
         "coordinator_missing",

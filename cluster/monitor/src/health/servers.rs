@@ -34,6 +34,7 @@ fn is_explained(server: &Server, conditions: &Conditions) -> bool {
     conditions.findings.iter().any(|finding| match finding {
         Finding::Maintenance { machine, .. } => own_machine == Some(*machine),
         Finding::Restarting { name, .. } => *name == own_name,
+        Finding::RolledBack { node, .. } => (server.role, server.node) == (Role::Block, *node),
         _ => false,
     })
 }

@@ -21,7 +21,7 @@ use world::World;
 use super::datadir::DataDir;
 use crate::{
     mounts::mounted::Mounted,
-    role::{block::BlockServer, coordinator::Coordinator, disk},
+    role::{block::BlockServer, coordinator::Coordinator, disk, rollback},
 };
 
 /// How long a command waits for the servers of a stopped cluster, in addition to one lease.
@@ -46,7 +46,7 @@ impl Embedded {
         }
         let (map, locks) = connect(world, me, &coordinators)?;
         let access = Access::new(world, &client, me, locks, map.clone());
-        let link: Arc<dyn MapLink> = Arc::new(map);
+        let link: Arc<dyn MapLink> = Arc::new(map.clone());
         let configs = dir.blocks();
         let starts = configs.iter().map(async |config| {
             let endpoint = BlockServer::endpoint(world, config, false).await?;
@@ -54,7 +54,10 @@ impl Embedded {
             let checked = check.wait(world, &*link, parent::report_waiting).await;
             checked
                 .or_fail(Kind::Failed, || format!("block server {} cannot start", config.node))?;
-            BlockServer::start(world, config, link.clone(), &access.block_pool, endpoint).await
+            let start =
+                BlockServer::start(world, config, link.clone(), &access.block_pool, endpoint);
+            rollback::report_wait(world, &map, config.node, parent::report_waiting, Box::pin(start))
+                .await
         });
         let blocks = futures_util::future::try_join_all(starts).await;
         let blocks = match blocks {

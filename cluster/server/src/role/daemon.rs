@@ -15,6 +15,7 @@ use super::{block::BlockServer, coordinator::Coordinator};
 use crate::role::{
     disk::{self, NodeServer},
     exit_watcher::ExitWatcher,
+    rollback,
 };
 
 /// How long a block server that cannot start tries to learn whether it is a clone.
@@ -48,8 +49,9 @@ pub async fn block(world: &World, file: &Path, exposed: bool) -> Outcome {
     disk::wait_for_block_disk(world, &config, node.as_ref(), &endpoint).await?;
     let remote = Remote::new(world, &client, wire::Role::Block, config.node)?;
     let block_pool = blockstore::protocol::bulk::ConnectionPool::new(world, remote.me);
-    let started =
-        BlockServer::start(world, &config, remote.link(world), &block_pool, endpoint).await;
+    let start = BlockServer::start(world, &config, remote.link(world), &block_pool, endpoint);
+    let (map, report) = (remote.map(world), parent::report_started_but_waiting);
+    let started = rollback::report_wait(world, &map, config.node, report, Box::pin(start)).await;
     let server = match started {
         // The supervisor does not restart a server after a usage error.
         Err(failure) if node.is_some() && is_clone(world, &remote, config.node).await => {

@@ -105,7 +105,12 @@ pub(super) fn findings(contents: &Contents) -> Vec<Finding> {
         machine: it.machine,
         until: client::format_time(it.until),
     });
-    failures.chain(clones).chain(maintenance).collect()
+    let rolled_back = contents.map.rolled_back.iter().map(|it| Finding::RolledBack {
+        node: it.server.0,
+        unavailable_groups: it.unavailable_groups,
+        awaited: it.awaited.iter().map(|server| server.0).collect(),
+    });
+    failures.chain(clones).chain(rolled_back).chain(maintenance).collect()
 }
 
 /// The machines that still have a certificate of the old CA, although one of their servers runs. An
