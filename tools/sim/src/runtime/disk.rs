@@ -163,6 +163,20 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(state)))
     }
 
+    /// Returns another disk with the same content, including what is not synced.
+    pub(crate) fn image(&self, rng: Rng) -> Self {
+        let own = self.0.lock();
+        let image = Self::new(rng, own.capacity);
+        let mut state = image.0.lock();
+        state.files.clone_from(&own.files);
+        state.names.clone_from(&own.names);
+        state.durable_names.clone_from(&own.durable_names);
+        state.dirs.clone_from(&own.dirs);
+        state.rows.clone_from(&own.rows);
+        drop(state);
+        image
+    }
+
     /// Returns the index database. The handle fails after the next crash or power loss.
     #[must_use]
     pub fn index(&self) -> Arc<dyn Index> {

@@ -40,6 +40,7 @@ fn bytes_of(sector: usize) -> Range<usize> {
 }
 
 /// One page. Sectors that are not `present` contain zeros.
+#[derive(Clone)]
 struct Page {
     present: SectorMask,
     bytes: Box<[u8; PAGE]>,
@@ -62,14 +63,14 @@ impl Page {
 }
 
 /// The sectors of a page that changed since the last sync, with their synced content.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Undo {
     changed: SectorMask,
     synced_content: Page,
 }
 
 /// The data, size and allocation of one file.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Content {
     size: u64,
     synced_size: u64,

@@ -8,6 +8,7 @@ pub(super) const CANCELLED_DRAINS: &str = "drains cancelled";
 pub(super) const REMOVED_SERVERS: &str = "servers removed after a drain";
 pub(super) const REMOVED_DEAD_SERVERS: &str = "servers removed while down";
 pub(super) const REPLACED_DISKS: &str = "disks replaced";
+pub(super) const RESTORED_SERVERS: &str = "servers restored from an image";
 pub(super) const ABSENT_DISKS: &str = "disks absent at boot";
 pub(super) const REPLACEMENTS_WITHOUT_CLIENTS: &str = "all servers replaced without clients";
 pub(super) const REMOVED_COORDINATORS: &str = "coordinators removed";
@@ -49,6 +50,7 @@ pub const EVENTS: &[&str] = &[
     REMOVED_SERVERS,
     REMOVED_DEAD_SERVERS,
     REPLACED_DISKS,
+    RESTORED_SERVERS,
     ABSENT_DISKS,
     REPLACEMENTS_WITHOUT_CLIENTS,
     REMOVED_COORDINATORS,

@@ -5,6 +5,7 @@
 
 mod coordinators;
 mod disaster;
+mod image;
 mod revert;
 mod servers;
 mod settings;
@@ -92,6 +93,8 @@ struct Operator {
     disaster_rng: Option<Rng>,
     /// Decides on the replacements of coordinators, if the schedule has any.
     membership_rng: Option<Rng>,
+    /// Decides on the restores of block servers from images, if the schedule has any.
+    image_rng: Option<Rng>,
     cluster: Connection,
     connector: Connector,
     actions: Actions,
@@ -108,6 +111,7 @@ impl Schedule {
             rng: self.rng.fork(),
             disaster_rng: self.features.has_disasters.then(|| Rng::new(self.seed ^ 0xd15a)),
             membership_rng: (self.scope == Scope::Cluster).then(|| Rng::new(self.seed ^ 0x4af7)),
+            image_rng: (self.scope == Scope::Cluster).then(|| Rng::new(self.seed ^ 0x13a6)),
             cluster: Connection { map: self.servers.map_client(OPERATOR_ADDR, &world) },
             connector: self.connector(&world, OPERATOR_ADDR),
             actions: self.operator.actions.clone(),
@@ -148,6 +152,9 @@ impl Operator {
             }
             if let Some(rng) = fork_if_due(&mut self.membership_rng, 20) {
                 self.replace_coordinator(rng).await;
+            }
+            if let Some(rng) = fork_if_due(&mut self.image_rng, 12) {
+                self.restore_server_from_image(rng).await;
             }
             match fork_if_due(&mut self.disaster_rng, 50) {
                 Some(rng) => self.lose_and_recover_coordinators(rng).await,

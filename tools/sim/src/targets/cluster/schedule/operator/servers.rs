@@ -290,7 +290,7 @@ impl Schedule {
         (id, domain)
     }
 
-    fn try_take_out(&mut self, servers: &[NodeAddr]) -> bool {
+    pub(super) fn try_take_out(&mut self, servers: &[NodeAddr]) -> bool {
         if !self.can_spare_a_server() || !servers.iter().all(|id| self.servers.is_running(*id)) {
             return false;
         }
