@@ -94,6 +94,13 @@ groups:
         annotations:
           summary: "A block server is out of its chains because it is slow"
           description: "`plumeria health` names it. Check its disk, processor and network."
+      - alert: PlumeriaServerRolledBack
+        expr: plumeria_health_problems{code="server_rolled_back"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A block server waits on an old image of its disk"
+          description: "Start the servers with newer copies, which `plumeria health` names."
       - alert: PlumeriaCloneRefused
         expr: plumeria_health_problems{code="clone_refused"} > 0
         for: 1m

@@ -75,6 +75,18 @@ tests:
               description: "`plumeria health` names it. Check its disk, processor and network."
   - interval: 1m
     input_series:
+      - {series: 'plumeria_health_problems{code="server_rolled_back"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaServerRolledBack}
+      - eval_time: 90m
+        alertname: PlumeriaServerRolledBack
+        exp_alerts:
+          - exp_labels: {"code": "server_rolled_back", "severity": "warning"}
+            exp_annotations:
+              summary: "A block server waits on an old image of its disk"
+              description: "Start the servers with newer copies, which `plumeria health` names."
+  - interval: 1m
+    input_series:
       - {series: 'plumeria_health_problems{code="clone_refused"}', values: 0x10 1x120}
     alert_rule_test:
       - {eval_time: 10m, alertname: PlumeriaCloneRefused}
