@@ -106,6 +106,8 @@ pub struct MapServer {
     leader: Mutex<LeaderState>,
     /// Incremented when a server reports something, to wake waiting requests.
     reports_changed: watch::Sender<u64>,
+    /// Incremented when a server reports a newer disk version.
+    disks_advanced: watch::Sender<u64>,
     /// Locked after the map.
     index: Mutex<RowIndex>,
     polls: Polls,
@@ -130,6 +132,7 @@ impl MapServer {
             initial_domain: None,
             leader,
             reports_changed,
+            disks_advanced: watch::Sender::new(0),
             index,
             polls,
             pruning,

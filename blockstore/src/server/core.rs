@@ -88,11 +88,13 @@ impl ServerCore {
         link: Arc<dyn MapLink>,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, LinkError> {
+        let reports = Arc::new(Reports::default());
         let load_stamps = {
             let world = world.clone();
             let store = Arc::clone(&store);
             let address = config.address.clone();
-            move || Stamps::load(world, store, address)
+            let reports = Arc::clone(&reports);
+            move || Stamps::load(world, store, address, reports)
         };
         let stamps = world.blocking(load_stamps).await;
         let stamps = stamps.map_err(|error| LinkError::Refused(error.to_string()))?;
@@ -100,7 +102,6 @@ impl ServerCore {
 
         let context = Context::new(world, config.server, store);
         let fences = Arc::new(FenceState::default());
-        let reports = Arc::new(Reports::default());
         let sync_latency = Arc::new(SyncLatency::default());
         let space = SpaceAdmission::new(&context, config.reserve);
 

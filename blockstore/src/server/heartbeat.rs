@@ -19,6 +19,9 @@ use super::{
 };
 use crate::protocol::link::{Answer, Call, Heartbeat, LinkError, RestartState};
 
+/// How often a server whose data keeps changing writes a newer stamp. Each write takes two syncs.
+const STAMPS_PER_LEASE: u32 = 5;
+
 /// The task that keeps the server registered and its lease valid.
 pub(super) struct Heartbeats {
     pub(super) context: Arc<Context>,
@@ -65,8 +68,8 @@ impl Heartbeats {
                     self.context.lease.extend(until);
                     self.ended.drop_state(granted.lease);
                     self.journals.catch_up();
-                    self.record_progress(&mut next_stamp, granted.lease);
-                    pause = granted.lease / 3;
+                    let until_stamp = self.record_progress(&mut next_stamp, granted.lease);
+                    pause = until_stamp.unwrap_or(granted.lease / 3);
                 }
                 Ok(_) => return self.context.fail(&unexpected_answer().to_string()),
                 Err(LinkError::Unreachable(reason)) => {
@@ -97,18 +100,19 @@ impl Heartbeats {
         }
     }
 
-    /// Writes and reports a newer stamp in the background, if data has changed and `next` has passed.
-    fn record_progress(&self, next: &mut Time, lease: Duration) {
-        let now = self.context.world.clock.now();
-        if now < *next || !self.stamps.can_record_progress() {
-            return;
+    /// Writes a newer stamp in the background, if data has changed and `next` has passed. Returns the
+    /// time until `next` if changes wait for that.
+    fn record_progress(&self, next: &mut Time, lease: Duration) -> Option<Duration> {
+        let world = &self.context.world;
+        let now = world.clock.now();
+        if now < *next {
+            return self.stamps.has_changes().then(|| next.since(now));
         }
-        *next = now + lease / 4;
-        let (stamps, reports) = (Arc::clone(&self.stamps), Arc::clone(&self.reports));
-        self.context.world.spawn("block-stamp", async move {
-            stamps.record_progress().await;
-            reports.request_heartbeat();
-        });
+        if self.stamps.can_record_progress() {
+            *next = now + lease / STAMPS_PER_LEASE;
+            world.spawn("block-stamp", Arc::clone(&self.stamps).record_progress());
+        }
+        None
     }
 
     /// Registers again after the lease expired. No acknowledged write is lost.

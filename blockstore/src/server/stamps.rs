@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use world::{Address, Time, World};
 
 use self::scan::InventoryScan;
+use super::reports::Reports;
 use crate::{
     ids::ServerId,
     protocol::{
@@ -54,6 +55,7 @@ pub(super) struct Stamps {
     /// Held while the stamp is written, which continues if its caller is cancelled.
     writing: Mutex<()>,
     scan: Arc<InventoryScan>,
+    reports: Arc<Reports>,
     /// Data has changed since the last call of [`Self::record_progress`].
     has_changes: AtomicBool,
 }
@@ -97,6 +99,7 @@ impl Stamps {
         world: World,
         store: Arc<dyn Store>,
         address: Address,
+        reports: Arc<Reports>,
     ) -> Result<Arc<Self>, StoreError> {
         let bytes = store.map_stamp()?;
         let (recorded, chains) = bytes.as_deref().and_then(map_file::decode).unzip();
@@ -111,7 +114,7 @@ impl Stamps {
         let scan = InventoryScan::new(world.clone(), Arc::clone(&store), address);
         let turn = tokio::sync::Mutex::new(());
         let (writing, has_changes) = (Mutex::new(()), AtomicBool::new(false));
-        Ok(Arc::new(Self { world, store, state, turn, writing, scan, has_changes }))
+        Ok(Arc::new(Self { world, store, state, turn, writing, scan, reports, has_changes }))
     }
 
     /// Sends `call` with this server's claim. A wrong map counts as unreachable: the server keeps
@@ -221,17 +224,24 @@ impl Stamps {
 
     /// Notes that a request has changed the data, or has made changes durable.
     pub(super) fn note_change(&self) {
-        self.has_changes.store(true, SeqCst);
+        if !self.has_changes.swap(true, SeqCst) {
+            // The reply has the newest stamp.
+            self.reports.request_heartbeat();
+        }
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.has_changes.load(SeqCst)
     }
 
     /// Whether data has changed, and the map has a newer stamp than the disk.
     pub(super) fn can_record_progress(&self) -> bool {
         let Claim { recorded, received, .. } = self.state.lock().claim;
         let is_newer = recorded.zip(received).is_some_and(|(old, new)| old.version < new.version);
-        is_newer && self.has_changes.load(SeqCst)
+        is_newer && self.has_changes()
     }
 
-    /// Writes the newest stamp. No request waits for this.
+    /// Writes and reports the newest stamp. No request waits for this.
     pub(super) async fn record_progress(self: Arc<Self>) {
         let _turn = self.turn.lock().await;
         if !self.can_record_progress() {
@@ -241,9 +251,8 @@ impl Stamps {
         let wanted = self.state.lock().claim.received.map_or(0, |stamp| stamp.version);
         let stamps = Arc::clone(&self);
         self.world.blocking(move || stamps.write(wanted)).await;
-        if self.state.lock().failed {
-            self.note_change();
-        }
+        self.has_changes.fetch_or(self.state.lock().failed, SeqCst);
+        self.reports.request_heartbeat();
     }
 
     fn write(&self, wanted: u64) {

@@ -43,7 +43,7 @@ async fn crashed_cluster(world: World) -> (Cluster, [MemStore; 3], [MemStore; 3]
     write(&*disk, 0, 2).await;
     disk.discard(Offset(CHUNK), CHUNK).await.unwrap();
     disk.flush().await.unwrap();
-    cluster.world.clock.sleep(LEASE).await;
+    cluster.world.clock.sleep(LEASE / 4).await;
     let disks = [1, 2, 3].map(|server| cluster.kill(server));
     (cluster, images, disks)
 }

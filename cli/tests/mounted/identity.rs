@@ -28,9 +28,6 @@ use crate::harness::{Cluster, describe, eventually, plumeria, program};
 
 const REFUSES: &str = "refuses the volume map";
 const REMEDY: &str = "Start the coordinators on their current data directories";
-/// With this lease the map records no disk version during a test, so that a server without its `map`
-/// file does not count as restored from an image.
-const LONG_LEASE: [&str; 2] = ["--lease", "1h"];
 
 fn content(seed: u8) -> Vec<u8> {
     (0..300_000_u32).map(|index| (index % 251) as u8 ^ seed).collect()
@@ -65,30 +62,36 @@ fn empty_coordinator_is_refused() {
     let dev = || plumeria(&["dev", &cluster.text("data"), &cluster.text("mnt"), "--detach"]);
     let blocks = [11, 12, 13].map(|node| cluster.path(&format!("data/block-{node}")));
     let (coordinator, kept) = (cluster.path("data/coordinator-1"), cluster.path("kept"));
-    cluster.start(&LONG_LEASE);
+    cluster.start(&[]);
     write(&cluster.path("mnt"), 1);
     cluster.stop();
-    // Without the `map` file a directory is as version 4 left it.
-    for cause in ["its data belongs to map", "has never registered with this map"] {
+    fs::rename(&coordinator, &kept).unwrap();
+    let assert_refused = |cause| {
         let before = blocks.each_ref().map(|dir| stored(dir));
-        fs::rename(&coordinator, &kept).unwrap();
         assert_fails(&dev(), &[REFUSES, cause, REMEDY]);
         assert_eq!(blocks.each_ref().map(|dir| stored(dir)), before);
-
         fs::remove_dir_all(&coordinator).unwrap();
-        fs::rename(&kept, &coordinator).unwrap();
-        cluster.start(&LONG_LEASE);
-        verify(&cluster.path("mnt"), 1);
-        cluster.run(&["fsck", &cluster.text("data")]);
-        eventually(TIMEOUT, || {
-            let adopted = blocks.iter().all(|dir| dir.join("map").exists());
-            adopted.then_some(()).ok_or_else(|| "a server has not adopted the map".to_owned())
-        });
-        cluster.stop();
-        for dir in &blocks {
-            fs::remove_file(dir.join("map")).unwrap();
-        }
+    };
+    assert_refused("its data belongs to map");
+    let aside = |dir: &Path| cluster.path("").join(dir.file_name().unwrap());
+    // Without the `map` file a directory is as version 4 left it.
+    for dir in &blocks {
+        fs::rename(dir.join("map"), aside(dir)).unwrap();
     }
+    assert_refused("has never registered with this map");
+
+    // The first server stays without the file, and is repaired by the others.
+    for dir in &blocks[1..] {
+        fs::rename(aside(dir), dir.join("map")).unwrap();
+    }
+    fs::rename(&kept, &coordinator).unwrap();
+    cluster.start(&[]);
+    verify(&cluster.path("mnt"), 1);
+    cluster.run(&["fsck", &cluster.text("data")]);
+    eventually(TIMEOUT, || {
+        let adopted = blocks[0].join("map").exists();
+        adopted.then_some(()).ok_or_else(|| "the server has not adopted the map".to_owned())
+    });
 }
 
 #[test]
@@ -173,15 +176,18 @@ fn wrong_map_cannot_format_empty_servers() {
 #[test]
 fn volume_with_lost_blocks_is_not_formatted() {
     let cluster = Cluster::new();
-    cluster.start(&LONG_LEASE);
+    cluster.start(&[]);
     write(&cluster.path("mnt"), 1);
     cluster.stop();
     for node in [11, 12, 13] {
         let dir = cluster.path(&format!("data/block-{node}"));
-        let format = fs::read(dir.join("format")).unwrap();
+        // Without its `map` file, the server would count as restored from an image.
+        let kept = ["format", "map"].map(|name| (name, fs::read(dir.join(name)).unwrap()));
         fs::remove_dir_all(&dir).unwrap();
         fs::create_dir(&dir).unwrap();
-        fs::write(dir.join("format"), format).unwrap();
+        for (name, bytes) in kept {
+            fs::write(dir.join(name), bytes).unwrap();
+        }
     }
     let output = plumeria(&["dev", &cluster.text("data"), &cluster.text("mnt"), "--detach"]);
     assert_fails(&output, &["its superblock reads as zeros", "original data directories"]);

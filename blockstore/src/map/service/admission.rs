@@ -103,7 +103,10 @@ impl MapServer {
                 let lease = leader.lease_mut(server, heartbeat.incarnation, until);
                 lease.knows_epochs = claim.knows_epochs;
                 let recorded = claim.recorded.map_or(0, |stamp| stamp.version);
-                lease.disk_version = lease.disk_version.max(recorded);
+                if recorded > lease.disk_version {
+                    lease.disk_version = recorded;
+                    self.disks_advanced.send_modify(|count| *count += 1);
+                }
             }
         }
         let mut answer = call_unchecked(self, call, deadline).await?;

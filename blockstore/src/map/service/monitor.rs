@@ -46,6 +46,8 @@ pub(super) async fn run(map: Weak<MapServer>, world: World) {
 pub(super) fn spawn(world: &World, map: &Arc<MapServer>) {
     world.spawn("map-monitor", run(Arc::downgrade(map), world.clone()));
     world.spawn("map-polls", super::polls::run(Arc::downgrade(map), map.log.moves()));
+    let reports = map.disks_advanced.subscribe();
+    world.spawn("map-disks", super::rollbacks::run(Arc::downgrade(map), world.clone(), reports));
 }
 
 /// The lease of an incarnation that the map has not expired.

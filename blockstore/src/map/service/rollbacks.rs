@@ -4,9 +4,9 @@
 //! journal depends on it, and is then backfilled. It receives no stamp meanwhile, so its disk stays
 //! recognizable, and the current disk can still take its place.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
-use world::Time;
+use world::{Time, World, watch};
 
 use super::{LeaderState, MapServer};
 use crate::{
@@ -24,8 +24,26 @@ use crate::{
 
 /// The version from which on the map records the versions of the disks.
 const DISK_VERSIONS_VERSION: wire::Version = wire::Version(6);
+/// Limit on the commands that record disk versions.
+const MAX_COMMANDS_PER_LEASE: u32 = 20;
 /// How long a server counts as waiting after its last attempt to register.
 const ATTEMPT_LIFETIME: Duration = Duration::from_secs(5);
+
+/// Records new disk versions as they are reported, until the service is dropped.
+pub(super) async fn run(map: Weak<MapServer>, world: World, mut reports: watch::Receiver<u64>) {
+    while reports.changed().await.is_ok()
+        && let Some(map) = map.upgrade()
+    {
+        let lease = map.lease();
+        let deadline = world.clock.now() + lease;
+        // The monitor repeats a command that fails.
+        if map.check_leader(deadline).await.is_ok() {
+            let _ = map.record_disk_versions(deadline).await;
+        }
+        drop(map);
+        world.clock.sleep(lease / MAX_COMMANDS_PER_LEASE).await;
+    }
+}
 
 /// The servers that wait on old images, with the expiry of their last attempts.
 #[derive(Default)]
@@ -124,7 +142,7 @@ impl MapServer {
             .with_map(|map| map.rows.iter().filter(|row| row.replica(server).is_some()).count());
         if chains > 0 {
             return wait(&format!(
-                "no running server has a newer copy of {chains} of its groups; see `plumeria health`"
+                "no running server has a current copy of {chains} of its groups; see `plumeria health`"
             ));
         }
         match self.journal_risk(server) {

@@ -214,7 +214,7 @@ fn rolled_back(node: u64, groups: u64, awaited: &[u64], conditions: &Conditions)
         code: CODE,
         severity: Verdict::Unavailable,
         summary: format!(
-            "{summary}, and no running server has a newer copy of {}",
+            "{summary}, and no running server has a current copy of {}",
             format::count(groups, "placement group")
         ),
         remedy: format!(
