@@ -59,7 +59,7 @@ mod tests;
 use checkpoint::Checkpointer;
 pub(crate) use dir::Contents;
 pub use dir::DiskLabel;
-use files::Files;
+use files::{Files, ReadMode};
 pub use index::{Batch, Index, Rows};
 use journal::Journal;
 use marks::{Log, Mark, Marks};
@@ -422,7 +422,7 @@ impl Store for Engine {
     }
 
     fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
-        self.core.try_read(volume, offset, length, Verify::AllPages)
+        self.core.try_read(volume, offset, length, ReadMode::Memory, Verify::AllPages)
     }
 
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError> {
@@ -436,7 +436,17 @@ impl Store for Engine {
         length: u32,
         verify: Verify,
     ) -> Option<ReadResult> {
-        self.core.try_read(volume, offset, length, verify)
+        self.core.try_read(volume, offset, length, ReadMode::Memory, verify)
+    }
+
+    fn poll_read(
+        &self,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        verify: Verify,
+    ) -> Option<ReadResult> {
+        self.core.try_read(volume, offset, length, ReadMode::Polling, verify)
     }
 
     fn read_with(

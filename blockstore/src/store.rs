@@ -107,6 +107,18 @@ pub trait Store: Send + Sync {
         self.try_read(volume, offset, length)
     }
 
+    /// As [`Store::try_read_with`], after an attempt that has started the disk read. May busy-wait
+    /// for the device for some tens of microseconds.
+    fn poll_read(
+        &self,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        verify: Verify,
+    ) -> Option<ReadResult> {
+        self.try_read_with(volume, offset, length, verify)
+    }
+
     /// As [`Store::read`], which verifies all pages.
     ///
     /// # Errors

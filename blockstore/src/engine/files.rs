@@ -33,11 +33,16 @@ const DIRECT_READ_BYTES: usize = 4 * BLOCK as usize;
 /// The most such reads that are remembered. A prime spreads slots that are a power of two apart.
 const REMEMBERED_READS: u64 = 65_521;
 
+/// The attempts of a read in [`ReadMode::Polling`]. Each takes one or two microseconds.
+const POLLING_ATTEMPTS: u32 = 24;
+
 /// Whether a read may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReadMode {
     /// Read only from the page cache.
     Memory,
+    /// As `Memory`, but repeat a read that misses, because the device may be about to complete it.
+    Polling,
     /// Read from the disk if necessary.
     Disk,
 }
@@ -95,7 +100,9 @@ impl Files {
         let (number, offset) = (Self::number(slot), offset_of(slot) + within);
         let file = match mode {
             ReadMode::Disk => self.file(number)?,
-            ReadMode::Memory => self.handles.get(number).ok_or(io::ErrorKind::WouldBlock)?,
+            ReadMode::Memory | ReadMode::Polling => {
+                self.handles.get(number).ok_or(io::ErrorKind::WouldBlock)?
+            }
         };
         let remembered = &self.direct_reads[(slot.0 % REMEMBERED_READS) as usize];
         let is_direct = buffer.len() >= DIRECT_READ_BYTES
@@ -108,8 +115,13 @@ impl Files {
             }
             ReadMode::Disk => file.read_exact_at(buffer, offset),
             // Even a failed attempt would make the kernel fill its cache.
-            ReadMode::Memory if is_direct => Err(io::ErrorKind::WouldBlock.into()),
+            ReadMode::Memory | ReadMode::Polling if is_direct => {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
             ReadMode::Memory => file.read_cached_at(buffer, offset),
+            ReadMode::Polling => (0..POLLING_ATTEMPTS)
+                .find_map(|_| file.read_cached_at(buffer, offset).ok())
+                .ok_or_else(|| io::ErrorKind::WouldBlock.into()),
         }
     }
 

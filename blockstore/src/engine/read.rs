@@ -85,13 +85,14 @@ impl EngineCore {
         volume: Volume,
         offset: u64,
         length: u32,
+        mode: ReadMode,
         verify: Verify,
     ) -> Option<ReadResult> {
         if length > MAX_NONBLOCKING_READ {
             return None;
         }
         let mut gather = Gather::new(volume, offset, length);
-        self.fill(&mut gather, ReadMode::Memory, verify).ok()?;
+        self.fill(&mut gather, mode, verify).ok()?;
         Some(gather.finish())
     }
 
@@ -136,7 +137,7 @@ impl EngineCore {
             if let Some(rows) = rows {
                 let gate = match mode {
                     ReadMode::Disk => Some(self.gate.read()),
-                    ReadMode::Memory => self.gate.try_read(),
+                    ReadMode::Memory | ReadMode::Polling => self.gate.try_read(),
                 };
                 if gate.is_none() {
                     return Err(StoreError::Damaged { offset: on_disk[0].0.offset() });
@@ -166,7 +167,7 @@ impl EngineCore {
                 // The error must name the unreadable block, which is the one to repair.
                 let mut blocks = run.chunk_by(|a, b| a.slot == b.slot);
                 let unreadable = match mode {
-                    ReadMode::Memory => blocks.next(),
+                    ReadMode::Memory | ReadMode::Polling => blocks.next(),
                     ReadMode::Disk => blocks.find(|block| !self.read_run(gather, block, mode)),
                 };
                 if let Some(block) = unreadable {

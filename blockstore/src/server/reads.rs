@@ -184,11 +184,11 @@ impl Reads {
         verify: Verify,
     ) -> Result<ReadResult, Refusal> {
         let Piece { volume, offset, length } = piece;
-        let attempt = || self.context.store.try_read_with(volume, offset, length, verify);
-        if let Some(found) = attempt() {
+        if let Some(found) = self.context.store.try_read_with(volume, offset, length, verify) {
             return Ok(found);
         }
         let miss = self.polling.begin();
+        let attempt = || self.context.store.poll_read(volume, offset, length, verify);
         if let Some(found) = miss.poll(length, attempt).await {
             return Ok(found);
         }

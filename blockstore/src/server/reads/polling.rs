@@ -10,8 +10,8 @@ use crate::disk::PAGE;
 
 /// Larger reads take too long to wait for.
 const MAX_POLLED_BYTES: u64 = 4 * PAGE;
-/// The attempts of one read, which take about 100 microseconds in all.
-const MAX_ATTEMPTS: u32 = 24;
+/// The attempts of one read, which take about 250 microseconds in all.
+const MAX_ATTEMPTS: u32 = 6;
 /// After this many failed polls in a row, only one read in [`PROBE_INTERVAL`] polls.
 const MAX_FAILURES: u32 = 4;
 const PROBE_INTERVAL: u32 = 64;
@@ -48,8 +48,11 @@ impl Miss<'_> {
         if failures >= MAX_FAILURES && !failures.is_multiple_of(PROBE_INTERVAL) {
             return None;
         }
-        for _ in (0..MAX_ATTEMPTS).take_while(|_| is_alone()) {
+        for _ in 0..MAX_ATTEMPTS {
             tokio::task::yield_now().await;
+            if !is_alone() {
+                return None;
+            }
             if let Some(found) = attempt() {
                 self.0.failures.store(0, Relaxed);
                 return Some(found);
