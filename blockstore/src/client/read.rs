@@ -67,7 +67,7 @@ impl ClientCore {
             };
             let mut damaged = Vec::new();
             let members = self.read_order(&chain, offset);
-            let mut next = members.iter();
+            let mut next = members.iter().copied();
             let mut requests = FuturesUnordered::new();
             let mut slow = None;
             let read = Read {
@@ -78,8 +78,7 @@ impl ClientCore {
                 length: length as u32,
                 freshness,
             };
-            let start_read =
-                |member: &Member| self.read_tagged(&state, &chain, member.clone(), read, round);
+            let start_read = |member| self.read_tagged(&state, &chain, member, read, round);
             loop {
                 if requests.is_empty() {
                     match next.next() {
@@ -167,8 +166,8 @@ impl ClientCore {
     }
 
     /// The members of a chain in the order in which a read tries them.
-    fn read_order(&self, chain: &Chain, offset: u64) -> Vec<Member> {
-        let mut members: Vec<Member> = chain.serving().cloned().collect();
+    fn read_order<'a>(&self, chain: &'a Chain, offset: u64) -> Vec<&'a Member> {
+        let mut members: Vec<&Member> = chain.serving().collect();
         if !members.is_empty() {
             let spread = (offset / READ_STRIPE).wrapping_add(self.writer.client) as usize;
             let count = members.len();
@@ -191,14 +190,14 @@ impl ClientCore {
         &self,
         state: &GroupState,
         chain: &Chain,
-        member: Member,
+        member: &Member,
         read: Read,
         round: u32,
     ) -> (ServerId, Outcome) {
-        let unverified = self.read_member(state, chain, &member, read, false, round).await;
+        let unverified = self.read_member(state, chain, member, read, false, round).await;
         let Outcome::Mismatch = unverified else { return (member.server, unverified) };
         // If the member's copy is damaged, a verified read makes the member repair it.
-        let verified = self.read_member(state, chain, &member, read, true, round).await;
+        let verified = self.read_member(state, chain, member, read, true, round).await;
         if matches!(verified, Outcome::Bytes(_) | Outcome::Mismatch) {
             tracing::warn!(server = %member.server, "a read failed its checksums in transit");
         }

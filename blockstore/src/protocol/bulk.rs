@@ -1,7 +1,10 @@
 //! The transport for block requests. [`BulkService`] serves a block server over `wire::bulk`,
 //! [`Remote`] calls one, and [`ConnectionPool`] chooses between a connection and a function call.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock, Weak},
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -284,11 +287,12 @@ impl ConnectionPool {
         self.table.lock().local.remove(&server);
     }
 
-    fn resolve(&self, server: ServerId, address: &Address, hops: usize) -> Arc<dyn Service> {
+    fn local(&self, server: ServerId) -> Option<Arc<dyn Service>> {
+        self.table.lock().local.get(&server).cloned()
+    }
+
+    fn remote(&self, address: &Address, hops: usize) -> Arc<dyn Service> {
         let mut table = self.table.lock();
-        if let Some(service) = table.local.get(&server) {
-            return Arc::clone(service);
-        }
         if table.remote.len() >= MAX_REMOTE_ROUTES {
             table.remote.retain(|_, remote| Arc::strong_count(remote) > 1);
         }
@@ -307,7 +311,8 @@ impl Dial for ConnectionPool {
     }
 
     fn dial_hop(&self, server: ServerId, address: &Address, hops: usize) -> Arc<dyn Service> {
-        Arc::new(PooledService { pool: self.clone(), server, address: address.clone(), hops })
+        let (pool, address) = (self.clone(), address.clone());
+        Arc::new(PooledService { pool, server, address, hops, remote: OnceLock::new() })
     }
 }
 
@@ -317,11 +322,18 @@ struct PooledService {
     server: ServerId,
     address: Address,
     hops: usize,
+    /// Saves a lookup by address until the pool drops the route.
+    remote: OnceLock<Weak<dyn Service>>,
 }
 
 impl PooledService {
     fn service(&self) -> Arc<dyn Service> {
-        self.pool.resolve(self.server, &self.address, self.hops)
+        let known = self.pool.local(self.server).or_else(|| self.remote.get()?.upgrade());
+        known.unwrap_or_else(|| {
+            let remote = self.pool.remote(&self.address, self.hops);
+            self.remote.get_or_init(|| Arc::downgrade(&remote));
+            remote
+        })
     }
 }
 

@@ -193,7 +193,7 @@ async fn pool_drops_the_routes_of_old_addresses() {
     let pool = ConnectionPool::new(&World::real(), me);
     let resolve = |number: usize| {
         let address = Address::Unix(format!("/nowhere/{number}").into());
-        pool.resolve(ServerId(1), &address, 0)
+        pool.remote(&address, 0)
     };
     let in_use = resolve(0);
     (1..=MAX_REMOTE_ROUTES).for_each(|number| drop(resolve(number)));
