@@ -25,6 +25,10 @@ const TCP_USER_TIMEOUT_MS: u32 = 6000;
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The send buffer of a Unix socket. The kernel doubles the value, so that a message of 1 MiB fits.
+/// With the default size, sender and receiver would wake each other five times for that message.
+const UNIX_SEND_BUFFER_BYTES: usize = 640 << 10;
+
 /// The listeners of this process.
 static LISTENERS: AtomicUsize = AtomicUsize::new(0);
 
@@ -86,7 +90,7 @@ impl Net for RealNet {
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
         match address {
             Address::Tcp(socket) => configure_outgoing(TcpStream::connect(socket).await?),
-            Address::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
+            Address::Unix(path) => Ok(configure_unix(UnixStream::connect(path).await?)),
             Address::Name { host, port } => {
                 configure_outgoing(resolve::connect(host, *port).await?)
             }
@@ -106,6 +110,12 @@ fn configure_outgoing(stream: TcpStream) -> io::Result<Box<dyn Stream>> {
     sockopt::set_tcp_keepintvl(&stream, TCP_KEEPALIVE_INTERVAL)?;
     sockopt::set_socket_keepalive(&stream, true)?;
     Ok(Box::new(stream))
+}
+
+fn configure_unix(stream: UnixStream) -> Box<dyn Stream> {
+    // The size affects only speed, and `net.core.wmem_max` may limit it.
+    let _ = sockopt::set_socket_send_buffer_size(&stream, UNIX_SEND_BUFFER_BYTES);
+    Box::new(stream)
 }
 
 /// Removes a Unix socket on which nobody listens, and refuses any other file at `path`.
@@ -150,7 +160,7 @@ impl Listener for Tcp {
 impl Listener for Unix {
     async fn accept(&self) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self.listener.accept().await?;
-        Ok(Box::new(stream))
+        Ok(configure_unix(stream))
     }
 
     fn address(&self) -> Address {
