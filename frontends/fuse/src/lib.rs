@@ -41,6 +41,7 @@ mod response;
 mod root;
 mod runner;
 mod session;
+mod standby;
 mod types;
 pub mod watchdog;
 

@@ -1,8 +1,8 @@
 //! Runs file system operations.
 //!
 //! An operation is polled once on the event-loop thread, where it usually completes. If it is
-//! pending, the same future moves to the async runtime. Cache hits and misses therefore share one
-//! code path, and event-loop threads never block.
+//! pending, the same future moves to a [task](crate::standby) of the async runtime. Cache hits and
+//! misses therefore share one code path, and event-loop threads never block.
 //!
 //! A pending request fails early with `EIO` after a timeout, or with `EINTR` when its caller is
 //! killed. It also fails with `EIO` if it blocks an invalidation that cannot wait. Its operation is
@@ -33,6 +33,7 @@ use crate::{
     readers::Readers,
     reply_barrier::ReplyBarrier,
     response::{Reply as _, Response},
+    standby::{IdleTask, Standby},
 };
 
 /// How often an interrupted caller is checked for a fatal signal. The kernel reports only the first
@@ -54,6 +55,7 @@ struct Shared {
     pending: Arc<PendingOperations>,
     readers: Arc<Readers>,
     interrupts: Arc<Interrupts>,
+    standby: Arc<Standby>,
     /// How long a request may wait without write-back progress before it fails with `EIO`.
     timeout: Duration,
 }
@@ -161,8 +163,17 @@ impl Runner {
         timeout: Duration,
     ) -> Self {
         let (world, runtime) = (world.clone(), Handle::try_current().ok());
-        let interrupts = Arc::default();
-        Self(Arc::new(Shared { world, runtime, barrier, pending, readers, interrupts, timeout }))
+        let (interrupts, standby) = (Arc::default(), Standby::new(&world));
+        Self(Arc::new(Shared {
+            world,
+            runtime,
+            barrier,
+            pending,
+            readers,
+            interrupts,
+            standby,
+            timeout,
+        }))
     }
 
     pub(crate) fn readers(&self) -> &Arc<Readers> {
@@ -198,20 +209,29 @@ impl Runner {
     ) {
         let _entered = self.0.runtime.as_ref().map(Handle::enter);
         let mut job = Box::pin(self.clone().job(fs.clone(), call, reply, operation));
-        let polled = catch_unwind(AssertUnwindSafe(|| {
-            // No waker is needed yet: the spawned task polls again at once and registers its own.
-            job.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        }));
+        let task = self.0.standby.take();
+        // A new task polls again at once, and registers its own waker.
+        let waker = task.as_ref().map_or(Waker::noop(), IdleTask::waker);
+        let polled =
+            catch_unwind(AssertUnwindSafe(|| job.as_mut().poll(&mut Context::from_waker(waker))));
         match polled {
             Ok(Poll::Ready(())) => {}
             Ok(Poll::Pending) => {
                 let guard = PendingGuard::new(&self.0.pending);
-                self.0.world.spawn("fuse-operation", async move {
+                let job = Box::pin(async move {
                     let _guard = guard;
                     metrics::waits::track(job).await;
                 });
+                match task {
+                    Some(task) => task.assign(job),
+                    None => self.0.standby.spawn(job),
+                }
+                return;
             }
             Err(_) => tracing::error!("FUSE operation panicked; failing its request with EIO"),
+        }
+        if let Some(task) = task {
+            self.0.standby.put(task);
         }
     }
 
