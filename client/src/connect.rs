@@ -1,6 +1,9 @@
 //! Assembles a client from a clerk, a virtual disk and a file system, and formats a new volume.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use blockstore::{
     Fence, VirtualDisk,
@@ -66,6 +69,8 @@ pub struct Connector {
     uses_loans: bool,
     quorum: Option<Quorum>,
     pub(crate) outage_policy: Option<OutagePolicy>,
+    /// The client through which the snapshots below `.snapshots` are read, while one is open.
+    pub(crate) snapshot_reader: Arc<parking_lot::Mutex<Weak<Client>>>,
 }
 
 impl Connector {
@@ -82,6 +87,7 @@ impl Connector {
             uses_loans: true,
             quorum: Some(Quorum::default()),
             outage_policy: None,
+            snapshot_reader: Arc::default(),
         }
     }
 
@@ -107,13 +113,13 @@ impl Connector {
     /// session ends with its lease and calls fail after [`fs::Config::patience`]. Tools never wait.
     #[must_use]
     pub fn with_outage_policy(self, outage_policy: Option<OutagePolicy>) -> Self {
-        Self { outage_policy, ..self }
+        Self { outage_policy, snapshot_reader: Arc::default(), ..self }
     }
 
     /// Works on `volume` instead.
     #[must_use]
     pub fn with_volume(self, volume: VolumeRef) -> Self {
-        Self { volume, ..self }
+        Self { volume, snapshot_reader: Arc::default(), ..self }
     }
 
     /// Works on the volume `name` instead. Looking up the main volume sends no request.
@@ -146,7 +152,12 @@ impl Connector {
     /// [`Error::Refused`] if the change is not allowed, or if no coordinator answers.
     pub async fn change_catalog(&self, command: Command) -> Result<Arc<Catalog>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
-        self.cluster.map.snapshot(self.volume.handle, command, deadline).await.map_err(map_error)
+        let is_deletion = matches!(command, Command::Delete { .. });
+        let changed = self.cluster.map.snapshot(self.volume.handle, command, deadline).await;
+        if is_deletion && changed.is_ok() {
+            self.wait_for_cached_lists().await;
+        }
+        changed.map_err(map_error)
     }
 
     /// Opens a temporary session and the volume's disk, without a file system. The caller attaches

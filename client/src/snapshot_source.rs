@@ -1,6 +1,6 @@
 //! Opens snapshots for reading. That needs no session.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::{
@@ -17,7 +17,17 @@ use crate::{
     take_snapshot::find,
 };
 
+/// How long a mount and its kernel may cache the list of snapshots.
+const LIST_LIFETIME: Duration = Duration::from_millis(50);
+/// The kernel rounds a lifetime up by at most two ticks of its clock.
+const LIST_EXPIRY_MARGIN: Duration = Duration::from_millis(25);
+
 impl Connector {
+    /// Waits until `.snapshots` shows the earlier changes of the catalog on every mount.
+    pub(crate) async fn wait_for_cached_lists(&self) {
+        self.world.clock.sleep(LIST_LIFETIME + LIST_EXPIRY_MARGIN).await;
+    }
+
     /// Opens the disk of a snapshot. Writes to it fail.
     ///
     /// # Errors
@@ -100,6 +110,16 @@ impl SnapshotSource for Connector {
         let snapshot = complete(&catalog, self.volume.handle)
             .find(|it| it.id == id)
             .ok_or(fs::Error::Stale)?;
-        self.open_snapshot_disk(snapshot).await.map_err(unreachable)
+        let shared = self.snapshot_reader.lock().upgrade();
+        let reader = match shared {
+            Some(reader) => reader,
+            None => self.open_waiting_reader(self.volume.handle).await.map_err(unreachable)?,
+        };
+        *self.snapshot_reader.lock() = Arc::downgrade(&reader);
+        Ok(reader.view_snapshot(snapshot.handle))
+    }
+
+    fn list_lifetime(&self) -> Duration {
+        LIST_LIFETIME
     }
 }

@@ -51,6 +51,8 @@ pub struct SnapshotSession {
     is_unfinished: bool,
     /// A revert may have reached only some chains.
     is_reverting: bool,
+    /// A snapshot was added that mounts must show when the session is closed.
+    has_created: bool,
 }
 
 impl Connector {
@@ -87,7 +89,15 @@ impl SnapshotSession {
         // A dead mount must be recovered before the snapshot, and there may be no other client.
         let recoverer = connector.recoverer(clerk.session(), disk.clone(), has_journals);
         clerk.attach(Arc::new(clerk::NoopHolder), Some(recoverer));
-        Self { connector, clerk, disk, volume, is_unfinished: false, is_reverting: false }
+        Self {
+            connector,
+            clerk,
+            disk,
+            volume,
+            is_unfinished: false,
+            is_reverting: false,
+            has_created: false,
+        }
     }
 
     /// Takes a snapshot that has every change that any mount completed before the call.
@@ -98,7 +108,7 @@ impl SnapshotSession {
     pub async fn create(&mut self, name: &str) -> Result<Snapshot, Error> {
         let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
         let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
-        self.create_with(&mut freeze, name, None).await
+        self.create_with(&mut freeze, name, None).await.inspect(|_| self.has_created = true)
     }
 
     /// Takes the scheduled snapshot of `period`, unless another client takes or has taken it.
@@ -282,6 +292,9 @@ impl SnapshotSession {
             || !matches!(world.until(cleanup(), self.clerk.close()).await, Ok(Ok(())))
         {
             self.clerk.abandon();
+        }
+        if self.has_created {
+            self.connector.wait_for_cached_lists().await;
         }
     }
 

@@ -15,7 +15,7 @@ pub(crate) mod wait;
 use std::{
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -31,12 +31,18 @@ use crate::{
     config::Config, error::Error, kernel::KernelCache, layout::features::Features, state::State,
 };
 
+/// The evictions, each of bounded effort, after a cache has become smaller. They suffice for 1 GiB,
+/// and later transactions evict the rest.
+const MAX_SHRINK_ROUNDS: u32 = 64;
+
 /// The part of a mount that all owners use.
 pub(crate) struct Context {
     pub world: World,
     pub disk: Arc<dyn VirtualDisk>,
     pub locks: Arc<dyn Locks>,
     pub config: Config,
+    /// See [`Self::cache_capacity`].
+    cache_capacity: AtomicU64,
     /// Never held across an await. The crate's documentation has the lock order.
     pub state: Mutex<State>,
     pub signals: Arc<Signals>,
@@ -81,6 +87,7 @@ impl Context {
             world,
             disk,
             locks,
+            cache_capacity: AtomicU64::new(config.cache_bytes),
             config,
             state: Mutex::new(State::new()),
             signals: Arc::default(),
@@ -95,6 +102,27 @@ impl Context {
             latencies: Latencies::default(),
             root,
         })
+    }
+
+    /// The size to which the cache is evicted. It is [`Config::cache_bytes`], except in a snapshot
+    /// that shares a budget with others.
+    pub(crate) fn cache_capacity(&self) -> u64 {
+        self.cache_capacity.load(Ordering::Relaxed)
+    }
+
+    /// Changes [`Self::cache_capacity`]. A task evicts what no longer fits.
+    pub(crate) fn resize_cache(self: &Arc<Self>, capacity: u64) {
+        if self.cache_capacity.swap(capacity, Ordering::Relaxed) <= capacity
+            || self.state.lock().memory() <= capacity
+        {
+            return;
+        }
+        let ctx = Arc::clone(self);
+        self.world.spawn("shrink cache", async move {
+            for _ in 0..MAX_SHRINK_ROUNDS {
+                ctx.state.lock().evict(ctx.cache_capacity());
+            }
+        });
     }
 
     pub(crate) fn has_journal(&self) -> bool {

@@ -131,6 +131,7 @@ impl Fs {
             sharing: Arc::clone(&sharing),
             journal_slot: Arc::clone(&journal_slot),
         };
+        let snapshots = Snapshots::new(ctx.config.cache_bytes);
         Self {
             ctx,
             policy,
@@ -153,7 +154,7 @@ impl Fs {
             journal_slot,
             revoker,
             needs,
-            snapshots: Snapshots::new(),
+            snapshots,
             retained: Mutex::default(),
             weak_self: Weak::clone(weak_self),
         }

@@ -57,6 +57,8 @@ const MAX_ANCESTORS: usize = 4;
 const MAX_SMALL_FILE_BYTES: u64 = 64 << 10;
 const MAX_SMALL_FILES: usize = 128;
 const MAX_SMALL_FILE_DISTANCE: u64 = 64;
+/// One prefetch of small files fills at most the cache's capacity divided by this value.
+const SMALL_FILES_DIVISOR: u64 = 4;
 
 /// Takes locks and loads objects before an operation needs them.
 pub(crate) struct Prefetcher {
@@ -372,8 +374,12 @@ impl Prefetcher {
                 .prefetch
                 .small_files
                 .record_nearby(ino, MAX_SMALL_FILE_DISTANCE, self.ctx.world.clock.now())
-                .min(MAX_SMALL_FILES);
-            if window == 1 {
+                .min(MAX_SMALL_FILES)
+                .min(
+                    (self.ctx.cache_capacity() / SMALL_FILES_DIVISOR / MAX_SMALL_FILE_BYTES)
+                        as usize,
+                );
+            if window <= 1 {
                 return;
             }
             let range = InodeNo(ino.0.saturating_sub(MAX_SMALL_FILE_DISTANCE))

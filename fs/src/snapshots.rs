@@ -1,6 +1,6 @@
-//! What a mount keeps to read from snapshots: those that are open under `.snapshots` (`open`), when
-//! their list changed (`list`), those that a read replica keeps for deleted files (`retained`), and
-//! the locks of a file system on a snapshot (`locks`).
+//! What a mount keeps to read from snapshots: those that are open under `.snapshots` (`open`),
+//! their list (`list`), those that a read replica keeps for deleted files (`retained`), and the
+//! locks of a file system on a snapshot (`locks`).
 
 pub(crate) mod list;
 pub(crate) mod locks;

@@ -256,7 +256,7 @@ impl Loader {
                 PageKind::Listing => true,
                 // Names are placed by hash, so the next page is no more likely to be needed than a
                 // page that it would displace.
-                PageKind::Directory => state.cache.bytes() < self.ctx.config.cache_bytes / 2,
+                PageKind::Directory => state.cache.bytes() < self.ctx.cache_capacity() / 2,
                 PageKind::Bitmap | PageKind::Text => false,
             };
             let is_sequential = wanted && state.cache.has_page(Offset(at.0.saturating_sub(PAGE)));

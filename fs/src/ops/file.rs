@@ -65,14 +65,14 @@ impl Fs {
                     return Ok(Vec::from_iter((!bytes.is_empty()).then_some(bytes)));
                 }
                 tx.update_atime(ino);
-                let limit = tx.state.cache.read_ahead_limit.pages(self.ctx.config.cache_bytes);
+                let limit = tx.state.cache.read_ahead_limit.pages(self.ctx.cache_capacity());
                 let cached = tx.state.cache.inode_mut(ino).ok_or(Need::Inode(ino))?;
                 let end = offset.saturating_add(length).min(cached.size);
                 if offset >= end {
                     return Ok(Vec::new());
                 }
                 let pieces = gather(cached, ino, offset, end)?;
-                prefetch = read_ahead(cached, offset..end, limit, self.ctx.config.cache_bytes);
+                prefetch = read_ahead(cached, offset..end, limit, self.ctx.cache_capacity());
                 Ok(pieces)
             })
             .await?;
@@ -90,10 +90,16 @@ impl Fs {
     /// Reports that the caller caches the range that it has just read. If the range is part of a
     /// stream, it is dropped from this cache, where it would displace data that is used again.
     pub fn drop_behind(&self, ino: InodeNo, offset: u64, length: u64) {
+        if let Some((id, inner)) = ino.split_snapshot() {
+            if let Some(fs) = self.snapshots.get(id) {
+                fs.drop_behind(inner, offset, length);
+            }
+            return;
+        }
         let mut state = self.ctx.state.lock();
         let Ok(ino) = state.replica_files.current(ino) else { return };
         let is_streaming = |cached: &CachedInode| {
-            cached.data.cursor.is_streaming(offset, self.ctx.config.cache_bytes)
+            cached.data.cursor.is_streaming(offset, self.ctx.cache_capacity())
         };
         if state.cache.inode(ino).is_some_and(is_streaming) {
             let bytes = offset..offset.saturating_add(length);

@@ -11,7 +11,6 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, ready},
 };
-use world::Wall;
 
 use crate::{
     bug::InternalBug,
@@ -112,49 +111,19 @@ impl SnapshotTree<'_> {
                     };
                     self.in_snapshot(parent, resolve).await?.map(|ino| ino.in_snapshot(id))
                 }
-                (None, _) if parent == root => {
-                    (!self.list_snapshots().await?.is_empty()).then_some(InodeNo::SNAPSHOTS)
-                }
-                (None, _) => {
-                    let listed = self.list_snapshots().await?;
-                    match listed.into_iter().find(|(_, listed)| listed.as_bytes() == name) {
-                        Some((id, _)) => self.root_in_snapshot(id).await?,
-                        None => None,
-                    }
-                }
+                (None, _) => return self.lookup_in_list(parent, name).await,
             };
-            // A snapshot's name must be right as soon as a command has created or deleted it.
-            let now = self.fs.ctx.world.clock.now();
-            let Some(ino) = found else { return Ok(Lookup::Absent { valid_until: now }) };
-            let mut entry = self.statx(ino).await?.entry;
-            if parent == InodeNo::SNAPSHOTS && !InternalBug::SnapshotNameCached.is_enabled() {
-                entry.valid_until = now;
-            }
-            Ok(Lookup::Found(entry))
+            Ok(match found {
+                Some(ino) => Lookup::Found(self.statx(ino).await?.entry),
+                None => Lookup::Absent { valid_until: self.fs.ctx.world.clock.now() },
+            })
         })
     }
 
     pub(super) fn statx(&self, ino: InodeNo) -> Reply<'_, Statx> {
         Box::pin(async move {
             let Some((id, _)) = ino.split_snapshot() else {
-                let root = self.fs.statx(self.fs.snapshots.directory()).await?;
-                let time = self.snapshots_modified().await?;
-                let attributes = Attributes {
-                    ino,
-                    generation: 0,
-                    kind: Kind::Directory,
-                    mode: root.entry.attributes.mode & !0o7777 | 0o555,
-                    nlink: 1,
-                    size: 0,
-                    blocks: 0,
-                    atime: time,
-                    mtime: time,
-                    ctime: time,
-                    ..root.entry.attributes
-                };
-                // The kernel and NFS clients keep a listing until the modification time changes.
-                let entry = Entry { attributes, valid_until: self.fs.ctx.world.clock.now() };
-                return Ok(Statx { entry, flags: InodeFlags::default(), ..root });
+                return self.statx_of_list(&self.list_with(|_| true).await?).await;
             };
             let statx = self.in_snapshot(ino, async |fs, ino| fs.statx(ino).await).await?;
             Ok(Statx { entry: self.entry_in_snapshot(id, statx.entry), ..statx })
@@ -190,7 +159,7 @@ impl SnapshotTree<'_> {
     ) -> Result<Vec<DirEntry>, Error> {
         let root = self.fs.snapshots.directory();
         let mut listed = vec![(1, ".".to_owned(), InodeNo::SNAPSHOTS), (2, "..".to_owned(), root)];
-        for (id, name) in self.list_snapshots().await? {
+        for (id, name) in self.list_snapshots().await?.snapshots.to_vec() {
             let cookie = u64::from(id) + DOT_COOKIES;
             if cookie > after && listed.len() < max.saturating_add(2) {
                 listed.extend(self.root_in_snapshot(id).await?.map(|ino| (cookie, name, ino)));
@@ -206,24 +175,87 @@ impl SnapshotTree<'_> {
         Ok(listed.into_iter().filter(|(cookie, ..)| *cookie > after).take(max).map(entry).collect())
     }
 
-    async fn list_snapshots(&self) -> Result<Vec<(u32, String)>, Error> {
-        let Some(source) = self.fs.snapshots.source() else { return Ok(Vec::new()) };
-        let listed = source.list().await?;
-        let ids = listed.iter().map(|(id, _)| *id).collect();
-        let now = self.fs.ctx.world.clock.now();
-        let wall = self.fs.ctx.world.clock.wall();
+    /// Reads the current list.
+    async fn list_snapshots(&self) -> Result<SeenList, Error> {
+        let Some(source) = self.fs.snapshots.source() else { return Ok(SeenList::default()) };
+        let clock = &self.fs.ctx.world.clock;
+        let read_at = clock.now();
+        let snapshots = source.list().await?.into();
+        let valid_until = read_at + source.list_lifetime();
+        let listed = SeenList { snapshots, modified: clock.wall(), read_at, valid_until };
         let mut seen = self.fs.snapshots.seen.lock();
-        *seen = Some(SeenList::after(seen.take(), ids, now, wall));
-        Ok(listed)
+        let newest = listed.after(seen.take());
+        Ok(seen.insert(newest).clone())
     }
 
-    /// The modification time of `.snapshots`. A path walk has just read the list, in its lookup.
-    async fn snapshots_modified(&self) -> Result<Wall, Error> {
-        let read_at = self.fs.snapshots.seen.lock().as_ref().map(|seen| seen.read_at);
-        if read_at.is_none_or(|at| self.fs.ctx.world.clock.now().since(at) >= CACHE_LIFETIME) {
-            self.list_snapshots().await?;
+    /// The cached list if it is fresh and `has_wanted`, otherwise the current one. A snapshot is
+    /// therefore never missing because of the cache.
+    async fn list_with(
+        &self,
+        has_wanted: impl Fn(&SeenList) -> bool + Send + Sync,
+    ) -> Result<SeenList, Error> {
+        let (world, snapshots) = (&self.fs.ctx.world, &self.fs.snapshots);
+        let cached = || {
+            let seen = snapshots.seen.lock().clone();
+            seen.filter(|seen| seen.is_fresh(world.clock.now()) && has_wanted(seen))
+        };
+        if let Some(seen) = cached() {
+            return Ok(seen);
         }
-        Ok(self.fs.snapshots.seen.lock().as_ref().map(|seen| seen.modified).unwrap_or_default())
+        // A request that takes longer than the lifetime returns nothing that others can use.
+        let lifetime = snapshots.source().map_or(Duration::ZERO, |source| source.list_lifetime());
+        let _renewal = world.until(world.clock.now() + lifetime, snapshots.renewal.lock()).await;
+        match cached() {
+            Some(seen) => Ok(seen),
+            None => self.list_snapshots().await,
+        }
+    }
+
+    /// Looks up `.snapshots` in the mount's root, or the name of a snapshot. The kernel may cache
+    /// the result only for as long as the list is valid.
+    async fn lookup_in_list(&self, parent: InodeNo, name: &[u8]) -> Result<Lookup, Error> {
+        let (list, found) = if parent == InodeNo::SNAPSHOTS {
+            let list = self.list_with(|list| list.find(name).is_some()).await?;
+            let found = match list.find(name) {
+                Some(id) => self.root_in_snapshot(id).await?,
+                None => None,
+            };
+            (list, found)
+        } else {
+            let list = self.list_with(|list| !list.snapshots.is_empty()).await?;
+            let found = (!list.snapshots.is_empty()).then_some(InodeNo::SNAPSHOTS);
+            (list, found)
+        };
+        let mut entry = match found {
+            None => return Ok(Lookup::Absent { valid_until: self.fs.ctx.world.clock.now() }),
+            Some(InodeNo::SNAPSHOTS) => self.statx_of_list(&list).await?.entry,
+            Some(ino) => self.statx(ino).await?.entry,
+        };
+        if !InternalBug::SnapshotNameCached.is_enabled() {
+            entry.valid_until = entry.valid_until.min(list.valid_until);
+        }
+        Ok(Lookup::Found(entry))
+    }
+
+    /// The attributes of `.snapshots`.
+    async fn statx_of_list(&self, list: &SeenList) -> Result<Statx, Error> {
+        let root = self.fs.statx(self.fs.snapshots.directory()).await?;
+        let attributes = Attributes {
+            ino: InodeNo::SNAPSHOTS,
+            generation: 0,
+            kind: Kind::Directory,
+            mode: root.entry.attributes.mode & !0o7777 | 0o555,
+            nlink: 1,
+            size: 0,
+            blocks: 0,
+            atime: list.modified,
+            mtime: list.modified,
+            ctime: list.modified,
+            ..root.entry.attributes
+        };
+        // The kernel and NFS clients keep a listing until the modification time changes.
+        let entry = Entry { attributes, valid_until: list.valid_until.min(root.entry.valid_until) };
+        Ok(Statx { entry, flags: InodeFlags::default(), ..root })
     }
 
     /// The mount's root in a snapshot; `None` if that directory was created later.

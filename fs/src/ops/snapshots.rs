@@ -11,12 +11,21 @@ use crate::{
     fs::Fs,
     layout::geometry::InodeNo,
     ops::snapshot_tree::SnapshotTree,
-    snapshots::{locks::SnapshotLocks, open::SnapshotSource},
+    snapshots::{
+        locks::SnapshotLocks,
+        open::{ResizableCache, SnapshotSource},
+    },
 };
 
-/// Each open snapshot has the mount's cache size divided by this value.
+/// A snapshot is opened with the mount's cache size divided by this value.
 const CACHE_DIVISOR: u64 = 16;
 const MIN_CACHE_BYTES: u64 = 8 << 20;
+
+impl ResizableCache for Fs {
+    fn resize_cache(&self, capacity: u64) {
+        self.ctx.resize_cache(capacity);
+    }
+}
 
 impl Fs {
     pub(super) const fn snapshot_tree(&self) -> SnapshotTree<'_> {
@@ -55,6 +64,13 @@ impl Fs {
     #[must_use]
     pub fn is_snapshot(&self) -> bool {
         self.ctx.is_snapshot.load(Ordering::Relaxed)
+    }
+
+    /// The memory of the snapshots that this mount has opened. The state mutex must not be held.
+    pub(crate) fn snapshot_cache_bytes(&self) -> u64 {
+        let retained = self.retained.lock().all_open();
+        let open = self.snapshots.all_open().into_iter().chain(retained);
+        open.map(|fs| fs.ctx.state.lock().memory()).sum()
     }
 
     /// Opens a snapshot with a part of this mount's cache size.

@@ -1,6 +1,7 @@
-//! The snapshots that a mount has opened, each as a read-only file system with a small cache.
+//! The snapshots that a mount has opened, each as a read-only file system. Their caches share one
+//! budget, most of which goes to the snapshots that are being read.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::VirtualDisk;
@@ -10,8 +11,16 @@ use world::Time;
 use super::list::SeenList;
 use crate::{error::Error, layout::geometry::InodeNo};
 
-/// Limit on the snapshots that are open at a time. Others are opened again when they are used.
-const MAX_OPEN: usize = 4;
+/// The budget is the mount's cache size divided by this value, and at least the minimum.
+const BUDGET_DIVISOR: u64 = 2;
+const MIN_BUDGET_BYTES: u64 = 4 << 20;
+/// The budget for each open snapshot, which limits their number. A snapshot that was closed is
+/// opened again when it is used.
+const MIN_SHARE_BYTES: u64 = 256 << 10;
+/// A snapshot that was not used for this long is inactive.
+const ACTIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// While a snapshot is active, the inactive ones share at most the budget divided by this value.
+const INACTIVE_DIVISOR: u64 = 4;
 /// A snapshot that was not used for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -23,12 +32,23 @@ pub trait SnapshotSource: Send + Sync {
 
     /// Opens a snapshot's disk, or fails with [`Error::Stale`] if it was deleted.
     async fn open(&self, id: u32) -> Result<Arc<dyn VirtualDisk>, Error>;
+
+    /// How long a list may be cached, from the call of [`Self::list`] on. Whoever creates or deletes
+    /// a snapshot must wait for longer than this before reporting success.
+    fn list_lifetime(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// A file system whose cache can change its size.
+pub(crate) trait ResizableCache {
+    fn resize_cache(&self, capacity: u64);
 }
 
 struct Open<F> {
-    id: u32,
     fs: Arc<F>,
     last_used: Time,
+    is_active: bool,
 }
 
 /// What a mount shows under `.snapshots`. `F` is the file system of an open snapshot.
@@ -36,18 +56,25 @@ pub(crate) struct Snapshots<F> {
     source: Mutex<Option<Arc<dyn SnapshotSource>>>,
     /// The directory in which `.snapshots` appears, unless that is the root.
     directory: Mutex<Option<InodeNo>>,
-    /// Least recently used first.
-    open: Mutex<Vec<Open<F>>>,
+    /// The capacity of all caches together.
+    budget: u64,
+    /// By id. Locked before the state of a snapshot.
+    open: Mutex<BTreeMap<u32, Open<F>>>,
     pub(crate) seen: Mutex<Option<SeenList>>,
+    /// Held while an expiring list is read again, so that concurrent lookups send one request.
+    pub(crate) renewal: tokio::sync::Mutex<()>,
 }
 
-impl<F> Snapshots<F> {
-    pub(crate) fn new() -> Self {
+impl<F: ResizableCache> Snapshots<F> {
+    /// `cache_bytes` is the cache size of the mount.
+    pub(crate) fn new(cache_bytes: u64) -> Self {
         Self {
             source: Mutex::default(),
             directory: Mutex::default(),
+            budget: (cache_bytes / BUDGET_DIVISOR).max(MIN_BUDGET_BYTES),
             open: Mutex::default(),
             seen: Mutex::default(),
+            renewal: tokio::sync::Mutex::default(),
         }
     }
 
@@ -68,19 +95,111 @@ impl<F> Snapshots<F> {
         self.directory.lock().unwrap_or(InodeNo::ROOT)
     }
 
+    /// The snapshot `id`, if it is open.
+    pub(crate) fn get(&self, id: u32) -> Option<Arc<F>> {
+        self.open.lock().get(&id).map(|open| Arc::clone(&open.fs))
+    }
+
+    pub(crate) fn all_open(&self) -> Vec<Arc<F>> {
+        self.open.lock().values().map(|open| Arc::clone(&open.fs)).collect()
+    }
+
+    /// Closes the idle snapshots, and gives the memory of the inactive ones to the others.
     pub(crate) fn close_idle(&self, now: Time) {
-        self.open.lock().retain(|open| now.since(open.last_used) < IDLE_TIMEOUT);
+        let mut open = self.open.lock();
+        open.retain(|_, open| now.since(open.last_used) < IDLE_TIMEOUT);
+        self.divide_budget(&mut open, now);
     }
 
     /// Marks the snapshot `id` as used, and returns it. If it is not open, adds `opened`.
     pub(crate) fn touch(&self, id: u32, now: Time, opened: Option<Arc<F>>) -> Option<Arc<F>> {
         let mut open = self.open.lock();
-        let position = open.iter().position(|open| open.id == id);
-        let fs = position.map(|position| open.remove(position).fs).or(opened)?;
-        if open.len() == MAX_OPEN {
-            open.remove(0);
+        if let Some(fs) = opened.filter(|_| !open.contains_key(&id)) {
+            if open.len() as u64 >= self.budget / MIN_SHARE_BYTES {
+                let oldest = *open.iter().min_by_key(|(_, open)| open.last_used)?.0;
+                open.remove(&oldest);
+            }
+            open.insert(id, Open { fs, last_used: now, is_active: false });
         }
-        open.push(Open { id, fs: Arc::clone(&fs), last_used: now });
+        let used = open.get_mut(&id)?;
+        used.last_used = now;
+        let fs = Arc::clone(&used.fs);
+        if !used.is_active {
+            self.divide_budget(&mut open, now);
+        }
         Some(fs)
+    }
+
+    fn divide_budget(&self, open: &mut BTreeMap<u32, Open<F>>, now: Time) {
+        for snapshot in open.values_mut() {
+            snapshot.is_active = now.since(snapshot.last_used) < ACTIVE_TIMEOUT;
+        }
+        let all = open.len() as u64;
+        let active = open.values().filter(|snapshot| snapshot.is_active).count() as u64;
+        if active == 0 {
+            return;
+        }
+        let inactive = all - active;
+        let inactive_share =
+            (self.budget / all).min(self.budget / INACTIVE_DIVISOR / inactive.max(1));
+        let active_share = (self.budget - inactive * inactive_share) / active;
+        for snapshot in open.values() {
+            snapshot.fs.resize_cache(if snapshot.is_active {
+                active_share
+            } else {
+                inactive_share
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    impl ResizableCache for AtomicU64 {
+        fn resize_cache(&self, capacity: u64) {
+            self.store(capacity, Relaxed);
+        }
+    }
+
+    fn at(milliseconds: u64) -> Time {
+        Time::ZERO + Duration::from_millis(milliseconds)
+    }
+
+    fn capacities(snapshots: &Snapshots<AtomicU64>) -> Vec<u64> {
+        snapshots.all_open().iter().map(|it| it.load(Relaxed)).collect()
+    }
+
+    #[test]
+    fn active_snapshots_get_most_of_the_budget() {
+        let snapshots = Snapshots::new(192 * MIB);
+        let touch = |id, time| snapshots.touch(id, at(time), Some(Arc::default()));
+        touch(1, 0);
+        assert_eq!(capacities(&snapshots), [96 * MIB]);
+        touch(2, 0);
+        touch(3, 1500);
+        assert_eq!(capacities(&snapshots), [32 * MIB; 3]);
+        snapshots.close_idle(at(3000));
+        assert_eq!(capacities(&snapshots), [12 * MIB, 12 * MIB, 72 * MIB]);
+        touch(1, 3000);
+        assert_eq!(capacities(&snapshots), [36 * MIB, 24 * MIB, 36 * MIB]);
+        snapshots.close_idle(at(62_000));
+        assert_eq!(capacities(&snapshots), [36 * MIB]);
+    }
+
+    #[test]
+    fn budget_limits_the_open_snapshots() {
+        let snapshots = Snapshots::new(8 * MIB);
+        for id in 1..=20 {
+            snapshots.touch(id, at(u64::from(id)), Some(Arc::default()));
+            assert!(capacities(&snapshots).iter().sum::<u64>() <= 4 * MIB);
+        }
+        assert_eq!(capacities(&snapshots), [MIN_SHARE_BYTES; 16]);
+        assert!(snapshots.get(4).is_none() && snapshots.get(5).is_some());
     }
 }

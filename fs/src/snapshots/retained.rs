@@ -58,6 +58,10 @@ impl<F> Retained<F> {
         }
     }
 
+    pub(crate) fn all_open(&self) -> Vec<Arc<F>> {
+        self.open.iter().map(|(_, fs)| Arc::clone(fs)).collect()
+    }
+
     /// Marks the snapshot of `step` as used, and returns it. If it is not open, adds `opened`.
     pub(crate) fn touch(&mut self, step: u64, opened: Option<Arc<F>>) -> Option<Arc<F>> {
         let position = self.open.iter().position(|(open, _)| *open == step);

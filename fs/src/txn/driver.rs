@@ -137,7 +137,7 @@ impl Driver {
                 tx.apply();
                 state.counters.operations += 1;
                 state.counters.cache_misses += u64::from(retry.is_some_and(|it| it.is_cache_miss));
-                state.evict(self.ctx.config.cache_bytes);
+                state.evict(self.ctx.cache_capacity());
                 self.ctx.signal_due_work(state);
                 Ok(Ok(result))
             }
