@@ -94,6 +94,8 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     fs.sharing.commit_former_lenders();
     fs.snapshots.close_idle(fs.ctx.world.clock.now());
     fs.retained.lock().expire(&fs.ctx);
+    let snapshot_bytes = fs.snapshot_cache_bytes();
+    fs.ctx.state.lock().external_memory.snapshots = snapshot_bytes;
     // A safety net: a missing wake-up delays a call until the next tick, not until its deadline.
     fs.ctx.signals.state_changed.notify_waiters();
 }

@@ -80,7 +80,7 @@ impl VirtualDisk for SnapshotView {
         None
     }
 
-    fn hosts(&self, _: Offset) -> BTreeSet<String> {
-        BTreeSet::new()
+    fn hosts(&self, at: Offset) -> BTreeSet<String> {
+        self.client.hosts(at)
     }
 }

@@ -159,10 +159,13 @@ impl SnapshotTree<'_> {
     ) -> Result<Vec<DirEntry>, Error> {
         let root = self.fs.snapshots.directory();
         let mut listed = vec![(1, ".".to_owned(), InodeNo::SNAPSHOTS), (2, "..".to_owned(), root)];
-        for (id, name) in self.list_snapshots().await?.snapshots.to_vec() {
-            let cookie = u64::from(id) + DOT_COOKIES;
+        let list = self.list_snapshots().await?;
+        for (id, name) in &*list.snapshots {
+            let cookie = u64::from(*id) + DOT_COOKIES;
             if cookie > after && listed.len() < max.saturating_add(2) {
-                listed.extend(self.root_in_snapshot(id).await?.map(|ino| (cookie, name, ino)));
+                listed.extend(
+                    self.root_in_snapshot(*id).await?.map(|ino| (cookie, name.clone(), ino)),
+                );
             }
         }
         let entry = |(cookie, name, ino): (u64, String, InodeNo)| DirEntry {
