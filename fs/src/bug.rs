@@ -211,6 +211,11 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        DetachedWriteOvertaken(
+            "detached-write-overtaken",
+            "newer data is written to a page that a stalled write-back may still reach",
+            Test("late_write_does_not_undo_a_sync")
+        ),
         HandoverWithoutFlush(
             "handover-without-flush",
             "a file system passes its locks to its successor without the last flush",

@@ -31,6 +31,7 @@ use crate::{
     context::{Context, owner::WeakOwner},
     disk::RETRY_INTERVAL,
     error::Error,
+    layout::record::MAX_RECORD,
 };
 
 /// A checkpoint starts early when more than this many bytes of the journal are in use.
@@ -115,6 +116,18 @@ impl JournalWriter {
 
     pub(crate) fn uses_quorum(&self) -> bool {
         self.quorum.get().is_some()
+    }
+
+    /// The bytes of records that fit in the journal before a commit must wait for a checkpoint.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let available = self.ring.get().map_or(0, |ring| ring.available(Purpose::Operation));
+        available.saturating_sub(MAX_RECORD as u64)
+    }
+
+    /// Whether commits may continue while another chain stalls. A cluster that is too small for a
+    /// quorum has the same servers in all chains.
+    pub(crate) fn may_outlast_a_stall(&self) -> bool {
+        self.ring.get().is_some_and(|ring| ring.has_quorum() || !self.uses_quorum())
     }
 
     /// Removes the replicas of the empty journal of a closing mount.

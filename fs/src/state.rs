@@ -42,7 +42,7 @@ use crate::{
     snapshots::state::ReplicaFiles,
     space::state::Allocator,
     space_grant::state::SpaceCredit,
-    writeback::state::{WritebackQueue, intents::WriteIntents, throttle::Throttle},
+    writeback::state::{WritebackQueue, intents::WriteIntents, stalls::Stalls, throttle::Throttle},
 };
 
 /// Where tests start a counter: just below 2^32, and just below a multiple of 2^32 that is beyond
@@ -74,6 +74,7 @@ pub(crate) struct State {
     pub external_memory: ExternalMemory,
     pub journal: JournalState,
     pub writeback: WritebackQueue,
+    pub stalls: Stalls,
     pub throttle: Throttle,
     pub allocator: Allocator,
     pub intents: WriteIntents,
@@ -106,6 +107,7 @@ impl State {
             external_memory: ExternalMemory::default(),
             journal: JournalState::default(),
             writeback: WritebackQueue::default(),
+            stalls: Stalls::default(),
             throttle: Throttle::default(),
             allocator: Allocator::default(),
             intents: WriteIntents::default(),

@@ -4,6 +4,7 @@
 //! A `job` covers many files. It makes a `plan` for each, with extents from `reserve`, and sends
 //! the writes through the `pipeline`. `backpressure` makes writers wait for it. Small changes go
 //! `inline` into the journal instead. `periodic` starts jobs by age, and `flush` for a revocation.
+//! `stall` keeps syncs from waiting for a job whose chain does not answer.
 
 mod backpressure;
 mod extent_pool;
@@ -15,6 +16,7 @@ mod periodic;
 mod pipeline;
 mod plan;
 mod reserve;
+mod stall;
 pub(crate) mod state;
 
 use std::sync::Arc;

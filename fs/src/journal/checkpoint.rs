@@ -189,6 +189,7 @@ impl JournalWriter {
         self.ctx.state.lock().reclaim.update_unlisted(listed);
         journal.trim(tail).await?;
         self.ctx.state.lock().journal.trimmed(tail);
+        self.ctx.signals.state_changed.notify_waiters();
         Ok(())
     }
 

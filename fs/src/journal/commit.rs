@@ -26,8 +26,8 @@ use crate::{
 const PACING_THRESHOLD: u64 = CHECKPOINT_THRESHOLD + MAX_RECORD as u64;
 /// Paced syncs would take this long to fill the rest of the journal, so that they continue while a
 /// dead server delays the checkpoint.
-const PACING_HORIZON: Duration = Duration::from_secs(4);
-const MAX_PACING_DELAY: Duration = Duration::from_millis(50);
+const PACING_HORIZON: Duration = Duration::from_secs(12);
+const MAX_PACING_DELAY: Duration = Duration::from_millis(500);
 
 /// A record that is appended and not durable yet.
 struct Appended {
@@ -94,11 +94,8 @@ impl JournalWriter {
             return Ok(());
         };
         let is_sync = self.is_sync_waiting.swap(false, Ordering::Relaxed);
-        let bytes = end.0.saturating_sub(journal.committed().0);
         if is_sync && journal.used() > PACING_THRESHOLD && journal.has_quorum() {
-            let free = journal.available(Purpose::Operation).saturating_sub(MAX_RECORD as u64);
-            let delay = PACING_HORIZON.mul_f64((bytes as f64 / free.max(1) as f64).min(1.0));
-            self.ctx.world.clock.sleep(delay.min(MAX_PACING_DELAY)).await;
+            self.pace(journal, end.0.saturating_sub(journal.committed().0)).await;
         }
         self.commit_with_retries(journal, end, if is_sync { Route::Quorum } else { Route::Chain })
             .await?;
@@ -113,6 +110,16 @@ impl JournalWriter {
             self.ctx.signals.checkpoint.notify_one();
         }
         Ok(())
+    }
+
+    /// Delays a commit of `bytes` by its share of the journal's free space, or until a trim.
+    async fn pace(&self, journal: &Journal, bytes: u64) {
+        let share = (bytes as f64 / self.free_bytes().max(1) as f64).min(1.0);
+        let delay = PACING_HORIZON.mul_f64(share).min(MAX_PACING_DELAY);
+        let used = journal.used();
+        let trimmed = self.ctx.wait_until(|_| journal.used() < used);
+        // If the mount has stopped, the commit fails too.
+        let _ = self.ctx.world.until(self.ctx.world.clock.now() + delay, trimmed).await;
     }
 
     /// Calls `append` under the commit mutex, and removes what blocks it, until it succeeds. The
@@ -131,6 +138,11 @@ impl JournalWriter {
                 Append::JournalFull => {
                     drop(guard);
                     self.run_checkpoint(Trim::Now).await?;
+                    // Pages that are held back keep their records. They wait only for the disk.
+                    let may_continue = self.ctx.wait_until(|state| {
+                        self.free_bytes() > 0 || !state.journal.inline().has_held_back()
+                    });
+                    may_continue.await?;
                 }
                 Append::RenamesPending => {
                     drop(guard);

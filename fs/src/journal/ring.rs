@@ -91,6 +91,8 @@ struct RingState {
     is_ring_uncertain: bool,
     /// The same for the header.
     is_header_uncertain: bool,
+    /// A commit has given up waiting for the ring, and no write to the ring has completed since.
+    is_ring_slow: bool,
     quorum: QuorumState,
     /// A permanent error.
     failed: Option<Error>,
@@ -265,6 +267,7 @@ impl Journal {
         state.uncopied.drain(..count);
         (state.copied, state.is_ring_uncertain) = (batch.end(), false);
         state.committed = state.committed.max(batch.end());
+        state.is_ring_slow = false;
         state.assert_invariants();
         Ok(())
     }

@@ -238,6 +238,16 @@ impl JournalState {
         }
     }
 
+    /// See [`InlinePages::detach`].
+    pub(crate) fn detach_overwrite(&mut self, ranges: &[(Offset, u64)]) {
+        self.inline.detach(ranges);
+    }
+
+    /// See [`InlinePages::settle`].
+    pub(crate) fn settle_overwrite(&mut self, ranges: &[(Offset, u64)]) {
+        self.inline.settle(ranges);
+    }
+
     /// Counts a tick. Returns whether a background checkpoint is due.
     pub(crate) fn checkpoint_is_due(&mut self, tick: &CheckpointTick) -> bool {
         self.checkpoint_age += 1;

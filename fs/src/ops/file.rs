@@ -214,7 +214,7 @@ impl Tx<'_> {
         self.regular(ino)?;
         self.check_write(ino, offset)?;
         let size = self.state.cache[ino].size;
-        let offset = offset.unwrap_or(size);
+        let (is_append, offset) = (offset.is_none(), offset.unwrap_or(size));
         let length = data.bytes().len() as u64;
         let end =
             offset.checked_add(length).filter(|end| *end <= MAX_SIZE).ok_or(Error::TooLarge)?;
@@ -262,6 +262,7 @@ impl Tx<'_> {
         if let Some(cached) = state.cache.inode_mut(ino) {
             cached.count_unallocated(offset / PAGE..end.div_ceil(PAGE));
             cached.size = cached.size.max(end);
+            cached.has_appends |= is_append;
             (cached.inode.mtime, cached.inode.ctime) = (now, now);
         }
         state.inode_changed(ino);

@@ -103,6 +103,7 @@ impl Fs {
         self.sync().await?;
         // After the sync, so that a discard that keeps failing loses no data.
         self.ctx.wait_until(|state| state.reclaim.detached().is_empty()).await?;
+        self.ctx.wait_until(|state| !state.stalls.is_stalled()).await?;
         self.journal.commit().await?;
         self.journal.checkpoint(Trim::Now).await?;
         // A list in flight must not arrive after the slot has passed to another mount.

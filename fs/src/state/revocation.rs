@@ -67,8 +67,8 @@ impl State {
         self.dirty_in(span).into_iter().any(hit_enospc)
     }
 
-    /// Whether `span` has no busy inode, no reserved extent, no bitmap that reclaim will change,
-    /// and no forwarded record that the kernel may lack.
+    /// Whether `span` has no busy inode, no unsettled write, no reserved extent, no bitmap that
+    /// reclaim will change, and no forwarded record that the kernel may lack.
     pub(crate) fn is_idle(&self, span: Span) -> bool {
         let has_busy_inode = || {
             inodes_in(span).is_some_and(|range| self.cache.inodes_in(range).any(|(_, it)| it.busy))
@@ -76,6 +76,7 @@ impl State {
         !self.reclaim.is_freeing(span)
             && !self.served_appends.is_invalidating(span)
             && (self.writeback.is_idle() || !has_busy_inode())
+            && !self.stalls.has_detached_in(span)
             && !self.allocator.has_reservations_in(span)
     }
 

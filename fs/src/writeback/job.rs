@@ -3,18 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blockstore::{Offset, PAGE};
+use blockstore::Offset;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use lockservice::Span;
 use tokio::sync::oneshot;
 
 use crate::{
-    cache::state::INODE_COST,
+    cache::state::{INODE_COST, entry::CachedInode},
     disk::{WhenFull, coalesce::coalesce_pages},
     error::Error,
     layout::geometry::{Extent, InodeNo},
+    state::State,
     txn::Access,
-    writeback::{Writeback, plan::Plan},
+    writeback::{Writeback, plan::Plan, stall::Outcome},
 };
 
 /// The most files that are planned or finished in one transaction.
@@ -28,7 +30,7 @@ impl Writeback {
         let mut remaining = inos;
         let mut pause = None;
         loop {
-            let (claimed, busy) = self.claim_dirty(&remaining);
+            let (claimed, mut busy) = self.claim_dirty(&remaining);
             drop(pause.replace(self.ctx.pause_write_back(&busy)));
             // The commit waits for renamed files. They get their own job, because the other files
             // may in turn have to wait for the commit.
@@ -39,25 +41,30 @@ impl Writeback {
             let groups = [renamed, others].into_iter().filter(|inos| !inos.is_empty());
             let jobs: Vec<_> = groups.map(|inos| self.start_job(inos)).collect::<Result<_, _>>()?;
             for job in jobs {
-                let _ = job.await;
+                busy.extend(job.await.unwrap_or_default());
             }
             if busy.is_empty() {
                 return self.ctx.state.lock().status.check();
             }
-            self.ctx.wait_until(|state| busy.iter().all(|ino| !state.cache.is_busy(*ino))).await?;
+            self.ctx.wait_until(|state| busy.iter().all(|ino| is_available(state, *ino))).await?;
             remaining = busy;
         }
     }
 
-    /// Starts a job for claimed files. The receiver completes when the job has released them.
-    fn start_job(&self, inos: Vec<InodeNo>) -> Result<oneshot::Receiver<()>, Error> {
+    /// Starts a job for claimed files. The receiver completes when the job has released them. It
+    /// yields the files if the job was detached, because they then need another one.
+    fn start_job(&self, inos: Vec<InodeNo>) -> Result<oneshot::Receiver<Vec<InodeNo>>, Error> {
         let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = oneshot::channel();
         self.ctx.world.spawn("write-back job", async move {
-            let result = this.run_job(&inos).await;
-            this.release_inodes(&inos, result.as_ref().err());
+            let mut sender = Some(sender);
             // The caller may have stopped waiting.
-            let _ = sender.send(());
+            let mut report = |unwritten| drop(sender.take().map(|it| it.send(unwritten)));
+            let result = this.run_job(&inos, || report(inos.clone())).await;
+            if result != Ok(Outcome::Detached) {
+                this.release_inodes(&inos, result.as_ref().err());
+                report(Vec::new());
+            }
         });
         Ok(receiver)
     }
@@ -92,7 +99,11 @@ impl Writeback {
         self.ctx.signals.state_changed.notify_waiters();
     }
 
-    async fn run_job(&self, inos: &[InodeNo]) -> Result<(), Error> {
+    async fn run_job(
+        &self,
+        inos: &[InodeNo],
+        on_detached: impl FnOnce() + Send,
+    ) -> Result<Outcome, Error> {
         self.journal.wait_for_snapshot().await?;
         let mut plans = Vec::with_capacity(inos.len());
         for batch in inos.chunks(MAX_BATCH_FILES) {
@@ -104,9 +115,10 @@ impl Writeback {
                 }
             }
         }
-        if let Err(error) = self.write_plans(&plans).await {
+        let written = self.write_plans(inos, &plans, on_detached).await;
+        if written != Ok(Outcome::Durable) {
             self.abandon_plans(&plans);
-            return Err(error);
+            return written;
         }
         // The allocation maps of several files may not fit in one journal record.
         plans.sort_by_key(|plan| plan.edits_map);
@@ -121,24 +133,29 @@ impl Writeback {
             }
             finished += batch.len();
         }
-        Ok(())
+        Ok(Outcome::Durable)
     }
 
-    async fn write_plans(&self, plans: &[Plan]) -> Result<(), Error> {
+    async fn write_plans(
+        &self,
+        inos: &[InodeNo],
+        plans: &[Plan],
+        on_detached: impl FnOnce() + Send,
+    ) -> Result<Outcome, Error> {
         let new_bitmaps: BTreeSet<Offset> =
             plans.iter().flat_map(|plan| plan.new_bitmaps.iter().copied()).collect();
         if !new_bitmaps.is_empty() {
             self.journal.commit_new_bitmaps(&Vec::from_iter(new_bitmaps)).await?;
         }
-        self.announce_writes(plans).await?;
-        let discards: Vec<(Offset, u64)> =
-            plans.iter().flat_map(|plan| plan.discards.iter().copied()).collect();
-        let pages = plans.iter().flat_map(|plan| &plan.pages).map(|page| (page.at, PAGE));
-        let ranges: Vec<(Offset, u64)> = pages.chain(discards.iter().copied()).collect();
-        self.journal.superseding_inline(&ranges, self.write_pages(plans, &discards)).await
+        self.write_or_detach(inos, plans, on_detached).await
     }
 
-    async fn write_pages(&self, plans: &[Plan], discards: &[(Offset, u64)]) -> Result<(), Error> {
+    /// Performs `discards` and the writes of `plans`, and flushes them.
+    pub(super) async fn write_pages(
+        &self,
+        plans: &[Plan],
+        discards: &[(Offset, u64)],
+    ) -> Result<(), Error> {
         try_join_all(
             discards
                 .iter()
@@ -161,7 +178,7 @@ impl Writeback {
         self.write_durably(&writes, cost, !discards.is_empty()).await
     }
 
-    /// Gives up the extents of failed plans. They may hold data, so they stay reserved until they
+    /// Gives up the extents of unfinished plans. They may hold data, so they stay reserved until they
     /// are discarded.
     fn abandon_plans(&self, plans: &[Plan]) {
         let extents: Vec<Extent> = plans.iter().flat_map(Plan::new_extents).collect();
@@ -178,4 +195,10 @@ impl Writeback {
             }
         });
     }
+}
+
+/// Whether a new job for `ino` would not have to wait for an earlier one.
+fn is_available(state: &State, ino: InodeNo) -> bool {
+    let is_dirty = state.cache.inode(ino).is_some_and(CachedInode::needs_write_back);
+    !(state.cache.is_busy(ino) || is_dirty && state.stalls.has_detached_in(Span::one(ino.lock())))
 }

@@ -52,6 +52,9 @@ impl Writeback {
     fn files_due(&self) -> Vec<InodeNo> {
         let now = self.ctx.world.clock.now();
         let state = &mut *self.ctx.state.lock();
+        if state.stalls.is_stalled() {
+            return Vec::new();
+        }
         let has_pressure = state.has_dirty_pressure(self.ctx.config.cache_bytes);
         let mut bytes = 0;
         let mut due = Vec::new();

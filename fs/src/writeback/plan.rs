@@ -34,7 +34,9 @@ pub(super) struct PlannedPage {
 pub(super) struct Plan {
     ino: InodeNo,
     /// The size that the inode gets once the data is durable.
-    size: u64,
+    pub(super) size: u64,
+    /// The file has further dirty pages.
+    pub(super) is_partial: bool,
     first_class: u8,
     /// The extents reserved for the file, each with its index in the inode.
     reserved: Vec<(usize, Extent)>,
@@ -82,6 +84,16 @@ impl Tx<'_> {
         ino: InodeNo,
         pool: &mut ExtentPool<'_>,
     ) -> Result<Option<Plan>, Stop> {
+        self.plan_pages(ino, usize::MAX, pool)
+    }
+
+    /// As [`Tx::plan`], for the first `max_pages` dirty pages.
+    pub(super) fn plan_pages(
+        &mut self,
+        ino: InodeNo,
+        max_pages: usize,
+        pool: &mut ExtentPool<'_>,
+    ) -> Result<Option<Plan>, Stop> {
         let Some(cached) = self.state.cache.inode(ino) else { return Ok(None) };
         if !cached.needs_write_back() || cached.inode.is_free() {
             return Ok(None);
@@ -90,11 +102,21 @@ impl Tx<'_> {
         let dirty: Vec<(u64, Bytes, u64)> = cached
             .data
             .dirty_pages()
+            .take(max_pages)
             .map(|(number, bytes, sequence)| (number, bytes.clone(), sequence))
             .collect();
+        let end = dirty.last().map_or(0, |(number, ..)| number + 1);
+        let is_partial = cached.data.next_dirty(end).is_some();
+        let (size, new_pages) = if is_partial {
+            let new = dirty.iter().filter(|(number, ..)| cached.data.is_unallocated(*number));
+            (cached.inode.size.max(end * PAGE), new.count() as u64)
+        } else {
+            (cached.size, cached.data.unallocated())
+        };
         let mut plan = Plan {
             ino,
-            size: cached.size,
+            size,
+            is_partial,
             first_class: if existing.is_empty() {
                 first_class(cached.size)
             } else {
@@ -104,7 +126,7 @@ impl Tx<'_> {
             pages: Vec::with_capacity(dirty.len()),
             discards: cached.stale_ranges(),
             ranges: ranges_of(dirty.iter().map(|(number, ..)| *number)),
-            new_pages: cached.data.unallocated(),
+            new_pages,
             edits_map: false,
             new_bitmaps: Vec::new(),
         };

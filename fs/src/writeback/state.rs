@@ -1,6 +1,7 @@
 //! The queue of files that need write-back, and the claims that make I/O on a file exclusive.
 
 pub(crate) mod intents;
+pub(crate) mod stalls;
 pub(crate) mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};

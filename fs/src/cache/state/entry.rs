@@ -34,6 +34,8 @@ pub(crate) struct CachedInode {
     /// The extents may hold stale bytes past the end of the file, which must be discarded before
     /// the file grows.
     pub stale_past_eof: bool,
+    /// The dirty data may include an append, of which a crash must keep all or nothing.
+    pub has_appends: bool,
     /// Pages that are being discarded. They read as zeros whatever the disk still holds.
     pub discarding: Range<u64>,
     /// The file's key in the write-back queue, if it is queued.
@@ -70,6 +72,7 @@ impl CachedInode {
             data: FilePages::default(),
             changed: false,
             busy: false,
+            has_appends: false,
             discarding: 0..0,
             queue_key: None,
             referenced: true,

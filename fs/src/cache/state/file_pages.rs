@@ -108,6 +108,11 @@ impl FilePages {
         self.unallocated
     }
 
+    /// Whether `page` counts in [`Self::unallocated`].
+    pub(crate) fn is_unallocated(&self, page: u64) -> bool {
+        self.get(page).is_some_and(|page| page.unallocated)
+    }
+
     /// Adds the dirty pages in `range` to [`Self::unallocated`] until they are written or removed.
     pub(super) fn mark_unallocated(&mut self, range: Range<u64>) {
         for (_, page) in self.pages.range_mut(range) {

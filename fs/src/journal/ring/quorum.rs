@@ -73,7 +73,8 @@ impl Journal {
         let mut quorum = pin!(self.commit_on_quorum(lsn));
         let mut chain = pin!(self.commit_in_task(world, lsn));
         let hedge = world.clock.now() + HEDGE_DELAY;
-        if route == Route::Quorum && is_small {
+        let is_ring_slow = self.state.lock().is_ring_slow;
+        if (route == Route::Quorum && is_small) || is_ring_slow {
             match world.until(hedge, &mut quorum).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return chain.await,
@@ -81,6 +82,8 @@ impl Journal {
             }
         } else if let Ok(result) = world.until(hedge, &mut chain).await {
             return result;
+        } else {
+            self.state.lock().is_ring_slow = true;
         }
         match select(quorum, chain).await {
             Either::Left((true, _)) => Ok(()),

@@ -4,6 +4,9 @@
 //! Two writes to one page must not be reordered. A task that writes or discards pages directly
 //! therefore first holds back their inline versions, and waits if a checkpoint is writing one.
 //! Afterwards the next record cancels those versions, so that a replay cannot restore them.
+//!
+//! A direct write that has stalled can be detached. Newer inline versions of its pages then enter the
+//! journal, and are held back until that write has settled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +15,12 @@ use bytes::Bytes;
 use lockservice::{Grant, Name, Span};
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     layout::{inline::Inline, record::Lsn},
 };
 
 /// The bytes that a page takes in a record besides its data.
-const OVERHEAD: u64 = 26;
+pub(crate) const PAGE_OVERHEAD: u64 = 26;
 
 /// A page that is in the journal.
 struct JournaledPage {
@@ -41,8 +44,10 @@ pub(crate) struct InlinePages {
     /// Pages that await the next checkpoint.
     journaled: BTreeMap<Offset, JournaledPage>,
     checkpointing: BTreeMap<Offset, CheckpointingPage>,
-    /// Pages that checkpoints must skip, because a task is writing newer data to their address.
+    /// Pages that checkpoints must skip, because a task is writing to their address.
     held_back: BTreeSet<Offset>,
+    /// The start and end of each range that a detached write may still reach. They do not overlap.
+    unsettled: BTreeMap<Offset, Offset>,
     /// Pages that a replay would write, each with the start of its newest record.
     replayable: BTreeMap<Offset, Lsn>,
     /// Pages that the next record cancels.
@@ -52,8 +57,11 @@ pub(crate) struct InlinePages {
 impl InlinePages {
     /// Adds a page to the next record. Returns the most bytes that it takes there.
     pub(crate) fn put(&mut self, at: Offset, lock: Name, bytes: Bytes) -> u64 {
-        let record_bytes = bytes.len() as u64 + OVERHEAD;
+        let record_bytes = bytes.len() as u64 + PAGE_OVERHEAD;
         self.pending.insert(at, (lock, bytes));
+        if self.is_unsettled(at, Offset(at.0 + PAGE)) {
+            self.held_back.insert(at);
+        }
         record_bytes
     }
 
@@ -95,21 +103,47 @@ impl InlinePages {
     }
 
     /// Keeps checkpoints from writing to `ranges` until [`Self::supersede`] or [`Self::release`].
-    /// Returns `false`, and changes nothing, while a checkpoint write to them is in flight.
+    /// Returns `false`, and changes nothing, while another write to them is in flight.
     pub(crate) fn hold_back(&mut self, ranges: &[(Offset, u64)]) -> bool {
         if self.is_empty() {
             return true;
         }
-        let addresses = || ranges.iter().map(|(at, length)| *at..Offset(at.0 + length));
-        let is_in_flight = |range| self.checkpointing.range(range).any(|(_, page)| page.in_flight);
-        if addresses().any(is_in_flight) {
+        if self.is_being_written(ranges) {
             return false;
         }
-        for range in addresses() {
+        for range in ranges.iter().map(|(at, length)| *at..Offset(at.0 + length)) {
             self.held_back.extend(self.pending.range(range.clone()).map(|(at, _)| *at));
             self.held_back.extend(self.journaled.range(range).map(|(at, _)| *at));
         }
         true
+    }
+
+    /// Whether a checkpoint write or a detached write to one of `ranges` is in flight.
+    pub(crate) fn is_being_written(&self, ranges: &[(Offset, u64)]) -> bool {
+        ranges.iter().any(|(at, length)| {
+            let end = Offset(at.0 + length);
+            self.is_unsettled(*at, end)
+                || self.checkpointing.range(*at..end).any(|(_, page)| page.in_flight)
+        })
+    }
+
+    fn is_unsettled(&self, from: Offset, to: Offset) -> bool {
+        self.unsettled.range(..to).next_back().is_some_and(|(_, end)| *end > from)
+            && !InternalBug::DetachedWriteOvertaken.is_enabled()
+    }
+
+    /// Extends [`Self::hold_back`] to all later versions of the pages in `ranges`, and refuses other
+    /// direct writes there, until [`Self::settle`].
+    pub(crate) fn detach(&mut self, ranges: &[(Offset, u64)]) {
+        self.unsettled.extend(joined(ranges));
+    }
+
+    /// Records that the detached write to `ranges` has ended.
+    pub(crate) fn settle(&mut self, ranges: &[(Offset, u64)]) {
+        for (from, to) in joined(ranges) {
+            self.unsettled.remove(&from);
+            self.release(from, to);
+        }
     }
 
     pub(crate) fn has_held_back(&self) -> bool {
@@ -133,7 +167,7 @@ impl InlinePages {
         self.checkpointing.extract_if(from..to, |_, _| true).for_each(drop);
         let replayable: Vec<Offset> =
             self.replayable.extract_if(from..to, |_, _| true).map(|(at, _)| at).collect();
-        let record_bytes = replayable.len() as u64 * OVERHEAD;
+        let record_bytes = replayable.len() as u64 * PAGE_OVERHEAD;
         if !bug::is_enabled(Bug::KeepInline) {
             self.cancelled.extend(replayable);
         }
@@ -206,7 +240,22 @@ impl InlinePages {
             && self.journaled.is_empty()
             && self.checkpointing.is_empty()
             && self.replayable.is_empty()
+            && self.unsettled.is_empty()
     }
+}
+
+/// The start and end of each contiguous part of `ranges`.
+fn joined(ranges: &[(Offset, u64)]) -> Vec<(Offset, Offset)> {
+    let mut parts = Vec::from_iter(ranges.iter().map(|(at, length)| (*at, Offset(at.0 + length))));
+    parts.sort_unstable();
+    parts.dedup_by(|next, last| {
+        let touches = next.0 <= last.1;
+        if touches {
+            last.1 = last.1.max(next.1);
+        }
+        touches
+    });
+    parts
 }
 
 #[cfg(test)]
@@ -280,5 +329,20 @@ mod tests {
             (pages.first_lsn(), pages.get(ONE)),
             (Some(Lsn(10)), Some(&Bytes::from("newer")))
         );
+    }
+
+    #[test]
+    fn detached_write_holds_back_later_pages() {
+        let mut pages = InlinePages::default();
+        let ranges = [(TWO, PAGE), (ONE, 2 * PAGE)];
+        assert!(pages.hold_back(&ranges));
+        pages.detach(&ranges);
+        assert!(!pages.hold_back(&[(TWO, PAGE)]) && pages.hold_back(&[(END, PAGE)]));
+        put(&mut pages, TWO, b"newer");
+        put(&mut pages, END, b"elsewhere");
+        take_entries(&mut pages, 10);
+        assert_eq!(pages.begin_checkpoint(), [(END, Bytes::from("elsewhere"))]);
+        pages.settle(&ranges);
+        assert_eq!(pages.begin_checkpoint(), [(TWO, Bytes::from("newer"))]);
     }
 }

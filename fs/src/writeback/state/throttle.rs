@@ -106,6 +106,11 @@ impl Throttle {
         self.round += 1;
     }
 
+    /// How long the disk should need for `bytes`.
+    pub(crate) fn time_to_write(&self, bytes: u64) -> Duration {
+        TARGET_BACKLOG.mul_f64(bytes as f64 / self.limit.max(self.target) as f64)
+    }
+
     /// The bytes that write-back sends between two flushes.
     pub(crate) fn window(&self) -> u64 {
         let backlog = if self.shrinking.is_some() { self.limit } else { self.target };
