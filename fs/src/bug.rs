@@ -211,6 +211,11 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        MappablePagesKept(
+            "mappable-pages-kept",
+            "a file is lent although a program can change its pages through a mapping",
+            Test("stores_through_a_mapping_are_seen_under_loans")
+        ),
         DetachedWriteOvertaken(
             "detached-write-overtaken",
             "newer data is written to a page that a stalled write-back may still reach",

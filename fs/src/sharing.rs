@@ -12,6 +12,8 @@ mod turns;
 
 use std::sync::Arc;
 
+use tokio::sync::RwLock;
+
 use self::policy::Policy;
 use crate::{
     coherence::{invalidate::Invalidator, open_files::OpenLocks},
@@ -30,6 +32,8 @@ pub(crate) struct Sharing {
     invalidator: Arc<Invalidator>,
     open_locks: Arc<OpenLocks>,
     policy: Arc<Policy>,
+    /// Held for reading while the kernel's pages are invalidated for a loan.
+    page_drops: RwLock<()>,
     weak_self: WeakOwner<Self>,
 }
 
@@ -51,6 +55,7 @@ impl Sharing {
             invalidator: Arc::clone(invalidator),
             open_locks: Arc::clone(open_locks),
             policy: Arc::clone(policy),
+            page_drops: RwLock::default(),
             weak_self,
         })
     }

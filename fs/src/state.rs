@@ -23,7 +23,9 @@ use self::{
 use crate::{
     barrier::state::BarrierState,
     cache::state::{Cache, file_pages::FilePages},
-    coherence::state::{advisory::AdvisoryLocks, open_files::OpenFiles},
+    coherence::state::{
+        advisory::AdvisoryLocks, mappable_pages::MappablePages, open_files::OpenFiles,
+    },
     error::Error,
     handover::state::Phase,
     journal::state::JournalState,
@@ -81,6 +83,7 @@ pub(crate) struct State {
     pub credit: SpaceCredit,
     pub reclaim: ReclaimQueue,
     pub open_files: OpenFiles,
+    pub mappable_pages: MappablePages,
     pub replica_files: ReplicaFiles,
     pub gates: Gates,
     pub lent: Lent,
@@ -114,6 +117,7 @@ impl State {
             credit: SpaceCredit::default(),
             reclaim: ReclaimQueue::default(),
             open_files: OpenFiles::default(),
+            mappable_pages: MappablePages::default(),
             replica_files: ReplicaFiles::default(),
             gates: Gates::default(),
             lent: Lent::default(),
@@ -188,10 +192,15 @@ impl State {
         self.cache.update_pages(ino, FilePages::clear);
     }
 
-    /// Whether this mount's use of `ino` rules out loans and forwarded appends. A mapping changes the
+    /// Whether this mount's use of `ino` rules out forwarded appends. A mapping changes the
     /// data without notice, and local advisory locks assume that no other mount has the file open.
     pub(crate) fn needs_own_lock(&self, ino: InodeNo) -> bool {
         self.open_files.is_mapped(ino) || self.advisory.has_file(ino)
+    }
+
+    /// Whether a program could change `ino` through a mapping without causing a request.
+    pub(crate) fn has_mappable_pages(&self, ino: InodeNo) -> bool {
+        self.open_files.is_mapped(ino) && !self.mappable_pages.are_dropped(ino)
     }
 
     /// Counts a handle of `ino` for a borrower that has not answered a recall.

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use lockservice::{Mode, Span};
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     context::Context,
     kernel::{KernelCache, MAX_IO_PAUSE},
     layout::{geometry::InodeNo, inode::FileType},
@@ -111,6 +111,23 @@ impl Invalidator {
             }
         };
         stream::iter(inos).for_each_concurrent(MAX_CONCURRENT_INVALIDATIONS, invalidate).await;
+    }
+
+    /// Invalidates the pages of `ino` that a program could change through a mapping. I/O continues,
+    /// so the file may have such pages again afterwards.
+    pub(crate) async fn drop_mappable_pages(&self, ino: InodeNo) {
+        let id = {
+            let mut state = self.ctx.state.lock();
+            if !state.has_mappable_pages(ino) || state.status.is_closing() {
+                return;
+            }
+            state.mappable_pages.begin_drop(ino)
+        };
+        let kernel = self.ctx.kernel.read().clone();
+        if let Some(kernel) = kernel.filter(|_| !InternalBug::MappablePagesKept.is_enabled()) {
+            self.invalidate_inodes(&*kernel, vec![ino]).await;
+        }
+        self.ctx.state.lock().mappable_pages.finish_drop(ino, id);
     }
 
     /// Implements [`crate::Fs::cached_size`].

@@ -53,6 +53,7 @@ impl Fs {
         let pieces = self
             .driver
             .run_reading(Access::Io, |tx| {
+                tx.state.mappable_pages.on_page(ino);
                 tx.register_io(ino)?;
                 tx.will_read(ino, Want::Data { offset, length });
                 if tx.state.open_files.is_mapped(ino) {
@@ -129,6 +130,7 @@ impl Fs {
         let data = WriteData::new(data, offset);
         self.driver
             .run_io(|tx| {
+                tx.state.mappable_pages.on_page(ino);
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.regular(ino)?;
                 let within = tx.state.cache[ino].size.saturating_sub(offset);
@@ -193,11 +195,13 @@ impl Tx<'_> {
         data: &WriteData,
     ) -> Result<u64, Stop> {
         if data.bytes().len() as u64 >= PAGE {
+            self.state.mappable_pages.on_page(ino);
             self.register_io(ino)?;
         }
         let written = self.write(ino, offset, data);
         if matches!(written, Err(Stop::Need(_))) {
             self.state.gates.register_unpausable_io(ino.lock());
+            self.state.mappable_pages.on_waiting_request(ino);
         }
         written
     }

@@ -9,6 +9,10 @@ use lockservice::{
 
 use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, txn::Effect};
 
+/// An open for reading and writing drops the kernel's pages of a file up to this size, rather than
+/// take the lock from other mounts. Programs often open such a file only to lock it.
+const MAX_DROPPED_BYTES: u64 = 16 << 10;
+
 impl Fs {
     /// Locks, unlocks or tests a range of a file that is open on this mount; see
     /// [`lockservice::Locks::claim`]. A request that must wait is withdrawn when `cancel`
@@ -55,11 +59,21 @@ impl Fs {
     /// [`Error::Stale`].
     pub async fn open_mapped(&self, ino: InodeNo) -> Result<(), Error> {
         self.map(ino);
+        let is_small = |size| (1..=MAX_DROPPED_BYTES).contains(&size);
+        if self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_none()
+            && self.cached_size(ino).is_some_and(is_small)
+        {
+            self.invalidator.drop_mappable_pages(ino).await;
+        }
         let opened = self
             .driver
             .run(|tx| {
-                // Pages that the kernel read under a shared lock are invalidated with that lock.
-                tx.hold(ino.lock(), Mode::Exclusive)?;
+                let is_empty = tx.is_held(ino.lock(), Mode::Shared)
+                    && tx.state.cache.inode(ino).is_some_and(|cached| cached.size == 0);
+                // The kernel's pages become writable with this open.
+                if tx.state.has_mappable_pages(ino) && !is_empty {
+                    tx.hold(ino.lock(), Mode::Exclusive)?;
+                }
                 tx.live(ino)?;
                 tx.effects.push(Effect::Opened(ino));
                 Ok(())
@@ -84,6 +98,11 @@ impl Fs {
 
     /// Ends a possible mapping that [`Fs::map`] or [`Fs::open_mapped`] counted.
     pub fn unmap(&self, ino: InodeNo) {
-        self.ctx.state.lock().open_files.remove_mapping(ino);
+        let mut state = self.ctx.state.lock();
+        state.open_files.remove_mapping(ino);
+        if !state.open_files.is_mapped(ino) {
+            // Only files that can be mapped are tracked.
+            state.mappable_pages.on_page(ino);
+        }
     }
 }

@@ -29,7 +29,9 @@ impl Sharing {
         target: &dyn AppendTarget,
     ) -> Option<Bytes> {
         match Request::decode(request).ok()?.body? {
-            Body::Borrow(borrow) => return Some(self.lend(from, &borrow).encode_to_vec().into()),
+            Body::Borrow(borrow) => {
+                return Some(self.lend(from, &borrow).await.encode_to_vec().into());
+            }
             Body::Recall(recall) => {
                 let inodes: Vec<InodeNo> = recall.inodes.into_iter().map(InodeNo).collect();
                 self.ctx.state.lock().borrowed.on_recall(&inodes);

@@ -100,13 +100,23 @@ impl Policy {
 
     /// Whether a loan of `ino` is safe, and saves a write to the disk.
     pub(super) fn may_lend(&self, state: &State, ino: InodeNo, cached: &CachedInode) -> bool {
+        !state.has_mappable_pages(ino) && self.may_lend_without_pages(state, ino, cached)
+    }
+
+    /// As [`Self::may_lend`], once the kernel has dropped the file's pages.
+    pub(super) fn may_lend_without_pages(
+        &self,
+        state: &State,
+        ino: InodeNo,
+        cached: &CachedInode,
+    ) -> bool {
         let is_fresh = cached.changed
             || cached.needs_write_back()
             || state.journal.image(ino.address()).is_some()
             || state.lent.contains(ino);
         is_fresh
             && state.handover == Phase::Serving
-            && !state.needs_own_lock(ino)
+            && !state.advisory.has_file(ino)
             && !state.served_appends.is_invalidating(Span::one(ino.lock()))
             && cached.inode.links > 0
             && cached.error.is_none()

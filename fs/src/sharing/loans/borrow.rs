@@ -137,6 +137,7 @@ impl Sharing {
     /// Ends the loans in both directions, after a handover has ruled out new ones. Afterwards no
     /// other mount relies on this session, and no sync depends on another one.
     pub(crate) async fn end_all_loans(&self) -> Result<(), Error> {
+        drop(self.page_drops.write().await);
         let lent = self.ctx.state.lock().lent.inodes_in(..);
         self.recall(&lent).await?;
         while self.ctx.state.lock().borrowed.has_requests() {

@@ -37,22 +37,43 @@ const MAX_TEXT_PAGES: usize = 4;
 const RECALL_ALL_THRESHOLD: usize = 64;
 /// The most inodes in one recall.
 const MAX_RECALL_INODES: usize = 16_384;
+/// The most invalidations for one request. A file whose pages keep returning needs the lock.
+const MAX_PAGE_DROPS: u32 = 3;
 
 impl Sharing {
     /// Answers a request for a loan from memory.
-    pub(in crate::sharing) fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
+    pub(in crate::sharing) async fn lend(&self, to: SessionId, request: &Borrow) -> Loans {
+        let ino = InodeNo(request.ino);
+        self.drop_pages_for_loan(ino).await;
         let mut state = self.ctx.state.lock();
         let term = self.ctx.locks.valid_until().since(self.ctx.world.clock.now()).min(TERM);
         let may_lend = state.status.check().is_ok() && !state.status.is_closing() && term > GRACE;
         let inodes = may_lend.then(|| self.lend_with_entries(&mut state, to, request)).flatten();
-        let ino = InodeNo(request.ino);
         let is_refused = may_lend && inodes.is_none();
         Loans {
             term_micros: term.as_micros() as u64,
             inodes: inodes.unwrap_or_default(),
             is_changing: is_refused
                 && (state.contention.is_awaited(ino) || state.lent.is_being_recalled(ino)),
-            is_in_use: is_refused && state.needs_own_lock(ino),
+            is_in_use: is_refused
+                && (state.has_mappable_pages(ino) || state.advisory.has_file(ino)),
+        }
+    }
+
+    /// Invalidates the kernel's pages of `ino` if only they prevent a loan. Stores through mappings
+    /// arrive as writes meanwhile, and the next store causes a read, which recalls the loan.
+    async fn drop_pages_for_loan(&self, ino: InodeNo) {
+        let _guard = self.page_drops.read().await;
+        for _ in 0..MAX_PAGE_DROPS {
+            let is_worthwhile = {
+                let state = self.ctx.state.lock();
+                let may_lend = |cached| self.policy.may_lend_without_pages(&state, ino, cached);
+                state.has_mappable_pages(ino) && state.cache.inode(ino).is_some_and(may_lend)
+            };
+            if !is_worthwhile {
+                return;
+            }
+            self.invalidator.drop_mappable_pages(ino).await;
         }
     }
 

@@ -16,7 +16,7 @@ const IN_USE_TIME: Duration = Duration::from_secs(1);
 pub(crate) enum Hint {
     /// A writer has revoked this mount's shared lock, and can lend once it has the lock.
     WriterComing,
-    /// The holder has the file open for reading and writing, or under an advisory lock.
+    /// The holder keeps using the file's pages, which may be mapped, or has an advisory lock on it.
     InUse,
 }
 
