@@ -15,8 +15,9 @@ use crate::{
 
 /// How long after a close a conflicting request waits for the RELEASE that may follow.
 const RELEASE_WAIT: Duration = Duration::from_millis(100);
-/// How long a refused flock waits for the RELEASE of another mount before its second attempt.
-const REMOTE_RELEASE_WAIT: Duration = Duration::from_millis(10);
+/// The pauses before the further attempts of a refused flock, for the RELEASE of another mount. That
+/// has usually arrived by the second attempt.
+const REMOTE_RELEASE_WAITS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(9)];
 /// How often an OFD lock request that is part of a cycle is repeated.
 const CYCLE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a close that waits for an unlock checks whether an outage has begun.
@@ -210,7 +211,7 @@ impl MountedFs {
     }
 
     /// Requests a lock without waiting for holders. A conflicting lock may belong to an open file
-    /// whose `close` has already returned, so such a refusal is confirmed by a second attempt.
+    /// whose `close` has already returned, so such a refusal is confirmed by further attempts.
     async fn try_lock(&self, request: LockRequest, wait_mode: WaitMode) -> Result<LockOutcome> {
         let ino = Ino(request.file);
         let is_other = |key: Key| key.by != request.by;
@@ -224,7 +225,12 @@ impl MountedFs {
         } else if !is_remote {
             return Ok(outcome);
         } else if request.stretch == ByteRange::FLOCK {
-            self.world.clock.sleep(REMOTE_RELEASE_WAIT).await;
+            for pause in REMOTE_RELEASE_WAITS {
+                match self.submit(request, wait_mode).await? {
+                    LockOutcome::Busy(_) => self.world.clock.sleep(pause).await,
+                    outcome => return Ok(outcome),
+                }
+            }
         }
         self.submit(request, wait_mode).await
     }
