@@ -1,6 +1,11 @@
 //! Block servers that stop, die or freeze. Most tests use a lease that outlasts them.
 
-use std::{fs, io::Write as _, process::Command, time::Duration};
+use std::{
+    fs,
+    io::{Seek as _, Write as _},
+    process::Command,
+    time::Duration,
+};
 
 use crate::harness::{Cluster, Frozen, eventually, kill};
 
@@ -47,7 +52,7 @@ fn stopped_and_killed_servers_leave_their_chains_before_the_lease_ends() {
 }
 
 #[test]
-fn small_syncs_continue_while_a_server_is_frozen() {
+fn syncs_continue_while_a_server_is_frozen() {
     let cluster = start();
     let mut file = fs::File::create(cluster.path("mnt/log")).unwrap();
     let mut append = || {
@@ -62,8 +67,20 @@ fn small_syncs_continue_while_a_server_is_frozen() {
     });
     let frozen = Frozen::new(cluster.pid("block-11"));
     (0..100).for_each(|_| append());
+    let mut large = fs::File::create(cluster.path("mnt/large")).unwrap();
+    let mut content = Vec::new();
+    for (byte, length) in [(2, 128 << 10), (3, 1 << 20), (4, 5 << 20), (5, 200 << 10)] {
+        content.resize(content.len().max(length), 0);
+        content[..length].fill(byte);
+        large.rewind().unwrap();
+        large.write_all(&content[..length]).unwrap();
+        large.sync_all().unwrap();
+    }
     assert_eq!(state_of_first_server(&cluster), "up");
-    drop((frozen, file));
+    drop((frozen, file, large));
+    cluster.mount_second();
+    assert!(fs::read(cluster.path("mnt2/large")).unwrap() == content);
+    cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();
 }
 

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::harness::{Cluster, describe, kernel_is_at_least, python};
+use crate::harness::{Cluster, describe, kernel_is_at_least, program, python};
 
 /// Increments counters in a mapping for two seconds, with one statement before and one after each
 /// round, and prints the number of rounds.
@@ -208,4 +208,36 @@ fn later_of_store_and_utimens_sets_mtime() {
     cluster.start(&[]);
     cluster.mount_second();
     python(MTIME, &[cluster.path("mnt/f"), cluster.path("mnt2/f")]);
+}
+
+/// Changes a file in all the ways that an open for reading and writing allows, and reads each change
+/// on another mount. The further arguments are a command that it runs in between.
+const CHANGES_UNDER_LOANS: &str = "
+import mmap, os, random, subprocess, sys
+file = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR)
+expected, rng = bytearray(3 * mmap.PAGESIZE), random.Random(1)
+os.write(file, expected)
+view, reader = mmap.mmap(file, 0), os.open(sys.argv[2], os.O_RDONLY)
+for step in range(600):
+    if step % 200 == 100: subprocess.run(sys.argv[3:], check=True, stdout=subprocess.DEVNULL)
+    for _ in range(rng.randint(1, 2)):
+        at, value, kind = rng.randrange(len(expected)), rng.randrange(256), rng.randrange(4)
+        if kind == 0: view[at] = expected[at] = value
+        elif kind == 1: assert view[at] == expected[at], (step, at)
+        else:
+            length = 1 if kind == 2 else mmap.PAGESIZE
+            at -= at % length
+            expected[at:at + length] = bytes([value]) * length
+            os.pwrite(file, expected[at:at + length], at)
+    assert os.pread(reader, len(expected), 0) == expected, step
+";
+
+#[test]
+fn stores_and_writes_are_seen_under_loans_and_across_reloads() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    cluster.mount_second();
+    let paths = [cluster.path("mnt2/f"), cluster.path("mnt/f")];
+    let reload = [program(), "reload".into(), cluster.path("mnt2")];
+    python(CHANGES_UNDER_LOANS, &[&paths[..], &reload[..]].concat());
 }

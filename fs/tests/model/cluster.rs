@@ -17,7 +17,8 @@ pub(crate) struct Cluster {
     world: World,
     pub(crate) disk: MemoryDisk,
     locks: LocalLocks,
-    seed: u64,
+    /// Chooses the configuration of the mounts.
+    pub(crate) seed: u64,
     /// Limits the bandwidth of the disk.
     pub(crate) device: Option<Arc<Device>>,
     /// Without loans, whatever another mount has seen survives a crash.

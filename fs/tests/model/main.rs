@@ -12,6 +12,8 @@ mod cluster;
 mod concurrent;
 mod crash;
 mod driver;
+mod frozen_server;
+mod mappings;
 mod model;
 mod op;
 mod rng;

@@ -1,11 +1,12 @@
 //! A disk with limited bandwidth. Like a block server, it acknowledges writes from a large buffer,
-//! so only a flush shows how slow it is.
+//! so only a flush shows how slow it is. Its chains can stall, except those of the journals.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk};
 use bytes::Bytes;
+use fs::layout::geometry::{JOURNAL_SLOTS, journal_start};
 use parking_lot::Mutex;
 use world::{Time, World};
 
@@ -22,11 +23,40 @@ pub(crate) struct Device {
     idle_at: Mutex<Time>,
     /// Added to the latency of each read.
     pub(crate) read_delay: Mutex<Duration>,
+    /// The end of the latest stall.
+    stalled_until: Mutex<Time>,
+    /// When the last stalled request takes effect.
+    settled_at: Mutex<Time>,
 }
 
 impl Device {
     pub(crate) fn new(world: World, bytes_per_second: u64) -> Self {
-        Self { world, bytes_per_second, idle_at: Mutex::default(), read_delay: Mutex::default() }
+        Self {
+            world,
+            bytes_per_second,
+            idle_at: Mutex::default(),
+            read_delay: Mutex::default(),
+            stalled_until: Mutex::default(),
+            settled_at: Mutex::default(),
+        }
+    }
+
+    /// Makes the writes and discards of the next `duration` wait.
+    pub(crate) fn stall(&self, duration: Duration) {
+        *self.stalled_until.lock() = self.world.clock.now() + duration;
+    }
+
+    /// Stalled requests take effect in reverse order, and after those that follow the stall.
+    async fn wait_for_chain(&self, at: Offset) {
+        let (now, end) = (self.world.clock.now(), *self.stalled_until.lock());
+        if now < end && !(journal_start(0)..journal_start(JOURNAL_SLOTS)).contains(&at) {
+            let arrival = end + end.since(now) / 4;
+            {
+                let mut settled_at = self.settled_at.lock();
+                *settled_at = arrival.max(*settled_at);
+            }
+            self.world.clock.sleep_until(arrival).await;
+        }
     }
 
     fn transfer_time(&self, bytes: u64) -> Duration {
@@ -55,6 +85,7 @@ impl VirtualDisk for SlowDisk {
 
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
         let device = &self.device;
+        device.wait_for_chain(at).await;
         let duration = device.transfer_time(data.iter().map(|piece| piece.len() as u64).sum());
         let now = device.world.clock.now();
         let done = {
@@ -69,13 +100,15 @@ impl VirtualDisk for SlowDisk {
     }
 
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
+        self.device.wait_for_chain(at).await;
         self.device.reply_at(Time::ZERO).await;
         self.disk.discard(at, length).await
     }
 
     async fn flush(&self) -> Result<(), Error> {
         let idle_at = *self.device.idle_at.lock();
-        self.device.reply_at(idle_at).await;
+        let settled_at = *self.device.settled_at.lock();
+        self.device.reply_at(idle_at.max(settled_at)).await;
         self.disk.flush().await
     }
 

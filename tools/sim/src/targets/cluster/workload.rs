@@ -32,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most times that a worker reads a file that it follows, and the longest pause in between.
 const MAX_FOLLOW_READS: u64 = 12;
 const MAX_FOLLOW_PAUSE_MILLIS: u64 = 150;
+/// One in this many operations opens its file for reading and writing.
+const MAPPABLE_OPEN_INTERVAL: u64 = 8;
 const SECTOR: usize = 512;
 const CALLER: Caller = Caller { uid: 1000, gid: 1000, umask: 0o022 };
 
@@ -62,7 +64,15 @@ pub(super) struct Worker {
     /// The recorder's id of the current operation.
     pub(super) operation: u64,
     /// A file that was open when the lease was lost. It stays open through the reconnection.
-    pub(super) open_file: Option<InodeNo>,
+    pub(super) open_file: Option<OpenFile>,
+}
+
+/// A file that a worker has open.
+#[derive(Clone, Copy)]
+pub(super) struct OpenFile {
+    ino: InodeNo,
+    /// The file is open for reading and writing, which allows a writable mapping.
+    is_mappable: bool,
 }
 
 /// The accesses of a completed operation. After an error, the intended accesses have an unknown
@@ -141,16 +151,19 @@ impl Worker {
             }
             self.world.clock.sleep(POLL_INTERVAL).await;
         }
-        if let Some(ino) = self.open_file.take() {
-            self.release(ino);
+        if let Some(file) = self.open_file.take() {
+            self.release(file);
         }
     }
 
     /// Closes a file on the current file system, which inherits the open files of failed ones.
-    fn release(&self, ino: InodeNo) {
+    fn release(&self, file: OpenFile) {
         let running = self.running.lock().clone();
         if let Some(running) = running {
-            running.view.fs.release(ino);
+            if file.is_mappable {
+                running.view.fs.unmap(file.ino);
+            }
+            running.view.fs.release(file.ino);
         }
     }
 
@@ -322,7 +335,16 @@ impl Worker {
             std::mem::take(&mut accesses),
         );
         let (ino, opened) = (InodeNo(file_id.ino), self.clock.now().as_duration());
-        match view.fs.open(ino, false).await {
+        // Appends to a mappable file are not forwarded.
+        let is_mappable =
+            self.operation.is_multiple_of(MAPPABLE_OPEN_INTERVAL) && !self.prefers_appends;
+        let file = OpenFile { ino, is_mappable };
+        let result = if is_mappable {
+            view.fs.open_mapped(ino).await
+        } else {
+            view.fs.open(ino, false).await
+        };
+        match result {
             Ok(()) => {}
             Err(Error::Stale | Error::NotFound) => return Ok(accesses),
             Err(error) => return Err(error),
@@ -330,9 +352,9 @@ impl Worker {
         let done = self.use_open_file(view, file_id).await;
         open_file::check(&mut self.observers.blocks.lock().results, done.as_ref().err(), opened);
         if done.as_ref().is_err_and(is_lease_loss) {
-            self.open_file = Some(ino);
+            self.open_file = Some(file);
         } else {
-            self.release(ino);
+            self.release(file);
         }
         done
     }
