@@ -94,16 +94,21 @@ def an_outage_loses_nothing(a, b, _daemon, coordinator):
     dirty = create(f"{b}/dirty", b"unsaved")
     flock(dirty, LOCK_EX)
     mapped[:] = b"stored"
+    lent = mmap.mmap(create(f"{b}/lent", b"before"), 6)
+    lent[:] = b"loaned"
+    equal(read(f"{a}/lent"), b"loaned")
     with frozen(coordinator):
         time.sleep(LEASE)
         os.kill(killed, signal.SIGCONT)
         waiting = [spawn(os.pread, dirty, 1, 0), spawn(os.fsync, dirty), spawn(os.listdir, b)]
+        waiting.append(spawn(lent.write_byte, ord("m")))
         for child in [killed, *waiting]:
             wait_until_blocked(child)
         os.kill(killed, signal.SIGKILL)
         equal(wait(killed), -signal.SIGKILL)
         time.sleep(LEASE)
-    equal([wait(child) for child in waiting], [0, 0, 0])
+    equal([wait(child) for child in waiting], [0, 0, 0, 0])
+    equal(read(f"{a}/lent"), b"moaned")
     equal((read(f"{a}/dirty"), read(f"{a}/mapped")), (b"unsaved", b"stored"))
     assert is_locked(f"{a}/dirty")
     lockf(create(f"{a}/locked"), LOCK_EX)
