@@ -132,7 +132,7 @@ impl ClientCore {
         state: &Arc<GroupState>,
         freshness: Freshness,
     ) -> Result<Option<Chain>, Error> {
-        match self.chain(state).filter(|_| freshness != Freshness::Strong) {
+        match (freshness != Freshness::Strong).then(|| self.chain(state)).flatten() {
             Some(chain) => Ok(Some(chain)),
             // Replay lost writes first, so that the client reads its own writes.
             None => self.ready(state).await,
