@@ -17,6 +17,7 @@ Mount options (-o):
   nodiratime, lazytime   as in mount(8); Plumeria always behaves this way
   allow_other            let other users access a mount made by an ordinary user
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
+  noidmap                refuse ID-mapped bind mounts; requests then carry the caller's user and group
   nojobs                 do not run jobs for users who cannot read the node's key
   nonempty               do not warn if the mount point is not empty
   snapshot=NAME          mount a snapshot, read-only

@@ -22,7 +22,7 @@ use self::dispatch::{LockApi, process};
 use crate::{
     Errno,
     convert::{
-        allocate_in, caller, flags_in, kind_in, lock_in, new_node, time_in, whence_in,
+        allocate_in, flags_in, kind_in, lock_in, new_node, owner_in, time_in, whence_in,
         write_options_in, xattr_mode_in,
     },
     filesystem::FileSystem,
@@ -54,6 +54,7 @@ pub(crate) struct Adapter<F> {
     pub(crate) lock_waits: Arc<LockWaits>,
     /// Already set if another process has made the mount.
     pub(crate) negotiated: Arc<OnceLock<Negotiated>>,
+    pub(crate) idmap: bool,
 }
 
 // Skipped because rustfmt would put each of fuser's many parameters on its own line, and a trait
@@ -61,7 +62,7 @@ pub(crate) struct Adapter<F> {
 #[rustfmt::skip]
 impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let negotiated = negotiate(config);
+        let negotiated = negotiate(config, self.idmap);
         self.negotiated.get_or_init(|| negotiated);
         Ok(())
     }
@@ -142,17 +143,17 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn mknod(
         &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32,
-        _: Owner, reply: ReplyEntry,
+        owner: Owner, reply: ReplyEntry,
     ) {
         let Some(kind) = kind_in(mode) else { return reply.fail(Errno::INVAL) };
-        self.make(request, parent, name, new_node(request, kind, mode, umask, rdev), reply);
+        self.make(request, parent, name, new_node(owner, kind, mode, umask, rdev), reply);
     }
 
     fn mkdir(
-        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: Owner,
+        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.make(request, parent, name, new_node(request, Kind::Directory, mode, umask, 0), reply);
+        self.make(request, parent, name, new_node(owner, Kind::Directory, mode, umask, 0), reply);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -172,12 +173,12 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn symlink(
-        &self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner,
+        &self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner,
         reply: ReplyEntry,
     ) {
         let parent = self.root.resolve(parent);
         let (name, target) = (name.as_bytes().to_vec(), target.as_os_str().as_bytes().to_vec());
-        let caller = caller(request);
+        let caller = owner_in(owner);
         self.run(Op::Symlink, parent.0, request, reply, |fs| async move {
             fs.symlink(Ino(parent.0), &name, &target, caller).await
         });
@@ -185,11 +186,11 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn rename(
         &self, request: &Request, parent: INodeNo, name: &OsStr, new_parent: INodeNo,
-        new_name: &OsStr, flags: fuser::RenameFlags, _: Option<Owner>, reply: ReplyEmpty,
+        new_name: &OsStr, flags: fuser::RenameFlags, owner: Option<Owner>, reply: ReplyEmpty,
     ) {
         let parent = self.root.resolve(parent);
         let new_parent = self.root.resolve(new_parent);
-        let whiteout = flags.contains(fuser::RenameFlags::RENAME_WHITEOUT).then(|| caller(request));
+        let whiteout = owner.map(owner_in);
         let flags = RenameFlags {
             no_replace: flags.contains(fuser::RenameFlags::RENAME_NOREPLACE),
             exchange: flags.contains(fuser::RenameFlags::RENAME_EXCHANGE),
@@ -228,11 +229,11 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn create(
         &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32,
-        _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
+        _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate,
     ) {
         let parent = self.root.resolve(parent);
         let (name, flags) = (name.as_bytes().to_vec(), flags_in(flags));
-        let new = new_node(request, Kind::File, mode, umask, 0);
+        let new = new_node(owner, Kind::File, mode, umask, 0);
         self.run(Op::Create, parent.0, request, reply, |fs| async move {
             Ok(Created(fs.create(Ino(parent.0), &name, new, flags).await?, flags))
         });
@@ -240,10 +241,10 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn tmpfile(
         &self, request: &Request, parent: INodeNo, mode: u32, umask: u32, flags: i32,
-        _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
+        _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate,
     ) {
         let parent = self.root.resolve(parent);
-        let (new, flags) = (new_node(request, Kind::File, mode, umask, 0), flags_in(flags));
+        let (new, flags) = (new_node(owner, Kind::File, mode, umask, 0), flags_in(flags));
         self.run(Op::Create, parent.0, request, reply, |fs| async move {
             Ok(Created(fs.create_unnamed(Ino(parent.0), new, flags).await?, flags))
         });

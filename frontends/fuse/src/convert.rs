@@ -3,7 +3,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::{FileAttr, FileType, FopenFlags, INodeNo, LockOwner, Request, TimeOrNow, WriteFlags};
+use fuser::{
+    FileAttr, FileType, FopenFlags, INodeNo, LockOwner, Owner, Request, TimeOrNow, WriteFlags,
+};
 use rustix::io::Errno;
 use world::Wall;
 
@@ -116,13 +118,18 @@ pub(crate) fn opened_out(opened: Opened) -> FopenFlags {
 }
 
 pub(crate) fn caller(request: &Request) -> Caller {
-    // Only idmapped mounts omit the ids, and `FUSE_ALLOW_IDMAP` is not negotiated.
+    // With `FUSE_ALLOW_IDMAP` the kernel omits the ids, on every mount of the file system.
     Caller { uid: request.uid().unwrap_or(u32::MAX), gid: request.gid().unwrap_or(u32::MAX) }
 }
 
-pub(crate) fn new_node(request: &Request, kind: Kind, mode: u32, umask: u32, rdev: u32) -> NewNode {
+/// The owner of a new inode, after any ID mapping.
+pub(crate) const fn owner_in(owner: Owner) -> Caller {
+    Caller { uid: owner.uid, gid: owner.gid }
+}
+
+pub(crate) fn new_node(owner: Owner, kind: Kind, mode: u32, umask: u32, rdev: u32) -> NewNode {
     let (mode, umask) = ((mode & 0o7777) as u16, (umask & 0o777) as u16);
-    NewNode { kind, mode, umask, rdev, caller: caller(request) }
+    NewNode { kind, mode, umask, rdev, caller: owner_in(owner) }
 }
 
 /// The mode of fallocate(2); `None` if unsupported (collapsing and inserting ranges).

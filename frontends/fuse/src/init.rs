@@ -45,6 +45,8 @@ const WANTED: &[InitFlags] = &[
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     // A file handle must open after the kernel has evicted its inode.
     InitFlags::FUSE_EXPORT_SUPPORT,
+    // Only with `ExtraOptions::idmap`. It must follow FUSE_POSIX_ACL, on which fuser makes it depend.
+    InitFlags::FUSE_ALLOW_IDMAP,
     // FUSE_SETXATTR_EXT is left out: fuser would refuse every ACL change by an owner who is not
     // in the file's group.
 ];
@@ -65,6 +67,10 @@ pub(crate) struct Negotiated {
 }
 
 impl Negotiated {
+    pub(crate) const fn allows_idmap(&self) -> bool {
+        self.requested & InitFlags::FUSE_ALLOW_IDMAP.bits() != 0
+    }
+
     /// The capabilities to offer so that [`negotiate`] has this outcome again. `None` if the connection
     /// has one that this release does not handle.
     pub(crate) fn offer_to_repeat(&self) -> Option<u64> {
@@ -73,13 +79,13 @@ impl Negotiated {
     }
 }
 
-pub(crate) fn negotiate(config: &mut KernelConfig) -> Negotiated {
+pub(crate) fn negotiate(config: &mut KernelConfig, idmap: bool) -> Negotiated {
     let (minor, offered) = (config.kernel_abi().1, config.capabilities().bits());
     let mut requested = 0;
-    for &flag in WANTED {
+    for &flag in WANTED.iter().filter(|flag| idmap || **flag != InitFlags::FUSE_ALLOW_IDMAP) {
         if config.add_capabilities(flag).is_ok() {
             requested |= flag.bits();
-        } else {
+        } else if offered & flag.bits() == 0 {
             tracing::info!(?flag, "the kernel lacks a FUSE capability; continuing without it");
         }
     }

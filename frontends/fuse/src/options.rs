@@ -87,6 +87,9 @@ pub struct ExtraOptions {
     pub replace_dead: bool,
     /// The source does not name the volume that is mounted. Only the file system uses this.
     pub source_omits_volume: bool,
+    /// Allow ID-mapped bind mounts (Linux 6.12), if other users may access the mount. The kernel then
+    /// sends a user and a group only with requests that create an inode.
+    pub idmap: bool,
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Facts about a calling thread that FUSE requests do not carry, read from `/proc`.
 //!
 //! The thread is blocked in its request, so its id cannot be reused meanwhile. A thread outside the
-//! daemon's PID namespace cannot be inspected; each method states its fallback.
+//! daemon's PID namespace cannot be inspected; each method states its fallback. The fallbacks use the
+//! request's user and group. If the mount allows ID mapping, requests have none, and such a caller is
+//! treated as [`Process::UNKNOWN`].
 
 use std::{
     fs::{read_link, read_to_string},
@@ -67,7 +69,7 @@ impl Process {
         Self::new(caller, if HAS_FOREIGN_IDS.load(Ordering::Relaxed) { 0 } else { thread })
     }
 
-    /// The user and group of the request.
+    /// The user and group of the request. Both are `u32::MAX` if it has none.
     #[must_use]
     pub const fn caller(self) -> Caller {
         self.caller
@@ -84,9 +86,8 @@ impl Process {
     /// The caller's primary and supplementary groups. Fallback: the primary group.
     #[must_use]
     pub fn groups(self) -> Vec<u32> {
-        let status = self.credentials().unwrap_or_default();
-        let others = numbers(field(&status, "Groups:")).filter_map(|gid| u32::try_from(gid).ok());
-        others.chain([self.caller.gid]).collect()
+        let Some(status) = self.credentials() else { return vec![self.caller.gid] };
+        groups(&status).filter_map(|gid| u32::try_from(gid).ok()).collect()
     }
 
     /// Whether the caller is a member of `gid` or has `CAP_FSETID` over that group, and so may keep
@@ -97,7 +98,7 @@ impl Process {
             return true;
         }
         let Some(status) = self.credentials() else { return self.caller.uid == 0 };
-        numbers(field(&status, "Groups:")).any(|group| group == u64::from(gid))
+        groups(&status).any(|group| group == u64::from(gid))
             || (mask(&status, "CapEff:") & CAP_FSETID != 0
                 && self.foreign_gid_map().is_none_or(|map| is_mapped(&map, gid)))
     }
@@ -126,7 +127,11 @@ impl Process {
     /// The thread's status, unless the request carries other ids, as from overlayfs or nfsd.
     fn credentials(self) -> Option<String> {
         let status = self.read("status")?;
-        let is_fs_id = |name, id: u32| numbers(field(&status, name)).nth(3) == Some(u64::from(id));
+        if self.caller == Self::UNKNOWN.caller {
+            // A kernel thread, such as nfsd, acts for users that its status does not show.
+            return (field(&status, "Kthread:") == "0").then_some(status);
+        }
+        let is_fs_id = |name, id: u32| fs_id(&status, name) == Some(u64::from(id));
         (is_fs_id("Uid:", self.caller.uid) && is_fs_id("Gid:", self.caller.gid)).then_some(status)
     }
 
@@ -164,6 +169,16 @@ fn mask(status: &str, name: &str) -> u64 {
 
 fn numbers(text: &str) -> impl Iterator<Item = u64> {
     text.split_whitespace().filter_map(|word| word.parse().ok())
+}
+
+/// The file system id in the line `Uid:` or `Gid:`.
+fn fs_id(status: &str, name: &str) -> Option<u64> {
+    numbers(field(status, name)).nth(3)
+}
+
+/// The supplementary groups and the primary one.
+fn groups(status: &str) -> impl Iterator<Item = u64> {
+    numbers(field(status, "Groups:")).chain(fs_id(status, "Gid:"))
 }
 
 /// Whether a `gid_map`, with lines of the form "inside outside count", includes `gid`.

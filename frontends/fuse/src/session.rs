@@ -149,6 +149,7 @@ impl Parts {
             root: parts.root,
             lock_waits: parts.lock_waits.clone(),
             negotiated: parts.negotiated.clone(),
+            idmap: extra.idmap,
         };
         (parts, adapter)
     }

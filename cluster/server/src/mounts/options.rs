@@ -66,6 +66,7 @@ impl Default for MountOptions {
     fn default() -> Self {
         let mut extra = ExtraOptions::default();
         extra.fuseblk = true;
+        extra.idmap = true;
         extra.log_slower_than = Some(SLOW_OPERATION);
         Self {
             read_only: false,
@@ -149,6 +150,7 @@ impl MountOptions {
             "nodiratime" | "diratime" => self.extra.no_dir_atime = option == "nodiratime",
             "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
             "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
+            "idmap" | "noidmap" => self.extra.idmap = option == "idmap",
             "jobs" | "nojobs" => self.jobs = option == "jobs",
             "allow_other" => self.extra.allow_other = true,
             "follow" => self.follow = Some(MAX_LAG),

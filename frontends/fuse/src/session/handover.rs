@@ -76,7 +76,8 @@ pub async fn take_over<F: FileSystem>(
     own.set_served(false);
     own.mounted().ok_or_else(|| Error::NotMounted(path.to_owned()))?;
 
-    let extra = state.fixed_options(ExtraOptions::default());
+    let extra = ExtraOptions { idmap: negotiated.allows_idmap(), ..ExtraOptions::default() };
+    let extra = state.fixed_options(extra);
     let (mut parts, adapter) = Parts::new(world, fs, options, extra);
     if parts.pid_namespace != state.pid_namespace {
         tracing::warn!(
