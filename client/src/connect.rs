@@ -116,6 +116,13 @@ impl Connector {
         Self { outage_policy, snapshot_reader: Arc::default(), ..self }
     }
 
+    /// Sets the owner and mode of the root directory, if this client formats the volume.
+    #[must_use]
+    pub fn with_root(mut self, root: Root) -> Self {
+        self.config.root = root;
+        self
+    }
+
     /// Works on `volume` instead.
     #[must_use]
     pub fn with_volume(self, volume: VolumeRef) -> Self {
