@@ -26,6 +26,7 @@ mod holes;
 mod host;
 mod http;
 mod identity;
+mod idmap;
 mod jobs;
 mod linux_calls;
 mod locks;

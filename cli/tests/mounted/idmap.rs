@@ -1,0 +1,51 @@
+//! ID-mapped bind mounts, which containers with a user namespace get.
+
+use crate::{
+    harness::{Cluster, kernel_is_at_least, python},
+    shell::sh,
+};
+
+/// Works in a detached mount of the second path that maps ID 0 to 100000.
+const SCRIPT: &str = r#"
+import ctypes, errno, os, struct, subprocess, sys
+plain, source, refusing = sys.argv[1:]
+libc = ctypes.CDLL(None, use_errno=True)
+OPEN_TREE, MOUNT_SETATTR, AT_FDCWD, AT_EMPTY_PATH, IDMAP = 428, 442, -100, 0x1000, 0x100000
+with subprocess.Popen(["unshare", "--user", "sh", "-c", "echo; read _"], stdin=-1, stdout=-1) as pod:
+    pod.stdout.readline()
+    for name in "uid_map", "gid_map":
+        with open(f"/proc/{pod.pid}/{name}", "w") as file:
+            file.write("0 100000 65536")
+    namespace = os.open(f"/proc/{pod.pid}/ns/user", os.O_RDONLY)
+
+def mapped(path):
+    tree = libc.syscall(OPEN_TREE, AT_FDCWD, path.encode(), 1)
+    attributes = struct.pack("4Q", IDMAP, 0, 0, namespace)
+    failed = libc.syscall(MOUNT_SETATTR, tree, b"", AT_EMPTY_PATH, attributes, ctypes.c_size_t(32))
+    return -ctypes.get_errno() if failed else tree
+
+assert mapped(refusing) == -errno.EINVAL
+os.chmod(source, 0o777)
+os.fchdir(mapped(source))
+os.setegid(100008)
+os.seteuid(100007)
+os.mkdir("directory")
+os.mkfifo("fifo")
+os.symlink("file", "link")
+os.close(os.open("file", os.O_CREAT))
+owner = lambda path: (os.lstat(path).st_uid, os.lstat(path).st_gid)
+for name in "directory", "fifo", "link", "file":
+    assert (owner(name), owner(f"{plain}/{name}")) == ((100007, 100008), (7, 8)), name
+"#;
+
+#[test]
+fn owners_are_mapped_after_a_reload() {
+    if !kernel_is_at_least(6, 12) {
+        return;
+    }
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    cluster.mount_second();
+    sh(&cluster, "chmod 755 .; $P reload mnt2; mkdir mnt3; $P mount data mnt3 --detach -o noidmap");
+    python(SCRIPT, &["mnt", "mnt2", "mnt3"].map(|name| cluster.path(name)));
+}
