@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod check;
+pub(crate) mod csi;
 pub(crate) mod disk;
 mod legend;
 mod manual;
@@ -154,6 +155,9 @@ pub(crate) enum Command {
     /// Serve a volume over S3, and manage the access keys.
     #[command(subcommand)]
     S3(s3::S3Command),
+    /// Run the CSI driver, which provides volumes to Kubernetes.
+    #[command(subcommand)]
+    Csi(csi::CsiCommand),
     /// Limit the bytes and inodes of directory trees, and show their usage.
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
@@ -201,6 +205,7 @@ impl Command {
             Self::Dev(Dev { detach, .. }) | Self::Mount(Mount { detach, .. }) => !*detach,
             Self::Run(_) | Self::Coordinator(_) | Self::Block(_) | Self::Worker(_) => true,
             Self::Volume(VolumeCommand::Export(_)) | Self::S3(s3::S3Command::Serve(_)) => true,
+            Self::Csi(_) => true,
             Self::Backup(backup::BackupCommand::Mount(mount)) => !mount.detach,
             _ => false,
         }

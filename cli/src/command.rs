@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cert;
+pub(crate) mod csi;
 pub(crate) mod dashboard;
 pub(crate) mod default_cluster;
 pub(crate) mod dev;

@@ -20,6 +20,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "nbd", decoders: nbd::fuzz::DECODERS },
     Target { name: "backup", decoders: backup::fuzz::DECODERS },
     Target { name: "s3", decoders: s3::fuzz::DECODERS },
+    Target { name: "csi", decoders: csi::fuzz::DECODERS },
     Target { name: "mapreduce", decoders: mapreduce::fuzz::DECODERS },
     Target { name: "job", decoders: job::fuzz::DECODERS },
     Target { name: "nodes", decoders: nodes::fuzz::DECODERS },

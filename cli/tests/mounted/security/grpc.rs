@@ -113,6 +113,8 @@ fn proto_files() -> Vec<Vec<String>> {
         |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
     // A crate is in the root, or in a folder of the root.
     let crates = entries(Path::new("..")).flat_map(|dir| entries(&dir).chain([dir]));
+    // The CSI driver listens only on local sockets, which their file modes protect.
+    let crates = crates.filter(|dir| !dir.ends_with("frontends/csi"));
     let files = crates.flat_map(|dir| entries(&dir.join("proto")));
     let words = |text: String| {
         let code = text.lines().flat_map(|line| line.split("//").take(1));
@@ -122,7 +124,7 @@ fn proto_files() -> Vec<Vec<String>> {
     files.map(|file| words(fs::read_to_string(file).unwrap())).collect()
 }
 
-/// Every RPC of the workspace, as `package.Service/Method`.
+/// Every RPC of the cluster's network, as `package.Service/Method`.
 pub(super) fn declared_methods() -> BTreeSet<String> {
     let mut methods = BTreeSet::new();
     for words in proto_files() {

@@ -46,6 +46,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
             "metrics",
         ]),
     ),
+    ("csi", Allowed::Only(&["runtime", "client", "fs", "wire", "world"])),
     ("console", Allowed::Only(&["runtime", "client", "monitor", "wire"])),
     (
         "job",
