@@ -12,6 +12,7 @@ mod backups;
 mod bad_input;
 mod cluster;
 mod configuration;
+mod csi;
 mod escapes;
 mod export;
 mod extremes;

@@ -1,0 +1,7 @@
+//! The CSI driver, called through its sockets as Kubernetes would.
+
+mod claims;
+mod crashes;
+mod driver;
+mod hostile;
+mod registration;
