@@ -20,10 +20,16 @@ use crate::{
 /// A snapshot is opened with the mount's cache size divided by this value.
 const CACHE_DIVISOR: u64 = 16;
 const MIN_CACHE_BYTES: u64 = 8 << 20;
+/// While several snapshots are read, the nearby small files that must be read from one before it
+/// prefetches the others: about a third. Readers that divide a set of files among the snapshots
+/// would otherwise load the whole set from each.
+const SHARED_PREFETCH_THRESHOLD: usize = 40;
 
 impl ResizableCache for Fs {
-    fn resize_cache(&self, capacity: u64) {
+    fn resize_cache(&self, capacity: u64, is_shared: bool) {
         self.ctx.resize_cache(capacity);
+        self.ctx.state.lock().prefetch.small_files.threshold =
+            if is_shared { SHARED_PREFETCH_THRESHOLD } else { 0 };
     }
 }
 

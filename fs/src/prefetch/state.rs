@@ -35,6 +35,8 @@ pub(crate) struct MissTracker {
     /// The regions that were prefetched for these misses, by segment and number.
     regions: BTreeSet<(SegmentNo, u32)>,
     last_miss: Option<Time>,
+    /// The window grows only after this many misses.
+    pub threshold: usize,
 }
 
 impl MissTracker {
@@ -76,7 +78,8 @@ impl MissTracker {
     }
 
     fn insert(&mut self, ino: InodeNo, earlier_misses: usize) -> usize {
-        let doublings = earlier_misses.min(MAX_PREFETCH_INODES.ilog2() as usize);
+        let doublings =
+            earlier_misses.saturating_sub(self.threshold).min(MAX_PREFETCH_INODES.ilog2() as usize);
         if self.missed.insert(ino) { 1 << doublings } else { 1 }
     }
 }
@@ -95,6 +98,13 @@ mod tests {
         assert_eq!(misses.record(InodeNo(7), at(12 * 900)), 1);
         assert_eq!(misses.record(InodeNo(13), at(12 * 900)), MAX_PREFETCH_INODES);
         assert_eq!(misses.record(InodeNo(14), at(12 * 900 + 1000)), 1);
+    }
+
+    #[test]
+    fn threshold_delays_the_window() {
+        let mut misses = MissTracker { threshold: 2, ..MissTracker::default() };
+        let windows = [0, 1, 2, 3, 4].map(|ino| misses.record_nearby(InodeNo(ino), 64, Time::ZERO));
+        assert_eq!(windows, [1, 1, 1, 2, 4]);
     }
 
     #[test]

@@ -42,7 +42,8 @@ pub trait SnapshotSource: Send + Sync {
 
 /// A file system whose cache can change its size.
 pub(crate) trait ResizableCache {
-    fn resize_cache(&self, capacity: u64);
+    /// `is_shared` says that several snapshots are being read.
+    fn resize_cache(&self, capacity: u64, is_shared: bool);
 }
 
 struct Open<F> {
@@ -144,11 +145,8 @@ impl<F: ResizableCache> Snapshots<F> {
             (self.budget / all).min(self.budget / INACTIVE_DIVISOR / inactive.max(1));
         let active_share = (self.budget - inactive * inactive_share) / active;
         for snapshot in open.values() {
-            snapshot.fs.resize_cache(if snapshot.is_active {
-                active_share
-            } else {
-                inactive_share
-            });
+            let share = if snapshot.is_active { active_share } else { inactive_share };
+            snapshot.fs.resize_cache(share, active > 1);
         }
     }
 }
@@ -162,7 +160,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     impl ResizableCache for AtomicU64 {
-        fn resize_cache(&self, capacity: u64) {
+        fn resize_cache(&self, capacity: u64, _: bool) {
             self.store(capacity, Relaxed);
         }
     }
