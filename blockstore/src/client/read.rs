@@ -1,13 +1,17 @@
 //! Reads. Any member of a chain can serve a read: the client spreads the load, prefers its own
 //! host, and fails over if a member is slow, not ready or damaged.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{
-    StreamExt,
+    FutureExt as _,
     future::{BoxFuture, ready},
-    stream::FuturesUnordered,
 };
 use world::Time;
 
@@ -50,6 +54,21 @@ enum Outcome {
     Failed(Error),
 }
 
+/// Polls `requests`, and removes the first that completes. `FuturesUnordered` would wake the task
+/// after each poll of a lone request, which costs a mount a thread switch for every read.
+fn poll_first<F: Future + Unpin>(
+    requests: &mut Vec<F>,
+    context: &mut Context<'_>,
+) -> Poll<F::Output> {
+    for index in 0..requests.len() {
+        if let Poll::Ready(output) = requests[index].poll_unpin(context) {
+            drop(requests.remove(index));
+            return Poll::Ready(output);
+        }
+    }
+    Poll::Pending
+}
+
 impl ClientCore {
     /// Reads a range within one chunk. The result is empty if the range is all zeros.
     pub(super) async fn fetch(
@@ -68,7 +87,7 @@ impl ClientCore {
             let mut damaged = Vec::new();
             let members = self.read_order(&chain, offset);
             let mut next = members.iter().copied();
-            let mut requests = FuturesUnordered::new();
+            let mut requests = Vec::new();
             let mut slow = None;
             let read = Read {
                 group: state.group,
@@ -78,7 +97,8 @@ impl ClientCore {
                 length: length as u32,
                 freshness,
             };
-            let start_read = |member| self.read_tagged(&state, &chain, member, read, round);
+            let start_read =
+                |member| Box::pin(self.read_tagged(&state, &chain, member, read, round));
             loop {
                 if requests.is_empty() {
                     match next.next() {
@@ -92,7 +112,8 @@ impl ClientCore {
                 } else {
                     self.world.clock.now() + self.hedging.lock().delay(length)
                 };
-                let Ok(answer) = self.world.until(hedge, requests.next()).await else {
+                let answer = poll_fn(|context| poll_first(&mut requests, context));
+                let Ok((server, outcome)) = self.world.until(hedge, answer).await else {
                     let tried = members.len() - next.len();
                     if self.may_hedge(members[tried - 1].server, members[tried].server) {
                         slow = members.get(tried - 1);
@@ -100,7 +121,6 @@ impl ClientCore {
                     }
                     continue;
                 };
-                let Some((server, outcome)) = answer else { continue };
                 match outcome {
                     Outcome::Bytes(bytes) => {
                         state.tracker.lock().blocked_by = None;
