@@ -18,7 +18,7 @@ use rand_xoshiro::{
 use super::{
     Input, large_file,
     results::NOT_MEASURED,
-    single_mount::{SMALL_FILE, rate, timed},
+    single_mount::{SMALL_FILE, backdate, rate, timed},
 };
 use crate::{
     cluster::{Cluster, TestDir, run_checked},
@@ -64,12 +64,14 @@ fn in_parallel<T: Sync, R: Send>(
     })
 }
 
-/// Creates and syncs `count` files below `root`.
-fn create(root: &Path, count: u64) -> Result<()> {
+/// Creates and syncs `count` files below `root`. Calls `finish` on each after its write.
+fn create(root: &Path, count: u64, finish: fn(&fs::File) -> Result<()>) -> Result<()> {
     let fill_directory = |first: &u64| {
         fs::create_dir_all(directory_of(root, *first))?;
         for number in *first..count.min(first + FILES_PER_DIRECTORY) {
-            fs::File::create_new(path_of(root, number))?.write_all(&content_of(number))?;
+            let mut file = fs::File::create_new(path_of(root, number))?;
+            file.write_all(&content_of(number))?;
+            finish(&file)?;
         }
         supervisor::extend_deadline()
     };
@@ -104,7 +106,7 @@ fn read_epoch(root: &Path, mut numbers: Vec<u64>, seed: u64) -> Result<(f64, Vec
 pub(super) fn loader(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
     let count = input.percent_of_files(LOADER_FILES);
     // The writer's mount is gone before the reads, so that they revoke none of its locks.
-    create(&test_dir.cold()?.dir, count)?;
+    create(&test_dir.cold()?.dir, count, backdate)?;
     let live = test_dir.cold()?;
     let (cold, read) = read_epoch(&live.dir, (0..count).collect(), 1)?;
     let (warm, _) = read_epoch(&live.dir, read, 2)?;
@@ -143,9 +145,9 @@ fn walk_and_remove(root: &Path, count: u64) -> Result<[f64; 2]> {
 pub(super) fn many_files(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
     let mount = cluster.mount("many")?;
     let (root, count) = (mount.path.join(name), input.percent_of_files(MANY_FILES));
-    create(&root, count / 10)?;
+    create(&root, count / 10, |_| Ok(()))?;
     let [few_walk, few_removal] = walk_and_remove(&root, count / 10)?;
-    create(&root, count)?;
+    create(&root, count, |_| Ok(()))?;
     large_file::write_and_read(&mount.path, input.mib)?;
     let [all_walk, all_removal] = walk_and_remove(&root, count)?;
     let peak = peak_memory_of(mount.pid)? as f64 / f64::from(1 << 20);

@@ -9,7 +9,11 @@ use rand_xoshiro::{
 };
 use rustix::fs::{Advice, fadvise};
 
-use super::{Input, results::NOT_MEASURED, single_mount::timed};
+use super::{
+    Input,
+    results::NOT_MEASURED,
+    single_mount::{backdate, timed},
+};
 use crate::{
     cluster::TestDir,
     measure::{is_resident, system_cpu_time},
@@ -31,8 +35,8 @@ const RANDOM_READS: u64 = 200;
 fn write(dir: &Path, mib: u64) -> Result<f64> {
     let mut data = vec![0; RANDOM_DATA_MIB * IO_SIZE];
     SplitMix64::seed_from_u64(1).fill_bytes(&mut data);
-    timed(|| {
-        let mut file = fs::File::create_new(dir.join(FILE_NAME))?;
+    let mut file = fs::File::create_new(dir.join(FILE_NAME))?;
+    let seconds = timed(|| {
         for number in 0..mib {
             let buffer = &mut data[number as usize % RANDOM_DATA_MIB * IO_SIZE..][..IO_SIZE];
             for start in (0..IO_SIZE).step_by(BLOCK_SIZE) {
@@ -42,7 +46,10 @@ fn write(dir: &Path, mib: u64) -> Result<f64> {
             file.write_all(buffer)?;
         }
         Ok(file.sync_all()?)
-    })
+    })?;
+    backdate(&file)?;
+    file.sync_all()?;
+    Ok(seconds)
 }
 
 fn check_offset(buffer: &[u8], offset: u64) -> Result<()> {

@@ -5,7 +5,7 @@ use std::{
     io::Write as _,
     path::Path,
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context as _, Result};
@@ -33,6 +33,12 @@ pub(super) fn timed(work: impl FnOnce() -> Result<()>) -> Result<f64> {
 /// Returns operations per second, given that `work` does `count` of them.
 pub(super) fn rate(count: usize, work: impl FnOnce() -> Result<()>) -> Result<f64> {
     Ok(count as f64 / timed(work)?)
+}
+
+/// Makes a file look a day old. Plumeria reads a file that another mount has just changed without
+/// the page cache, which is not the case that the read workloads measure.
+pub(super) fn backdate(file: &fs::File) -> Result<()> {
+    Ok(file.set_modified(SystemTime::now() - Duration::from_secs(24 * 3600))?)
 }
 
 /// Creates `count` files of 4 KiB in `dir`, one after the other.
