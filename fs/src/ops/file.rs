@@ -225,7 +225,9 @@ impl Tx<'_> {
         if length == 0 {
             return Ok(offset);
         }
-        if !self.admitted && self.state.exceeds_dirty_limit(length, self.ctx.config.cache_bytes) {
+        if !self.admitted
+            && self.state.exceeds_dirty_limit(ino, length, self.ctx.config.cache_bytes)
+        {
             return Err(Need::Admission.into());
         }
         self.need_allocation_map(ino)?;

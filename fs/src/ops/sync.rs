@@ -26,6 +26,9 @@ impl Fs {
         {
             self.driver.acquire_shared(ino).await?;
         }
+        if let Some(cached) = self.ctx.state.lock().cache.inode_mut(ino) {
+            cached.was_synced = true;
+        }
         let mut deadline = self.ctx.new_deadline();
         self.wait_for_data(&mut deadline, self.writeback.write_for_commit(ino)).await?;
         self.take_writeback_error(ino)?;

@@ -7,7 +7,15 @@
 //!
 //! These are shares of what [`ExternalMemory`] leaves of the configured size.
 
-use crate::{cache::state::INODE_COST, state::State};
+use crate::{
+    cache::state::{INODE_COST, entry::CachedInode},
+    layout::geometry::InodeNo,
+    state::State,
+    writeback::state::throttle::hard_limit,
+};
+
+/// The dirty bytes of a synced file up to which its writes pass the throttle.
+const MAX_UNTHROTTLED_BYTES: u64 = 2 << 20;
 
 /// The bytes of a mount that are outside its cache and its journal, but count against the capacity.
 /// They are updated periodically.
@@ -54,9 +62,16 @@ impl State {
         self.dirty_cost() > self.throttle.background_threshold(self.available(capacity))
     }
 
-    /// Whether a write of `length` bytes must wait for the throttle.
-    pub(crate) fn exceeds_dirty_limit(&self, length: u64, capacity: u64) -> bool {
-        !self.throttle.has_room(self.dirty_cost() + length, self.available(capacity))
+    /// Whether a write of `length` bytes to `ino` must wait for the throttle. A file that has been
+    /// synced may pass, because its data can leave through the journal while write-back is stalled.
+    pub(crate) fn exceeds_dirty_limit(&self, ino: InodeNo, length: u64, capacity: u64) -> bool {
+        let (dirty, available) = (self.dirty_cost() + length, self.available(capacity));
+        let is_exempt = |cached: &CachedInode| {
+            cached.was_synced
+                && cached.data.dirty_bytes() + length <= MAX_UNTHROTTLED_BYTES
+                && dirty < hard_limit(available)
+        };
+        !self.throttle.has_room(dirty, available) && !self.cache.inode(ino).is_some_and(is_exempt)
     }
 
     /// Whether changes must wait for a commit and a checkpoint. They never wait on a full disk,

@@ -165,6 +165,25 @@ fn sync_that_does_not_fit_leaves_the_journal_to_others() {
 }
 
 #[test]
+fn synced_file_is_not_throttled_behind_stalled_data() {
+    simulate(|world| async move {
+        let setup = Setup::new(world.clone(), KIB).await;
+        assert!(setup.syncs().await);
+        let _stall = setup.disk.chains.write().await;
+        let bulk = setup.mount.file(ROOT, "bulk", b"").await;
+        let block = Bytes::from(vec![2; 64 * KIB]);
+        for offset in (0..).step_by(block.len()) {
+            let write = setup.mount.fs.write(bulk, offset, block.clone());
+            if world.until(world.clock.now() + Duration::from_secs(1), write).await.is_err() {
+                break;
+            }
+        }
+        setup.write(0, 128 * KIB, 3).await;
+        assert!(setup.syncs().await);
+    });
+}
+
+#[test]
 fn late_write_does_not_undo_a_sync() {
     simulate(|world| async move {
         let setup = Setup::new(world.clone(), 256 * KIB).await;

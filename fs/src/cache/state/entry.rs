@@ -36,6 +36,8 @@ pub(crate) struct CachedInode {
     pub stale_past_eof: bool,
     /// The dirty data may include an append, of which a crash must keep all or nothing.
     pub has_appends: bool,
+    /// A program has synced the file, and probably will again.
+    pub was_synced: bool,
     /// Pages that are being discarded. They read as zeros whatever the disk still holds.
     pub discarding: Range<u64>,
     /// The file's key in the write-back queue, if it is queued.
@@ -73,6 +75,7 @@ impl CachedInode {
             changed: false,
             busy: false,
             has_appends: false,
+            was_synced: false,
             discarding: 0..0,
             queue_key: None,
             referenced: true,
