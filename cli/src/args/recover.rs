@@ -39,9 +39,10 @@ pub(crate) enum Recover {
     /// Continue with the data of block servers that were restored from old images.
     ///
     /// Such a server waits while no running server has a newer copy of its data, and `plumeria
-    /// health` reports that. This command gives up the changes since the images for good: newer
-    /// copies that return later are overwritten. Start the servers that have them instead, if they
-    /// still exist. Unmount the volumes first, and run `plumeria fsck --repair` afterwards.
+    /// health` reports that. This command gives up the changes since the images for good, and
+    /// those that were then only in a mount's journal. Newer copies that return later are
+    /// overwritten, so start their servers instead if they still exist. Unmount the volumes first,
+    /// and run `plumeria fsck --repair` afterwards.
     ///
     /// Exit codes: 4 the loss is accepted, 1 a server does not wait for a consent.
     AcceptRollback(RollbackTarget),

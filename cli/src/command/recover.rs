@@ -104,7 +104,8 @@ async fn accept_rollback(
     rollback::accept(world, &Client::find(&target.cluster)?, &target.servers, timeout).await?;
     output.json(&json!({"servers": target.servers}));
     output.line(&format!(
-        "next: run `plumeria fsck {} --repair`, with `--volume` for each further volume",
+        "next: follow `plumeria health {0}` until no dead client is left, then run `plumeria fsck \
+         {0} --repair` for each volume",
         quoted(&target.cluster)
     ));
     let servers: Vec<String> = target.servers.iter().map(u64::to_string).collect();
