@@ -49,8 +49,10 @@ fn crashed_daemon_is_replaced_and_reported() {
     kill(driver.daemon());
 
     for target in ["one", "two"] {
-        wait_until("a new mount", || driver.target(target).read_dir().is_ok());
-        assert!(driver.problem(&id, target).unwrap().contains("recreate the pod"));
+        let is_reported =
+            || driver.problem(&id, target).is_some_and(|it| it.contains("recreate the pod"));
+        wait_until("a new mount", || is_reported() && driver.target(target).read_dir().is_ok());
+        assert!(is_reported());
     }
     driver.sh("cmp expected pods/one/file; echo more > pods/one/new; grep more pods/two/new
         touch pods/two/x 2>&1 | grep Read-only; test $(grep -c \" $PWD/pods/\" /proc/mounts) = 2");

@@ -247,9 +247,9 @@ fn not_provisioned(handle: &Handle) -> Status {
 }
 
 async fn check_may_hold_claims(directory: &Directory<'_>, handle: &Handle) -> Result<(), Failure> {
-    if directory.ino.is_in_snapshots() || directory.fs.quota_root(directory.ino).await?.is_some() {
+    if directory.fs.quota_root(directory.ino).await?.is_some() {
         return Err(Status::invalid_argument(format!(
-            "{handle} would be inside a quota or a snapshot: change the parameter `directory`"
+            "{handle} would be inside a quota: change the parameter `directory`"
         ))
         .into());
     }

@@ -10,6 +10,8 @@ use crate::{
 };
 
 const DEFAULT_DIRECTORY: &str = "/kubernetes";
+/// A real directory of this name in the root would hide the volume's snapshots.
+const SNAPSHOTS: &str = ".snapshots";
 /// Pods run as any user, and the kubelet does not change the owner.
 const DEFAULT_MODE: u32 = 0o777;
 /// A longer name is replaced by its hash.
@@ -62,7 +64,10 @@ impl Parameters {
             }
         }
         let invalid = |rule: String| format!("invalid parameter volume or directory: {rule}");
-        Handle::new(volume, directory).map_err(invalid)?;
+        let parent = Handle::new(volume, directory).map_err(invalid)?;
+        if parent.names.first().is_some_and(|name| name == SNAPSHOTS) {
+            return Err(invalid(format!("/{SNAPSHOTS} is reserved for snapshots")));
+        }
         let path = format!("{directory}/{}", directory_name(name));
         Ok(Self { handle: Handle::new(volume, &path).map_err(invalid)?, settings })
     }
@@ -113,6 +118,7 @@ mod tests {
             ("directory", ""),
             ("directory", "/a/.."),
             ("directory", "/a#b"),
+            ("directory", "//.snapshots/a"),
             ("volume", "a:b"),
             ("mode", "17777"),
             ("uid", "4294967295"),
