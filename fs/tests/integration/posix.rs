@@ -330,7 +330,7 @@ async fn write_back_error_is_reported_once() {
     let (a, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
     let b = volume.mount().await;
     // Too large to be journaled inline.
-    let large = |byte: u8| Bytes::from(vec![byte; 30_000]);
+    let large = |byte: u8| Bytes::from(vec![byte; 200_000]);
     let ino = a.file(ROOT, "f", &large(1)).await;
     a.fs.open(ino, false).await.unwrap();
     a.fs.fsync(ino).await.unwrap();
