@@ -25,7 +25,7 @@ const SWEEP_STEP: usize = 1024;
 /// The inodes that are visited for each new entry, and in each step of an eviction. An inode is
 /// packed at its second visit, so this keeps up even if half of the entries are pinned.
 const INODE_VISITS: u64 = 4;
-/// This many entries of inodes are packed only if the cache is full.
+/// This many entries of inodes are packed only if they take half of the cache, or it is full.
 const MIN_UNPACKED_INODES: u64 = 4096;
 
 /// Identifies an entry of the cache.
@@ -59,7 +59,8 @@ impl Cache {
     /// Evicts entries until the cache and `other_bytes` fit `capacity`, or the work limit is hit.
     pub(crate) fn evict(&mut self, capacity: u64, other_bytes: u64) {
         let added = std::mem::take(&mut self.added_inodes);
-        if added > 0 && self.entry_bytes() > (capacity / 8).max(MIN_UNPACKED_INODES * INODE_COST) {
+        let entry_limit = (MIN_UNPACKED_INODES * INODE_COST).clamp(capacity / 8, capacity / 2);
+        if added > 0 && self.entry_bytes() > entry_limit {
             self.visit_inodes((INODE_VISITS * added).min(MAX_STEPS));
         }
         let excess = (self.bytes() + other_bytes).saturating_sub(capacity);
