@@ -71,12 +71,14 @@ async fn packed_inodes_need_no_read_and_follow_revocations() {
     let volume = Volume::new().await;
     let files = create_empty_files(&volume).await;
     let small = mount_with_limit(&volume).await;
-    assert_eq!(total_size(&small, &files).await, 0);
+    // The prefetches of the first walk overfill the cache, which evicts pages of the directory.
+    for _ in 0..2 {
+        assert_eq!(total_size(&small, &files).await, 0);
+    }
     let before = small.disk.traffic().read_bytes;
     assert_eq!(total_size(&small, &files).await, 0);
-    // Only pages of the directory may have been evicted.
     let read = small.disk.traffic().read_bytes - before;
-    assert!(read < 128 << 10, "the second walk read {read} bytes");
+    assert!(read < 128 << 10, "the last walk read {read} bytes");
     assert_within_limit(&small);
 
     let writer = volume.mount().await;

@@ -3,7 +3,8 @@
 //!
 //! Pages and stream buffers share one clock. Inodes have their own, in the order of their numbers,
 //! which [packs](super::packed) them once their entries take an eighth of the cache. Packed inodes
-//! are evicted only while they take more than a quarter, so a stream does not displace them.
+//! are evicted only while they take more than a quarter, or most of what dirty data leaves, so a
+//! stream does not displace them.
 
 use std::collections::VecDeque;
 
@@ -73,7 +74,7 @@ impl Cache {
             if self.entry_bytes() > clean_capacity / 8 {
                 self.visit_inodes(INODE_VISITS);
             }
-            if self.packed.memory() > clean_capacity / 4 {
+            if self.packed.memory() > (capacity / 4).min(clean_capacity / 4 * 3) {
                 self.evict_packed();
             }
             self.visit_next_key();
