@@ -22,7 +22,9 @@ pub(super) fn check(path: &Path) -> Result<()> {
 
 /// Replaces the section of `report`, and redraws the chart.
 pub(super) fn write(path: &Path, report: &Report, options: &CompareOptions) -> Result<()> {
-    let content = report.render(Format::Markdown) + &describe_run(report, options)?;
+    let (table, run) = (report.render(Format::Markdown), describe_run(report, options)?);
+    // The heading is between the markers, so that a section without results is invisible.
+    let content = format!("## {}\n\n{table}{run}", report.section.title);
     let page = replace_section(&read(path)?, report.section.name, &content)?;
     let chart = path.with_file_name(CHART);
     chart.parent().map_or(Ok(()), fs::create_dir_all)?;
