@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/plumeria/targe
 # The stand-in for the next release, to which `rolling-upgrade` upgrades. Only the command line is compiled once more.
 NEXT = cargo build --release --quiet --workspace --features plumeria-cli/next-version --bin plumeria-next
 
-.PHONY: help demo check test build deb need endurance test-all test-old-kernel test-units crash bench clean
+.PHONY: help demo check test build deb image manifests need endurance test-all test-old-kernel test-units test-kubernetes crash bench clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -18,6 +18,12 @@ build: need ## build the plumeria binary
 deb: build ## build a Debian package in the build cache, and print its path
 	@./scripts/need dpkg-dev
 	@./scripts/package/build-deb "$(CARGO_TARGET_DIR)/release/plumeria" "$(CARGO_TARGET_DIR)/deb"
+
+image: build ## build a container image in the build cache without Docker, and print its path
+	@./scripts/package/build-image "$(CARGO_TARGET_DIR)/release/plumeria" "$(CARGO_TARGET_DIR)/image"
+
+manifests: build ## render the plain Kubernetes manifests from the Helm chart, and validate them
+	@./scripts/kubernetes/manifests --write
 
 demo: build ## mount a cluster, run the main job on it, stop it (KEEP=1 keeps the data)
 	cargo build --release --quiet --workspace --bin plumeria-bench
@@ -39,6 +45,9 @@ test-old-kernel: need ## run the mounted tests on Debian 12's Linux 6.1 under QE
 test-units: build ## run the systemd units under a real systemd in a container, as root
 	@./scripts/need systemd-container iproute2 libnbd-bin procps curl openssl
 	@./scripts/package/check-units
+
+test-kubernetes: build ## install the Helm chart on a real kubelet under QEMU and use it, as root (ARGS=--help)
+	@./scripts/kubernetes/test $(ARGS)
 
 endurance: build ## run real programs on two mounts with default settings (DURATION=30m SEED=1)
 	@./scripts/need fio git sqlite3
