@@ -80,7 +80,7 @@ async fn renamed_file_is_complete_after_crash() {
     let other_name = m.file(ROOT, "over", b"older").await;
     m.fs.fsync(other_name).await.unwrap();
     for (from, to) in [("one", "fresh"), ("two", "over")] {
-        m.file(ROOT, from, &[7; 70_000]).await;
+        m.file(ROOT, from, &vec![7; 200_000]).await;
         m.fs.rename(ROOT, from.as_bytes(), ROOT, to.as_bytes(), RenameMode::Replace).await.unwrap();
     }
     m.file(ROOT, "left", &[8; 5000]).await;
@@ -96,8 +96,8 @@ async fn renamed_file_is_complete_after_crash() {
     let other = volume.mount().await;
     volume.locks.kill(dead).await.unwrap();
     for (name, content) in [
-        ("fresh", vec![7; 70_000]),
-        ("over", vec![7; 70_000]),
+        ("fresh", vec![7; 200_000]),
+        ("over", vec![7; 200_000]),
         ("right", vec![8; 5000]),
         ("left", vec![9; 6000]),
     ] {
@@ -207,7 +207,7 @@ async fn trimmed_journal_survives_power_loss() {
 async fn undone_unlink_keeps_the_data() {
     let volume = Volume::new().await;
     let (m, faulty_disk) = volume.mount_faulty(0, 0).await;
-    let ino = m.file(ROOT, "f", &[7; 90_000]).await;
+    let ino = m.file(ROOT, "f", &vec![7; 200_000]).await;
     m.fs.fsync(ino).await.unwrap();
     m.fs.unlink(ROOT, b"f").await.unwrap();
     faulty_disk
@@ -224,7 +224,10 @@ async fn undone_unlink_keeps_the_data() {
     let last = volume.mount().await;
     volume.locks.kill(dead).await.unwrap();
     if let Some(found) = last.find(ROOT, "f").await {
-        assert!(last.content(found.attributes.ino).await == [7; 90_000], "the file lost its data");
+        assert!(
+            last.content(found.attributes.ino).await == vec![7; 200_000],
+            "the file lost its data"
+        );
     }
 }
 
