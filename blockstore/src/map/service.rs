@@ -163,7 +163,7 @@ impl MapServer {
     pub(super) async fn run_monitor(&self) -> Result<(), MapError> {
         let deadline = self.world.clock.now() + self.config.lease;
         self.check_leader(deadline).await?;
-        self.record_disk_versions(deadline).await?;
+        rollbacks::Rollbacks(self).record_disk_versions(deadline).await?;
         for command in self.due() {
             monitor::log_command(&command);
             self.propose(&command, deadline).await?;

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::MapServer;
+use super::{MapServer, rollbacks::Rollbacks};
 use crate::{
     bug::InternalBug,
     ids::ServerId,
@@ -91,7 +91,7 @@ impl MapServer {
         if !claim.knows_epochs {
             self.check_without_epochs(server)?;
         }
-        self.check_not_rolled_back(claim, &call, deadline).await?;
+        Rollbacks(self).check_not_rolled_back(claim, &call, deadline).await?;
         if let Call::Register(registration) = &mut call {
             self.distrust_old_copy(claim, registration);
         }
@@ -172,7 +172,7 @@ impl MapServer {
         let slow = self.leader.lock().slow.excluded(now);
         let journal_losses = self.journal_losses();
         let waiting = self.waiting_servers();
-        let rolled_back = self.rolled_back_servers();
+        let rolled_back = Rollbacks(self).rolled_back_servers();
         let (clones, failures) = self.with_processes(|processes| processes.clones_and_failures());
         let reweighting = {
             let mut leader = self.leader.lock();

@@ -2,7 +2,7 @@
 
 use world::Time;
 
-use super::{LeaderState, MapServer, SETTINGS_VERSION};
+use super::{LeaderState, MapServer, SETTINGS_VERSION, rollbacks::Rollbacks};
 use crate::map::{
     Setting,
     api::{Change, MapError, configure_before_version_6},
@@ -44,7 +44,7 @@ impl MapServer {
             return configure_before_version_6(self, setting, deadline).await;
         }
         if let Setting::AcceptRollback(servers) = &setting {
-            return self.consent_to_rollback(servers, deadline).await;
+            return Rollbacks(self).consent_to_rollback(servers, deadline).await;
         }
         let leaving = match &setting {
             Setting::BeginMaintenance { servers, .. } => servers.clone(),

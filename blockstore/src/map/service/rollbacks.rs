@@ -38,7 +38,7 @@ pub(super) async fn run(map: Weak<MapServer>, world: World, mut reports: watch::
         let deadline = world.clock.now() + lease;
         // The monitor repeats a command that fails.
         if map.check_leader(deadline).await.is_ok() {
-            let _ = map.record_disk_versions(deadline).await;
+            let _ = Rollbacks(&map).record_disk_versions(deadline).await;
         }
         drop(map);
         world.clock.sleep(lease / MAX_COMMANDS_PER_LEASE).await;
@@ -78,17 +78,20 @@ impl LeaderState {
     }
 }
 
-impl MapServer {
+/// The part of the map's service that deals with old images.
+pub(super) struct Rollbacks<'a>(pub(super) &'a MapServer);
+
+impl Rollbacks<'_> {
     /// Records the disk versions of all servers with one command, because each command wakes the clients.
     pub(super) async fn record_disk_versions(&self, deadline: Time) -> Result<(), MapError> {
         let reports = {
-            let leader = self.leader.lock();
-            self.with_map(|map| leader.new_disk_versions(map))
+            let leader = self.0.leader.lock();
+            self.0.with_map(|map| leader.new_disk_versions(map))
         };
-        if reports.is_empty() || self.log.version() < DISK_VERSIONS_VERSION {
+        if reports.is_empty() || self.0.log.version() < DISK_VERSIONS_VERSION {
             return Ok(());
         }
-        self.propose(&Command::RecordDiskVersions(reports), deadline).await.map(drop)
+        self.0.propose(&Command::RecordDiskVersions(reports), deadline).await.map(drop)
     }
 
     /// Fails if `call` comes from an old image that must not serve yet.
@@ -99,19 +102,19 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         let server = call.server();
-        let is_rolled_back = || self.with_map(|map| map.is_rolled_back(server, claim));
+        let is_rolled_back = || self.0.with_map(|map| map.is_rolled_back(server, claim));
         if !is_rolled_back() || InternalBug::AdmitOldImage.is_enabled() {
             return Ok(());
         }
         // A deposed leader may not know that the rollback was accepted.
-        self.log.barrier(deadline).await?;
+        self.0.log.barrier(deadline).await?;
         let incarnation = match call {
             _ if !is_rolled_back() => return Ok(()),
             Call::Register(new) => return self.admit_old_image(new, deadline).await,
             Call::Heartbeat(heartbeat) => heartbeat.incarnation,
             Call::News(_, incarnation, _) => *incarnation,
         };
-        self.check(server, incarnation)?;
+        self.0.check(server, incarnation)?;
         // The call may only be late, so this changes nothing. A process that was resumed from an image
         // of its memory stops serving, and registers again.
         Err(MapError::Expired(server))
@@ -125,27 +128,28 @@ impl MapServer {
                 "block server {server} runs on an old image of its disk, and waits because {reason}"
             )))
         };
-        self.with_processes(|processes| processes.check_not_running(new))?;
-        let row = self.with_map(|map| map.servers.get(&server).map(|it| (it.up, it.incarnation)));
+        self.0.with_processes(|processes| processes.check_not_running(new))?;
+        let row = self.0.with_map(|map| map.servers.get(&server).map(|it| (it.up, it.incarnation)));
         let Some((false, incarnation)) = row else {
             return wait("its previous lease has not expired");
         };
-        let now = self.world.clock.now();
-        let last = self.leader.lock().rolled_back.0.insert(server, now + ATTEMPT_LIFETIME);
+        let now = self.0.world.clock.now();
+        let last = self.0.leader.lock().rolled_back.0.insert(server, now + ATTEMPT_LIFETIME);
         if last.is_none_or(|expiry| expiry <= now) {
             tracing::warn!(%server, "block server runs on an old image of its disk; its data is not used");
         }
-        if self.with_map(|map| map.rows.iter().any(|row| row.can_lose(server, &map.servers))) {
-            self.propose(&Command::Abandon { server, incarnation }, deadline).await?;
+        if self.0.with_map(|map| map.rows.iter().any(|row| row.can_lose(server, &map.servers))) {
+            self.0.propose(&Command::Abandon { server, incarnation }, deadline).await?;
         }
         let chains = self
+            .0
             .with_map(|map| map.rows.iter().filter(|row| row.replica(server).is_some()).count());
         if chains > 0 {
             return wait(&format!(
                 "no running server has a current copy of {chains} of its groups; see `plumeria health`"
             ));
         }
-        match self.journal_risk(server) {
+        match self.0.journal_risk(server) {
             Some(risk) => wait(&risk),
             None => self.accept_rollback(vec![server], deadline).await,
         }
@@ -165,7 +169,7 @@ impl MapServer {
             };
             match waiting.iter().find(|it| it.server == id) {
                 Some(found) if found.unavailable_groups > 0 => needed.push(id),
-                None if self.with_map(is_held) => {
+                None if self.0.with_map(is_held) => {
                     return Err(MapError::NotYet(format!(
                         "block server {id} is not running on an old image"
                     )));
@@ -181,8 +185,8 @@ impl MapServer {
     }
 
     pub(super) fn rolled_back_servers(&self) -> Vec<RolledBackServer> {
-        let (now, mut leader) = (self.world.clock.now(), self.leader.lock());
-        self.with_map(|map| leader.rolled_back_servers(map, now))
+        let (now, mut leader) = (self.0.world.clock.now(), self.0.leader.lock());
+        self.0.with_map(|map| leader.rolled_back_servers(map, now))
     }
 
     async fn accept_rollback(
@@ -191,8 +195,8 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         // A chain must not continue with the first of these servers before the others have registered.
-        self.leader.lock().down.reset(&servers);
-        let (setting, now) = (Setting::AcceptRollback(servers), self.world.clock.wall().seconds);
-        self.propose(&Command::Configure { setting, now }, deadline).await.map(drop)
+        self.0.leader.lock().down.reset(&servers);
+        let (setting, now) = (Setting::AcceptRollback(servers), self.0.world.clock.wall().seconds);
+        self.0.propose(&Command::Configure { setting, now }, deadline).await.map(drop)
     }
 }

@@ -34,7 +34,9 @@ impl Operator {
         image.lose_power(rng.between(0, 101));
         let version = stamp_version(&image);
         // An image cannot be recognized before the map has recorded a later state of the disk.
-        let is_old = move |it: &mut Schedule| it.has_recorded_after(server, version);
+        let is_old = move |it: &mut Schedule| {
+            it.servers.map_group.inspect(|map| map.disk_version(ServerId(server))) > version
+        };
         let clock = &self.world.clock;
         if self.world.until(clock.now() + CHANGE_TIMEOUT, self.act_until(is_old)).await.is_err() {
             return;
@@ -75,10 +77,6 @@ fn stamp_version(disk: &SimDisk) -> u64 {
 }
 
 impl Schedule {
-    fn has_recorded_after(&self, server: NodeAddr, version: u64) -> bool {
-        self.servers.map_group.inspect(|map| map.disk_version(ServerId(server))) > version
-    }
-
     /// Stops all of these servers at the same moment, so that they stay in their chains.
     fn take_out_and_freeze(&mut self, server: NodeAddr, others: &[NodeAddr]) -> bool {
         let is_taken_out = self.try_take_out(&[server]);
