@@ -229,17 +229,21 @@ async fn transfer_locks(connection: &Connection, state: &MountState) -> bool {
 }
 
 async fn send(channel: &Channel, message: &Message) -> Outcome {
-    channel.send(message).await.or_fail(Kind::Failed, || "its daemon has given up or died".into())
+    channel.send(message).await.or_fail(Kind::Failed, daemon_is_gone)
 }
 
 async fn receive(world: &World, channel: &Channel, deadline: Time) -> Outcome<Frame> {
     let received = world.until(deadline, channel.receive()).await;
     let received = received.or_fail(Kind::Unreachable, || "its daemon does not answer".into())?;
-    let frame = received.or_fail(Kind::Failed, || "its daemon has given up or died".into())?;
+    let frame = received.or_fail(Kind::Failed, daemon_is_gone)?;
     match frame.message {
         Message::Refused { reason } => Err(Failure::new(Kind::Failed, reason)),
         _ => Ok(frame),
     }
+}
+
+fn daemon_is_gone() -> String {
+    "its daemon has given up or died; see that daemon's log for the cause".into()
 }
 
 fn unexpected() -> Failure {
