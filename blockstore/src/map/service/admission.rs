@@ -98,10 +98,11 @@ impl MapServer {
         let known = call.known();
         if let Call::Heartbeat(heartbeat) = &call {
             let mut leader = self.leader.lock();
-            let until = self.world.clock.now() + self.lease();
+            let now = self.world.clock.now();
             if self.check(server, heartbeat.incarnation).is_ok() {
-                let lease = leader.lease_mut(server, heartbeat.incarnation, until);
+                let lease = leader.lease_mut(server, heartbeat.incarnation, now + self.lease());
                 lease.knows_epochs = claim.knows_epochs;
+                lease.report.connected_at = Some(now);
                 let recorded = claim.recorded.map_or(0, |stamp| stamp.version);
                 if recorded > lease.disk_version {
                     lease.disk_version = recorded;

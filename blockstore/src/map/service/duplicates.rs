@@ -61,7 +61,7 @@ impl Drop for OpenPoll<'_> {
         let mut leader = self.leader.lock();
         let lease = leader.servers.get_mut(&self.server);
         if let Some(lease) = lease.filter(|lease| lease.report.polls_until == self.deadline) {
-            lease.report.polls_until = Time::ZERO;
+            (lease.report.polls_until, lease.report.connected_at) = (Time::ZERO, None);
         }
     }
 }
@@ -132,7 +132,9 @@ impl Processes<'_> {
         let timeout = lease / 2;
         let is_polling =
             report.polls_until != Time::ZERO && now.since(report.polls_until) < timeout;
-        let wait_until = if is_polling {
+        // A server whose poll was lost in the network sends only heartbeats until that times out.
+        let is_renewing = report.connected_at.is_some_and(|at| now.since(at) < timeout);
+        let wait_until = if is_polling || is_renewing {
             first + timeout
         } else if !contacted && new.past == RestartState::Lost {
             self.leader.since + timeout.min(MAX_FIRST_CONTACT_TIME)

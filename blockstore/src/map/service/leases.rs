@@ -65,6 +65,8 @@ pub(super) struct SpaceReport {
     pub(super) received: Time,
     /// The deadline of the server's latest poll for news. Zero if the server has abandoned it.
     pub(super) polls_until: Time,
+    /// When the last heartbeat arrived, unless the server has abandoned a poll since.
+    pub(super) connected_at: Option<Time>,
     /// The poll should end, so that the server sends a heartbeat.
     pub(super) requested: bool,
 }

@@ -75,6 +75,12 @@ fn assert_waits(result: &Result<(), MapError>, reason: &str) {
 }
 
 #[tokio::test]
+async fn current_copy_waits_while_the_original_renews_without_a_poll() {
+    let it = Fixture::new().await;
+    assert_waits(&it.register(it.current, RestartState::Lost).await, "may still be running");
+}
+
+#[tokio::test]
 async fn resumed_memory_gets_no_lease() {
     let it = Fixture::new().await;
     assert_eq!(it.renew(it.image).await, Err(MapError::Expired(ServerId(1))));
@@ -90,7 +96,7 @@ async fn old_image_waits_after_any_stop_and_the_current_disk_does_not() {
     it.expire(&[1, 2, 3]).await;
     for past in [Clean, Lost, Nothing, Unbroken] {
         for image in [it.image, None] {
-            assert_waits(it.register(image, past).await, "current copy of 8 of its groups");
+            assert_waits(&it.register(image, past).await, "current copy of 8 of its groups");
         }
     }
     let listed = it.map.status(Time::NEVER).await.unwrap().rolled_back.remove(0);
@@ -104,8 +110,8 @@ async fn consent_needs_a_waiting_server() {
     let it = Fixture::new().await;
     it.expire(&[1, 2, 3]).await;
     let consent = || it.map.configure(Setting::AcceptRollback(vec![ServerId(1)]), Time::NEVER);
-    assert_waits(consent().await, "is not running on an old image");
-    assert_waits(it.register(it.image, RestartState::Clean).await, "current copy");
+    assert_waits(&consent().await, "is not running on an old image");
+    assert_waits(&it.register(it.image, RestartState::Clean).await, "current copy");
     consent().await.unwrap();
     assert_eq!(it.register(it.image, RestartState::Clean).await, Ok(()));
 }

@@ -6,7 +6,7 @@ use world::Time;
 
 use super::{
     registration,
-    service::{heartbeat, register_three, solo},
+    service::{LEASE, heartbeat, register_three, solo},
 };
 use crate::{
     disk::Fence,
@@ -40,6 +40,7 @@ async fn snapshots_and_version_4_servers_exclude_each_other() {
     }
     assert_eq!(map.snapshot(MAIN, begin, Time::NEVER).await.unwrap().snapshots(MAIN).len(), 1);
 
+    clock.advance(LEASE / 2);
     let _ = map.register(registration(1, 2, true), Time::NEVER).await;
     let lease = map.heartbeat(heartbeat(1, 2, KnownVersions::default(), 0), Time::NEVER).await;
     assert!(matches!(&lease, Err(MapError::Refused(it)) if it.contains("upgrade")), "{lease:?}");
@@ -76,6 +77,7 @@ async fn spare_epochs_and_earlier_block_servers_exclude_each_other() {
         assert!(!add_gap(request).await);
     }
 
+    clock.advance(LEASE / 2);
     map.register(registration(1, 2, false), Time::NEVER).await.unwrap();
     let claim = Claim {
         directory: registration(1, 2, false).directory,
