@@ -372,7 +372,10 @@ impl LockChecker {
 
     /// Records a session with a real journal, which the model store cannot read.
     pub(crate) fn record_mount(&mut self, session: SessionId) {
-        self.store.add_placeholder_record(session);
+        // A paused client may learn of its session only after the recovery. It has written nothing.
+        if !self.store.is_fenced(session) {
+            self.store.add_placeholder_record(session);
+        }
     }
 
     /// Records that the disk rejects all further writes of `session`.
