@@ -19,7 +19,7 @@ use tonic::{Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt as _, util::BoxCloneSyncService};
 use world::{Address, Listener, Stream, Task, World};
 
-/// Whoever can connect can delete and mount every claim.
+/// Any process that connects can delete and mount every claim.
 const SOCKET_MODE: u32 = 0o660;
 const RELAY_BUFFER_BYTES: usize = 64 << 10;
 /// The pause after `accept` has failed.

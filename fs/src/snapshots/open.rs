@@ -33,8 +33,8 @@ pub trait SnapshotSource: Send + Sync {
     /// Opens a snapshot's disk, or fails with [`Error::Stale`] if it was deleted.
     async fn open(&self, id: u32) -> Result<Arc<dyn VirtualDisk>, Error>;
 
-    /// How long a list may be cached, from the call of [`Self::list`] on. Whoever creates or deletes
-    /// a snapshot must wait for longer than this before reporting success.
+    /// How long a list may be cached, from the call of [`Self::list`] on. A client that creates or
+    /// deletes a snapshot must wait for longer than this before reporting success.
     fn list_lifetime(&self) -> Duration {
         Duration::ZERO
     }
