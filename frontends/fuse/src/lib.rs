@@ -32,7 +32,6 @@ mod own_mount;
 mod page;
 mod placeholder;
 mod process;
-mod read_spin;
 mod readdir;
 mod reader_pause;
 mod readers;

@@ -23,7 +23,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use world::{Time, World};
 
-use crate::{intake::Intake, read_spin::ReadSpin, reader_pause::ReaderPause};
+use crate::{intake::Intake, reader_pause::ReaderPause};
 
 /// How long to busy-poll. Programs that work through files send their next request after 5 to 30
 /// microseconds.
@@ -55,7 +55,6 @@ pub(crate) struct Readers {
     last_miss: AtomicU64,
     /// The ID of the last request that needs no reply.
     last_forget: AtomicU64,
-    read_spin: ReadSpin,
     intake: Intake,
     pub(crate) pause: ReaderPause,
 }
@@ -118,7 +117,6 @@ impl Readers {
             spin_misses: AtomicU32::new(0),
             last_miss: AtomicU64::new(0),
             last_forget: AtomicU64::new(0),
-            read_spin: ReadSpin::default(),
             intake: Intake::default(),
             pause: ReaderPause::default(),
         })
@@ -196,30 +194,20 @@ impl Readers {
 
     /// Called after a request.
     pub(crate) fn after_request(self: &Arc<Self>) {
-        self.await_request(false);
-    }
-
-    /// Called instead of [`Self::after_request`] after a read that is the only waiting operation.
-    pub(crate) fn after_lone_read(self: &Arc<Self>) {
-        self.await_request(true);
-    }
-
-    fn await_request(self: &Arc<Self>, is_lone_read: bool) {
         self.intake.request_started();
-        self.poll_or_park(is_lone_read);
+        self.poll_or_park();
         self.pause.wait_if_requested();
     }
 
     /// Polls for the next request, and parks if there is none and another thread is active.
-    fn poll_or_park(self: &Arc<Self>, is_lone_read: bool) {
+    fn poll_or_park(self: &Arc<Self>) {
         let Some(device) = self.device.get() else { return };
         THREAD.with_borrow_mut(|thread| {
             let thread = thread.get_or_insert_with(|| {
                 self.threads.lock().active += 1;
                 ThreadState { readers: self.clone(), copying: false, ready_streak: 0 }
             });
-            let is_large = std::mem::take(&mut thread.copying);
-            if is_large {
+            if std::mem::take(&mut thread.copying) {
                 self.threads.lock().active += 1;
             }
             let alone = {
@@ -227,13 +215,7 @@ impl Readers {
                 threads.handled += 1;
                 threads.active == 1
             };
-            let may_spin = is_lone_read && !is_large && alone;
-            let outcome =
-                if may_spin && self.read_spin.spin(&*self.world.clock, || is_ready(device)) {
-                    PollOutcome::AfterSpin
-                } else {
-                    self.poll_device(device, alone)
-                };
+            let outcome = self.poll_device(device, alone);
             thread.ready_streak =
                 if outcome == PollOutcome::Ready { thread.ready_streak + 1 } else { 0 };
             if thread.ready_streak == BACKLOG_CHECK_STREAK {
@@ -268,7 +250,9 @@ impl Readers {
         let mut outcome = PollOutcome::Ready;
         if self.spin_misses.load(Ordering::Relaxed) < MAX_SPIN_MISSES {
             while now.since(start) < SPIN_TIME {
-                if is_ready(device) {
+                let mut device = [PollFd::new(device, PollFlags::IN)];
+                // Leave errors for `read` to report.
+                if poll(&mut device, Some(&Timespec::default())) != Ok(0) {
                     self.spin_misses.store(0, Ordering::Relaxed);
                     return outcome;
                 }
@@ -325,11 +309,6 @@ impl Readers {
             threads.wakeups -= 1;
         }
     }
-}
-
-/// Whether a `read` of the device would return at once. Errors are left for that call to report.
-fn is_ready(device: &OwnedFd) -> bool {
-    poll(&mut [PollFd::new(device, PollFlags::IN)], Some(&Timespec::default())) != Ok(0)
 }
 
 #[cfg(test)]

@@ -193,15 +193,11 @@ impl Runner {
         operation: impl Future<Output = Result<T>> + Send + 'static,
     ) {
         self.0.readers.before_request();
-        let is_pending = self.start(fs, call, reply, operation);
-        if is_pending && call.operation == Operation::Read && self.0.pending.count() == 1 {
-            self.0.readers.after_lone_read();
-        } else {
-            self.0.readers.after_request();
-        }
+        self.start(fs, call, reply, operation);
+        self.0.readers.after_request();
     }
 
-    /// Like [`Runner::run`], but callable from any thread. Returns whether the operation waits.
+    /// Like [`Runner::run`], but callable from any thread.
     ///
     /// A panic in the operation fails only that request: dropping the reply sends `EIO`.
     pub(crate) fn start<T: Response>(
@@ -210,7 +206,7 @@ impl Runner {
         call: Call,
         reply: T::Reply,
         operation: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> bool {
+    ) {
         let _entered = self.0.runtime.as_ref().map(Handle::enter);
         let mut job = Box::pin(self.clone().job(fs.clone(), call, reply, operation));
         let task = self.0.standby.take();
@@ -230,14 +226,13 @@ impl Runner {
                     Some(task) => task.assign(job),
                     None => self.0.standby.spawn(job),
                 }
-                return true;
+                return;
             }
             Err(_) => tracing::error!("FUSE operation panicked; failing its request with EIO"),
         }
         if let Some(task) = task {
             self.0.standby.put(task);
         }
-        false
     }
 
     async fn job<T: Response>(
