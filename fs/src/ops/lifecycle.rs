@@ -8,6 +8,8 @@ use crate::{background, error::Error, fs::Fs, journal::Trim, mkfs, txn::cancel};
 
 /// How long a close may go on after its session has expired, to end with its own error.
 const EXPIRED_CLOSE_GRACE: Duration = Duration::from_secs(2);
+/// How long a close frees deleted files. The orphan sweeper frees the rest.
+const CLOSE_RECLAIM_TIME: Duration = Duration::from_secs(10);
 
 impl Fs {
     /// Reads the superblock, claims a journal slot and starts the background tasks. The file system
@@ -69,8 +71,13 @@ impl Fs {
         let timeout = self.ctx.config.patience;
         // Reclaim may be waiting for another mount, so half of the timeout is kept for the flush.
         let reclaim = async { self.reclaim.spawn()?.await.unwrap_or(Err(Error::Closed)) };
-        if let Err(error) = self.ctx.until_stalled(started, timeout / 2, "reclaim", reclaim).await {
-            tracing::warn!(%error, "cannot free deleted files; the cluster will free them");
+        let reclaim = self.ctx.until_stalled(started, timeout / 2, "reclaim", reclaim);
+        match self.ctx.world.until(started + CLOSE_RECLAIM_TIME, reclaim).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot free deleted files; the cluster will free them");
+            }
+            Err(world::Elapsed) => tracing::info!("the cluster will free the other deleted files"),
         }
         self.ctx.state.lock().status.begin_close();
         let flushed =

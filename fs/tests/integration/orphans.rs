@@ -155,3 +155,33 @@ fn directory_is_not_freed_while_the_journal_has_its_pages() {
         volume.check().await;
     });
 }
+
+#[test]
+fn close_leaves_a_long_backlog_to_the_sweeper() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let (deleter, disk) = volume.mount_faulty_with(Config::default()).await;
+        for number in 0..8000 {
+            deleter.file(ROOT, &number.to_string(), &[7; 1000]).await;
+        }
+        deleter.fs.sync().await.unwrap();
+        disk.discard_permits.forget_permits(usize::MAX);
+        for number in 0..8000 {
+            deleter.fs.unlink(ROOT, number.to_string().as_bytes()).await.unwrap();
+        }
+        let clock = world.clock.clone();
+        world.spawn("slow discards", async move {
+            loop {
+                clock.sleep(Duration::from_secs(6)).await;
+                disk.discard_permits.add_permits(1);
+            }
+        });
+        deleter.fs.close().await.unwrap();
+        let left = orphans::list(&*Tool::open(&volume).await.disk).await.unwrap();
+        assert!(!left.is_empty());
+        let sweeper = volume.mount().await;
+        assert_eq!(sweeper.fs.free_orphans(&left).await.unwrap(), []);
+        sweeper.fs.close().await.unwrap();
+        volume.check().await;
+    });
+}
