@@ -120,7 +120,6 @@ impl Fs {
         };
         let needs = NeedProvider {
             ctx: Arc::clone(&ctx),
-            loader: Arc::clone(&loader),
             segments: Arc::clone(&segments),
             prefetcher: Arc::clone(&prefetcher),
             journal: Arc::clone(&journal),

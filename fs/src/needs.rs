@@ -8,7 +8,6 @@ use world::Time;
 
 use crate::{
     barrier::Barrier,
-    cache::load::{CacheAs, Loader},
     context::Context,
     error::Error,
     journal::JournalWriter,
@@ -35,7 +34,6 @@ const PIN_ALL_AFTER: u32 = 2;
 /// Asks the responsible owner for what a transaction lacks.
 pub(crate) struct NeedProvider {
     pub ctx: Arc<Context>,
-    pub loader: Arc<Loader>,
     pub segments: Arc<SegmentAllocator>,
     pub prefetcher: Arc<Prefetcher>,
     pub journal: Arc<JournalWriter>,
@@ -85,8 +83,7 @@ impl NeedProvider {
                 ctx.with_deadline(deadline, DISK, load).await
             }
             Need::Data(ino, first, count) => {
-                self.prefetcher.prefetch_small_files(ino);
-                let load = self.loader.load_data(ino, first..first + count, CacheAs::Pages);
+                let load = self.prefetcher.load_data_with_prefetch(ino, first..first + count);
                 ctx.with_deadline(deadline, DISK, load).await
             }
             Need::Idle(ino) => self.await_idle(ino, retry).await,

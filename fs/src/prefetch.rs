@@ -5,6 +5,7 @@
 //! flushes once instead of once per file. Prefetching is best effort: an operation fetches whatever
 //! is still missing.
 
+mod read_around;
 mod region;
 pub(crate) mod state;
 
@@ -361,7 +362,7 @@ impl Prefetcher {
 
     /// The data of `ino` is being loaded. If that has happened for one small file after another,
     /// loads the data of its small neighbours in the background.
-    pub(crate) fn prefetch_small_files(&self, ino: InodeNo) {
+    fn prefetch_small_files(&self, ino: InodeNo) {
         let nearby: Vec<(InodeNo, u64)> = {
             let mut state = self.ctx.state.lock();
             let is_small = |cached: &CachedInode| {

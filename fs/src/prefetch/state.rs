@@ -1,9 +1,12 @@
 //! Detects sequences of cache and lock misses, and sizes the prefetch window for them.
 
+pub(crate) mod random_reads;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use world::Time;
 
+use self::random_reads::RandomReads;
 use crate::layout::geometry::{InodeNo, SegmentNo};
 
 /// The most inodes that are prefetched after one miss.
@@ -26,6 +29,8 @@ pub(crate) struct Prefetch {
     pub metadata: MissTracker,
     /// Small files whose data was not cached.
     pub small_files: MissTracker,
+    /// Single pages that were not cached.
+    pub random_reads: RandomReads,
 }
 
 /// The inodes with a recent miss.

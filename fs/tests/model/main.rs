@@ -16,6 +16,7 @@ mod frozen_server;
 mod mappings;
 mod model;
 mod op;
+mod read_around;
 mod rng;
 mod slow_disk;
 mod stalls;

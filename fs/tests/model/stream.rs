@@ -6,7 +6,7 @@ use fs::{Allocate, Caller, Fs, InodeNo, SetAttributes};
 
 use crate::{OPERATIONS, cluster::Cluster, rng::Rng};
 
-const SIZE: u64 = 3 << 20;
+pub(crate) const SIZE: u64 = 3 << 20;
 
 pub(crate) async fn run(seed: u64) {
     let (cluster, mut rng) = (Cluster::new(seed).await, Rng::new(seed ^ 0x57_4ea4));
@@ -41,7 +41,7 @@ pub(crate) async fn run(seed: u64) {
 }
 
 /// Changes the file's data from `at` on, keeping its size.
-async fn change(fs: &Fs, (ino, at): (InodeNo, u64), model: &mut [u8], rng: &mut Rng) {
+pub(crate) async fn change(fs: &Fs, (ino, at): (InodeNo, u64), model: &mut [u8], rng: &mut Rng) {
     let rest = &mut model[at as usize..];
     let length = rest.len().min(1 + rng.below(20_000) as usize);
     match rng.below(20) {

@@ -1,0 +1,63 @@
+//! Read-around: if a file has had many small reads that missed, each further one starts to load its
+//! whole region. [`RandomReads`](super::state::random_reads::RandomReads) decides when.
+
+use std::ops::Range;
+
+use lockservice::Mode;
+
+use crate::{
+    cache::{load::CacheAs, state::file_pages::bytes_of},
+    error::Error,
+    layout::geometry::InodeNo,
+    prefetch::Prefetcher,
+};
+
+/// The most pages of a small read. The miss of a sequential reader is larger, by its read-ahead.
+const MAX_SMALL_READ_PAGES: u64 = 16;
+
+impl Prefetcher {
+    /// Loads `pages` of `ino`, which an operation needs, and what is likely to be read next.
+    pub(crate) async fn load_data_with_prefetch(
+        &self,
+        ino: InodeNo,
+        pages: Range<u64>,
+    ) -> Result<(), Error> {
+        self.prefetch_small_files(ino);
+        if !(1..=MAX_SMALL_READ_PAGES).contains(&(pages.end - pages.start)) {
+            return self.loader.load_data(ino, pages, CacheAs::Pages).await;
+        }
+        self.read_around(ino, pages.start);
+        let started = self.ctx.world.clock.now();
+        self.loader.load_data(ino, pages, CacheAs::Pages).await?;
+        let took = self.ctx.world.clock.now().since(started);
+        self.ctx.state.lock().prefetch.random_reads.record_wait(ino, took);
+        Ok(())
+    }
+
+    /// Records a miss of `page`, and loads its region in the background if that is due.
+    fn read_around(&self, ino: InodeNo, page: u64) {
+        let Some(this) = self.weak_self.upgrade() else { return };
+        let (capacity, now) = (self.ctx.cache_capacity(), self.ctx.world.clock.now());
+        let region = {
+            let state = &mut *self.ctx.state.lock();
+            let Some(cached) = state.cache.inode(ino).filter(|it| it.is_missing(page)) else {
+                return;
+            };
+            let (file, reads) = ((ino, cached.size), &mut state.prefetch.random_reads);
+            let Some(region) = reads.record_miss(file, page, capacity, now) else { return };
+            // Each cached page would split a request in two.
+            state.cache.update_pages(ino, |pages| pages.drop_consumed(bytes_of(region.clone())));
+            region
+        };
+        // A write drops the whole buffer that holds its page.
+        let may_write = !self.ctx.config.read_only
+            && self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_some();
+        let cache_as = if may_write { CacheAs::Pages } else { CacheAs::Buffers };
+        self.ctx.world.spawn("read-around", async move {
+            // An error recurs for the read that needs the data.
+            let _ = this.loader.load_data(ino, region.clone(), cache_as).await;
+            let ended = this.ctx.world.clock.now();
+            this.ctx.state.lock().prefetch.random_reads.end_region(&region, now, ended);
+        });
+    }
+}
