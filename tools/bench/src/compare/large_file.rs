@@ -30,6 +30,8 @@ const RANDOM_DATA_MIB: usize = 16;
 pub(super) const MAX_RANDOM_FILE_MIB: u64 = 512;
 /// The number of random reads, in percent of `--files`.
 const RANDOM_READS: u64 = 200;
+/// This part of the random reads is also timed alone. It is too sparse for any prefetching to pay.
+const FIRST_READS_DIVISOR: usize = 20;
 
 /// Writes and syncs the file, and returns the duration in seconds.
 fn write(dir: &Path, mib: u64) -> Result<f64> {
@@ -106,14 +108,20 @@ pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     let cold = test_dir.cold()?;
     let file = fs::File::open(cold.dir.join(FILE_NAME))?;
     let mut block = [0; BLOCK_SIZE];
-    let (seconds, cpu) = timed_with_cpu(|| {
+    let mut read = |offsets: &[u64]| {
         offsets.iter().try_for_each(|offset| {
             file.read_exact_at(&mut block, *offset)?;
             check_offset(&block, *offset)
         })
+    };
+    let (first, rest) = offsets.split_at(offsets.len().div_ceil(FIRST_READS_DIVISOR));
+    let mut first_seconds = 0.0;
+    let (seconds, cpu) = timed_with_cpu(|| {
+        first_seconds = timed(|| read(first))?;
+        read(rest)
     })?;
     drop((file, cold));
     fs::remove_file(test_dir.dir().join(FILE_NAME))?;
     let count = offsets.len() as f64;
-    Ok(vec![count / seconds, cpu * 1e6 / count])
+    Ok(vec![count / seconds, first.len() as f64 / first_seconds, cpu * 1e6 / count])
 }

@@ -118,7 +118,11 @@ pub(super) const WORKLOADS: &[Workload] = &[
     },
     Workload {
         name: "random",
-        rows: &[rate("random 4 KiB reads, cold, 1/s"), cost("CPU time of a cold random read, us")],
+        rows: &[
+            rate("random 4 KiB reads, cold, 1/s"),
+            rate("random 4 KiB reads, cold, the first 5%, 1/s"),
+            cost("CPU time of a cold random read, us"),
+        ],
         run: Run::Everywhere(large_file::random),
     },
     Workload {
