@@ -1,161 +1,80 @@
-"""Creates or checks the node directory of a release, with every kind of volume.
+"""Creates or checks the node directory of a release, with every kind of stored state.
 
-The node uses TLS and has three disks. It holds a snapshot, a clone, a quota, a raw volume, a job,
-and the journal of a killed mount whose last commits are only in the journal's replicas.
+The node uses TLS and has three disks. It holds what the modules in PARTS describe, and the journal
+of a killed mount whose last commits are only in the journal's replicas. Its CA lasts 20 years, and
+the check fails outside that time.
 
 `create` writes ARCHIVE.tar.xz and the manifest ARCHIVE.jsonl. `check` starts the archive, compares
-everything with the manifest, and changes it. Both need root, iproute2, nbdcopy, setfacl and xz.
+everything with the manifest, and changes it. ARCHIVE ends with the disk version, as in `version-6`.
+Both need root, curl, iproute2, nbdcopy, setfacl and xz.
 """
 
 import argparse
 import contextlib
-import hashlib
-import json
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Protocol
 
 import create
 import manifest
+import objects
+import repository
+import settings
+import volumes
 from create import MOUNT, PROGRAM, SCRATCH, run
+from node import (
+    CLIENT,
+    DISKS,
+    LOG,
+    NODE,
+    OTHER_MOUNT,
+    crash_node,
+    describe_tree,
+    limit_run_time,
+    mounted,
+    require_same_lines,
+    start_node,
+    stop_node,
+)
 
-NODE, OTHER_MOUNT, LOG = SCRATCH / "node", SCRATCH / "other", SCRATCH / "node.log"
-DISKS = [SCRATCH / f"disk-{number}" for number in (1, 2, 3)]
+ARCHIVED = [NODE, *DISKS, CLIENT, repository.DIRECTORY]
 PACKED = SCRATCH / "packed.tar.xz"
 SYNCED_LINES = 20
-TIMEOUT_SECONDS = 120
-
-# For each `ls` command, the keys that do not depend on the time or on the free space.
-LISTED_KEYS = {
-    "node": ("node", "name", "grants", "host", "domain"),
-    "volume": ("name", "size_bytes", "clone_of", "snapshots", "copies"),
-    "snapshot": ("name", "created", "complete"),
-    "quota": ("path", "used_bytes", "max_bytes", "used_inodes", "max_inodes", "state"),
-}
 
 
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out waiting until {what}")
-        time.sleep(0.1)
+class Part(Protocol):
+    def fill(self) -> None:
+        """Stores the state, with the release."""
+
+    def describe(self) -> Iterator[dict[str, object]]:
+        """Yields entries of the manifest, which must not depend on today's date."""
+
+    def change(self) -> None:
+        """Checks that the state can still be used."""
 
 
-def succeeds(*command: str | Path) -> bool:
-    return subprocess.run(command, check=False, capture_output=True).returncode == 0
+# Each part with the first disk version whose archive has it. A part builds on the earlier ones, so
+# they are changed in reverse order.
+PARTS: list[tuple[Part, int]] = [(volumes, 5), (settings, 6), (objects, 6), (repository, 6)]
 
 
-def start_node() -> subprocess.Popen[bytes]:
-    with LOG.open("ab") as log:
-        node = subprocess.Popen([PROGRAM, "run", NODE], stdout=log, stderr=log)
-    wait_until(lambda: succeeds(PROGRAM, "volume", "ls", NODE), "the node serves")
-    return node
+def describe_parts(parts: list[Part]) -> str:
+    return "".join(manifest.as_lines(part.describe()) for part in parts)
 
 
-def stop_node(node: subprocess.Popen[bytes]) -> None:
-    node.terminate()
-    if node.wait(TIMEOUT_SECONDS) != 0:
-        sys.exit("the node did not stop cleanly")
-
-
-def kill_everything() -> None:
-    """Kills the other processes of this PID namespace at one moment, as a crash would."""
-    if os.getpid() != 1:
-        sys.exit("this must be the first process of a PID namespace")
-    os.kill(-1, signal.SIGSTOP)
-    os.kill(-1, signal.SIGKILL)
-    with contextlib.suppress(ChildProcessError):
-        while True:
-            os.wait()
-    run("umount", "--lazy", MOUNT)
-
-
-@contextlib.contextmanager
-def mounted(mountpoint: Path, *flags: str) -> Iterator[Path]:
-    run(PROGRAM, "mount", NODE, mountpoint, "--detach", *flags)
-    yield mountpoint
-    run(PROGRAM, "umount", mountpoint)
-
-
-@contextlib.contextmanager
-def exported(*flags: str) -> Iterator[str]:
-    """Serves the raw volume, and yields its NBD address."""
-    socket = SCRATCH / "disk.sock"
-    address = f"nbd+unix:///disk?socket={socket}"
-    command = [str(PROGRAM), "volume", "export", str(NODE), "disk", f"--listen=unix:{socket}"]
-    export = subprocess.Popen([*command, *flags], stdout=subprocess.DEVNULL)
-    wait_until(lambda: succeeds("nbdinfo", "--size", address), "the raw volume is served")
-    yield address
-    export.terminate()
-    export.wait(TIMEOUT_SECONDS)
-
-
-def write_raw(label: str, size: int) -> None:
-    (SCRATCH / "image").write_bytes(create.numbered(label, size))
-    with exported() as address:
-        run("nbdcopy", "--flush", SCRATCH / "image", address)
-
-
-def describe_tree(view: str, root: Path) -> Iterator[dict[str, object]]:
-    return ({"view": view, **entry} for entry in manifest.describe_tree(root, root))
-
-
-def describe_others() -> Iterator[dict[str, object]]:
-    """Describes everything but the current files of the volume `main`."""
-    for flags in (("--snapshot=monday",), ("--volume=trial",)):
-        with mounted(OTHER_MOUNT, *flags) as root:
-            yield from describe_tree(flags[0], root)
-    for flag in ("--read-only", "--snapshot=installed"):
-        with exported(flag) as address:
-            content = subprocess.check_output(["nbdcopy", address, "-"])
-        yield {"raw": flag, "size": len(content), "sha256": hashlib.sha256(content).hexdigest()}
-    for kind, keys in LISTED_KEYS.items():
-        listing = json.loads(subprocess.check_output([PROGRAM, kind, "ls", NODE, "--json"]))
-        for row in listing[f"{kind}s"]:
-            yield {kind: {key: row[key] for key in keys}}
-    for job in manifest.describe_jobs(PROGRAM, NODE):
-        yield {"job": job["job"], "logs": job["logs"]}
-
-
-def fill_volumes() -> None:
-    """Gives the snapshot, the clone and `main` shared blocks and blocks of their own."""
-    with mounted(MOUNT):
-        create.create_every_type(MOUNT / "types")
-        create.create_attributes(MOUNT / "attributes")
-        (MOUNT / "team").mkdir()
-        run(PROGRAM, "quota", "set", MOUNT / "team", "--bytes=2MiB", "--inodes=100")
-        for name in ("shared", "overwritten", "deleted"):
-            (MOUNT / "team" / name).write_bytes(create.numbered(name, 200_000))
-        run("chattr", "+a", MOUNT / "team/shared")
-        (MOUNT / "input").write_text("one two two three three three\n")
-        run(PROGRAM, "mr", "run", "wordcount", MOUNT / "input", MOUNT / "words")
-        run(PROGRAM, "snapshot", "create", NODE, "monday")
-        run(PROGRAM, "volume", "clone", NODE, "main", "trial")
-        create.write_at(MOUNT / "team/overwritten", 70_000, b"after the snapshot")
-        (MOUNT / "team/deleted").unlink()
-    with mounted(OTHER_MOUNT, "--volume=trial"):
-        create.write_at(OTHER_MOUNT / "team/overwritten", 140_000, b"in the clone")
-        (OTHER_MOUNT / "team/cloned").write_bytes(create.numbered("cloned", 9000))
-    run(PROGRAM, "volume", "create", NODE, "disk", "--size=4MiB")
-    write_raw("installed", 1 << 20)
-    run(PROGRAM, "snapshot", "create", NODE, "installed", "--volume=disk")
-    write_raw("updated", 96 << 10)
-
-
-def create_node() -> str:
+def create_node(parts: list[Part]) -> str:
     """Leaves a killed node in SCRATCH and returns its manifest."""
     disks = [f"--disk={disk}" for disk in DISKS]
     run(PROGRAM, "init", NODE, "--advertise=127.0.0.1", "--lease=5s", *disks)
     start_node()
-    fill_volumes()
-    others = manifest.as_lines(describe_others())
+    for part in parts:
+        part.fill()
+    others = describe_parts(parts)
     run(PROGRAM, "mount", NODE, MOUNT, "--detach")
     # The reads of this first walk fill the cache, and update the access times.
     manifest.as_lines(describe_tree("main", MOUNT))
@@ -164,62 +83,38 @@ def create_node() -> str:
             log.write(f"synced line {line}\n".encode())
             os.fsync(log.fileno())
     tree = manifest.as_lines(describe_tree("main", MOUNT))
-    kill_everything()
+    crash_node()
     return tree + others
 
 
 def unpack(archive: Path) -> None:
-    for directory in (NODE, *DISKS):
+    for directory in ARCHIVED:
         shutil.rmtree(directory, ignore_errors=True)
     run("tar", "-xf", archive)
 
 
-def compare(expected: str) -> None:
+def compare(expected: str, parts: list[Part]) -> None:
     with mounted(MOUNT):
         tree = manifest.as_lines(describe_tree("main", MOUNT))
-        actual = tree + manifest.as_lines(describe_others())
+        actual = tree + describe_parts(parts)
         for name in ("shared", "overwritten", "deleted"):
             if (MOUNT / ".snapshots/monday/team" / name).read_bytes() != create.numbered(
                 name, 200_000
             ):
                 sys.exit(f".snapshots/monday/team/{name} differs")
-    found, wanted = set(actual.splitlines()), set(expected.splitlines())
-    differences = [f"missing: {line}" for line in sorted(wanted - found)]
-    differences += [f"unexpected: {line}" for line in sorted(found - wanted)]
-    if differences:
-        sys.exit("\n".join(["the node differs from the manifest:", *differences]))
+    require_same_lines(actual, expected, "the node differs from the manifest")
 
 
-def run_fsck() -> None:
-    for flag in ("--volume=main", "--volume=trial", "--snapshot=monday"):
-        run(PROGRAM, "fsck", NODE, "--data", flag)
-
-
-def change_volumes() -> None:
-    """Checks that the old quota and flag still bind, and that old blocks can be replaced."""
-    with mounted(MOUNT):
-        if succeeds("fallocate", "--length=2M", MOUNT / "team/too-large"):
-            sys.exit("the quota does not apply")
-        if succeeds("rm", MOUNT / "team/shared"):
-            sys.exit("an append-only file was deleted")
-        shutil.rmtree(MOUNT / "types")
-        (MOUNT / "team/overwritten").write_bytes(create.numbered("new", 300_000))
-    run(PROGRAM, "snapshot", "revert", NODE, "monday")
-    with mounted(MOUNT):
-        if (MOUNT / "team/overwritten").read_bytes() != create.numbered("overwritten", 200_000):
-            sys.exit("the revert did not restore the snapshot's content")
-
-
-def check(archive: Path, expected: str) -> None:
+def check(archive: Path, expected: str, parts: list[Part]) -> None:
     unpack(archive)
     node = start_node()
-    compare(expected)
+    compare(expected, parts)
     stop_node(node)
     # The second start reads whatever the first one migrated.
     node = start_node()
-    compare(expected)
-    change_volumes()
-    run_fsck()
+    compare(expected, parts)
+    for part in reversed(parts):
+        part.change()
     stop_node(node)
 
 
@@ -233,13 +128,13 @@ def require_journal_replicas() -> None:
         sys.exit("the journal reached its ring before the kill: run this again")
 
 
-def create_archive(output: Path) -> None:
-    expected = create_node()
-    names = [directory.name for directory in (NODE, *DISKS)]
+def create_archive(output: Path, parts: list[Part]) -> None:
+    expected = create_node(parts)
+    names = [directory.name for directory in ARCHIVED if directory.exists()]
     pack = ("tar", "--sparse", "--sort=name", "--numeric-owner", "--use-compress-program=xz -9")
     run(*pack, "-cf", PACKED, *names)
     require_journal_replicas()
-    check(PACKED, expected)
+    check(PACKED, expected, parts)
     shutil.copy(PACKED, f"{output}.tar.xz")
     Path(f"{output}.jsonl").write_text(expected)
 
@@ -269,6 +164,8 @@ def main() -> None:
     if options.storage is None:
         sys.exit(rerun_in_namespaces())
     archive = options.archive.absolute()
+    version = int(archive.name.removeprefix("version-"))
+    parts = [part for part, since in PARTS if since <= version]
     run("mount", "--bind", options.storage, SCRATCH)
     run("hostname", create.HOST_NAME)
     run("ip", "link", "set", "lo", "up")
@@ -276,11 +173,12 @@ def main() -> None:
     for directory in (MOUNT, OTHER_MOUNT, *DISKS):
         directory.mkdir()
     shutil.copy(options.program, PROGRAM)
+    limit_run_time()
     try:
         if options.action == "create":
-            create_archive(archive)
+            create_archive(archive, parts)
         else:
-            check(Path(f"{archive}.tar.xz"), Path(f"{archive}.jsonl").read_text())
+            check(Path(f"{archive}.tar.xz"), Path(f"{archive}.jsonl").read_text(), parts)
     except BaseException:
         print(LOG.read_text() if LOG.exists() else "", file=sys.stderr)
         raise

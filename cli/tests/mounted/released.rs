@@ -91,9 +91,18 @@ fn version_4_data_opens_and_is_writable() {
 }
 
 /// The archive records paths and ports, so a script runs it in namespaces of its own.
-#[test]
-fn version_5_node_opens_and_is_writable() {
+fn check_node(archive: &str) {
     let mut check = Command::new("python3");
     check.arg("-B").arg(project_file("scripts/released-data/secured.py")).arg("check");
-    stdout_of(check.arg(program()).arg(project_file("cli/tests/released").join("version-5")));
+    stdout_of(check.arg(program()).arg(project_file("cli/tests/released").join(archive)));
+}
+
+#[test]
+fn version_5_node_opens_and_is_writable() {
+    check_node("version-5");
+}
+
+#[test]
+fn version_6_node_and_its_backups_open_and_are_writable() {
+    check_node("version-6");
 }
