@@ -19,6 +19,9 @@ use world::Disk;
 use super::index::{Batch, Index, Rows};
 use crate::store::StoreError;
 
+/// The format of RocksDB's table files, which every release has written. With RocksDB's default, an
+/// update of the library could write files that the previous release cannot read.
+const TABLE_FORMAT_VERSION: i32 = 7;
 const MEMTABLE_BYTES: usize = 8 << 20;
 const BLOCK_CACHE_BYTES: usize = 16 << 20;
 /// RocksDB WAL files kept for reuse. Syncing a file whose size is unchanged needs no commit of the
@@ -77,6 +80,7 @@ impl Rocks {
         // A torn tail after a power loss is normal, and contains no acknowledged write.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         let mut table = BlockBasedOptions::default();
+        table.set_format_version(TABLE_FORMAT_VERSION);
         table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
         table.set_bloom_filter(10.0, false);
         table.set_cache_index_and_filter_blocks(true);

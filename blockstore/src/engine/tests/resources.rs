@@ -237,13 +237,23 @@ fn servers_share_a_disk_and_its_reserve() {
     });
 }
 
+/// The options that RocksDB records for a new index.
+fn index_options(world: &World, dir: &Path) -> String {
+    let _engine = Arc::new(Host::default()).open(world, settings(dir)).unwrap();
+    let files = std::fs::read_dir(dir.join("index")).unwrap().map(|it| it.unwrap().path());
+    let options = files.filter(|it| it.to_string_lossy().contains("OPTIONS-")).max().unwrap();
+    std::fs::read_to_string(options).unwrap()
+}
+
+#[test]
+fn index_keeps_the_released_table_format() {
+    on_runtime(|world, dir| assert!(index_options(world, dir).contains(" format_version=7\n")));
+}
+
 #[test]
 fn index_rotates_its_manifest_and_its_log() {
     on_runtime(|world, dir| {
-        let _engine = Arc::new(Host::default()).open(world, settings(dir)).unwrap();
-        let files = std::fs::read_dir(dir.join("index")).unwrap().map(|it| it.unwrap().path());
-        let options = files.filter(|it| it.to_string_lossy().contains("OPTIONS-")).max().unwrap();
-        let options = std::fs::read_to_string(options).unwrap();
+        let options = index_options(world, dir);
         for name in ["max_manifest_file_size", "max_log_file_size"] {
             assert!(options.contains(&format!("{name}={}\n", 16 * MIB)), "{name}");
         }
