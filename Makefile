@@ -1,10 +1,9 @@
 # `make demo` and `make test` install what they need. `make check` is for everyday work.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/plumeria/target
 
-# The stand-in for the next release, to which `rolling-upgrade` upgrades. Only the command line is compiled once more.
-NEXT = cargo build --release --quiet --workspace --features plumeria-cli/next-version --bin plumeria-next
+DEMO = $(CARGO_TARGET_DIR)/demo
 
-.PHONY: help demo check test build deb image manifests need endurance test-all test-old-kernel test-units test-kubernetes crash bench clean
+.PHONY: help demo demo-binary t check test build deb image manifests need endurance test-all test-old-kernel test-units test-kubernetes crash bench clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -12,7 +11,7 @@ help: ## list the commands
 need: # packages and toolchain; says how to get what it cannot install
 	@./scripts/need
 
-build: need ## build the plumeria binary
+build: need ## build the fully optimized binary, with RocksDB from source
 	cargo build --release --workspace --bin plumeria
 
 deb: build ## build a Debian package in the build cache, and print its path
@@ -22,21 +21,30 @@ deb: build ## build a Debian package in the build cache, and print its path
 image: build ## build a container image in the build cache without Docker, and print its path
 	@./scripts/package/build-image "$(CARGO_TARGET_DIR)/release/plumeria" "$(CARGO_TARGET_DIR)/image"
 
-manifests: build ## render the plain Kubernetes manifests from the Helm chart, and validate them
-	@./scripts/kubernetes/manifests --write
+manifests: demo-binary ## render the plain Kubernetes manifests from the Helm chart, and validate them
+	@PLUMERIA_BIN="$(DEMO)" ./scripts/kubernetes/manifests --write
 
-demo: build ## mount a cluster, run the main job on it, stop it (KEEP=1 keeps the data)
-	cargo build --release --quiet --workspace --bin plumeria-bench
-	@./scripts/demo
+demo-binary: need # a copy, because `make test` replaces the original with one that has the seeded bugs
+	./scripts/cargo build --profile ci --workspace --bin plumeria
+	@install -D "$(CARGO_TARGET_DIR)/ci/plumeria" "$(DEMO)/plumeria"
+
+demo: demo-binary ## mount a cluster, run the main job on it, stop it (KEEP=1 keeps the data)
+	@PLUMERIA_BIN="$${PLUMERIA_BIN:-$(DEMO)}" ./scripts/demo
+	@echo 'The binary is $(DEMO)/plumeria. It is lightly optimized; `make build` makes a faster one.'
+	@echo 'To try it:  export PATH="$(abspath $(DEMO)):$$PATH"'
+
+t: ## one test (T=name), one crate (P=fs) or one simulation (SIM=cluster SEED=7); BUG=name adds a seeded bug
+	@./scripts/need --build-only python3
+	@./scripts/test-one --package="$$P" --test="$$T" --sim="$$SIM" --seed="$${SEED:-0}" --bug="$$BUG" \
+		--profile="$${PROFILE:-dev}" -- $(ARGS)
 
 check: ## everyday checks, without root: formatting, lints, and the tests that mount nothing
-	@./scripts/need --build-only
 	@./scripts/test-steps --check
 
-test: ## what CI runs, as root; lists what it installs (STEPS="build mounted" selects; scripts/test-steps --list)
+test: ## static checks, tests and short scenarios, as root; lists what it installs (STEPS="build mounted" selects; STEPS=--list)
 	@./scripts/test-steps $(STEPS)
 
-test-all: ## `make test` with all of the long scenarios instead of a third
+test-all: ## `make test` and the long scenarios, as in CI
 	@./scripts/test-steps --all
 
 test-old-kernel: need ## run the mounted tests on Debian 12's Linux 6.1 under QEMU (FILTER=names::)
@@ -54,8 +62,8 @@ endurance: build ## run real programs on two mounts with default settings (DURAT
 	@python3 scripts/endurance --duration $(or $(DURATION),30m) --seed $(or $(SEED),1)
 
 crash: build ## kill, freeze, cut off and unplug real processes (ROUNDS=20 SEED=7)
-	cargo build --release --quiet --workspace --bin plumeria-faulty --bin plumeria-sim
-	@$(NEXT)
+	cargo build --release --quiet --workspace --features plumeria-cli/next-version \
+		--bin plumeria-faulty --bin plumeria-sim --bin plumeria-next
 	@./scripts/crash/all --rounds $(or $(ROUNDS),3) --seed $(or $(SEED),1)
 
 JUICEFS_VERSION = 1.4.2

@@ -20,6 +20,5 @@ macro_rules! main {
 /// Parses the command line and runs one of `programs`. Called by [`main!`](crate::main!).
 #[must_use]
 pub fn main(programs: JobRegistry) -> ExitCode {
-    client::identity::set_versions(crate::VERSIONS);
     job::main(programs)
 }

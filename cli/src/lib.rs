@@ -36,14 +36,24 @@ pub use compat::*;
 pub use job_main::main;
 pub use mapreduce::{self, JobRegistry};
 
-/// The protocol and format versions that this build supports. The feature `next-version` adds one,
-/// so that upgrades can be tested before the next release exists.
-const VERSIONS: wire::Versions =
-    if cfg!(feature = "next-version") { wire::VERSIONS.next() } else { wire::VERSIONS };
+/// Items for this package's binaries. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    /// Runs the `plumeria` command with one more protocol and format version, so that upgrades can
+    /// be tested before the next release exists.
+    #[must_use]
+    pub fn next_release() -> std::process::ExitCode {
+        crate::run_with_versions(wire::VERSIONS.next())
+    }
+}
 
 /// Runs the `plumeria` command with this process's arguments.
 #[must_use]
 pub fn plumeria() -> ExitCode {
+    run_with_versions(wire::VERSIONS)
+}
+
+fn run_with_versions(versions: wire::Versions) -> ExitCode {
     let words = mount_helper::arguments(std::env::args_os().collect());
     let Invocation { arguments, cluster } = match args::parse(&words) {
         Ok(invocation) => invocation,
@@ -65,7 +75,7 @@ pub fn plumeria() -> ExitCode {
         let _fail_stop = is_daemon.then(fail_stop::FailStop::install);
         run(arguments, cluster, output).await
     };
-    client::identity::set_versions(VERSIONS);
+    client::identity::set_versions(versions);
     finish(start(runtime, is_daemon, command), output)
 }
 

@@ -2,5 +2,5 @@
 //! version.
 
 fn main() -> std::process::ExitCode {
-    plumeria_cli::plumeria()
+    plumeria_cli::internal::next_release()
 }

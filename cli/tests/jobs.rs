@@ -15,6 +15,8 @@ mod released_examples {
     mod visits;
 }
 
+#[path = "support/examples.rs"]
+mod examples;
 #[path = "jobs/formats.rs"]
 mod formats;
 #[path = "jobs/hadoop_options.rs"]
@@ -36,11 +38,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A command that runs an example, which cargo builds next to the tests.
-fn example(name: &str) -> Command {
-    let plumeria = Path::new(env!("CARGO_BIN_EXE_plumeria"));
-    Command::new(plumeria.with_file_name("examples").join(name))
-}
+use crate::examples::example;
 
 #[test]
 fn job_binary_runs_with_its_own_workers() {

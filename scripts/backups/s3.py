@@ -1,8 +1,7 @@
-"""An S3 server on loopback: rclone from conda-forge, or without micromamba moto from PyPI."""
+"""An S3 server on loopback: rclone from conda-forge, or else moto from PyPI."""
 
 import contextlib
 import os
-import shutil
 import socket
 import subprocess
 import time
@@ -22,13 +21,13 @@ def install(server: str | None) -> str:
     """Installs `server`, or whichever is available, and returns its name."""
     if server is None and (RCLONE.exists() or MOTO.exists()):
         return "rclone" if RCLONE.exists() else "moto"
-    if server != "moto" and not RCLONE.exists() and shutil.which("micromamba"):
-        create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]
-        subprocess.run([*create, "--prefix", RCLONE.parents[1], "rclone=1.73.3"], check=False)
+    if server != "moto" and not RCLONE.exists():
+        installer = Path(__file__).resolve().parents[1] / "conda-install"
+        subprocess.run([installer, RCLONE.parents[1], "rclone==1.73.3"], check=False)
     if server != "moto" and RCLONE.exists():
         return "rclone"
     if server == "rclone":
-        raise SystemExit("backups: cannot install rclone, which needs micromamba")
+        raise SystemExit("backups: cannot install rclone from conda-forge")
     if not MOTO.exists():
         subprocess.run(["python3", "-m", "venv", "--clear", MOTO.parents[1]], check=True)
         packages = ["moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"]

@@ -39,7 +39,7 @@ def record(version: str, commit: str) -> None:
         archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
         # With the times of the commit, cargo could take the files for those of another release.
         subprocess.run(["tar", "--extract", "--touch"], input=archive, cwd=checkout, check=True)
-        listing = list_exports(Workspace(Path(checkout), variables).document())
+        listing = list_exports(Workspace(Path(checkout), "dev", variables).document())
     write_listing(listing, listing_file(version))
 
 
@@ -74,7 +74,7 @@ def main() -> int:
     if version:
         record(version, releases[version]["commit"])
         return 0
-    workspace = Workspace(ROOT, {"CARGO_TARGET_DIR": str(target_directory())})
+    workspace = Workspace(ROOT, "ci", {"CARGO_TARGET_DIR": str(target_directory())})
     current = list_exports(workspace.document())
     results = [check(version, release, current) for version, release in releases.items()]
     return 0 if all(results) else 1

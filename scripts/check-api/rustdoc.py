@@ -1,7 +1,7 @@
 """Runs rustdoc for its JSON description of each library of a workspace.
 
 rustdoc is called directly. `cargo doc` would pass RUSTC_BOOTSTRAP, which JSON output needs, to
-build scripts as well, and cargo would then compile their dependents again, RocksDB included.
+build scripts as well, and cargo would then compile their dependents again.
 """
 
 import json
@@ -11,6 +11,8 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+
+CARGO = Path(__file__).resolve().parents[1] / "cargo"
 
 Json = dict[str, Any]
 
@@ -26,9 +28,9 @@ def document_crate(arguments: Sequence[str], variables: Mapping[str, str]) -> st
 class Workspace:
     """A workspace whose libraries have been type-checked with the features of its usual build."""
 
-    def __init__(self, root: Path, variables: Mapping[str, str]) -> None:
+    def __init__(self, root: Path, profile: str, variables: Mapping[str, str]) -> None:
         def cargo(*arguments: str) -> str:
-            command = ["cargo", *arguments, "--locked", "--quiet"]
+            command = [str(CARGO), *arguments, "--locked", "--quiet"]
             environment = {**os.environ, **variables}
             return subprocess.check_output(command, cwd=root, env=environment, text=True)
 
@@ -43,20 +45,21 @@ class Workspace:
         self.out_dirs: dict[str, str] = {}
         message_format = "--message-format=json-render-diagnostics"
         for line in cargo(
-            "check", "--release", "--workspace", "--lib", message_format
+            "check", f"--profile={profile}", "--workspace", "--lib", message_format
         ).splitlines():
             message = json.loads(line)
             if message["reason"] == "build-script-executed":
                 self.out_dirs[message["package_id"]] = message["out_dir"]
             elif message["reason"] == "compiler-artifact":
                 # The dependencies of build scripts have a second artifact, which is an rlib.
-                is_checked = message["filenames"][0].endswith(".rmeta")
-                if is_checked or message["target"]["kind"] == ["proc-macro"]:
+                is_macro = message["target"]["kind"] == ["proc-macro"]
+                if message["filenames"][0].endswith(".so" if is_macro else ".rmeta"):
                     self.libraries[message["package_id"]] = message
 
     def document(self) -> list[Json]:
         self.cache.mkdir(parents=True, exist_ok=True)
-        members = [member for member in self.members if member in self.libraries]
+        kinds = {member: library["target"]["kind"] for member, library in self.libraries.items()}
+        members = [member for member in self.members if kinds.get(member) == ["lib"]]
         with ThreadPoolExecutor(os.cpu_count()) as pool:
             return [json.loads(file.read_text()) for file in pool.map(self._json_file, members)]
 

@@ -11,6 +11,8 @@ pub mod clock;
 pub mod disk;
 #[doc(hidden)]
 pub mod fuzz;
+#[doc(hidden)]
+pub mod internal;
 pub mod mount_table;
 pub mod net;
 pub mod process;

@@ -10,6 +10,7 @@ use std::{
 };
 
 use launcher::{Launcher, Scratch};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The program under test: the one built with the tests, or the one that `PLUMERIA_TEST_PROGRAM`
 /// names.
@@ -47,6 +48,14 @@ pub(crate) fn describe(output: &Output) -> String {
     )
 }
 
+/// Keeps the other tests of this process from starting a cluster until the calling test ends. A test
+/// that creates a mount namespace would copy their mounts, and keep them alive.
+fn wait_for_turn() {
+    static RUNNING: Mutex<()> = Mutex::new(());
+    thread_local!(static TURN: MutexGuard<'static, ()> = RUNNING.lock());
+    TURN.with(|_| ());
+}
+
 /// A scratch directory with a cluster that may be running on it.
 pub(crate) struct Cluster {
     pub(crate) launcher: Launcher,
@@ -54,6 +63,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new() -> Self {
+        wait_for_turn();
         // Not /tmp: a tmpfs has no disk to sync.
         let scratch = Scratch::new(Path::new("/var/tmp"), "plumeria-test.").unwrap();
         let mut launcher = Launcher::new(program(), scratch);

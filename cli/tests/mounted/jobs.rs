@@ -4,12 +4,10 @@ use std::{ffi::OsStr, fs, os::unix::ffi::OsStrExt as _, process::Command, time::
 
 use launcher::Process;
 
-use crate::harness::{Cluster, eventually, program};
-
-/// The example `endless`, which cargo builds next to the tests.
-fn endless() -> Command {
-    Command::new(program().with_file_name("examples").join("endless"))
-}
+use crate::{
+    examples::example,
+    harness::{Cluster, eventually, program},
+};
 
 /// Writes the configuration of one custom worker, and of a client that uses only that worker.
 /// Returns the paths of the client's and the worker's file.
@@ -37,7 +35,8 @@ fn job_survives_restart_of_hung_worker() {
     // Each `endless` line takes two attempts, and each attempt leaks a thread.
     fs::write(cluster.path("mnt/in"), "a\nendless 1\nb\nendless 2\nc\nendless 3\nd\n").unwrap();
     let log = cluster.path("worker.log");
-    let start = || Process::start(endless().args(["worker", "--config", &worker]), &log).unwrap();
+    let start =
+        || Process::start(example("endless").args(["worker", "--config", &worker]), &log).unwrap();
     let mut first = start();
     eventually(Duration::from_secs(30), || {
         if cluster.path("w31").exists() {
@@ -46,7 +45,7 @@ fn job_survives_restart_of_hung_worker() {
             Err("the worker is not listening".into())
         }
     });
-    let mut run = endless();
+    let mut run = example("endless");
     run.args(["run", "--remote", "--json", "--cluster", &client, "--task-timeout", "1s"]);
     run.args(["--skip", "3", "--reduces", "0", &cluster.text("mnt/in"), &cluster.text("mnt/out")]);
     let job_log = cluster.path("job.log");

@@ -14,6 +14,8 @@ mod cluster;
 mod configuration;
 mod csi;
 mod escapes;
+#[path = "../support/examples.rs"]
+mod examples;
 mod export;
 mod extremes;
 mod failover;

@@ -13,7 +13,7 @@ fn slots_grow_and_a_late_mount_starts_with_few_requests() {
     simulate(|world| write_from(world, JOURNAL_SLOTS as usize + 44));
 }
 
-/// Run it with `cargo test --release --workspace --test integration -- --ignored ten_thousand`.
+/// Run it with `make t T=ten_thousand PROFILE=ci ARGS=--ignored`.
 #[test]
 #[ignore = "takes minutes"]
 fn ten_thousand_mounts_write_at_once() {

@@ -7,10 +7,7 @@ use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::{
-    cargo::{built_binary, cargo, root, run},
-    seeded,
-};
+use crate::cargo::{Build, cargo, root, run};
 
 /// The exit code of nextest when a test fails, as opposed to a build error or an empty selection.
 const TEST_FAILED: i32 = 100;
@@ -56,23 +53,21 @@ pub(crate) struct Options {
 impl Options {
     fn simulator(&self) -> Result<Command> {
         match self.built {
-            Some(_) => built_binary("plumeria-sim"),
-            None => seeded::Build::locate()?.simulator(),
+            Some(_) => Ok(Build::Test.built_binary("plumeria-sim")),
+            None => Build::Test.binary("plumeria-sim"),
         }
     }
 
-    /// A nextest command for the test targets that catch bugs. It selects the whole workspace,
-    /// because selecting one package would change the features of third-party crates and rebuild
-    /// them.
-    fn tests(&self) -> Result<Command> {
+    /// A nextest command for the test targets that catch bugs.
+    fn tests(&self) -> Command {
         if let Some([binaries, metadata]) = self.built.as_deref() {
             let mut command = cargo(&["nextest", "run"]);
             command.arg("--binaries-metadata").arg(binaries).arg("--cargo-metadata").arg(metadata);
-            return Ok(command);
+            return command;
         }
-        let mut command = seeded::Build::locate()?.cargo(&["nextest", "run", "--lib"]);
+        let mut command = Build::Test.cargo(&["nextest", "run", "--lib"]);
         command.args(["--test", "integration", "--test", "jobs", "--test", "model"]);
-        Ok(command)
+        command
     }
 
     /// The selected bugs.
@@ -91,7 +86,7 @@ impl Options {
 
     /// Runs one test, with `bug` enabled if given, and returns whether the test passed.
     fn passes(&self, test: &str, bug: Option<&str>) -> Result<bool> {
-        let mut command = self.tests()?;
+        let mut command = self.tests();
         command.args(["--status-level", "none", "-E"]).arg(format!("test(/(^|::){test}$/)"));
         command.envs(bug.map(|bug| ("PLUMERIA_BUG", bug)));
         let output = command.output().with_context(|| format!("start {command:?}"))?;
@@ -131,7 +126,7 @@ fn rotate<T>(mut cases: Vec<T>, count: usize, turn: usize) -> Vec<T> {
 pub(crate) fn check(options: &Options) -> Result<()> {
     let cases = options.cases()?;
     if options.built.is_none() {
-        let mut build = options.tests()?;
+        let mut build = options.tests();
         build.arg("--no-run");
         run(build)?;
     }

@@ -1,6 +1,7 @@
 //! Runs cargo and the workspace's binaries.
 
 use std::{
+    ffi::OsStr,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -14,9 +15,20 @@ pub(crate) fn root() -> PathBuf {
     here.ancestors().nth(2).unwrap_or(Path::new(".")).to_owned()
 }
 
+/// The build cache, which is the same as that of `make`.
+fn target_directory() -> PathBuf {
+    let path = |variable| std::env::var_os(variable).map(PathBuf::from);
+    let cache = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")));
+    path("CARGO_TARGET_DIR").unwrap_or_else(|| cache.unwrap_or_default().join("plumeria/target"))
+}
+
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(arguments).current_dir(root());
+    cargo_through(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()), arguments)
+}
+
+fn cargo_through(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program);
+    command.args(arguments).current_dir(root()).env("CARGO_TARGET_DIR", target_directory());
     // The build script of ring depends on these variables. If they leaked from `cargo xtask`, ring
     // and every crate above it would be compiled again.
     for (name, _) in std::env::vars_os() {
@@ -36,23 +48,65 @@ pub(crate) fn run(mut command: Command) -> Result<()> {
     Ok(())
 }
 
-/// Builds and runs a workspace binary.
-pub(crate) fn run_binary(binary: &str, arguments: &[String]) -> Result<()> {
-    build(binary)?;
-    let mut command = built_binary(binary)?;
-    command.args(arguments);
-    run(command)
+/// A way to build the workspace. Each selects all crates, because another selection changes the
+/// features of the dependencies and compiles them again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Build {
+    /// For lints and docs, with the features of the product.
+    Lint,
+    /// As in `make test`, with the seeded bugs.
+    Test,
+    /// As in `make build`.
+    Release,
 }
 
-/// Builds a binary with the features of the whole workspace, so that dependencies are not rebuilt.
-pub(crate) fn build(binary: &str) -> Result<()> {
-    run(cargo(&["build", "--release", "--quiet", "--workspace", "--bin", binary]))
+impl Build {
+    fn profile(self) -> &'static str {
+        if self == Self::Release { "release" } else { "ci" }
+    }
+
+    /// A cargo command for this build.
+    pub(crate) fn cargo(self, arguments: &[&str]) -> Command {
+        let mut command = match self {
+            Self::Lint | Self::Test => cargo_through(root().join("scripts/cargo"), arguments),
+            Self::Release => cargo(arguments),
+        };
+        let flag = if arguments[0] == "nextest" { "--cargo-profile" } else { "--profile" };
+        command.args([flag, self.profile(), "--workspace"]);
+        command.args((self == Self::Test).then_some("--all-features"));
+        command
+    }
+
+    /// Builds a binary, and returns a command that runs it.
+    pub(crate) fn binary(self, name: &str) -> Result<Command> {
+        run(self.cargo(&["build", "--quiet", "--bin", name]))?;
+        Ok(self.built_binary(name))
+    }
+
+    /// A command for a binary that is built already.
+    pub(crate) fn built_binary(self, name: &str) -> Command {
+        let mut command = Command::new(target_directory().join(self.profile()).join(name));
+        command.current_dir(root());
+        command
+    }
+
+    /// Builds and runs a binary.
+    pub(crate) fn run(self, name: &str, arguments: &[impl AsRef<OsStr>]) -> Result<()> {
+        let mut command = self.binary(name)?;
+        command.args(arguments);
+        run(command)
+    }
 }
 
-/// A command for a binary in the directory of this program.
-pub(crate) fn built_binary(binary: &str) -> Result<Command> {
-    let here = std::env::current_exe().context("find this program")?;
-    let mut command = Command::new(here.with_file_name(binary));
-    command.current_dir(root());
-    Ok(command)
+#[cfg(test)]
+mod tests {
+    use super::Build;
+
+    #[test]
+    fn seeded_bugs_stay_out_of_the_release_directory() {
+        let is_seeded =
+            |build: Build| build.cargo(&["build"]).get_args().any(|word| word == "--all-features");
+        assert!(is_seeded(Build::Test) && !is_seeded(Build::Release));
+        assert_ne!(Build::Test.profile(), Build::Release.profile());
+    }
 }

@@ -9,7 +9,6 @@
 mod bugs;
 mod cargo;
 mod quick_tests;
-mod seeded;
 mod soak;
 mod tidy;
 
@@ -18,7 +17,7 @@ use std::{process::ExitCode, time::Instant};
 use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand};
 
-use crate::cargo::{build, cargo, root, run, run_binary};
+use crate::cargo::{Build, cargo, root, run};
 
 /// Development tasks for Plumeria.
 #[derive(Parser)]
@@ -64,7 +63,7 @@ fn main() -> ExitCode {
         Task::Verify { only } => verify(&only),
         Task::QuickTests => quick_tests::run(),
         Task::Fix => fix(),
-        Task::Sim { arguments } => run_binary("plumeria-sim", &arguments),
+        Task::Sim { arguments } => Build::Test.run("plumeria-sim", &arguments),
         Task::Bugs(options) => bugs::check(&options),
         Task::Soak => soak::soak(),
         Task::Bench { arguments } => bench(&arguments),
@@ -86,7 +85,7 @@ fn verify(only: &[String]) -> Result<()> {
         ("clippy", clippy),
         ("docs", docs),
         ("tests", tests),
-        ("doctests", || run(cargo(&["test", "--release", "--workspace", "--doc", "--quiet"]))),
+        ("doctests", || run(Build::Test.cargo(&["test", "--doc", "--quiet"]))),
         ("sim", simulate),
     ];
     for name in only {
@@ -108,21 +107,14 @@ fn verify(only: &[String]) -> Result<()> {
 }
 
 fn clippy() -> Result<()> {
-    let arguments =
-        ["clippy", "--release", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"];
-    run(cargo(&arguments))
+    let mut command = Build::Lint.cargo(&["clippy", "--all-targets", "--keep-going", "--quiet"]);
+    command.args(["--", "-Dwarnings"]);
+    run(command)
 }
 
 fn docs() -> Result<()> {
-    let mut command = cargo(&[
-        "doc",
-        "--release",
-        "--workspace",
-        "--no-deps",
-        "--document-private-items",
-        "--keep-going",
-        "--quiet",
-    ]);
+    let mut command = Build::Lint.cargo(&["doc", "--no-deps", "--keep-going", "--quiet"]);
+    command.arg("--document-private-items");
     command.env("RUSTDOCFLAGS", "-D warnings");
     run(command)
 }
@@ -131,10 +123,12 @@ fn docs() -> Result<()> {
 fn tests() -> Result<()> {
     if has_nextest() {
         let filter = "not binary(/mounted/)";
-        run(cargo(&["nextest", "run", "--release", "--workspace", "-E", filter]))
+        run(Build::Test.cargo(&["nextest", "run", "-E", filter]))
     } else {
         // `cargo test` cannot exclude a test binary, so this includes the tests that mount.
-        run(cargo(&["test", "--release", "--workspace", "--all-targets", "--", "--test-threads=2"]))
+        let mut command = Build::Test.cargo(&["test", "--all-targets"]);
+        command.args(["--", "--test-threads=2"]);
+        run(command)
     }
 }
 
@@ -144,10 +138,8 @@ fn has_nextest() -> bool {
 
 fn fix() -> Result<()> {
     run(cargo(&["fmt", "--all"]))?;
-    run(cargo(&[
+    run(Build::Lint.cargo(&[
         "clippy",
-        "--release",
-        "--workspace",
         "--all-targets",
         "--fix",
         "--allow-dirty",
@@ -169,13 +161,12 @@ const SEEDS: [(&str, &str); 6] = [
 /// Runs the short simulations.
 fn simulate() -> Result<()> {
     for (target, seeds) in SEEDS {
-        let arguments = [target, "--seeds", seeds].map(str::to_owned);
-        run_binary("plumeria-sim", &arguments)?;
+        Build::Test.run("plumeria-sim", &[target, "--seeds", seeds])?;
     }
     Ok(())
 }
 
 fn bench(arguments: &[String]) -> Result<()> {
-    build("plumeria")?;
-    run_binary("plumeria-bench", arguments)
+    Build::Release.binary("plumeria")?;
+    Build::Release.run("plumeria-bench", arguments)
 }

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
-use crate::cargo::cargo;
+use crate::cargo::Build;
 
 /// The number of random sequences in each model test, unless the environment sets it.
 const MODEL_RUNS: &str = "10";
@@ -76,7 +76,7 @@ impl Program {
 
 /// Builds the test programs, and runs several at a time, because many tests mostly wait.
 pub(crate) fn run() -> Result<()> {
-    let mut build = cargo(&["build", "--release", "--workspace", "--all-targets"]);
+    let mut build = Build::Test.cargo(&["build", "--all-targets"]);
     build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
     let built = build.output().context("start cargo")?;
     ensure!(built.status.success(), "the tests do not compile");

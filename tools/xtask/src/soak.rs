@@ -6,13 +6,12 @@ use anyhow::Result;
 
 use crate::{
     bugs,
-    cargo::{build, cargo, root, run, run_binary},
-    seeded,
+    cargo::{Build, root, run},
 };
 
 /// Runs the simulator with each seeded bug of `target`, and fails unless it finds them all.
 fn find_bugs(target: &str, extra_arguments: &[&str]) -> Result<()> {
-    let mut simulator = seeded::Build::locate()?.simulator()?;
+    let mut simulator = Build::Test.binary("plumeria-sim")?;
     simulator.args([target, "--strict"]).args(extra_arguments);
     run(simulator)
 }
@@ -28,8 +27,7 @@ pub(crate) fn soak() -> Result<()> {
         &["cluster", "--seeds", "0..20000"],
         &["shell", "--seeds", "0..2000"],
     ] {
-        let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
-        run_binary("plumeria-sim", &arguments)?;
+        Build::Release.run("plumeria-sim", arguments)?;
     }
     find_bugs("raft-bugs", &[])?;
     find_bugs("lockservice-bugs", &[])?;
@@ -46,14 +44,14 @@ pub(crate) fn soak() -> Result<()> {
 /// Runs third-party file system test suites, the model tests, and the POSIX and memory tests on
 /// mounts.
 fn soak_file_system() -> Result<()> {
-    build("plumeria")?;
+    Build::Release.binary("plumeria")?;
     let mut oracles = Command::new(root().join("scripts/oracles"));
     oracles.arg("1000000");
     run(oracles)?;
     let mut programs = Command::new(root().join("scripts/programs"));
     programs.arg("400");
     run(programs)?;
-    let test = |binary| cargo(&["test", "--release", "--quiet", "--workspace", "--test", binary]);
+    let test = |binary| Build::Release.cargo(&["test", "--quiet", "--test", binary]);
     // This many runs for each of the seven model tests.
     let mut model = test("model");
     model.env("PLUMERIA_MODEL_RUNS", "3400");
@@ -74,8 +72,8 @@ fn soak_file_system() -> Result<()> {
 /// rounds of the `lab` tests, the status page in a browser, and comparisons with third-party tools.
 fn soak_mapreduce() -> Result<()> {
     let tests = |filter: &str| {
-        let mut command = cargo(&["nextest", "run", "--release", "--workspace", "-E"]);
-        command.arg(format!("package(plumeria-mapreduce) & {filter}"));
+        let mut command = Build::Release.cargo(&["nextest", "run"]);
+        command.arg("-E").arg(format!("package(plumeria-mapreduce) & {filter}"));
         command
     };
     let mut counts = tests("test(/record::tests|simulation|failover::/)");
@@ -84,7 +82,7 @@ fn soak_mapreduce() -> Result<()> {
     let mut classic = tests("test(/^lab::/)");
     classic.args(["--stress-count", "100"]);
     run(classic)?;
-    build("plumeria")?;
+    Build::Release.binary("plumeria")?;
     run(Command::new(root().join("scripts/page-in-browser")))?;
     run(Command::new(root().join("scripts/job-oracles")))?;
     let mut oracles = tests("test(/^oracle::/)");

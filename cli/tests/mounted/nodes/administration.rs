@@ -127,7 +127,7 @@ fn job_binary_runs_over_ipv6_with_lock_shards_and_a_foreign_ca() {
     let visit = "site 10.0.0.1 - - [10/Oct/2000:13:55:36 +0000] \"GET / HTTP/1.0\" 200 1\n";
     fs::write(cluster.path("mnt/log"), visit.repeat(3)).unwrap();
     cluster.run(&["locks", "move", &a, "0", "1"]);
-    let mut job = Command::new(program().with_file_name("examples").join("visits"));
+    let mut job = crate::examples::example("visits");
     job.args(["run", "--reduces", "1"]).args([cluster.path("mnt/log"), cluster.path("mnt/out")]);
     let output = job.output().unwrap();
     assert!(output.status.success(), "{}", describe(&output));

@@ -1,9 +1,9 @@
 //! Runs the example of the Rust guide against a cluster that requires TLS.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use super::machines::Machines;
-use crate::harness::{describe, program};
+use crate::{examples::example, harness::describe};
 
 #[test]
 fn example_uses_a_secured_cluster() {
@@ -13,8 +13,7 @@ fn example_uses_a_secured_cluster() {
     let token = cluster.token("a", "mount", 1);
     cluster.join("b", 2, &token);
 
-    let example = program().with_file_name("examples").join("hello");
-    let output = Command::new(example).arg(cluster.path("b")).output().unwrap();
+    let output = example("hello").arg(cluster.path("b")).output().unwrap();
     assert!(output.status.success(), "{}", describe(&output));
     assert_eq!(output.stdout, b"Hello, Plumeria!\n");
 

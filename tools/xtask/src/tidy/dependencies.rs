@@ -14,7 +14,8 @@ enum Allowed {
 
 const ALLOWED: &[(&str, Allowed)] = &[
     ("raft", Allowed::Only(&[])),
-    ("world", Allowed::Only(&[])),
+    ("macros", Allowed::Only(&[])),
+    ("world", Allowed::Only(&["macros"])),
     ("metrics", Allowed::Only(&[])),
     ("wire", Allowed::Only(&["world"])),
     ("replica", Allowed::Only(&["raft", "wire", "world", "metrics"])),

@@ -1,0 +1,96 @@
+"""Tests the scripts behind `make test` and `make t`, with stand-ins for what they run."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+class Checkout(unittest.TestCase):
+    def setUp(self):
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        shutil.copytree(ROOT / "scripts", self.root / "scripts")
+        shutil.copy(ROOT / "Cargo.lock", self.root)
+        self.replace("scripts/need", "")
+        self.replace("scripts/conda-install", "exit 1")
+
+    def replace(self, program, body):
+        (self.root / program).write_text(f"#!/bin/bash\n{body}\n")
+        (self.root / program).chmod(0o755)
+
+    def run_script(self, *command):
+        environment = {key: value for key, value in os.environ.items() if "ROCKSDB" not in key}
+        environment |= {"CARGO_TARGET_DIR": f"{self.root}/target", "TMPDIR": str(self.root)}
+        environment["PATH"] = f"{self.root}:{environment['PATH']}"
+        return subprocess.run(
+            command, cwd=self.root, env=environment, capture_output=True, text=True, check=False
+        )
+
+
+class RocksDb(Checkout):
+    def assert_falls_back(self, reason):
+        self.replace("uname", "echo x86_64")
+        self.replace("cargo", 'echo "$ROCKSDB_COMPILE,$ROCKSDB_LIB_DIR"')
+        result = self.run_script("scripts/cargo", "build")
+        self.assertEqual(result.stdout, "1,\n")
+        self.assertRegex(result.stderr, f"{reason}.*\n.*using the source")
+        self.assertEqual(list(self.root.glob("target/tools/*")), [])
+
+    def test_failed_download(self):
+        self.assert_falls_back("cannot fetch")
+
+    def test_unusable_library(self):
+        body = 'mkdir -p "$1"/lib/gcc/a/b; touch "$1"/lib/{librocksdb.a,gcc/a/b/libstdc++.a}'
+        self.replace("scripts/conda-install", body)
+        self.assert_falls_back("does not work")
+
+    def test_other_release_in_the_lock_file(self):
+        (self.root / "Cargo.lock").write_text('name = "librocksdb-sys"\nversion = "1.0.0+99.0.0"\n')
+        self.assert_falls_back("update the packages")
+
+
+class Steps(Checkout):
+    def run_steps(self, cases, *arguments):
+        self.replace("unshare", 'exec "${@:2}"')
+        self.replace("scripts/test-step", f'echo "$1" >>ran; case $1 in {cases} esac')
+        result = self.run_script("scripts/test-steps", *arguments)
+        return result, set((self.root / "ran").read_text().split())
+
+    def test_the_two_halves_run_every_step(self):
+        self.assertEqual(self.run_steps("")[0].returncode, 0)
+        result, ran = self.run_steps("", "--long")
+        self.assertEqual(result.returncode, 0)
+        self.assertEqual(ran, set(self.run_script("scripts/test-steps", "--list").stdout.split()))
+
+    def test_failed_static_check_ends_the_run(self):
+        result, ran = self.run_steps("fmt) false ;;")
+        self.assertEqual(result.returncode, 1)
+        self.assertNotIn("build", ran)
+
+    def test_failed_and_killed_steps_fail_the_run(self):
+        result, _ = self.run_steps("sim | tests) false ;; demo) kill -KILL $PPID ;;")
+        self.assertEqual(result.returncode, 1)
+        for step in ("sim", "tests", "demo"):
+            self.assertIn(f" {step}", result.stdout.splitlines()[-1])
+
+
+class OneTest(Checkout):
+    def run_one(self, passed, *arguments):
+        body = f'[ "$1" = test ] || exec {shutil.which("cargo")} "$@"\n'
+        self.replace("cargo", body + f'echo "$PLUMERIA_BUG $*\ntest result: ok. {passed} passed"')
+        return self.run_script("env", "ROCKSDB_COMPILE=1", ROOT / "scripts/test-one", *arguments)
+
+    def test_name_selects_one_program(self):
+        result = self.run_one(1, "--test=released::version_4", "--bug=keep-old-loads")
+        self.assertEqual((result.returncode, result.stdout.count("test result")), (0, 1))
+        self.assertRegex(result.stdout, "^keep-old-loads .*-p plumeria-cli .*--test mounted")
+
+    def test_running_nothing_is_an_error(self):
+        self.assertEqual(self.run_one(0, "--package=fs/lib", "--test=absent").returncode, 2)
+
+    def test_unknown_bug_is_an_error(self):
+        self.assertEqual(self.run_one(1, "--package=fs", "--bug=misspelled").returncode, 2)
