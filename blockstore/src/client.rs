@@ -171,6 +171,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no coordinator answered before the configured deadline.
+    #[world::internal::compile_once]
     pub async fn open(
         world: &World,
         map: MapClient,

@@ -131,6 +131,7 @@ impl Scrubber {
     }
 
     /// Runs the scheduled and the requested passes. Never returns.
+    #[world::internal::compile_once]
     pub async fn run(self: Arc<Self>) {
         loop {
             if self.status.lock().start_if_due(self.config.period, self.now()) {

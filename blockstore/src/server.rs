@@ -98,6 +98,7 @@ impl Server {
     ///
     /// # Errors
     /// The map refuses this server. The message gives the remedy.
+    #[world::internal::compile_once]
     pub async fn start(
         world: &World,
         config: ServerConfig,

@@ -188,6 +188,7 @@ impl Connector {
         marked.or_failed("cannot open a session").map(|()| (clerk, disk))
     }
 
+    #[world::internal::compile_once]
     pub(crate) async fn open_tool_with(
         &self,
         session: clerk::Config,
@@ -205,6 +206,7 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if the volume map is suspended, the volume has lost its superblock, or
     /// this node's certificate does not allow the access; otherwise the step that failed or timed out.
+    #[world::internal::compile_once]
     pub async fn connect(&self) -> Result<Connection, Error> {
         self.volume.require_file_system()?;
         self.require_access(Access::ReadOnly)?;
@@ -300,6 +302,7 @@ impl Connector {
     }
 
     /// See [`Clerk::open_in_class`] for the recovery class.
+    #[world::internal::compile_once]
     async fn open_session_until(
         &self,
         config: clerk::Config,
@@ -337,6 +340,7 @@ impl Connector {
     }
 
     /// Formats the volume if it is new, and records in the map that it has a file system.
+    #[world::internal::compile_once]
     async fn ensure_formatted(
         &self,
         disk: &Arc<dyn VirtualDisk>,

@@ -99,6 +99,7 @@ impl Publisher {
     }
 
     /// Runs until the sender of `interval` is dropped.
+    #[world::internal::compile_once]
     async fn run(mut self, map: Arc<MapServer>, mut interval: watch::Receiver<Duration>) {
         let (world, mut has_failed) = (self.connector.world.clone(), false);
         let current_interval = interval.clone();

@@ -54,6 +54,7 @@ pub trait Frontend: Send + Sync {
 /// Returns when the file system is closed or has failed for another reason. Unless the frontend
 /// [reports losses](Frontend::reports_losses), it also returns if changes, locks or open files were
 /// lost. Every call then fails until the user mounts again.
+#[world::internal::compile_once]
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
     let role = if connector.config.session.kind == Kind::Worker { "worker" } else { "mount" };

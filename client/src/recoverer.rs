@@ -101,6 +101,7 @@ struct RecoverySession {
 }
 
 impl RecoverySession {
+    #[world::internal::compile_once]
     async fn start(
         mut connector: Connector,
         locks: Arc<Server>,

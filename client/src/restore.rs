@@ -79,6 +79,7 @@ impl Restore {
     ///
     /// # Errors
     /// [`Error::Refused`] if `base` was deleted; [`Error::Unreachable`] if a chain does not answer.
+    #[world::internal::compile_once]
     pub async fn differences(&self, base: Option<&Snapshot>) -> Result<Vec<Range<u64>>, Error> {
         let (volume, from) = (self.volume(), base.map(|it| it.handle));
         let is_previous = from == self.previous().map(|(_, snapshot)| snapshot.handle);
@@ -98,6 +99,7 @@ impl Restore {
     ///
     /// # Errors
     /// [`Error::Refused`] if the cluster is full; otherwise the step that failed.
+    #[world::internal::compile_once]
     pub async fn write(&self, at: Offset, data: Bytes) -> Result<(), Error> {
         self.check_range(at, data.len() as u64)?;
         let data = match self.volume().size {
@@ -151,6 +153,7 @@ impl Restore {
     ///
     /// # Errors
     /// The step that failed or timed out. The next restore then completes the remaining steps.
+    #[world::internal::compile_once]
     pub async fn finish(&mut self) -> Result<Snapshot, Error> {
         let (world, is_file_system) = (self.connector.world.clone(), self.volume().size.is_none());
         let (clerk, disk) = (Arc::clone(&self.session.clerk), Arc::clone(&self.session.disk));

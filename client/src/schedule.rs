@@ -15,6 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Follows the schedule, and never returns.
+#[world::internal::compile_once]
 pub async fn run_schedule(connector: Connector) {
     loop {
         let mut pause = POLL_INTERVAL;

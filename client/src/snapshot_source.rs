@@ -73,6 +73,7 @@ impl Connector {
     ///
     /// # Errors
     /// As for [`Self::open_snapshot`].
+    #[world::internal::compile_once]
     pub async fn open_snapshot_with_id(&self, name: &str) -> Result<(Arc<Fs>, u32), Error> {
         self.volume.require_file_system()?;
         let catalog = self.catalog().await?;

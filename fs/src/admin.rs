@@ -35,6 +35,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`Error::Stale`] and the general errors.
+    #[world::internal::compile_once]
     pub async fn remove_quota(&self, dir: InodeNo) -> Result<bool, Error> {
         let existed = self.quotas.remove(dir).await?;
         self.publish_quota_change().await?;
@@ -47,6 +48,7 @@ impl Fs {
     /// # Errors
     /// [`Error::Format`], which names the clients, while such a program is connected;
     /// [`Error::Invalid`] for a feature that this program does not know; [`Error::ReadOnly`].
+    #[world::internal::compile_once]
     pub async fn enable_features(&self, wanted: Features) -> Result<(), Error> {
         self.features.enable(wanted).await
     }
@@ -57,6 +59,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`Error::Stale`] and the general errors.
+    #[world::internal::compile_once]
     pub async fn quota(&self, ino: InodeNo) -> Result<Option<Quota>, Error> {
         self.quotas.get(ino).await
     }
@@ -65,6 +68,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
+    #[world::internal::compile_once]
     pub async fn quotas(&self) -> Result<Vec<Quota>, Error> {
         self.quotas.list().await
     }
@@ -82,6 +86,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
+    #[world::internal::compile_once]
     pub async fn quota_roots(&self) -> Result<Vec<InodeNo>, Error> {
         self.quotas.roots().await
     }
@@ -91,6 +96,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
+    #[world::internal::compile_once]
     pub async fn free_orphans(&self, inos: &[InodeNo]) -> Result<Vec<InodeNo>, Error> {
         self.reclaim.free_orphans(inos).await
     }
@@ -99,6 +105,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
+    #[world::internal::compile_once]
     pub async fn finish_truncations(&self, inos: &[InodeNo]) -> Result<(), Error> {
         self.reclaim.finish_truncations(inos).await
     }
@@ -107,6 +114,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the disk or the lock service fails.
+    #[world::internal::compile_once]
     pub async fn adopt_orphans(&self) -> Result<(), Error> {
         self.segments.adopt_orphans().await
     }
@@ -116,6 +124,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
+    #[world::internal::compile_once]
     pub async fn clean_dirty_segments(&self) -> Result<(), Error> {
         self.segments.clean_dirty_segments().await
     }

@@ -110,6 +110,7 @@ impl fmt::Display for Change {
 ///
 /// # Errors
 /// If a disk fails, or the metadata that is read is damaged.
+#[world::internal::compile_once]
 pub async fn compare(
     from: &dyn VirtualDisk,
     to: &dyn VirtualDisk,

@@ -119,6 +119,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the file system has failed, or write-back fails.
+    #[world::internal::compile_once]
     pub async fn prepare_handover(&self) -> Result<(), Error> {
         {
             let mut state = self.ctx.state.lock();
@@ -137,6 +138,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the file system has failed, or has changes that cannot be written.
+    #[world::internal::compile_once]
     pub async fn freeze_for_handover(&self, current: Option<Volume>) -> Result<FsState, Error> {
         self.advisory.end_turns().await;
         self.ctx.state.lock().handover = Phase::Frozen;

@@ -46,6 +46,7 @@ async fn child(fs: &Fs, parent: InodeNo, name: &str) -> Result<Option<Entry>, Er
 ///
 /// # Errors
 /// [`Error::NotFound`], [`Error::NotDirectory`].
+#[world::internal::compile_once]
 pub async fn stat(fs: &Fs, path: &str) -> Result<Attributes, Error> {
     let mut entry = fs.getattr(InodeNo::ROOT).await?;
     for component in components(path) {
@@ -90,6 +91,7 @@ pub async fn of_directory(fs: &Fs, dir: InodeNo) -> Result<String, Error> {
 ///
 /// # Errors
 /// If the cluster fails.
+#[world::internal::compile_once]
 pub async fn of_directories(fs: &Fs, dirs: &[InodeNo]) -> Result<Vec<Option<String>>, Error> {
     let mut ancestry = Ancestry::default();
     for dir in dirs {
@@ -106,6 +108,7 @@ pub async fn of_directories(fs: &Fs, dirs: &[InodeNo]) -> Result<Vec<Option<Stri
 ///
 /// # Errors
 /// [`Error::NotDirectory`] if a component exists and is not a directory.
+#[world::internal::compile_once]
 pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<InodeNo, Error> {
     let mut at = InodeNo::ROOT;
     for component in components(path) {
@@ -136,6 +139,7 @@ pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<Ino
 ///
 /// # Errors
 /// As [`Fs::read`].
+#[world::internal::compile_once]
 pub async fn read_range(fs: &Fs, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
     let mut content = Vec::new();
     while (content.len() as u64) < length {
@@ -164,6 +168,7 @@ pub async fn read_file(fs: &Fs, path: &str) -> Result<Vec<u8>, Error> {
 ///
 /// # Errors
 /// As [`Fs::create`] and [`Fs::write`].
+#[world::internal::compile_once]
 pub async fn write_file(
     fs: &Fs,
     path: &str,
@@ -204,6 +209,7 @@ async fn write_all(fs: &Fs, ino: InodeNo, mut content: Bytes) -> Result<(), Erro
 ///
 /// # Errors
 /// As [`stat`] and [`Fs::readdir`].
+#[world::internal::compile_once]
 pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
     let ino = resolve(fs, path).await?;
     let mut entries = Vec::new();
@@ -220,6 +226,7 @@ pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
 ///
 /// # Errors
 /// As [`Fs::rename`].
+#[world::internal::compile_once]
 pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
     let (parent, name) = split(from)?;
     let (new_parent, new_name) = split(to)?;
@@ -232,6 +239,7 @@ pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
 ///
 /// # Errors
 /// As [`stat`], [`Fs::unlink`] and [`Fs::rmdir`].
+#[world::internal::compile_once]
 pub async fn remove_all(fs: &Fs, path: &str) -> Result<(), Error> {
     let attributes = stat(fs, path).await?;
     let (parent, name) = split(path)?;

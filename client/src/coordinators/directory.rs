@@ -71,6 +71,7 @@ impl Directory {
 
     /// Queries the known coordinators, `hints`, and all members that they report. Queries the seeds
     /// too if that finds no leader. Updates and stores the list.
+    #[world::internal::compile_once]
     pub async fn survey(&self, hints: Vec<Address>, deadline: Time) -> Survey {
         let known = self.current();
         let mut survey = Survey::new(&known);

@@ -69,6 +69,7 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if the volume is in use, is of another kind or size, or has data that would
     /// be lost; otherwise the step that failed or timed out.
+    #[world::internal::compile_once]
     pub async fn begin_restore(&self, request: &RestoreRequest) -> Result<RestoreStart, Error> {
         if !is_valid_label(&request.label) {
             return Err(Error::Refused(format!("{:?} cannot identify a backup", request.label)));

@@ -91,6 +91,7 @@ impl Agent {
     ///
     /// # Errors
     /// As for [`Agent::renew`].
+    #[world::internal::compile_once]
     pub async fn refresh(&self, force: bool, deadline: Time) -> Result<(), Error> {
         let cluster = self.credentials.principal().cluster;
         let mut client = EnrollmentClient::new(&self.world, cluster, &[]);

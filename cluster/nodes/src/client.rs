@@ -117,6 +117,7 @@ impl EnrollmentClient {
     ///
     /// # Errors
     /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`] at `deadline`.
+    #[world::internal::compile_once]
     pub async fn join_adopting(
         &mut self,
         token: &Token,

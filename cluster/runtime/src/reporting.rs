@@ -65,6 +65,7 @@ pub struct Endpoints(Option<Probes>);
 
 impl Endpoints {
     /// Starts serving. Call this before the role starts, which may wait for other machines.
+    #[world::internal::compile_once]
     pub async fn start(world: &World, address: Option<&Address>, exposed: bool) -> Outcome<Self> {
         let Some(address) = address else { return Ok(Self(None)) };
         let listener = wire::listen(world, address).await;

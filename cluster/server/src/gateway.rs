@@ -113,6 +113,7 @@ struct Session {
 
 impl Gateway {
     /// Connects to the volume of `access`, and starts serving.
+    #[world::internal::compile_once]
     pub(crate) async fn start(
         world: &World,
         client: &config::Client,

@@ -170,6 +170,7 @@ pub async fn serve(
 }
 
 /// Serves the option `http` of a mount that was taken over, as soon as the address is free.
+#[world::internal::compile_once]
 async fn serve_http(
     world: World,
     address: Address,

@@ -85,6 +85,7 @@ struct Recovery<'a> {
 
 /// Recovers the cluster in place of `target`: a coordinator's configuration file, a node directory or
 /// a data directory of `dev`. Ends with [`Kind::Damage`] if data is lost or may be wrong.
+#[world::internal::compile_once]
 pub async fn run(
     world: &World,
     target: &Path,

@@ -59,6 +59,7 @@ struct Repair<'a> {
 }
 
 /// Repairs the volume of `client`. With `has_own_servers`, waits for the leases of killed clients.
+#[world::internal::compile_once]
 pub async fn run(
     world: &World,
     client: &Client,

@@ -58,6 +58,7 @@ impl Repository {
     ///
     /// # Errors
     /// [`Error::Busy`], or if the storage fails.
+    #[world::internal::compile_once]
     pub async fn begin_backup(
         &self,
         volume: Origin,
@@ -142,6 +143,7 @@ impl BackupSession {
     /// # Errors
     /// If the volume or the storage fails, or the lock was lost. A new backup that is listed all the
     /// same is complete.
+    #[world::internal::compile_once]
     pub async fn copy(
         &self,
         source: Arc<dyn Source>,

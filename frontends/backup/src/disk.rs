@@ -37,6 +37,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the manifest cannot be read.
+    #[world::internal::compile_once]
     pub async fn open_disk(&self, backup: &Backup) -> Result<Arc<dyn VirtualDisk>> {
         Ok(Arc::new(BackupDisk {
             image: Image::open(self, backup).await?,

@@ -87,6 +87,7 @@ impl PruneSession {
     /// # Errors
     /// [`Error::Damaged`], before any change, if a backup that would remain lacks a pack or has a
     /// damaged manifest or index. Otherwise, if the storage fails or the lock was lost.
+    #[world::internal::compile_once]
     pub async fn prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
         let pruned = self.run_passes(request, meter).await;
         if matches!(pruned, Err(Error::Damaged(_) | Error::Removed(_))) {

@@ -98,6 +98,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the target or the storage fails, or the backup is damaged or removed meanwhile.
+    #[world::internal::compile_once]
     pub async fn restore(
         &self,
         backup: &Backup,

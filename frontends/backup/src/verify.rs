@@ -74,6 +74,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the storage fails, or prunes keep changing the backups. Damage is no error.
+    #[world::internal::compile_once]
     pub async fn verify(
         &self,
         only: Option<BackupId>,

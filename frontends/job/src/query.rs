@@ -18,6 +18,7 @@ use crate::{proxy, submit::error_kind, workers};
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `query` for this process's user.
+#[world::internal::compile_once]
 pub async fn run(
     world: &World,
     client: &Client,

@@ -50,6 +50,7 @@ pub(crate) async fn run_custom(
 }
 
 /// Runs a native job, and prints its result.
+#[world::internal::compile_once]
 pub async fn run_native(
     world: &World,
     NativeJob { name, arguments, programs, local_workers }: NativeJob,
@@ -107,6 +108,7 @@ pub async fn run_native(
 }
 
 /// Runs a job and shows its progress, also on a status page at the port `page`.
+#[world::internal::compile_once]
 pub async fn run_with_progress(
     world: &World,
     target: Target,

@@ -40,6 +40,7 @@ const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a worker from a configuration file until a shutdown signal arrives. With `exposed`, it may
 /// listen on any address without TLS.
+#[world::internal::compile_once]
 pub async fn run(
     world: &World,
     file: &Path,
@@ -81,6 +82,7 @@ pub struct Worker {
 
 impl Worker {
     /// Starts a worker with its own session, which it replaces when it is lost.
+    #[world::internal::compile_once]
     pub async fn start(
         world: &World,
         config: &config::Worker,
@@ -109,6 +111,7 @@ impl Worker {
 
     /// Starts a worker on the file system of this process's mount, so that both share one cache.
     /// Workers with the same `peers` call each other directly.
+    #[world::internal::compile_once]
     pub async fn start_on(
         world: &World,
         config: &config::Worker,

@@ -94,6 +94,7 @@ impl<'a> Pause<'a> {
 
     /// Waits for the running invalidations, without a deadline. Returns the FUSE device and an encoded
     /// [`MountState`], which includes `fs`.
+    #[world::internal::compile_once]
     pub async fn save(&self, fs: &FsState) -> (BorrowedFd<'a>, Vec<u8>) {
         let (session, mounted) = (&self.mount.session, &self.mount.mounted);
         session.pause_notifications().await;
@@ -142,6 +143,7 @@ impl Drop for Pause<'_> {
 ///
 /// # Errors
 /// If the connection cannot be continued. The other daemon can then go on.
+#[world::internal::compile_once]
 pub async fn take_over(
     world: &World,
     fs: Arc<Fs>,

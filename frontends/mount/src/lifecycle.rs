@@ -53,6 +53,7 @@ pub async fn serve(
 ///
 /// # Errors
 /// As for [`serve`].
+#[world::internal::compile_once]
 pub async fn serve_with(
     world: &World,
     fs: Arc<Fs>,
@@ -199,6 +200,7 @@ impl Mount {
     /// # Errors
     /// [`fuse::Error::Busy`] without `force`: the mount stays in place, unchanged. After any other
     /// error, such as failed write-back or exceeding `timeout`, the file system is unmounted.
+    #[world::internal::compile_once]
     pub async fn unmount(&self, timeout: Duration, force: bool) -> Result<(), Error> {
         let (world, held_writes) = (&self.mounted.world, &self.mounted.sessions.held_writes);
         let written = world.until(world.clock.now() + timeout, held_writes.wait_for_all()).await;
@@ -257,6 +259,7 @@ impl Mount {
     ///
     /// # Errors
     /// If an open file cannot be reached. `next` is not installed then.
+    #[world::internal::compile_once]
     pub async fn replace_fs(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
         apply_flags(&next, *self.session.flags().borrow());
         if self.mounted_read_only {

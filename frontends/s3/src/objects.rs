@@ -97,6 +97,7 @@ impl Objects {
     }
 
     /// Removes abandoned multipart uploads, now and then periodically. Never returns.
+    #[world::internal::compile_once]
     pub async fn run_cleanup(&self) {
         let expiry = self.options.upload_expiry;
         loop {

@@ -58,6 +58,7 @@ impl<'a> Plan<'a> {
     ///
     /// # Errors
     /// If the superblock is damaged or has unknown features, or the disk fails.
+    #[world::internal::compile_once]
     pub async fn new(
         world: &World,
         disk: &Arc<dyn VirtualDisk>,
@@ -98,6 +99,7 @@ impl<'a> Plan<'a> {
     /// # Errors
     /// If the disk or the lock service fails. A write may then be in flight, so the session is
     /// abandoned: its locks pass on only after it is fenced.
+    #[world::internal::compile_once]
     pub async fn apply(&self) -> Result<(), Error> {
         self.write().await.inspect_err(|_| self.exclusion.abandon())
     }

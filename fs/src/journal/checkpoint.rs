@@ -40,6 +40,7 @@ const MIN_TRIM_BYTES: u64 = RING_BYTES / 16;
 
 impl JournalWriter {
     /// Waits until everything that was committed before the call is checkpointed.
+    #[world::internal::compile_once]
     pub(crate) async fn checkpoint(&self, trim: Trim) -> Result<(), Error> {
         let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         // A task that holds back inline pages waits only for the disk, so this cannot deadlock.

@@ -22,6 +22,7 @@ impl Fs {
     /// # Errors
     /// [`Error::TooLarge`], [`Error::IsDirectory`]; [`Error::Invalid`] for a time with a billion
     /// nanoseconds or more; [`Error::NotPermitted`] if the inode's flags forbid the change.
+    #[world::internal::compile_once]
     pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, Error> {
         if set.size.is_some_and(|size| size > MAX_SIZE) {
             return Err(Error::TooLarge);

@@ -42,6 +42,7 @@ impl Fs {
     ///
     /// # Errors
     /// As [`Fs::rename`].
+    #[world::internal::compile_once]
     pub async fn rename_inodes(
         &self,
         (parent, name): (InodeNo, &[u8]),

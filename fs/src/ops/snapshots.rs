@@ -43,6 +43,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the snapshot has an unknown format or feature, or the disk fails.
+    #[world::internal::compile_once]
     pub async fn open_snapshot(
         world: World,
         disk: Arc<dyn VirtualDisk>,

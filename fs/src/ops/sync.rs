@@ -17,6 +17,7 @@ impl Fs {
     ///
     /// # Errors
     /// An unreported write-back error of the file, or a disk error.
+    #[world::internal::compile_once]
     pub async fn fsync(&self, ino: InodeNo) -> Result<(), Error> {
         if ino.is_in_snapshots() || self.is_follower() {
             return Ok(());
@@ -43,6 +44,7 @@ impl Fs {
     ///
     /// # Errors
     /// As [`Fs::fsync`].
+    #[world::internal::compile_once]
     pub async fn write_back(&self, ino: InodeNo) -> Result<(), Error> {
         let mut deadline = self.ctx.new_deadline();
         self.wait_for_data(&mut deadline, self.writeback.write_for_commit(ino)).await?;
@@ -54,6 +56,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the disk fails.
+    #[world::internal::compile_once]
     pub async fn fsyncdir(&self, ino: InodeNo) -> Result<(), Error> {
         if ino.is_in_snapshots() || self.is_follower() {
             return Ok(());
@@ -89,6 +92,7 @@ impl Fs {
     /// # Errors
     /// If the disk fails. The write-back error of a file is reported again by its `fsync` or
     /// `close`.
+    #[world::internal::compile_once]
     pub async fn sync(&self) -> Result<(), Error> {
         let dirty: Vec<InodeNo> = self.ctx.state.lock().writeback.files().collect();
         let mut deadline = self.ctx.new_deadline();

@@ -93,6 +93,7 @@ impl Writeback {
     }
 
     /// Writes back, commits and checkpoints everything under `span`.
+    #[world::internal::compile_once]
     pub(crate) async fn flush_span(&self, span: Span) -> Result<(), Error> {
         self.ctx.wait_until(|state| state.is_idle(span)).await?;
         self.write_back_span(span).await?;

@@ -33,6 +33,7 @@ impl Clerk {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no leader replies within [`Config::patience`] (30 s by default).
+    #[world::internal::compile_once]
     pub async fn open(
         world: World,
         service: Arc<dyn Service>,

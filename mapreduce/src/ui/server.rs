@@ -44,6 +44,7 @@ impl StatusPage {
     ///
     /// # Errors
     /// If the address is reachable from other hosts or cannot be bound.
+    #[world::internal::compile_once]
     pub async fn serve(world: &World, address: &Address, watch: &Watch) -> Result<Self, Error> {
         if !address.is_local() {
             return Err(Error::Spec(format!(

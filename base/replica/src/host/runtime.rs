@@ -118,6 +118,7 @@ impl Runtime {
     /// # Errors
     /// [`Error::Damaged`] and [`Error::File`] name the file. [`Error::Refused`] means an
     /// unsupported version.
+    #[world::internal::compile_once]
     pub async fn open(world: &World, me: Identity, dir: &Path, peers: bool) -> Result<Self, Error> {
         let owner = Owner { cluster: me.cluster, node: me.node, versions: me.versions };
         let lock = lock(world, dir).await?;

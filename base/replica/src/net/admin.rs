@@ -113,6 +113,7 @@ impl StatusClient {
 /// # Errors
 /// The outer error is a transport failure or timeout. The inner one is the node's refusal;
 /// [`Error::NotLeader`] names the leader.
+#[world::internal::compile_once]
 pub async fn send_admin_command(
     world: &World,
     me: Identity,

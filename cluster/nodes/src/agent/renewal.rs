@@ -41,6 +41,7 @@ impl Agent {
     ///
     /// # Errors
     /// If the directory is not writable, or the cluster refuses or does not answer by `deadline`.
+    #[world::internal::compile_once]
     pub async fn renew(&self, force: bool, deadline: Time) -> Result<CertificateInfo, Error> {
         self.check_not_revoked()?;
         let _lock = self.lock(deadline).await?;

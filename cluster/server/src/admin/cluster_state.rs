@@ -28,6 +28,7 @@ pub struct ClusterState {
 
 impl ClusterState {
     /// Queries the cluster.
+    #[world::internal::compile_once]
     pub async fn read(world: &World, client: &Client, timeout: Duration) -> Outcome<Self> {
         let (servers, view, sessions) = tokio::try_join!(
             admin::servers(world, client, timeout),

@@ -156,6 +156,7 @@ impl Observer {
     }
 
     /// Waits up to `timeout` for a leader. Without one, asks the servers themselves.
+    #[world::internal::compile_once]
     pub async fn observe(&self, timeout: Duration) -> Observation {
         let (remote, started) = (&self.handles().0, self.world.clock.now());
         let (contents, mut survey) =

@@ -36,6 +36,7 @@ pub async fn record_unopened(target: &Target<'_>, place: &Place, options: &Optio
 }
 
 /// Backs up the volume of `target` to `repository`, which is at `place`.
+#[world::internal::compile_once]
 pub async fn create(
     target: &Target<'_>,
     place: &Place,

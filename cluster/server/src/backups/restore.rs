@@ -78,6 +78,7 @@ impl<'a> Request<'a> {
 }
 
 /// Restores a backup in the cluster of `connector`. `listing` has the backups of `repository`.
+#[world::internal::compile_once]
 pub async fn restore(
     connector: &Connector,
     repository: &Repository,

@@ -37,6 +37,7 @@ pub struct Embedded {
 
 impl Embedded {
     /// Starts the servers. May return before a leader is elected.
+    #[world::internal::compile_once]
     pub(crate) async fn start(world: &World, dir: &DataDir) -> Outcome<Self> {
         let client = dir.client();
         let me = client.identity(NodeId(1), Role::Mount);
@@ -140,6 +141,7 @@ impl Embedded {
 
     /// Shuts the servers down cleanly. Block servers stop first, because they notify the volume
     /// map.
+    #[world::internal::compile_once]
     pub(crate) async fn stop(self) -> Outcome {
         let mut outcome = Ok(());
         for block in self.blocks {

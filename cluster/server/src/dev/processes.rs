@@ -26,6 +26,7 @@ pub(super) struct Processes<'a> {
 
 impl<'a> Processes<'a> {
     /// Starts all roles and waits until they are ready. After a failure, none is running.
+    #[world::internal::compile_once]
     pub(super) async fn start(
         world: &'a World,
         dir: &'a DataDir,

@@ -29,6 +29,7 @@ pub(crate) struct Attachment {
 
 impl Attachment {
     /// Mounts `fs`, instead of a dead or failed mount if there is one.
+    #[world::internal::compile_once]
     pub(crate) async fn mount(
         &self,
         world: &World,
@@ -50,6 +51,7 @@ impl Attachment {
     }
 
     /// Prepares to serve `fs` on the mount that another daemon has paused.
+    #[world::internal::compile_once]
     pub(super) async fn take_over(
         &self,
         world: &World,

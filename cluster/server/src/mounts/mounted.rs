@@ -108,6 +108,7 @@ impl Mounted {
     ///
     /// While connecting, a shutdown signal ends the process immediately. From just before the mount
     /// appears, signals go to the returned [`Shutdown`].
+    #[world::internal::compile_once]
     pub(crate) async fn start(
         world: &World,
         access: &Access,
@@ -232,6 +233,7 @@ impl Mounted {
     }
 
     /// Writes everything back and unmounts, even if files are still open.
+    #[world::internal::compile_once]
     pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
         self.reconnect_task.abort();
         self.schedule_task.iter().for_each(Task::abort);

@@ -35,6 +35,7 @@ pub struct Reloaded {
 
 /// Makes the daemon of `path` start the installed program, and hand the mount to it. The daemon gives
 /// up after `timeout`, and goes on serving.
+#[world::internal::compile_once]
 pub async fn reload(world: &World, path: &Path, timeout: Duration) -> Outcome<Reloaded> {
     let shown = path.display();
     let Some(mounted) = mountpoint::plumeria_mount(path)? else {
@@ -67,6 +68,7 @@ async fn request(world: &World, daemon: &Channel, timeout: Duration) -> Outcome<
 
 /// What the process of a foreground mount runs after a reload. Standard input is the socket to the
 /// daemons. Standard output is the connection of `plumeria reload`, which waits for it to be closed.
+#[world::internal::compile_once]
 pub async fn supervise(world: &World) -> Outcome {
     let cannot = || "cannot supervise the mount".to_owned();
     let link = std::io::stdin().as_fd().try_clone_to_owned().and_then(Channel::from_descriptor);

@@ -113,6 +113,7 @@ impl Setup {
 }
 
 /// Creates the first node of a new cluster. `read_input` reads the files of an existing authority.
+#[world::internal::compile_once]
 pub async fn init(
     world: &World,
     init: &Init,
@@ -249,6 +250,7 @@ fn check_unchanged(
 
 /// Joins the cluster of `token`, or adds its roles or more disks to the node in `dir`. A machine with
 /// the used disks of a node becomes that node.
+#[world::internal::compile_once]
 pub async fn join(
     world: &World,
     dir: &Path,

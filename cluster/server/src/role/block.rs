@@ -58,6 +58,7 @@ impl BlockServer {
     ///
     /// The server reaches its peers through `block_pool`, and attaches itself there so that other
     /// users of `block_pool` in this process call it directly.
+    #[world::internal::compile_once]
     pub(crate) async fn start(
         world: &World,
         config: &config::Block,

@@ -54,6 +54,7 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     /// Starts the coordinator and serves it on its configured address.
+    #[world::internal::compile_once]
     pub(crate) async fn start_serving(
         world: &World,
         config: &config::Coordinator,

@@ -110,6 +110,7 @@ pub async fn replay_all_journals(
 ///
 /// # Errors
 /// As for [`replay_all_journals`].
+#[world::internal::compile_once]
 pub async fn replay_all_journals_without(
     world: &World,
     disk: &Arc<dyn VirtualDisk>,

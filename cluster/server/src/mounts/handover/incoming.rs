@@ -124,6 +124,7 @@ impl Predecessor {
     }
 
     /// Takes the mount over, and begins to serve it. After an error, `incoming` has no changes.
+    #[world::internal::compile_once]
     pub(crate) async fn take_over(
         self,
         plan: &Plan,

@@ -195,6 +195,7 @@ impl Listener {
     }
 
     /// Waits for the request of `successor`, and runs the steps up to the switch.
+    #[world::internal::compile_once]
     async fn switch_to(
         &self,
         successor: &Successor,
