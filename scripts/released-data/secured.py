@@ -11,6 +11,7 @@ Both need root, curl, iproute2, nbdcopy, setfacl and xz.
 
 import argparse
 import contextlib
+import fcntl
 import os
 import shutil
 import subprocess
@@ -143,6 +144,8 @@ def rerun_in_namespaces() -> int:
     """The archive records paths, ports and a host name, so it gets a machine of its own."""
     namespaces = ["--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
     environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
+    # Runs take turns, because removing SCRATCH detaches what another namespace has mounted on it.
+    fcntl.flock(os.open(__file__, os.O_RDONLY), fcntl.LOCK_EX)
     SCRATCH.mkdir(exist_ok=True)
     try:
         with tempfile.TemporaryDirectory(prefix="plumeria-released.", dir="/var/tmp") as storage:
