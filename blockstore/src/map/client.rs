@@ -183,6 +183,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
+    #[world::internal::compile_once]
     pub async fn view(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
         // Any view satisfies version 0, so the reply should be immediate.
         let reply_time = if newer_than == 0 { ReplyTime::Immediate } else { ReplyTime::LongPoll };
@@ -236,6 +237,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When the deadline passed first. The fence may still be recorded.
+    #[world::internal::compile_once]
     pub async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.fence(session, limit).await
@@ -247,6 +249,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
+    #[world::internal::compile_once]
     pub async fn reserve(
         &self,
         session: Fence,
@@ -263,6 +266,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the change is not allowed.
+    #[world::internal::compile_once]
     pub async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let change = change.clone();
@@ -276,6 +280,7 @@ impl MapClient {
     /// # Errors
     /// When no leader answered, [`MapError::NotYet`] if other servers must return first, or
     /// [`MapError::Refused`] if the change is not allowed.
+    #[world::internal::compile_once]
     pub async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let setting = setting.clone();
@@ -321,6 +326,7 @@ impl MapClient {
     /// # Errors
     /// When no leader answered, [`MapError::NotYet`] if the disk cannot be replaced yet, or
     /// [`MapError::Refused`] if the server is unknown or runs on its disk.
+    #[world::internal::compile_once]
     pub async fn replace_disk(&self, server: ServerId, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.replace_disk(server, limit).await
@@ -332,6 +338,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
+    #[world::internal::compile_once]
     pub async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.status(limit).await
@@ -343,6 +350,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or the map is suspended.
+    #[world::internal::compile_once]
     pub async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.mark_formatted(limit).await
@@ -354,6 +362,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the request is not allowed.
+    #[world::internal::compile_once]
     pub async fn journal_loss(
         &self,
         request: LossRequest,
@@ -370,6 +379,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
+    #[world::internal::compile_once]
     pub async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.catalog(limit).await
@@ -397,6 +407,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the leader is older than version 6.
+    #[world::internal::compile_once]
     pub async fn replicas(
         &self,
         volume: Volume,
@@ -413,6 +424,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the change is not allowed.
+    #[world::internal::compile_once]
     pub async fn snapshot(
         &self,
         volume: Volume,
@@ -430,6 +442,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
+    #[world::internal::compile_once]
     pub async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.servers(limit).await

@@ -42,6 +42,7 @@ struct Leftovers {
 
 /// Frees the closed orphans of `task`, and returns the open ones in ascending order. Gives up if
 /// the sender of `running` is dropped before a session is needed.
+#[world::internal::compile_once]
 pub(super) async fn run(
     mut connector: Connector,
     task: Task,

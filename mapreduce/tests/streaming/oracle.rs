@@ -9,7 +9,7 @@ use crate::harness::{Sandbox, sorted};
 #[expect(clippy::print_stderr, reason = "a skipped comparison must be visible")]
 fn oracle(name: &str) -> Option<Command> {
     let here = std::env::current_exe().unwrap();
-    // The test binary is in `release/deps` under the target directory.
+    // The test binary is in `PROFILE/deps` under the target directory.
     let target = here.ancestors().nth(3).map(PathBuf::from).unwrap_or_default();
     let program = target.join("oracles/jobs/bin").join(name);
     if program.exists() {

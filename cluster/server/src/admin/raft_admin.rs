@@ -118,6 +118,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// The cluster's groups. Waits until a coordinator replies.
+    #[world::internal::compile_once]
     pub async fn groups(&self) -> Vec<Group> {
         while self.world.clock.now() < self.deadline {
             if let Some(shards) = self.survey().await.lock_shards() {
@@ -129,6 +130,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Makes `node` a member of `group`.
+    #[world::internal::compile_once]
     pub async fn add(&self, group: &Group, node: NodeId, address: &Address) -> Outcome {
         if address.is_wildcard() {
             return Err(Failure::usage(format!(
@@ -150,6 +152,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Removes `node`. A leader hands over first, which saves the group an election timeout.
+    #[world::internal::compile_once]
     pub async fn remove(&self, group: &Group, node: NodeId) -> Outcome {
         let now = self.world.clock.now();
         let limit = now + HANDOVER_TIMEOUT.min(self.deadline.since(now) / 2);
@@ -161,6 +164,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Moves the leadership of `group` off the `leaving` coordinators, if another one can take it.
+    #[world::internal::compile_once]
     pub async fn hand_over(&self, group: &Group, leaving: &[NodeId]) -> Outcome {
         self.move_leader(group, leaving, self.deadline).await
     }
@@ -179,6 +183,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Makes `node` the leader of `group`.
+    #[world::internal::compile_once]
     pub async fn transfer(&self, group: &Group, node: NodeId) -> Outcome {
         let request = |_: &Survey, leader: &Status| {
             if !leader.voters.contains(&node) {

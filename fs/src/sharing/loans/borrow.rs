@@ -66,6 +66,7 @@ impl Sharing {
         Some(false)
     }
 
+    #[world::internal::compile_once]
     async fn request_loan(&self, ino: InodeNo, want: Want) -> Option<Answer> {
         let asked = self.ctx.world.clock.now();
         let (request, batch) = {
