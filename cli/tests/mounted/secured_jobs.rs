@@ -79,6 +79,7 @@ chmod 600 tls-worker/node.key
 #[test]
 fn jobs_have_the_rights_of_their_submitter() {
     if !rustix::process::geteuid().is_root() {
+        assert!(std::env::var_os("CI").is_none(), "changing the user needs root");
         return eprintln!("skipped: changing the user needs root");
     }
     let cluster = Cluster::new();

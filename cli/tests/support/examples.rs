@@ -19,7 +19,10 @@ fn build_examples(mut cargo: Command, programs: &Path) {
     if !programs.ends_with("debug") {
         cargo.arg("--profile").arg(programs.file_name().unwrap());
     }
-    cargo.args(world::bug::AVAILABLE.then_some("--features=world/seeded-bugs"));
+    if world::bug::AVAILABLE {
+        // As in `make t`.
+        cargo.args(["-pplumeria-xtask", "--features=sim/seeded-bugs"]);
+    }
     // The build script of ring watches these variables, so cargo would compile everything again.
     for (name, _) in env::vars() {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
