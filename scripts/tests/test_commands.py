@@ -38,7 +38,7 @@ class RocksDb(Checkout):
         result = self.run_script("scripts/cargo", "build")
         self.assertEqual(result.stdout, "1,\n")
         self.assertRegex(result.stderr, f"{reason}.*\n.*using the source")
-        self.assertEqual(list(self.root.glob("target/tools/*")), [])
+        self.assertEqual(list(self.root.glob("target/tools/rocksdb-*")), [])
 
     def test_failed_download(self):
         self.assert_falls_back("cannot fetch")
@@ -51,6 +51,31 @@ class RocksDb(Checkout):
     def test_other_release_in_the_lock_file(self):
         (self.root / "Cargo.lock").write_text('name = "librocksdb-sys"\nversion = "1.0.0+99.0.0"\n')
         self.assert_falls_back("update the packages")
+
+    def provide_library(self):
+        files = '"$1"/lib/{librocksdb.a,gcc/a/b/libstdc++.a}'
+        body = f'echo >>fetches; sleep 0.5; mkdir -p "$1"/lib/gcc/a/b; echo code | tee {files}'
+        self.replace("scripts/conda-install", body)
+        self.replace("uname", "echo x86_64")
+        self.replace("cc", 'cp /bin/true "$5"')
+
+    def test_damaged_library_is_fetched_again(self):
+        self.provide_library()
+        library = Path(self.run_script("scripts/rocksdb").stdout.strip(), "librocksdb.a")
+        library.write_text("c")
+        self.run_script("scripts/rocksdb")
+        self.assertEqual(library.read_text(), "code\n")
+
+    def test_concurrent_runs_fetch_once(self):
+        self.provide_library()
+        result = self.run_script("bash", "-ec", "scripts/rocksdb & scripts/rocksdb; wait $!")
+        self.assertEqual((result.returncode, (self.root / "fetches").read_text()), (0, "\n"))
+
+    def test_compile_set_to_zero_uses_the_library(self):
+        self.provide_library()
+        self.replace("cargo", 'cat "$ROCKSDB_LIB_DIR/librocksdb.a"')
+        result = self.run_script("env", "ROCKSDB_COMPILE=0", "scripts/cargo")
+        self.assertEqual(result.stdout, "code\n")
 
 
 class Steps(Checkout):
@@ -93,4 +118,5 @@ class OneTest(Checkout):
         self.assertEqual(self.run_one(0, "--package=fs/lib", "--test=absent").returncode, 2)
 
     def test_unknown_bug_is_an_error(self):
-        self.assertEqual(self.run_one(1, "--package=fs", "--bug=misspelled").returncode, 2)
+        for name in ("misspelled", "online_check_quiesces_mounts"):
+            self.assertEqual(self.run_one(1, "--package=fs", f"--bug={name}").returncode, 2)
