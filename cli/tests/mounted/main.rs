@@ -50,6 +50,7 @@ mod posix;
 mod quota;
 mod raft;
 mod recover;
+mod refused_writes;
 mod registry;
 mod released;
 mod reload;

@@ -269,6 +269,7 @@ impl Runner {
             let early = early_error.get_or_insert_with(|| Box::pin(self.early_error(&*fs, call)));
             match early.as_mut().poll(context) {
                 Poll::Ready(error) => {
+                    fs.failing_early(call.operation, call.ino);
                     unsent.fail(error);
                     completed(Some(error));
                 }

@@ -5,6 +5,7 @@ mod locks;
 mod names;
 mod open;
 mod read;
+mod refused_writes;
 mod size;
 mod sync;
 mod write;
@@ -157,6 +158,14 @@ impl FileSystem for MountedFs {
 
     fn progress(&self) -> u64 {
         self.fs().last_write_back_progress().map_or(0, |time| time.0)
+    }
+
+    fn failing_early(&self, operation: fuse::Operation, ino: Ino) {
+        if operation == fuse::Operation::Write {
+            for range in self.in_flight.writes(ino) {
+                drop(self.drop_refused_pages(ino, range));
+            }
+        }
     }
 
     fn completed(&self, request: &fuse::Completed) {

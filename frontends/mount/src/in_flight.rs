@@ -123,6 +123,13 @@ impl InFlightIo {
         Self::of_inode(&self.requests.lock(), ino).map(locked).collect()
     }
 
+    /// The ranges of the writes to `ino`.
+    pub(crate) fn writes(&self, ino: Ino) -> Vec<Range> {
+        let requests = self.requests.lock();
+        let writes = Self::of_inode(&requests, ino).filter(|io| io.kind != IoKind::Read);
+        writes.map(|io| io.range).collect()
+    }
+
     /// Whether an [`IoKind::NonBlockingWrite`] to `ino` is in flight.
     pub(crate) fn has_non_blocking_write(&self, ino: Ino) -> bool {
         Self::of_inode(&self.requests.lock(), ino).any(|io| io.kind == IoKind::NonBlockingWrite)

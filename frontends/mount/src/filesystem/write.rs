@@ -32,7 +32,6 @@ impl MountedFs {
         if options.mapped {
             return self.write_buffered(file, offset, bytes, options, process).await;
         }
-        self.sessions.descriptors.check(ino, handle)?;
         let is_direct = open::is_direct(handle);
         let range = (offset, offset.saturating_add(bytes.len() as u64));
         let known = self.note_write(ino, options);
@@ -76,7 +75,7 @@ impl MountedFs {
     /// A write from the page cache. Returns the offset that was written.
     async fn write_buffered(
         &self,
-        file @ (ino, _): OpenFile,
+        file @ (ino, handle): OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
@@ -88,12 +87,22 @@ impl MountedFs {
         let kind = if is_non_blocking { IoKind::NonBlockingWrite } else { IoKind::Write };
         let io = self.in_flight.begin(self.world.clock.now(), ino, offset, length, kind);
         let written = async {
+            if !options.mapped {
+                self.sessions.descriptors.check(ino, handle)?;
+            }
             if options.strip && self.clear_set_id(ino, process).await? {
                 self.world.spawn("mode changed", self.invalidate_attributes(ino));
             }
             self.write_to_fs(file, offset, bytes, options).await
         };
         let written = written.await;
+        if written.is_err() {
+            let dropped = self.drop_refused_pages(ino, (offset, offset.saturating_add(length)));
+            // The kernel drops no page while it writes that page back.
+            if !options.mapped {
+                Box::pin(dropped).await;
+            }
+        }
         // Invalidate if the kernel cached an append at the wrong offset, or if a revocation skipped
         // this write.
         let misplaced = written.is_ok_and(|at| at != offset).then_some(ALL);
@@ -108,12 +117,13 @@ impl MountedFs {
     /// or file capabilities for it. Returns the offset that was written.
     async fn write_direct(
         &self,
-        file @ (ino, _): OpenFile,
+        file @ (ino, handle): OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
         process: Process,
     ) -> Result<u64> {
+        self.sessions.descriptors.check(ino, handle)?;
         let length = bytes.len() as u64;
         if options.append
             && let Some(at) = self.forward_append(ino, &bytes, options).await?
@@ -278,6 +288,16 @@ impl MountedFs {
         ino: Ino,
         range: Range,
     ) -> impl Future<Output = ()> + use<> {
+        self.send_invalidation(ino, range, Invalidation::pages(range.0, range.1))
+    }
+
+    /// Sends the file's size, and then `pages`, which must cover `range`.
+    pub(super) fn send_invalidation(
+        &self,
+        ino: Ino,
+        range: Range,
+        pages: Invalidation,
+    ) -> impl Future<Output = ()> + use<> {
         let (fs, notifier) = (self.fs(), self.notifier.read().clone());
         let (in_flight, size_hints) = (self.in_flight.clone(), self.size_hints.clone());
         let (lookups, next) = (self.lookups.clone(), self.lookups.next_range());
@@ -286,7 +306,6 @@ impl MountedFs {
             if let Some(notifier) = notifier {
                 let locked = in_flight.overlapping(ino, ALL);
                 size_hints.send(&notifier, ino, &|| fs.cached_size(ino_in(ino)), &locked).await;
-                let pages = Invalidation::pages(range.0, range.1);
                 if let Err(error) = notifier.invalidate(ino, pages, timeout).await {
                     tracing::error!(%error, "cannot invalidate written pages; the page cache may be stale");
                 }
