@@ -10,7 +10,7 @@ use std::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use wire::{auth::check_volume_name, rights::MAIN_VOLUME};
-use world::mount_table::{MOUNTINFO, Mounted, rows};
+use world::mount_table::{MOUNTINFO, Row};
 
 use crate::failure::{Failure, Kind, OrFail as _, Outcome};
 
@@ -25,6 +25,8 @@ const MAX_VALUE_BYTES: usize = 64 << 10;
 pub struct MountEntry {
     /// The mount point.
     pub mountpoint: PathBuf,
+    /// Whether this is a bind mount of a part of another mount.
+    pub is_partial: bool,
     /// The source in the table. For a mount from fstab it need not name the volume.
     source: PathBuf,
 }
@@ -132,17 +134,35 @@ pub(crate) fn split_volume(path: &Path) -> (&Path, Option<&str>) {
 
 /// All Plumeria mounts, in the order of the mount table.
 pub fn all() -> Outcome<Vec<MountEntry>> {
-    let rows = rows().or_fail(Kind::Failed, || format!("cannot list the mounts in {MOUNTINFO}"))?;
-    let mounts = rows.into_iter().map(|row| row.mounted).filter(Mounted::is_plumeria);
-    Ok(mounts
-        .map(|entry| MountEntry { mountpoint: entry.path, source: decode_source(&entry.source) })
-        .collect())
+    Ok(rows()?.iter().filter_map(entry).collect())
 }
 
-/// The innermost Plumeria mount that contains `path`, which must be canonical.
+/// The Plumeria mount that contains `path`, which must be canonical. `None` if another file system
+/// covers that part of the mount.
 pub fn containing(path: &Path) -> Outcome<Option<MountEntry>> {
-    let candidates = all()?.into_iter().filter(|mount| path.starts_with(&mount.mountpoint));
-    Ok(candidates.max_by_key(|mount| mount.mountpoint.components().count()))
+    let mut rows = rows()?;
+    rows.retain(|row| path.starts_with(&row.mounted.path));
+    let parent_of = |row: &Row| rows.iter().find(|it| it.id == row.parent && it.id != row.id);
+    // Like the kernel, this enters the first mount on the way, which covers those further down.
+    let enter = |from: Option<&Row>| {
+        let children = rows.iter().filter(|row| parent_of(row) == from);
+        children.min_by_key(|row| row.mounted.path.as_os_str().len())
+    };
+    let entered = std::iter::successors(enter(None), |row| enter(Some(row)));
+    Ok(entered.take(rows.len()).last().and_then(entry))
+}
+
+fn rows() -> Outcome<Vec<Row>> {
+    let cannot = || format!("cannot list the mounts in {MOUNTINFO}");
+    world::mount_table::rows().or_fail(Kind::Failed, cannot)
+}
+
+fn entry(row: &Row) -> Option<MountEntry> {
+    row.mounted.is_plumeria().then(|| MountEntry {
+        mountpoint: row.mounted.path.clone(),
+        is_partial: row.is_partial,
+        source: decode_source(&row.mounted.source),
+    })
 }
 
 /// The source string of a mount whose configuration file is `path`. A source must be text, so a

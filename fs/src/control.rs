@@ -33,6 +33,9 @@ pub const ROOT: &str = "system.plumeria.root";
 /// volume than that therefore fails with `EXDEV`.
 pub const SUBDIR: &str = "system.plumeria.subdir";
 
+/// As [`ROOT`], for the directory that has the attribute. Other files fail with `ENOTDIR`.
+pub const PATH: &str = "system.plumeria.path";
+
 /// The value is the lag of a read replica in seconds, as decimal text. Other mounts do not have this
 /// attribute.
 pub const LAG: &str = "system.plumeria.lag";

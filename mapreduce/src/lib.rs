@@ -33,6 +33,12 @@ mod protocol;
 mod ui;
 mod worker;
 
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{data::input::links::Mounts, protocol::spec::mounts::set_mounts};
+}
+
 /// Generated gRPC types.
 #[allow(
     missing_docs,

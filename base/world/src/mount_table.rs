@@ -65,6 +65,10 @@ pub struct MountFlags {
 pub struct Row {
     /// The mount id. Bind mounts share a connection but not an id.
     pub id: u64,
+    /// The id of the mount that this one is attached to.
+    pub parent: u64,
+    /// Whether this is a bind mount of something below the root of its file system.
+    pub is_partial: bool,
     /// The flags of the mount.
     pub flags: MountFlags,
     /// The other fields.
@@ -87,9 +91,11 @@ fn parse_row(line: &[u8]) -> Option<Row> {
     let text = |field| std::str::from_utf8(field).ok();
     let mut fields = line.split(|byte| *byte == b' ');
     let id = text(fields.next()?)?.parse().ok()?;
-    let (major, minor) = text(fields.nth(1)?)?.split_once(':')?;
+    let parent = text(fields.next()?)?.parse().ok()?;
+    let (major, minor) = text(fields.next()?)?.split_once(':')?;
     let (major, minor): (u32, u32) = (major.parse().ok()?, minor.parse().ok()?);
-    let path = OsString::from_vec(unescape(fields.nth(1)?)).into();
+    let is_partial = fields.next()? != b"/";
+    let path = OsString::from_vec(unescape(fields.next()?)).into();
     let options = text(fields.next()?)?;
     let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
     let kind = String::from_utf8_lossy(fields.next()?).into_owned();
@@ -97,7 +103,7 @@ fn parse_row(line: &[u8]) -> Option<Row> {
     let connection = if kind.starts_with("fuseblk") { major << MINOR_BITS | minor } else { minor };
     let has = |option| options.split(',').any(|found| found == option);
     let flags = MountFlags { read_only: has("ro"), no_atime: has("noatime") };
-    Some(Row { id, flags, mounted: Mounted { path, source, kind, connection } })
+    Some(Row { id, parent, is_partial, flags, mounted: Mounted { path, source, kind, connection } })
 }
 
 /// Decodes the three-digit octal escapes of spaces, tabs, newlines and backslashes.

@@ -4,7 +4,6 @@
 //! a mount serves only to name the cluster and the directory.
 
 use std::{
-    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -21,7 +20,12 @@ use fs::{
     quota::{Limits, Quota},
 };
 use indicatif::ProgressBar;
-use runtime::{control, session::ClientIdentity, signals};
+use runtime::{
+    control,
+    internal::{VolumePath, canonicalize},
+    session::ClientIdentity,
+    signals,
+};
 use serde_json::{Value, json};
 use world::World;
 
@@ -34,8 +38,6 @@ use crate::{
 struct Target {
     /// The mount that contains the path.
     mount: MountEntry,
-    /// The canonical path on this machine.
-    resolved: PathBuf,
     /// The path within the volume.
     inside: String,
     /// The path as the user gave it, safe to print.
@@ -61,8 +63,7 @@ pub(crate) async fn run(
             print_one(&with_fs(world, &target.client()?, false, timeout, work).await?, output);
         }
         QuotaCommand::Get { path } => {
-            let target = locate(path, timeout)?;
-            print_one(&get_from_mount(world, &target, timeout).await?, output);
+            print_one(&get_from_mount(world, path, timeout).await?, output);
         }
         QuotaCommand::Ls(target) => {
             let rows =
@@ -81,19 +82,26 @@ pub(crate) async fn run(
     Ok(())
 }
 
-fn locate(path: &Path, timeout: Duration) -> Outcome<Target> {
+/// Returns the canonical form of `path`, and the form to print.
+fn resolve(path: &Path, timeout: Duration) -> Outcome<(PathBuf, String)> {
     let (shown, owned) = (output::printable(&path.to_string_lossy()), path.to_owned());
     let cannot = || format!("cannot find {shown}");
-    let resolved = control::with_timeout(timeout, move || owned.canonicalize());
-    let resolved = resolved.or_fail(Kind::Unreachable, cannot)?.or_fail(Kind::Usage, cannot)?;
-    let mount = mount_table::containing(&resolved)?
-        .ok_or_else(|| Failure::usage(format!("{shown} is not inside a Plumeria mount")))?;
-    let root = control::subdir(&mount.mountpoint, timeout).or_fail(Kind::Failed, cannot)?;
-    let rest = resolved.strip_prefix(&mount.mountpoint).unwrap_or(&resolved);
-    let rest = fs::path::escape(rest.as_os_str().as_bytes());
-    let inside = format!("{}/{rest}", root.unwrap_or_default());
-    let inside = format!("/{}", inside.trim_matches('/'));
-    Ok(Target { mount, resolved, inside, shown })
+    let resolved = control::with_timeout(timeout, move || canonicalize(&owned));
+    Ok((resolved.or_fail(Kind::Unreachable, cannot)?.or_fail(Kind::Usage, cannot)?, shown))
+}
+
+fn locate(path: &Path, timeout: Duration) -> Outcome<Target> {
+    let (resolved, shown) = resolve(path, timeout)?;
+    let found = VolumePath::locate(&resolved, timeout)?.ok_or_else(|| not_mounted(&shown))?;
+    Ok(Target { mount: found.mount, inside: found.inside, shown })
+}
+
+fn not_mounted(shown: &str) -> Failure {
+    Failure::usage(format!("{shown} is not inside a Plumeria mount"))
+}
+
+fn no_quota(shown: &str) -> Failure {
+    Failure::new(Kind::Failed, format!("{shown} has no quota"))
 }
 
 impl Target {
@@ -101,18 +109,19 @@ impl Target {
     fn client(&self) -> Outcome<Client> {
         self.mount.origin()?.client()
     }
-
-    fn has_no_quota(&self) -> Failure {
-        Failure::new(Kind::Failed, format!("{} has no quota", self.shown))
-    }
 }
 
-async fn get_from_mount(world: &World, target: &Target, timeout: Duration) -> Outcome<Row> {
-    let cannot = || format!("cannot read the quota of {}", target.shown);
-    match control::quota(&target.resolved, timeout) {
+async fn get_from_mount(world: &World, path: &Path, timeout: Duration) -> Outcome<Row> {
+    let (resolved, shown) = resolve(path, timeout)?;
+    let mount = mount_table::containing(&resolved)?.ok_or_else(|| not_mounted(&shown))?;
+    let cannot = || format!("cannot read the quota of {shown}");
+    // This refuses snapshots and read replicas.
+    control::subdir(&mount.mountpoint, timeout).or_fail(Kind::Failed, cannot)?;
+    match control::quota(&resolved, timeout) {
         Ok(Some((quota, path))) => Ok(Row::new(quota, path.as_deref())),
-        Ok(None) => Err(target.has_no_quota()),
+        Ok(None) => Err(no_quota(&shown)),
         Err(control::Error::Unsupported) => {
+            let target = &locate(path, timeout)?;
             let work = async |fs: &Fs| get(fs, target).await;
             with_fs(world, &target.client()?, true, timeout, work).await
         }
@@ -180,7 +189,7 @@ async fn set(fs: &Fs, target: &Target, request: &SetQuota, output: Output) -> Ou
 
 async fn get(fs: &Fs, target: &Target) -> Outcome<Row> {
     let (_, quota) = find(fs, target).await?;
-    let quota = quota.ok_or_else(|| target.has_no_quota())?;
+    let quota = quota.ok_or_else(|| no_quota(&target.shown))?;
     Ok(with_paths(fs, vec![quota]).await?.remove(0))
 }
 

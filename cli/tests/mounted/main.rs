@@ -32,6 +32,7 @@ mod identity;
 mod idmap;
 mod jobs;
 mod linux_calls;
+mod local_paths;
 mod locks;
 mod mapped;
 mod members;

@@ -43,9 +43,15 @@ fn root_stays_coherent_with_other_mounts() {
 }
 
 #[test]
-fn wrong_directories_and_jobs_are_refused() {
+fn jobs_use_the_subdirectory() {
     let cluster = subdir_mount();
-    fails_with(&cluster, "$P mr run wordcount mnt2/f mnt2/out", 2, "whole volume");
+    sh(&cluster, "$P mr run wordcount mnt2/f mnt2/out");
+    assert_eq!(sh(&cluster, "cat mnt/a/b/out/part-*"), "inside\t1");
+}
+
+#[test]
+fn wrong_directories_are_refused() {
+    let cluster = subdir_mount();
     sh(&cluster, "$P umount mnt2");
     for (path, message) in [("/x", "no such file"), ("f", "not a directory"), ("", "name a dir")] {
         fails_with(&cluster, &format!("$P mount data mnt2 --detach -o subdir={path}"), 2, message);

@@ -157,7 +157,11 @@ pub fn quota(path: &Path, timeout: Duration) -> Result<Option<(Quota, Option<Str
     }
 }
 
-fn read_attribute(path: &Path, name: &'static str, timeout: Duration) -> Result<Vec<u8>, Error> {
+pub(crate) fn read_attribute(
+    path: &Path,
+    name: &'static str,
+    timeout: Duration,
+) -> Result<Vec<u8>, Error> {
     Ok(mount_table::read_attribute(path, name, timeout).ok_or(Error::Timeout(timeout))??)
 }
 

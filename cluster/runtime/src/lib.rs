@@ -24,3 +24,10 @@ pub mod parent;
 pub mod reporting;
 pub mod session;
 pub mod signals;
+mod volume_path;
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::volume_path::{VolumePath, canonicalize, shows_whole_volume};
+}

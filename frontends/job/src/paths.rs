@@ -13,8 +13,12 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
+use mapreduce::{
+    JobSpec,
+    internal::{Mounts, set_mounts},
+};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
-use runtime::control;
+use runtime::internal::{VolumePath, canonicalize};
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,8 +28,10 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct JobPaths {
     /// The job's cluster and volume; `None` for a local job.
     pub client: Option<Client>,
-    /// Where the volume is mounted; empty if the paths are not inside a mount.
+    /// Where the volume is mounted; empty if no path is inside a mount of the whole volume.
     pub mountpoint: String,
+    /// The mounts that contain the paths.
+    mounts: Mounts,
     /// The input files, directories and patterns.
     pub inputs: Vec<String>,
     /// The output directory.
@@ -52,7 +58,8 @@ impl JobPaths {
         // The mount's configuration file may have been moved, if --cluster replaces it.
         let client = place.cluster.map_or_else(|| origin.client(), Client::find)?;
         let client = client.on_volume(Some(volume));
-        let mut found = Vec::new();
+        let (mut found, mut mounts) = (Vec::new(), Mounts::default());
+        mounts.add(escape(&output_location.mount.mountpoint), output_location.root);
         for input in inputs {
             let location = locate(input)?;
             if location.mount != output_location.mount && location.mount.origin()? != origin {
@@ -62,10 +69,11 @@ impl JobPaths {
                     output.display()
                 )));
             }
+            mounts.add(escape(&location.mount.mountpoint), location.root);
             found.push(location.inside);
         }
-        let mountpoint = escape(&output_location.mount.mountpoint);
-        Ok(Self { client: Some(client), mountpoint, inputs: found, output: output_location.inside })
+        let (mountpoint, output) = (mounts.whole_volume().to_owned(), output_location.inside);
+        Ok(Self { client: Some(client), mountpoint, mounts, inputs: found, output })
     }
 
     /// Takes paths that count from the root of `volume`.
@@ -77,6 +85,7 @@ impl JobPaths {
         Ok(Self {
             client: Some(Client::find(cluster)?.on_volume(place.volume)),
             mountpoint: String::new(),
+            mounts: Mounts::default(),
             inputs: inputs.iter().map(|input| inside(input)).collect(),
             output: inside(output),
         })
@@ -87,7 +96,20 @@ impl JobPaths {
         let inputs =
             inputs.iter().map(|input| Ok(escape(&resolved(input)?))).collect::<Outcome<_>>()?;
         let output = escape(&resolved(output)?);
-        Ok(Self { client: None, mountpoint: String::new(), inputs, output })
+        Ok(Self {
+            client: None,
+            mountpoint: String::new(),
+            mounts: Mounts::default(),
+            inputs,
+            output,
+        })
+    }
+
+    /// Puts the paths into `spec`, with what the job needs to follow symbolic links in its input.
+    pub fn apply_to(&self, spec: &mut JobSpec) {
+        spec.inputs.clone_from(&self.inputs);
+        spec.output.clone_from(&self.output);
+        set_mounts(spec, &self.mounts);
     }
 
     /// Resolves the paths of a job with the flags `--cluster`, `--volume` and `--local`.
@@ -110,29 +132,13 @@ impl JobPaths {
     }
 }
 
-/// A path, split into the mount that contains it and the path within the file system.
-struct Located {
-    mount: mount_table::MountEntry,
-    inside: String,
-}
-
-fn locate(path: &Path) -> Outcome<Located> {
-    let resolved = resolved(path)?;
-    let shown = path.display();
-    let Some(mount) = mount_table::containing(&resolved)? else {
-        return Err(Failure::usage(format!(
-            "{shown} is not inside a Plumeria mount (use --local to run a job on local files)"
-        )));
-    };
-    let subdir = control::subdir(&mount.mountpoint, MOUNT_TIMEOUT);
-    if subdir.or_fail(Kind::Failed, || format!("cannot find {shown}"))?.is_some() {
-        return Err(Failure::usage(format!(
-            "{shown} is in a mount with the option subdir: jobs need a mount of the whole volume"
-        )));
-    }
-    let inside = resolved.strip_prefix(&mount.mountpoint).unwrap_or(&resolved);
-    let inside = format!("/{}", escape(inside));
-    Ok(Located { inside, mount })
+fn locate(path: &Path) -> Outcome<VolumePath> {
+    VolumePath::locate(&resolved(path)?, MOUNT_TIMEOUT)?.ok_or_else(|| {
+        Failure::usage(format!(
+            "{} is not inside a Plumeria mount (use --local to run a job on local files)",
+            path.display()
+        ))
+    })
 }
 
 /// Makes `path` absolute and resolves symbolic links. The last component need not exist. Components
@@ -140,6 +146,9 @@ fn locate(path: &Path) -> Outcome<Located> {
 fn resolved(path: &Path) -> Outcome<PathBuf> {
     let path = &from_uri(path)?;
     let shown = path.display();
+    if path.is_relative() {
+        canonicalize(Path::new(".")).or_fail(Kind::Usage, || format!("cannot find {shown}"))?;
+    }
     let absolute = std::path::absolute(path)
         .or_fail(Kind::Usage, || format!("{shown} is not a valid path"))?;
     let mut ancestor = PathBuf::new();

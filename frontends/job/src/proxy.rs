@@ -137,7 +137,7 @@ impl Offer {
     fn of(mount: &MountEntry, client: &Client) -> Option<Self> {
         let daemon = control::daemon(&mount.mountpoint, MOUNT_TIMEOUT).ok()?;
         let (socket, origin) = daemon.job_proxy.zip(daemon.origin)?;
-        if origin.volume != client.volume() {
+        if mount.is_partial || origin.volume != client.volume() {
             return None;
         }
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

@@ -77,9 +77,6 @@ pub async fn run_native(
     let mut spec = JobSpec {
         name: name.clone(),
         program: Program::Native { name: name.clone(), arguments },
-        inputs: paths.inputs,
-        mountpoint: paths.mountpoint,
-        output: paths.output,
         reduces,
         records,
         hidden: *all_files,
@@ -90,6 +87,7 @@ pub async fn run_native(
         weight: mapreduce::weight(&native.priority).unwrap_or(4),
         ..JobSpec::default()
     };
+    paths.apply_to(&mut spec);
     if native.raw {
         spec = spec.with_raw_input();
     }

@@ -250,7 +250,7 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
         let own = mounts.filter(|mount| {
             mount.is_of_cluster(cluster)
                 && mount.origin().is_ok_and(|origin| origin.volume == volume)
-                && shows_whole_volume(&mount.mountpoint)
+                && shows_whole_volume(mount)
         });
         own.map(|mount| mount.mountpoint).collect()
     });
@@ -263,11 +263,11 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
     })
 }
 
-/// Whether a mount answers in time and was made without the option `subdir`.
-fn shows_whole_volume(mountpoint: &Path) -> bool {
-    let subdir = control::subdir(mountpoint, Duration::from_secs(2));
+/// Whether a mount answers in time and shows the root of its volume.
+fn shows_whole_volume(mount: &mount_table::MountEntry) -> bool {
+    let answer = runtime::internal::shows_whole_volume(mount, Duration::from_secs(2));
     // The task's user may be able to use a mount that the worker cannot ask.
-    matches!(subdir, Ok(None) | Err(control::Error::Denied))
+    matches!(answer, Ok(true) | Err(control::Error::Denied))
 }
 
 /// Aborts the process after user code has crashed with a signal. Its memory may be corrupted, so

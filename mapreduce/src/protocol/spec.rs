@@ -2,6 +2,7 @@
 
 pub(crate) mod encoding;
 mod formats;
+pub(crate) mod mounts;
 mod volume;
 
 use std::{collections::BTreeMap, time::Duration};

@@ -51,7 +51,7 @@ pub(super) async fn check_input(ctx: &TaskContext, pieces: &[Piece]) -> Result<(
 }
 
 async fn check_piece(ctx: &TaskContext, piece: &Piece) -> Result<(), Error> {
-    let found = links::follow(ctx.files.as_ref(), &ctx.spec.mountpoint, &piece.path).await?;
+    let found = links::follow(ctx.files.as_ref(), &ctx.spec.mounts()?, &piece.path).await?;
     if found.is_some_and(|found| found.ino == InodeNo(piece.ino)) {
         return Ok(());
     }

@@ -58,6 +58,7 @@ async fn broken_links_are_reported() {
         ("own/below", "dangling symbolic link"),
         ("link", "dangling symbolic link"),
         ("/mnt/hereafter", "link target /mnt/hereafter is outside the file system"),
+        ("../../in/own", "outside the mount"),
         ("..", "symbolic link loop"),
     ] {
         let (files, _) = input();

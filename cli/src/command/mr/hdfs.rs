@@ -2,7 +2,10 @@
 //!
 //! The path of such a URI counts from the root of the volume. Its host and port are ignored.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::{
     config::Client,
@@ -10,6 +13,10 @@ use client::{
     mount_table::{self, MountEntry},
 };
 use job::paths::to_path;
+use runtime::internal::shows_whole_volume;
+
+/// How long a mount gets to say which directory of the volume it shows.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What identifies the volume that `hdfs:` URIs refer to.
 pub(super) struct Volume<'a> {
@@ -39,15 +46,15 @@ impl Volume<'_> {
         let mount = if self.is_local { None } else { self.mount()? };
         let mount = mount.ok_or_else(|| {
             Failure::usage(format!(
-                "cannot tell which mount {word} refers to: mount the cluster and name it with \
-                 --cluster, or use a path instead of the URI"
+                "cannot tell which mount {word} refers to: mount the whole volume and name it \
+                 with --cluster, or use a path instead of the URI"
             ))
         })?;
         Ok(mount.mountpoint.join(to_path(path)))
     }
 
-    /// A mount of the named cluster; else the mount of the output, the mount of the working
-    /// directory, or a mount of the only mounted cluster.
+    /// A mount of a whole volume: of the named cluster; else that of the output, that of the working
+    /// directory, or the only one that is mounted.
     fn mount(&self) -> Outcome<Option<MountEntry>> {
         let with_origin = |mount: MountEntry| Some((mount.origin().ok()?, mount));
         let named = self.cluster.map(|cluster| Client::find(to_path(cluster))).transpose()?;
@@ -62,7 +69,16 @@ impl Volume<'_> {
             mounts.first().filter(|(one, _)| mounts.iter().all(|(any, _)| any == one))
         };
         let entries: Vec<MountEntry> = mounts.iter().map(|(_, mount)| mount.clone()).collect();
-        Ok(self.nearest(&entries).or(fallback.map(|(_, mount)| mount)).cloned())
+        let chosen = self.nearest(&entries).or(fallback.map(|(_, mount)| mount));
+        let Some(chosen) = chosen else { return Ok(None) };
+        // For a mount that does not answer or shows a snapshot, the use of the path gives the error.
+        if shows_whole_volume(chosen, MOUNT_TIMEOUT) != Ok(false) {
+            return Ok(Some(chosen.clone()));
+        }
+        let volume = chosen.origin()?;
+        let mut others =
+            mounts.iter().filter(|(origin, _)| *origin == volume).map(|(_, mount)| mount);
+        Ok(others.find(|it| shows_whole_volume(it, MOUNT_TIMEOUT) == Ok(true)).cloned())
     }
 
     /// The mount that contains the output or, failing that, the working directory.
@@ -71,8 +87,8 @@ impl Volume<'_> {
         let dirs =
             [output.parent().filter(|_| volume_path(self.output).is_none()), Some(Path::new("."))];
         dirs.into_iter().filter_map(|dir| dir?.canonicalize().ok()).find_map(|dir| {
-            let containing = mounts.iter().filter(|mount| dir.starts_with(&mount.mountpoint));
-            containing.max_by_key(|mount| mount.mountpoint.components().count())
+            let containing = mount_table::containing(&dir).ok()??;
+            mounts.iter().find(|mount| **mount == containing)
         })
     }
 }

@@ -80,10 +80,10 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
         shipped.push(file);
         uploads.extend(upload);
     }
-    let target = Target::new(paths.client, None);
     let (verbose, page) = (options.verbose, options.page);
-    let mut spec = options.into_spec(paths.inputs, paths.output, shipped);
-    spec.mountpoint = paths.mountpoint;
+    let mut spec = options.into_spec(paths.inputs.clone(), paths.output.clone(), shipped);
+    paths.apply_to(&mut spec);
+    let target = Target::new(paths.client, None);
     let name = spec.name.clone();
     let submission = Submission { spec, uploads, programs: JobRegistry::builtin() };
     let summary = run::run_with_progress(world, target, submission, page, timeout, output).await?;

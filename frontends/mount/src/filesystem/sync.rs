@@ -33,13 +33,16 @@ impl MountedFs {
         Ok(())
     }
 
-    async fn root_path(&self) -> Result<Bytes> {
+    async fn path_of(&self, directory: fs::InodeNo) -> Result<Bytes> {
         if self.fs().is_snapshot() {
             return Err(Errno::ROFS);
         }
         // Callers take `EIO` for the answer of an earlier release, which has no `subdir`.
-        let path = fs::path::of_directory(&self.fs(), self.root).await;
-        path.map(Bytes::from).map_err(|_| Errno::STALE)
+        match fs::path::of_directory(&self.fs(), directory).await {
+            Ok(path) => Ok(path.into()),
+            Err(fs::Error::NotDirectory) => Err(Errno::NOTDIR),
+            Err(_) => Err(Errno::STALE),
+        }
     }
 
     async fn describe_quota(&self, ino: Ino) -> Result<Bytes> {
@@ -57,13 +60,18 @@ impl MountedFs {
             return Ok(control::encode_layout(&layout).into());
         }
         if name == control::ROOT.as_bytes() {
-            return self.root_path().await;
+            return self.path_of(self.root).await;
+        }
+        if name == control::PATH.as_bytes() {
+            return self.path_of(ino_in(ino)).await;
         }
         if name == control::SUBDIR.as_bytes() {
             if self.source_omits_volume {
                 return Err(Errno::XDEV);
             }
-            return Some(self.root_path().await?).filter(|path| path != "/").ok_or(Errno::NODATA);
+            return Some(self.path_of(self.root).await?)
+                .filter(|path| path != "/")
+                .ok_or(Errno::NODATA);
         }
         if name == control::STATE.as_bytes() {
             let describe = self.describe_status.get().ok_or(Errno::NODATA)?;

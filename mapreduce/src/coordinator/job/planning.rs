@@ -108,7 +108,7 @@ impl Planner<'_> {
     /// Lists the input files, and checks that the job's user may read them.
     async fn readable_input(&self, spec: &JobSpec) -> Result<Vec<InputFile>, Error> {
         let options =
-            InputOptions { hidden: spec.hidden, nested: spec.nested, mountpoint: &spec.mountpoint };
+            InputOptions { hidden: spec.hidden, nested: spec.nested, mounts: &spec.mounts()? };
         let input = find::input_files(self.files.as_ref(), &spec.inputs, options).await?;
         for file in &input {
             let failed = |error| Error::files(format!("checking the input {}", file.path), error);

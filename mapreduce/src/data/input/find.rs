@@ -9,7 +9,7 @@ use fs::{
 
 use super::{
     glob::{MAX_ALTERNATIVES, alternatives, is_pattern, matches},
-    links::follow,
+    links::{Mounts, follow},
 };
 use crate::{
     data::files::{DirEntry, Files, Stat},
@@ -36,8 +36,7 @@ pub(crate) struct InputOptions<'a> {
     pub(crate) hidden: bool,
     /// Descend into subdirectories. Otherwise a subdirectory is an error.
     pub(crate) nested: bool,
-    /// The prefix of absolute link targets that point into the file system.
-    pub(crate) mountpoint: &'a str,
+    pub(crate) mounts: &'a Mounts,
 }
 
 /// Lists all input files under `inputs`, sorted by name within each directory.
@@ -242,7 +241,7 @@ impl Search<'_> {
     }
 
     async fn follow(&self, path: &str) -> Result<Option<Stat>, Error> {
-        follow(self.files, self.options.mountpoint, path).await
+        follow(self.files, self.options.mounts, path).await
     }
 }
 

@@ -2,6 +2,7 @@
 //! which jobs bypass.
 
 use fs::Kind;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     data::files::{Files, Stat},
@@ -11,11 +12,60 @@ use crate::{
 /// Maximum number of links in one path, as in Linux. More links are treated as a loop.
 const MAX_LINKS: usize = 40;
 
-/// Resolves `path`, or returns `None` if it is dangling or loops. Absolute link targets must start
-/// with `mountpoint`.
+/// The submitter's mounts, which give links their meaning. Without any, absolute targets count from
+/// the root of the file system.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Mounts(Vec<Mount>);
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Mount {
+    mountpoint: String,
+    /// The directory of the file system that the mount shows; empty for the root.
+    root: String,
+}
+
+impl Mounts {
+    /// Adds a mount of the directory `root`, which is empty for the whole volume.
+    pub fn add(&mut self, mountpoint: String, root: String) {
+        let mount = Mount { mountpoint, root };
+        if !self.0.contains(&mount) {
+            self.0.push(mount);
+        }
+    }
+
+    /// The first mount point of the whole volume; empty if there is none.
+    #[must_use]
+    pub fn whole_volume(&self) -> &str {
+        self.0.iter().find(|it| it.root.is_empty()).map_or("", |it| &it.mountpoint)
+    }
+
+    /// Whether [`Self::whole_volume`] describes all mounts.
+    pub(crate) fn is_simple(&self) -> bool {
+        self.0.iter().all(|it| it.mountpoint == self.whole_volume())
+    }
+
+    /// Whether `..` of `directory` can be outside the file system.
+    fn is_top(&self, directory: &str) -> bool {
+        self.0.iter().any(|it| it.root == directory && it.mountpoint != "/")
+    }
+
+    /// Converts a path on the submitter's host to a path in the file system.
+    fn translate(&self, path: &str) -> Option<String> {
+        if self.0.is_empty() {
+            return Some(path.to_owned());
+        }
+        let inside = self.0.iter().filter_map(|mount| {
+            let rest = path.strip_prefix(mount.mountpoint.trim_end_matches('/'))?;
+            (rest.is_empty() || rest.starts_with('/')).then_some((&mount.root, rest))
+        });
+        inside.min_by_key(|(_, rest)| rest.len()).map(|(root, rest)| format!("{root}{rest}"))
+    }
+}
+
+/// Resolves `path`, or returns `None` if it is dangling or loops. No link may leave `mounts`.
 pub(crate) async fn follow(
     files: &dyn Files,
-    mountpoint: &str,
+    mounts: &Mounts,
     path: &str,
 ) -> Result<Option<Stat>, Error> {
     match lookup(files, path).await? {
@@ -28,6 +78,10 @@ pub(crate) async fn follow(
     while let Some(part) = rest.pop() {
         match part.as_str() {
             "" | "." => continue,
+            ".." if mounts.is_top(&at) => {
+                let reason = "a link target is outside the mount".to_owned();
+                return Err(Error::Input { path: path.to_owned(), reason });
+            }
             ".." => {
                 at.truncate(at.rfind('/').unwrap_or(0));
                 continue;
@@ -49,23 +103,15 @@ pub(crate) async fn follow(
         let target = fs::path::escape(&target);
         if target.starts_with('/') {
             at.clear();
-            rest.extend(parts(strip_mountpoint(mountpoint, &target).ok_or_else(|| {
-                Error::Input {
-                    path: path.to_owned(),
-                    reason: format!("link target {target} is outside the file system"),
-                }
+            rest.extend(parts(&mounts.translate(&target).ok_or_else(|| Error::Input {
+                path: path.to_owned(),
+                reason: format!("link target {target} is outside the file system"),
             })?));
         } else {
             rest.extend(parts(&target));
         }
     }
     lookup(files, if at.is_empty() { "/" } else { &at }).await
-}
-
-/// Converts a path on the submitter's host to a path in the file system.
-fn strip_mountpoint<'a>(mountpoint: &str, path: &'a str) -> Option<&'a str> {
-    let rest = path.strip_prefix(mountpoint.trim_end_matches('/'))?;
-    (rest.is_empty() || rest.starts_with('/')).then_some(rest)
 }
 
 async fn lookup(files: &dyn Files, path: &str) -> Result<Option<Stat>, Error> {
