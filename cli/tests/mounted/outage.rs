@@ -65,6 +65,16 @@ fn lost_session_fails_only_what_it_lost() {
 }
 
 #[test]
+fn lost_lock_stops_its_holder() {
+    run("a_lost_lock_stops_its_holder", "defaults");
+}
+
+#[test]
+fn file_that_lost_data_keeps_its_name() {
+    run("a_file_that_lost_data_keeps_its_name", "defaults");
+}
+
+#[test]
 fn modified_mappings_are_unreadable_in_an_outage() {
     run("modified_mappings_are_unreadable_in_an_outage", "defaults");
 }

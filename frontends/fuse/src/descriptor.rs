@@ -30,9 +30,8 @@ impl Descriptor {
     /// The size that the kernel uses for reads. Sends no request. `None` once the descriptor is closed.
     #[must_use]
     pub fn cached_size(&self) -> Option<u64> {
-        let found = stat(&self.path, AtFlags::STATX_DONT_SYNC)?;
-        let connection = found.stx_dev_major << MINOR_BITS | found.stx_dev_minor;
-        (connection == self.connection && found.stx_ino == self.ino.0).then_some(found.stx_size)
+        let found = cached_stat(&self.path, self.connection)?;
+        (found.stx_ino == self.ino.0).then_some(found.stx_size)
     }
 
     /// Makes the kernel send a GETATTR. If the kernel accepts a new size, it sets the size first, and
@@ -40,6 +39,12 @@ impl Descriptor {
     pub fn refresh(&self) {
         stat(&self.path, AtFlags::STATX_FORCE_SYNC);
     }
+}
+
+/// The inode number and the size of `path`, if it is a file of `connection`. Sends no request.
+pub(crate) fn cached_stat(path: &Path, connection: u32) -> Option<Statx> {
+    let found = stat(path, AtFlags::STATX_DONT_SYNC)?;
+    (found.stx_dev_major << MINOR_BITS | found.stx_dev_minor == connection).then_some(found)
 }
 
 fn stat(path: &Path, flags: AtFlags) -> Option<Statx> {

@@ -12,8 +12,10 @@ mod attach;
 mod beneath;
 mod compat;
 mod convert;
+mod current_call;
 mod descriptor;
 mod error;
+mod file_users;
 mod filesystem;
 mod fusermount;
 mod init;
@@ -72,6 +74,12 @@ pub use types::{
     OpenFlags, Opened, RenameFlags, SetAttributes, SetTime, Space, Whence, WriteOptions, XattrMode,
 };
 pub use world::mount_table::{MountFlags, Mounted};
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{current_call::current_call, file_users::FileUsers};
+}
 
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, Errno>;

@@ -151,7 +151,13 @@ impl Process {
         (self.thread != 0 && is_ours()).then(|| format!("/proc/{}/{file}", self.thread).into())
     }
 
-    fn read(self, file: &str) -> Option<String> {
+    /// The parent process. `None` if it is outside the daemon's PID namespace.
+    pub(crate) fn parent(self) -> Option<Self> {
+        let parent = field(&self.read("status")?, "PPid:").parse().ok()?;
+        (parent != 0).then_some(Self::new(Self::UNKNOWN.caller, parent))
+    }
+
+    pub(crate) fn read(self, file: &str) -> Option<String> {
         // The name of a thread, which `status` includes, need not be UTF-8.
         #[expect(clippy::disallowed_methods, reason = "procfs is a kernel interface, not a disk")]
         let bytes = std::fs::read(self.path(file)?).ok()?;

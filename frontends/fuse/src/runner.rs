@@ -29,6 +29,7 @@ use world::World;
 
 use crate::{
     Completed, FileSystem, Ino, Interrupted, Operation, Process, Result,
+    current_call::CURRENT_CALL,
     interrupt::Interrupts,
     readers::Readers,
     reply_barrier::ReplyBarrier,
@@ -242,7 +243,8 @@ impl Runner {
         reply: T::Reply,
         operation: impl Future<Output = Result<T>>,
     ) {
-        let mut operation = pin!(operation);
+        let operation = pin!(operation);
+        let mut operation = pin!(CURRENT_CALL.scope((call.operation, call.process), operation));
         let mut reply = Some(reply);
         let mut early_error = None;
         let started = self.0.world.clock.now();

@@ -55,6 +55,9 @@ struct Table {
     faults: BTreeMap<(u64, u64), LossKind>,
     /// The entries of [`SessionLoss::changes`] that no `fsync` has reported.
     unreported: BTreeMap<u64, Option<u64>>,
+    /// Pairs of a directory and an inode in its tree that has lost changes, with the directory's
+    /// generation if that is known.
+    losses_below: BTreeMap<(u64, u64), Option<u64>>,
     /// Changes were lost since the last sync of the whole mount.
     has_unreported_loss: bool,
     /// For the handles that were opened in the previous session, and are added late.
@@ -150,6 +153,21 @@ impl Descriptors {
         lost.is_some_and(|lost| may_be_same_file(lost, generation()))
     }
 
+    pub(crate) fn add_loss_below(&self, directory: Ino, generation: Option<u64>, lost: Ino) {
+        self.table.lock().losses_below.insert((directory.0, lost.0), generation);
+    }
+
+    /// Whether the tree of `directory` has lost changes that were not reported. True only once.
+    pub(crate) fn take_loss_below(&self, directory: Ino, generation: Option<u64>) -> bool {
+        let Table { losses_below, unreported, .. } = &mut *self.table.lock();
+        let losses =
+            losses_below.extract_if((directory.0, 0)..=(directory.0, u64::MAX), |_, _| true);
+        let current = losses.filter(|((_, lost), of_directory)| {
+            unreported.contains_key(lost) && may_be_same_file(*of_directory, generation)
+        });
+        current.count() > 0
+    }
+
     /// As [`Self::take_unreported`], for the whole mount.
     pub(crate) fn take_unreported_loss(&self) -> bool {
         self.after_loss(|table| std::mem::take(&mut table.has_unreported_loss)) == Some(true)
@@ -228,7 +246,9 @@ impl Descriptors {
             kind: encode_kind(file.kind),
             seconds: file.at.seconds,
         };
+        let below = |(&(directory, lost), &generation)| LossBelow { directory, generation, lost };
         DescriptorTable {
+            losses_below: table.losses_below.iter().map(below).collect(),
             handles: table.open.iter().map(handle).collect(),
             unreported: table.unreported.iter().map(error).collect(),
             has_unreported_loss: table.has_unreported_loss,
@@ -246,7 +266,9 @@ impl Descriptors {
             Some((it.ino, LostFile { path: it.path, kind, at, is_open: false }))
         };
         self.has_lost.store(from.total_files > 0, Ordering::Release);
+        let below = |it: &LossBelow| ((it.directory, it.lost), it.generation);
         *self.table.lock() = Table {
+            losses_below: from.losses_below.iter().map(below).collect(),
             open: from.handles.iter().map(|it| (it.handle, it.ino)).collect(),
             faults: from.handles.iter().filter_map(fault).collect(),
             unreported: from.unreported.iter().map(|it| (it.ino, it.generation)).collect(),
@@ -279,6 +301,18 @@ pub(crate) struct DescriptorTable {
     total_files: u64,
     #[prost(uint64, tag = "6")]
     sessions: u64,
+    #[prost(message, repeated, tag = "7")]
+    losses_below: Vec<LossBelow>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct LossBelow {
+    #[prost(uint64, tag = "1")]
+    directory: u64,
+    #[prost(uint64, optional, tag = "2")]
+    generation: Option<u64>,
+    #[prost(uint64, tag = "3")]
+    lost: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -369,8 +403,12 @@ mod tests {
     #[test]
     fn import_restores_an_export() {
         let (old, new) = (after_lost_changes(), Descriptors::default());
+        old.add_loss_below(Ino(2), Some(1), FILE);
+        old.add_loss_below(Ino(3), Some(1), FILE);
         new.import(old.export());
         assert_eq!((new.export(), new.losses()), (old.export(), old.losses()));
         assert!(new.check(FILE, 2 | WRITABLE).is_err());
+        assert!(new.take_loss_below(Ino(2), Some(1)));
+        assert!(!new.take_loss_below(Ino(3), Some(2)), "the number was reused");
     }
 }

@@ -79,7 +79,7 @@ pub(crate) struct MountedFs {
     /// Set once the file system is mounted.
     pub(crate) notifier: RwLock<Option<Notifier>>,
     /// The number of the kernel's connection. Set together with the notifier.
-    pub(crate) connection: OnceLock<u32>,
+    pub(crate) connection: Arc<OnceLock<u32>>,
 }
 
 impl MountedFs {
@@ -312,7 +312,10 @@ impl FileSystem for MountedFs {
 
     async fn link(&self, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
         let request = self.name_request(parent, name);
-        let link = |fs: Arc<Fs>| async move { fs.link(ino_in(ino), ino_in(parent), name).await };
+        let link = |fs: Arc<Fs>| async move {
+            self.sessions.check_link(ino)?;
+            fs.link(ino_in(ino), ino_in(parent), name).await
+        };
         let mut entry = self.change(&[ino, parent], link).await?;
         self.announce_unconditional(&mut entry).await;
         // The kernel would cache these attributes even if a revocation overtook the reply.
@@ -336,8 +339,9 @@ impl FileSystem for MountedFs {
         let mode = rename_mode_in(flags)?;
         let (old, new) = (ino_in(from.0), ino_in(to.0));
         let rename = |fs: Arc<Fs>| async move {
-            if mode == fs::RenameMode::Replace {
-                self.sessions.check_replacement(&fs, (old, from.1), (new, to.1)).await?;
+            self.sessions.check_rename(&fs, old, from.1).await?;
+            if flags.exchange {
+                self.sessions.check_rename(&fs, new, to.1).await?;
             }
             fs.rename_inodes((old, from.1), (new, to.1), mode).await
         };
@@ -363,6 +367,7 @@ impl FileSystem for MountedFs {
         let mode = rename_mode_in(flags)?;
         let (old, new) = (ino_in(from.0), ino_in(to.0));
         let rename = |fs: Arc<Fs>| async move {
+            self.sessions.check_rename(&fs, old, from.1).await?;
             fs.rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
         };
         self.change(&[from.0, to.0], rename).await?;
@@ -376,6 +381,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn release(&self, ino: Ino, handle: u64, flags: OpenFlags) -> Result<()> {
+        self.release_lost_lock(handle).await;
         self.lookups.with(ino, CachedInode::note_release);
         let can_map = open::can_map(flags);
         self.sessions.after_held_writes(ino, move |it| it.close_handle(ino, handle, can_map));

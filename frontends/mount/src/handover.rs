@@ -114,6 +114,7 @@ impl<'a> Pause<'a> {
             estale_retry_until,
             paths,
             descriptors: mounted.sessions.descriptors.export().encode_to_vec(),
+            lost_locks: mounted.sessions.lost_locks.save(),
         };
         (device, saved.encode_to_vec())
     }
@@ -157,6 +158,7 @@ pub async fn take_over(
     let mounted = new_mounted_fs(world, &fs, options, extra, description);
     mounted.lookups.restore(&saved.inodes);
     mounted.sessions.descriptors.import(state.descriptors.clone());
+    mounted.sessions.lost_locks.restore(&saved.lost_locks);
     mounted.lock_owners.restore(saved.last_handle, &saved.lock_records);
     *mounted.names.lock() = Names::restore(&saved.directories);
     *mounted.monitor.paths.lock() = Paths::restore(&saved.paths);

@@ -19,6 +19,7 @@ mod invalidate;
 mod lifecycle;
 mod lock_owners;
 mod lookups;
+mod lost_locks;
 mod memory;
 mod monitoring;
 mod names;

@@ -83,9 +83,10 @@ pub(crate) fn new_mounted_fs(
     let lookups = Arc::new(LookupCounts::default());
     let current = Arc::new(RwLock::new(fs.clone()));
     let monitor = Arc::new(Monitor::new(extra.log_slower_than));
+    let connection = Arc::default();
     let mounted = Arc::new(MountedFs {
         world: world.clone(),
-        sessions: Arc::new(Sessions::new(world, &current, &lookups, &monitor)),
+        sessions: Arc::new(Sessions::new(world, &current, &lookups, &monitor, &connection)),
         fs: current,
         lookups: lookups.clone(),
         in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
@@ -98,7 +99,7 @@ pub(crate) fn new_mounted_fs(
         names: Arc::default(),
         monitor,
         notifier: None.into(),
-        connection: OnceLock::new(),
+        connection,
         synchronous: options.synchronous,
         teardown: Teardown::new(extra.fuseblk),
         description: description.into(),

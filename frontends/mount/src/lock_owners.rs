@@ -7,7 +7,7 @@
 //! time of RELEASE, so the records that remain belong to the open file.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ops::RangeInclusive,
     pin::pin,
     sync::atomic::{AtomicU64, Ordering},
@@ -71,9 +71,10 @@ impl Records {
 
     /// Notes that a session has ended with all its locks. Returns the handles through which they
     /// were taken, for the files that `had_locks` accepts.
-    pub(crate) fn take_held(&mut self, had_locks: impl Fn(Ino) -> bool) -> BTreeSet<u64> {
+    pub(crate) fn take_held(&mut self, had_locks: impl Fn(Ino) -> bool) -> BTreeMap<u64, Ino> {
         let take = |(key, record): (&Key, &mut Record)| {
-            (std::mem::take(&mut record.held) && had_locks(key.ino)).then_some(key.handle)
+            (std::mem::take(&mut record.held) && had_locks(key.ino))
+                .then_some((key.handle, key.ino))
         };
         self.0.iter_mut().filter_map(take).collect()
     }

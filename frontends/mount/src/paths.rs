@@ -138,6 +138,15 @@ impl Paths {
         self.recent.iter().map(|link| link.ino)
     }
 
+    /// The known directories on the path of `ino`, which may be one itself, without the root.
+    pub(crate) fn directories_of(&mut self, ino: Ino) -> Vec<Ino> {
+        let directories = &mut self.directories;
+        let first =
+            directories.get(ino).or_else(|| directories.get(self.files.get(ino)?.directory));
+        let links = std::iter::successors(first, |link| directories.get(link.directory));
+        links.take(MAX_DEPTH).map(|link| link.ino).collect()
+    }
+
     /// The path of `ino` from the root of the mount. It starts with `...` if an ancestor is unknown.
     pub(crate) fn path(&mut self, ino: Ino) -> Option<String> {
         if ino == Ino::ROOT {

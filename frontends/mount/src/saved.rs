@@ -31,6 +31,18 @@ pub(crate) struct SavedMount {
     /// An encoded `DescriptorTable`.
     #[prost(bytes = "vec", tag = "10")]
     pub descriptors: Vec<u8>,
+    #[prost(message, repeated, tag = "11")]
+    pub lost_locks: Vec<SavedLostLock>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SavedLostLock {
+    #[prost(uint64, tag = "1")]
+    pub handle: u64,
+    #[prost(uint64, tag = "2")]
+    pub ino: u64,
+    #[prost(uint64, repeated, tag = "3")]
+    pub mappable: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -2,9 +2,13 @@
 //! is repeated in the next one, unless its descriptor has lost something.
 
 mod mapped;
+mod new_names;
 mod replace;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use fs::Fs;
 use fuse::{Errno, Ino, Result};
@@ -13,10 +17,11 @@ use tokio::sync::Notify;
 use world::{Time, World};
 
 use crate::{
-    convert::{error_out, ino_in, ino_out},
+    convert::{error_out, ino_in},
     descriptors::Descriptors,
     held_writes::HeldWrites,
     lookups::LookupCounts,
+    lost_locks::{self, LostLocks},
     monitoring::Monitor,
 };
 
@@ -34,6 +39,7 @@ pub(crate) struct Sessions {
     lookups: Arc<LookupCounts>,
     monitor: Arc<Monitor>,
     pub(crate) descriptors: Descriptors,
+    pub(crate) lost_locks: LostLocks,
     pub(crate) held_writes: Arc<HeldWrites>,
     /// When the loss of the current session was first noticed.
     lost_since: Mutex<Option<Time>>,
@@ -55,6 +61,7 @@ impl Sessions {
         fs: &Arc<RwLock<Arc<Fs>>>,
         lookups: &Arc<LookupCounts>,
         monitor: &Arc<Monitor>,
+        connection: &Arc<OnceLock<u32>>,
     ) -> Self {
         Self {
             world: world.clone(),
@@ -62,6 +69,7 @@ impl Sessions {
             lookups: Arc::clone(lookups),
             monitor: Arc::clone(monitor),
             descriptors: Descriptors::default(),
+            lost_locks: LostLocks::new(world, connection),
             held_writes: Arc::default(),
             lost_since: Mutex::default(),
             refusal: Mutex::default(),
@@ -75,7 +83,7 @@ impl Sessions {
 
     /// Runs `call` on the current file system, after the held writes to `inodes`. If that loses its
     /// session, waits for the next one, checks that `inodes` are still the files that the kernel
-    /// knows, and runs `call` again.
+    /// knows, and runs `call` again. A change fails if its caller has lost an advisory lock.
     pub(crate) async fn retry<T, F>(
         &self,
         inodes: &[Ino],
@@ -105,6 +113,9 @@ impl Sessions {
             }
         }
         loop {
+            if lost_locks::is_serving_change() {
+                self.check_caller().await?;
+            }
             let error = match call(Arc::clone(&fs)).await {
                 Ok(result) => return Ok((fs, result)),
                 Err(error) => error,
@@ -175,7 +186,11 @@ impl Sessions {
 
     /// Returns whether `ino` has lost changes that no call has reported, and forgets that.
     pub(crate) fn take_unreported(&self, ino: Ino) -> bool {
-        self.descriptors.take_unreported(ino, || self.lookups.with(ino, |inode| inode.generation))
+        self.descriptors.take_unreported(ino, || self.generation(ino))
+    }
+
+    fn generation(&self, ino: Ino) -> Option<u64> {
+        self.lookups.with(ino, |inode| inode.generation)
     }
 
     pub(crate) fn forget(&self, ino: Ino, count: u64) {
@@ -197,24 +212,12 @@ impl Sessions {
         self.descriptors.check(ino, handle).map_err(|_| LOST_DESCRIPTOR)
     }
 
-    /// Fails if the rename would replace a file by one whose lost changes no `fsync` has reported.
-    /// Programs rely on such a rename to make the new content durable first.
-    pub(crate) async fn check_replacement(
-        &self,
-        fs: &Fs,
-        from: (fs::InodeNo, &[u8]),
-        to: (fs::InodeNo, &[u8]),
-    ) -> FsResult<()> {
-        if !self.descriptors.has_unreported() {
-            return Ok(());
-        }
-        let Some((source, fs::Kind::File)) = fs.resolve_name(from.0, from.1).await? else {
-            return Ok(());
-        };
-        let generation = self.lookups.with(ino_out(source), |inode| inode.generation);
-        let has_lost = self.descriptors.is_unreported(ino_out(source), generation);
-        let is_refused = has_lost && fs.resolve_name(to.0, to.1).await?.is_some();
-        if is_refused { Err(LOST_DESCRIPTOR) } else { Ok(()) }
+    /// Fails if the caller of the running request has lost an advisory lock. The result holds for a
+    /// file system that was current before this call.
+    pub(crate) async fn check_caller(&self) -> FsResult<()> {
+        let is_barred =
+            !self.lost_locks.is_empty() && Box::pin(self.lost_locks.bars_caller()).await;
+        if is_barred { Err(LOST_DESCRIPTOR) } else { Ok(()) }
     }
 
     /// For a change within [`Self::retry`] whose handle is unknown: fails if the call began on

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from fcntl import LOCK_EX, LOCK_NB, flock, lockf
 
 from support import (
+    AT_FDCWD,
     checked,
     equal,
     error_of,
@@ -148,14 +149,16 @@ def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
         os.fsync(os.open(a, os.O_RDONLY))
     # These calls wait for the new session.
     equal(os.pread(fds["clean"], 9, 0), b"from a")
-    os.pwrite(fds["clean"], b"from b", 0)
-    os.fsync(fds["clean"])
     equal(os.pread(reader, 9, 0), b"old")
-    for name in ("changed", "locked", "deleted"):
+    for name in ("locked", "changed", "deleted"):
         calls = [(os.pread, 1, 0), (os.pwrite, b"x", 0), (os.ftruncate, 0), *[(os.fsync,)] * 2]
         errors = {error_of(call, fds[name], *arguments) for call, *arguments in calls}
         equal(errors, {"EIO"}, name)
         equal(error_of(flock, fds[name], LOCK_EX | LOCK_NB), "EIO", name)
+        if name == "locked":
+            equal(error_of(os.close, fds[name]), "EIO")
+    os.pwrite(fds["clean"], b"from b", 0)
+    os.fsync(fds["clean"])
     # A program that syncs through a new descriptor learns of the loss too.
     equal(error_of(os.rename, f"{b}/closed", f"{b}/clean"), "EIO")
     reopened = os.open(f"{b}/closed", os.O_RDWR)
@@ -163,6 +166,99 @@ def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
     equal(error_of(os.close, fds["changed"]), "EIO")
     os.fsync(create(f"{b}/changed", b"again"))
     equal((read(f"{a}/changed"), read(f"{a}/clean")), (b"again", b"from b"))
+
+
+def pause():
+    os.kill(os.getpid(), signal.SIGSTOP)
+
+
+def resume(pid):
+    """Lets a paused child run until its next pause."""
+    os.kill(pid, signal.SIGCONT)
+    assert os.WIFSTOPPED(os.waitpid(pid, os.WUNTRACED)[1]), "the child has failed"
+
+
+def a_lost_lock_stops_its_holder(a, b, daemon, _coordinator):
+    data, new = f"{b}/data", f"{b}/new"
+
+    def hold():
+        fd, lock, mapping = create(data), create(f"{b}/lock"), map_file(f"{b}/mapped")
+        appender = os.open(data, os.O_WRONLY | os.O_APPEND)
+        # As in a shell script, the process that takes the lock ends at once.
+        subprocess.run(["flock", str(lock)], pass_fds=[lock], check=True)
+        pause()
+        for change in [
+            (os.pwrite, fd, b"stale", 0),
+            (os.write, appender, b"stale"),
+            (os.ftruncate, fd, 0),
+            (os.posix_fallocate, fd, 0, 99),
+            (os.setxattr, data, "user.a", b""),
+            (os.open, data, os.O_RDWR),
+            (os.rename, data, new),
+            (os.link, data, new),
+            (os.unlink, data),
+            (os.mkdir, new),
+            (write, new),
+        ]:
+            equal(error_of(*change), "EIO", change)
+        equal(os.pread(fd, 9, 0), b"from a")
+        pause()
+        # These children do not inherit the lock's descriptor.
+        for command in (["rm", data], ["chattr", "+d", data]):
+            assert subprocess.run(command, check=False).returncode, command
+        mapping[:] = b"new"
+        error_of(os.close, lock)
+        os.pwrite(fd, b"!", 6)
+        pause()
+
+    for name in ("data", "lock", "mapped", "unrelated"):
+        write(f"{a}/{name}", b"old")
+    holder = spawn(hold)
+    try:
+        os.waitpid(holder, os.WUNTRACED)
+        unrelated = map_file(f"{b}/unrelated")
+        with silent(daemon):
+            eventually(lambda: not is_locked(f"{a}/lock"), "the lock is free")
+            write(f"{a}/data", b"from a")
+        resume(holder)
+        unrelated[:] = b"new"
+        unrelated.flush()
+        os.rename(f"{b}/unrelated", f"{b}/renamed")
+        subprocess.run([os.readlink(f"/proc/{daemon}/exe"), "reload", b], check=True)
+        resume(holder)
+        found = [read(f"{a}/{name}") for name in ("data", "mapped", "renamed")]
+        equal(found, [b"from a!", b"old", b"new"])
+    finally:
+        error_of(os.kill, holder, signal.SIGKILL)
+
+
+def a_file_that_lost_data_keeps_its_name(a, b, daemon, _coordinator):
+    def rename(source, target, flags):
+        checked(libc.renameat2(AT_FDCWD, source.encode(), AT_FDCWD, target.encode(), flags))
+
+    part, whole, final = f"{b}/outer/inner/part", f"{b}/whole", f"{b}/final"
+    os.makedirs(f"{b}/outer/inner")
+    write(whole)
+    fd = create(part)
+    os.fsync(fd)
+    os.write(fd, b"unsaved")
+    os.close(fd)
+    with silent(daemon):
+        equal(read(f"{a}/outer/inner/part"), b"")
+    no_replace, exchange, whiteout = 1, 2, 4
+    for call in [
+        (rename, part, final, 0),
+        (rename, part, final, no_replace),
+        (rename, part, final, whiteout),
+        (rename, part, whole, exchange),
+        (rename, whole, part, exchange),
+        (os.link, part, final),
+        (os.rename, f"{b}/outer", final),
+    ]:
+        equal(error_of(*call), "EIO", call)
+    os.rename(f"{b}/outer", f"{b}/noticed")
+    equal(error_of(os.fsync, create(f"{b}/noticed/inner/part")), "EIO")
+    os.rename(f"{b}/noticed/inner/part", final)
 
 
 def modified_mappings_are_unreadable_in_an_outage(a, b, _daemon, coordinator):

@@ -163,7 +163,11 @@ impl MountedFs {
 
     pub(super) async fn set_flags(&self, ino: Ino, flags: u32) -> Result<()> {
         let flags = fs::InodeFlags::from_bits(flags).ok_or(Errno::OPNOTSUPP)?;
-        self.change(&[ino], |fs| async move { fs.set_flags(ino_in(ino), flags).await }).await?;
+        let set = |fs: Arc<Fs>| async move {
+            self.sessions.check_caller().await?;
+            fs.set_flags(ino_in(ino), flags).await
+        };
+        self.change(&[ino], set).await?;
         // The kernel does not know that the ioctl changed the ctime.
         self.invalidate_attributes(ino).await;
         Ok(())

@@ -9,6 +9,7 @@ use world::Time;
 use super::MountedFs;
 use crate::{
     convert::{LAST_BYTE, error_out, ino_in, lock_kind_out, lock_outcome_out, lock_request_in},
+    in_flight::ALL,
     lock_owners::{Key, Records, RequestGuard},
     sessions::is_session_lost,
 };
@@ -133,6 +134,18 @@ impl MountedFs {
             self.lock_owners.end_release(key);
         }
         result
+    }
+
+    /// Ends the effects of a lock that `handle` has lost. The stores that its holders have made through
+    /// mappings are refused first.
+    pub(super) async fn release_lost_lock(&self, handle: u64) {
+        // A reconnection that has found this handle's lock records the loss under the write lock.
+        drop(self.fs.read());
+        let Some(mappable) = self.sessions.lost_locks.close(handle) else { return };
+        for ino in mappable.iter() {
+            Box::pin(self.invalidate_pages(*ino, ALL)).await;
+        }
+        self.sessions.lost_locks.remove(handle);
     }
 
     /// Registers a request for a record lock. An OFD owner id may be that of an open file that was

@@ -119,6 +119,7 @@ impl MountedFs {
         let open = |fs: Arc<Fs>| async move {
             let ino = ino_in(ino);
             if flags.write {
+                self.sessions.check_caller().await?;
                 // The kernel does not know the immutable and append-only flags.
                 fs.check_open_for_write(ino, flags.append).await?;
             }

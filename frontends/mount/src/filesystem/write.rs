@@ -161,6 +161,7 @@ impl MountedFs {
         if fs.failure().is_some() {
             return Ok(None);
         }
+        self.sessions.check_caller().await.map_err(error_out)?;
         // This is not repeated in the next session, because the holder may have appended the record.
         let at = fs.forward_append(ino_in(ino), bytes).await.map_err(error_out)?;
         if at.is_some() && (options.sync || self.synchronous) {

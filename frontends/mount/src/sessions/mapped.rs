@@ -43,6 +43,11 @@ impl Sessions {
     ) -> Result<()> {
         let fs = self.fs();
         self.descriptors.check_mapped_write(ino, handle)?;
+        if self.lost_locks.bars_mapped_write(ino) {
+            fs.note_lost_mmap_write();
+            self.note_lost_mapped_write(ino);
+            return Err(Errno::IO);
+        }
         let write = MappedWrite { fs, ino, offset, bytes, sync };
         let (earlier, first) = (self.held_writes.completion(ino), write.clone());
         let mut attempt = Box::pin(async move {

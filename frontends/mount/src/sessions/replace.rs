@@ -37,10 +37,16 @@ impl Sessions {
             deleted: deleted.into_iter().map(|ino| ino_out(ino).0).collect(),
             ..SessionLoss::default()
         };
+        loss.changes.keys().for_each(|ino| self.guard_directories_of(Ino(*ino)));
+        let locked = lost.locks.iter().copied().map(ino_out).collect();
+        let mappable = self.lost_locks.find_mappable(locked).await;
+        let mappable = mappable.unwrap_or_else(|| self.lookups.open_files().into_iter().collect());
         let affected = {
             let mut fs = self.fs.write();
             let had_locks = |ino: Ino| lost.locks.contains(&ino_in(ino));
-            loss.lock_handles = lock_owners.records.lock().take_held(had_locks);
+            let lock_handles = lock_owners.records.lock().take_held(had_locks);
+            self.lost_locks.add(&lock_handles, mappable);
+            loss.lock_handles = lock_handles.into_keys().collect();
             let affected = self.descriptors.apply(&loss);
             self.descriptors.end_session(loss, affected.len());
             next.inherit(&failed);
@@ -55,7 +61,8 @@ impl Sessions {
 
     /// Records that a write from a mapping of `ino` was lost, in an outage or with its session.
     pub(super) fn note_lost_mapped_write(&self, ino: Ino) {
-        let generation = self.lookups.with(ino, |inode| inode.generation);
+        self.guard_directories_of(ino);
+        let generation = self.generation(ino);
         let loss = SessionLoss { changes: [(ino.0, generation)].into(), ..SessionLoss::default() };
         self.report(&self.descriptors.apply(&loss));
     }

@@ -1,0 +1,82 @@
+//! Finds the processes that have certain files of a mount open, in `/proc`.
+
+use std::{collections::BTreeSet, fs::read_dir, io::ErrorKind, iter::successors, path::PathBuf};
+
+use crate::{Ino, Process, descriptor::cached_stat, mount_table::MINOR_BITS};
+
+/// Limits the ancestors of a process, because reused ids can form a cycle.
+const MAX_ANCESTORS: usize = 1024;
+
+/// The processes that have one of some files open, and their descendants. The methods may block.
+pub struct FileUsers {
+    /// The FUSE connection of the files.
+    pub connection: u32,
+    /// The files.
+    pub files: BTreeSet<Ino>,
+}
+
+impl FileUsers {
+    /// Whether `process` is one of them. `None` if it cannot be inspected. Ancestors that cannot be
+    /// inspected do not count, because to an ordinary user's daemon every process has one.
+    #[must_use]
+    pub fn includes(&self, process: Process) -> Option<bool> {
+        Some(self.has_open(process)? || lineage(process).skip(1).any(|it| self.is_opener(it)))
+    }
+
+    /// The files of the mount that they can change through a mapping, without opening another.
+    /// `None` if none of the processes is visible.
+    #[must_use]
+    pub fn writable_files(&self) -> Option<BTreeSet<Ino>> {
+        let entries = read_dir("/proc").ok()?.flatten();
+        let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let all: Vec<_> = ids.map(|id| Process::new(Process::UNKNOWN.caller(), id)).collect();
+        let openers: Vec<_> = all.iter().copied().filter(|it| self.is_opener(*it)).collect();
+        let mut files = BTreeSet::new();
+        for user in all.into_iter().filter(|it| lineage(*it).any(|it| openers.contains(&it))) {
+            for (link, ino) in self.descriptors(user).unwrap_or_default() {
+                // The mode of the link shows how the file was opened.
+                if link.symlink_metadata().is_ok_and(|it| !it.permissions().readonly()) {
+                    files.insert(ino);
+                }
+            }
+            let mappings = user.read("maps").unwrap_or_default();
+            files.extend(mappings.lines().filter_map(|line| self.writable_mapping(line)));
+        }
+        (!openers.is_empty()).then_some(files)
+    }
+
+    fn is_opener(&self, process: Process) -> bool {
+        self.has_open(process) == Some(true)
+    }
+
+    fn has_open(&self, process: Process) -> Option<bool> {
+        Some(self.descriptors(process)?.iter().any(|(_, ino)| self.files.contains(ino)))
+    }
+
+    /// The links in `/proc` to the files of the mount that `process` has open.
+    fn descriptors(&self, process: Process) -> Option<Vec<(PathBuf, Ino)>> {
+        let mut found = Vec::new();
+        for link in read_dir(process.path("fd")?).ok()?.flatten().map(|entry| entry.path()) {
+            if link.read_link().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+                return None;
+            }
+            found.extend(cached_stat(&link, self.connection).map(|it| (link, Ino(it.stx_ino))));
+        }
+        Some(found)
+    }
+
+    /// Parses `7f00-7f10 rw-s 00000000 00:2d 17 /mnt/file`.
+    fn writable_mapping(&self, line: &str) -> Option<Ino> {
+        let mut fields = line.split_whitespace();
+        let (access, (major, minor)) = (fields.nth(1)?, fields.nth(1)?.split_once(':')?);
+        let number = |digits| u32::from_str_radix(digits, 16).ok();
+        let is_ours = number(major)? << MINOR_BITS | number(minor)? == self.connection;
+        let ino = Ino(fields.next()?.parse().ok()?);
+        (is_ours && access.contains('w') && access.contains('s')).then_some(ino)
+    }
+}
+
+/// `process` and its ancestors.
+fn lineage(process: Process) -> impl Iterator<Item = Process> {
+    successors(Some(process), |it| it.parent()).take(MAX_ANCESTORS)
+}
