@@ -17,6 +17,18 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_REPLY_DELAY: Duration = Duration::from_secs(1);
 
 impl MountedFs {
+    /// As [`Self::drop_refused_pages`], for the write-back of a mapping. The kernel keeps those pages
+    /// until the reply, and keeps the attributes that a `read` needs.
+    pub(super) async fn drop_refused_stores(&self, ino: Ino, range: Range) {
+        self.lookups.add_invalid(ino, range, RangeState::Dropping);
+        let notifier = self.notifier.read().clone();
+        if let Some(notifier) = notifier {
+            // After a timeout, the invalidation of the pages still follows.
+            let _ = notifier.invalidate(ino, Invalidation::attributes(), MAX_REPLY_DELAY).await;
+        }
+        self.world.spawn("drop refused stores", self.invalidate_pages(ino, range));
+    }
+
     /// Starts to drop the pages of `range`. Mappings send no GETATTR, so the reply should await the
     /// result. That does not wait for a page that the write has locked, which nobody can read.
     pub(super) fn drop_refused_pages(&self, ino: Ino, range: Range) -> impl Future<Output = ()> {

@@ -97,10 +97,11 @@ impl MountedFs {
         };
         let written = written.await;
         if written.is_err() {
-            let dropped = self.drop_refused_pages(ino, (offset, offset.saturating_add(length)));
-            // The kernel drops no page while it writes that page back.
-            if !options.mapped {
-                Box::pin(dropped).await;
+            let range = (offset, offset.saturating_add(length));
+            if options.mapped {
+                Box::pin(self.drop_refused_stores(ino, range)).await;
+            } else {
+                Box::pin(self.drop_refused_pages(ino, range)).await;
             }
         }
         // Invalidate if the kernel cached an append at the wrong offset, or if a revocation skipped
