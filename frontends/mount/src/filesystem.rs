@@ -4,8 +4,8 @@ mod attributes;
 mod locks;
 mod names;
 mod open;
+mod pages;
 mod read;
-mod refused_writes;
 mod size;
 mod sync;
 mod write;
@@ -163,7 +163,7 @@ impl FileSystem for MountedFs {
     fn failing_early(&self, operation: fuse::Operation, ino: Ino) {
         if operation == fuse::Operation::Write {
             for range in self.in_flight.writes(ino) {
-                drop(self.drop_refused_pages(ino, range));
+                drop(pages::Pages::new(self, ino, range).drop_refused_write(&self.world));
             }
         }
     }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fs::Fs;
-use fuse::{Allocate, Ino, Invalidation, Process, Result, SetAttributes, Whence, WriteOptions};
+use fuse::{Allocate, Ino, Process, Result, SetAttributes, Whence, WriteOptions};
 
 use super::{
     MountedFs,
     open::{self, OpenFile},
+    pages::Pages,
 };
 use crate::{
     cached_file::RangeState,
@@ -97,11 +98,11 @@ impl MountedFs {
         };
         let written = written.await;
         if written.is_err() {
-            let range = (offset, offset.saturating_add(length));
+            let pages = Pages::new(self, ino, (offset, offset.saturating_add(length)));
             if options.mapped {
-                Box::pin(self.drop_refused_stores(ino, range)).await;
+                Box::pin(pages.drop_refused_stores(&self.world)).await;
             } else {
-                Box::pin(self.drop_refused_pages(ino, range)).await;
+                Box::pin(pages.drop_refused_write(&self.world)).await;
             }
         }
         // Invalidate if the kernel cached an append at the wrong offset, or if a revocation skipped
@@ -290,29 +291,6 @@ impl MountedFs {
         ino: Ino,
         range: Range,
     ) -> impl Future<Output = ()> + use<> {
-        self.send_invalidation(ino, range, Invalidation::pages(range.0, range.1))
-    }
-
-    /// Sends the file's size, and then `pages`, which must cover `range`.
-    pub(super) fn send_invalidation(
-        &self,
-        ino: Ino,
-        range: Range,
-        pages: Invalidation,
-    ) -> impl Future<Output = ()> + use<> {
-        let (fs, notifier) = (self.fs(), self.notifier.read().clone());
-        let (in_flight, size_hints) = (self.in_flight.clone(), self.size_hints.clone());
-        let (lookups, next) = (self.lookups.clone(), self.lookups.next_range());
-        let timeout = self.invalidate_timeout;
-        async move {
-            if let Some(notifier) = notifier {
-                let locked = in_flight.overlapping(ino, ALL);
-                size_hints.send(&notifier, ino, &|| fs.cached_size(ino_in(ino)), &locked).await;
-                if let Err(error) = notifier.invalidate(ino, pages, timeout).await {
-                    tracing::error!(%error, "cannot invalidate written pages; the page cache may be stale");
-                }
-            }
-            lookups.note_dropped(ino, range, next);
-        }
+        Pages::new(self, ino, range).invalidate()
     }
 }
