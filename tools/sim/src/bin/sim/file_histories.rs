@@ -1,6 +1,7 @@
 //! `plumeria-sim file-histories`: checks files on real mounts for linearizability.
 #![expect(clippy::disallowed_methods, reason = "the mounts are real")]
 
+mod full;
 mod log;
 
 use std::{
@@ -34,6 +35,9 @@ pub(crate) struct FileHistories {
     /// must use no loans, which would show writes before they are synced.
     #[arg(long, value_name = "MOUNT")]
     unreliable: Option<PathBuf>,
+    /// Write until a quota or the disks are full instead, and check what the refused writes leave.
+    #[arg(long, conflicts_with_all = ["unreliable", "seconds"])]
+    full: bool,
     /// Number of concurrent histories, each in its own directory.
     #[arg(long, default_value_t = 4)]
     histories: u64,
@@ -64,6 +68,16 @@ struct Access {
 
 const fn mix(digest: u64, value: u64) -> u64 {
     (digest.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// A sequence of pseudo-random numbers.
+struct Random(u64);
+
+impl Random {
+    const fn below(&mut self, limit: u64) -> u64 {
+        self.0 = mix(self.0, 1);
+        (self.0 >> 32) % limit
+    }
 }
 
 /// A file is a sequence of values, and its state is a digest of that sequence.
@@ -196,6 +210,9 @@ fn run_history(arguments: &FileHistories, seed: u64) -> anyhow::Result<(usize, u
     let directories: Vec<PathBuf> = arguments.mounts.iter().map(directory_in).collect();
     let unreliable = arguments.unreliable.as_ref().map(directory_in);
     fs::create_dir(&directories[0])?;
+    if arguments.full {
+        return Ok((full::run(&directories, seed)?, 0));
+    }
     FILES.iter().try_for_each(|file| fs::write(path(&directories[0], *file), []))?;
     let (clock, end) =
         (&AtomicU64::new(0), Instant::now() + Duration::from_secs(arguments.seconds));

@@ -19,7 +19,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
 
-use super::{in_threads, mix};
+use super::{Random, in_threads, mix};
 
 const READERS_PER_MOUNT: usize = 3;
 const MAX_RECORD_BYTES: u64 = 700;
@@ -28,15 +28,7 @@ const CHANGES_PER_TRUNCATION: u64 = 12;
 /// The longest pause after an operation.
 const MAX_PAUSE: Duration = Duration::from_millis(3);
 
-/// A sequence of pseudo-random numbers.
-struct Random(u64);
-
 impl Random {
-    const fn below(&mut self, limit: u64) -> u64 {
-        self.0 = mix(self.0, 1);
-        (self.0 >> 32) % limit
-    }
-
     fn pause(&mut self) {
         std::thread::sleep(Duration::from_micros(self.below(MAX_PAUSE.as_micros() as u64)));
     }
