@@ -25,3 +25,8 @@ fn rest_of_a_short_write_leaves_no_trace() {
 fn changes_of_an_immutable_file_leave_no_trace() {
     run("immutable_file");
 }
+
+#[test]
+fn write_of_a_killed_process_leaves_no_trace() {
+    run("killed_writer");
+}

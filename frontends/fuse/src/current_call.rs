@@ -1,13 +1,26 @@
 //! The request that the running operation serves.
 
-use crate::{Operation, Process};
+use crate::{Ino, Operation, Process};
 
-tokio::task_local! {
-    pub(crate) static CURRENT_CALL: (Operation, Process);
+/// The identity of a request.
+#[derive(Clone, Copy)]
+pub struct Call {
+    /// The kernel's number for the request.
+    pub id: u64,
+    /// The caller.
+    pub process: Process,
+    /// The kind of request.
+    pub operation: Operation,
+    /// The file, or the directory of the name, that the request is about.
+    pub ino: Ino,
 }
 
-/// The kind and the caller of the request. `None` in a task that serves no request.
+tokio::task_local! {
+    pub(crate) static CURRENT_CALL: Call;
+}
+
+/// `None` in a task that serves no request.
 #[must_use]
-pub fn current_call() -> Option<(Operation, Process)> {
+pub fn current_call() -> Option<Call> {
     CURRENT_CALL.try_with(|call| *call).ok()
 }

@@ -32,8 +32,9 @@ pub trait FileSystem: Send + Sync + 'static {
         0
     }
 
-    /// Called just before a request fails whose operation is still running.
-    fn failing_early(&self, _operation: crate::Operation, _ino: Ino) {}
+    /// Called just before a request fails whose operation is still running. No part of the API.
+    #[doc(hidden)]
+    fn failing_early(&self, _call: crate::current_call::Call) {}
 
     /// Called after each reply, in the request's task, where [`metrics::waits::current`] returns the
     /// request's waits.

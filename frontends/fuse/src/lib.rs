@@ -78,7 +78,10 @@ pub use world::mount_table::{MountFlags, Mounted};
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{current_call::current_call, file_users::FileUsers};
+    pub use crate::{
+        current_call::{Call, current_call},
+        file_users::FileUsers,
+    };
 }
 
 /// The result of a file system operation.

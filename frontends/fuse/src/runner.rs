@@ -28,8 +28,8 @@ use tokio::{
 use world::World;
 
 use crate::{
-    Completed, FileSystem, Ino, Interrupted, Operation, Process, Result,
-    current_call::CURRENT_CALL,
+    Completed, FileSystem, Ino, Interrupted, Operation, Result,
+    current_call::{CURRENT_CALL, Call},
     interrupt::Interrupts,
     readers::Readers,
     reply_barrier::ReplyBarrier,
@@ -59,15 +59,6 @@ struct Shared {
     standby: Arc<Standby>,
     /// How long a request may wait without write-back progress before it fails with `EIO`.
     timeout: Duration,
-}
-
-/// The identity of a request.
-#[derive(Clone, Copy)]
-pub(crate) struct Call {
-    pub(crate) id: u64,
-    pub(crate) process: Process,
-    pub(crate) operation: Operation,
-    pub(crate) ino: Ino,
 }
 
 /// Counts the operations that were still pending after their first poll.
@@ -244,7 +235,7 @@ impl Runner {
         operation: impl Future<Output = Result<T>>,
     ) {
         let operation = pin!(operation);
-        let mut operation = pin!(CURRENT_CALL.scope((call.operation, call.process), operation));
+        let mut operation = pin!(CURRENT_CALL.scope(call, operation));
         let mut reply = Some(reply);
         let mut early_error = None;
         let started = self.0.world.clock.now();
@@ -271,7 +262,7 @@ impl Runner {
             let early = early_error.get_or_insert_with(|| Box::pin(self.early_error(&*fs, call)));
             match early.as_mut().poll(context) {
                 Poll::Ready(error) => {
-                    fs.failing_early(call.operation, call.ino);
+                    fs.failing_early(call);
                     unsent.fail(error);
                     completed(Some(error));
                 }

@@ -160,11 +160,9 @@ impl FileSystem for MountedFs {
         self.fs().last_write_back_progress().map_or(0, |time| time.0)
     }
 
-    fn failing_early(&self, operation: fuse::Operation, ino: Ino) {
-        if operation == fuse::Operation::Write {
-            for range in self.in_flight.writes(ino) {
-                drop(pages::Pages::new(self, ino, range).drop_refused_write(&self.world));
-            }
+    fn failing_early(&self, call: fuse::internal::Call) {
+        if let Some(range) = self.in_flight.take_write(call.ino, call.id) {
+            drop(pages::Pages::new(self, call.ino, range).drop_refused_write(&self.world));
         }
     }
 

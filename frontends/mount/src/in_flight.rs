@@ -44,6 +44,8 @@ pub(crate) enum IoKind {
 #[derive(Clone, Copy, Debug)]
 struct PendingIo {
     id: u64,
+    /// The kernel's number for the request.
+    request: Option<u64>,
     /// The locked range, rounded out to whole pages.
     range: Range,
     kind: IoKind,
@@ -94,7 +96,8 @@ impl InFlightIo {
     ) -> IoGuard {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let range = whole_pages((from, from.saturating_add(length)), self.page_size);
-        let io = PendingIo { id, range, kind, started: now, deferred: false };
+        let request = fuse::internal::current_call().map(|call| call.id);
+        let io = PendingIo { id, request, range, kind, started: now, deferred: false };
         self.requests.lock().insert((ino, id), io);
         IoGuard { in_flight: self.clone(), key: (ino, id) }
     }
@@ -123,11 +126,13 @@ impl InFlightIo {
         Self::of_inode(&self.requests.lock(), ino).map(locked).collect()
     }
 
-    /// The ranges of the writes to `ino`.
-    pub(crate) fn writes(&self, ino: Ino) -> Vec<Range> {
-        let requests = self.requests.lock();
-        let writes = Self::of_inode(&requests, ino).filter(|io| io.kind != IoKind::Read);
-        writes.map(|io| io.range).collect()
+    /// Unregisters the kernel's `request` if it is a write, and returns its range. After an early
+    /// error it locks no page, although its operation may wait on.
+    pub(crate) fn take_write(&self, ino: Ino, request: u64) -> Option<Range> {
+        let mut requests = self.requests.lock();
+        let is_write = |io: &&PendingIo| io.request == Some(request) && io.kind != IoKind::Read;
+        let id = Self::of_inode(&requests, ino).find(is_write)?.id;
+        requests.remove(&(ino, id)).map(|io| io.range)
     }
 
     /// Whether an [`IoKind::NonBlockingWrite`] to `ino` is in flight.

@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use fuse::{Ino, Operation, internal::FileUsers};
+use fuse::{
+    Ino, Operation,
+    internal::{Call, FileUsers, current_call},
+};
 use parking_lot::Mutex;
 use world::World;
 
@@ -37,7 +40,7 @@ pub(crate) struct LostLocks {
 /// Whether the running request is of a kind that always changes something.
 pub(crate) fn is_serving_change() -> bool {
     use Operation as Op;
-    fuse::internal::current_call().is_some_and(|(operation, _)| {
+    current_call().is_some_and(|Call { operation, .. }| {
         matches!(operation, Op::Create | Op::Mknod | Op::Mkdir | Op::Symlink | Op::Link)
             || matches!(operation, Op::Unlink | Op::Rmdir | Op::Rename)
             || matches!(operation, Op::Setattr | Op::Setxattr | Op::Removexattr)
@@ -70,7 +73,7 @@ impl LostLocks {
 
     /// Whether the caller of the running request may be a holder.
     pub(crate) async fn bars_caller(&self) -> bool {
-        let Some((_, process)) = fuse::internal::current_call() else { return false };
+        let Some(Call { process, .. }) = current_call() else { return false };
         let locked = self.by_handle.lock().values().filter_map(|lock| lock.file).collect();
         self.search(locked, move |users| users.includes(process)).await.unwrap_or(true)
     }

@@ -1,10 +1,11 @@
-"""A write that fails leaves no trace. Both mounts have a directory `q` with a quota of 2 MiB."""
+"""A write that fails leaves no trace. The directory `q` has a quota of 2 MiB."""
 
 import mmap
 import os
+import signal
 import subprocess
 
-from support import equal, error_of, main, read
+from support import equal, error_of, eventually, main, read, spawn, wait, wait_until_blocked
 
 PAGE = mmap.PAGESIZE
 MIB = 1 << 20
@@ -60,6 +61,29 @@ def immutable_file(a, b):
     assert error_of(mapping.flush)
     equal(os.pread(fd, 1, 0), b"o")
     check(a, b, "file", OLD)
+
+
+def killed_writer(a, b):
+    other_daemon = int(read(f"{a}/../data/run/mount-mnt2.pid"))
+    os.ftruncate(cached_file(f"{a}/q/ballast"), 2 * MIB - 4 * len(OLD))
+    fd = cached_file(f"{a}/q/file")
+    os.close(cached_file(f"{b}/q/other"))
+    mapping = mmap.mmap(fd, 0, prot=mmap.PROT_READ)
+    os.pread(fd, len(OLD), 0)
+    os.kill(other_daemon, signal.SIGSTOP)
+    try:
+        # This write waits for the other mount's share of the quota.
+        writer = spawn(os.pwrite, fd, b"n" * MIB, 0)
+        eventually(lambda: mapping[:1] == b"n", "the kernel changes its page")
+        wait_until_blocked(writer)
+        os.kill(writer, signal.SIGKILL)
+        equal(wait(writer), -signal.SIGKILL)
+        equal(os.pread(fd, len(OLD), 0).count(b"n"), 0)
+    finally:
+        os.kill(other_daemon, signal.SIGCONT)
+    check(a, b, "q/file", OLD)
+    log = read(f"{a}/../data/run/dev.log")
+    assert b"lease expired" not in log, "the read has waited for the other mount"
 
 
 main(globals())

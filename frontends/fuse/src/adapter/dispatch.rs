@@ -8,9 +8,9 @@ use super::Adapter;
 use crate::{
     Errno, FileLock, FileSystem, Ino, Interrupted, Kind, NewNode, Operation, Process, Result,
     convert::{caller, lock_kind_out},
+    current_call::Call,
     lock_waits::LockWait,
     response::{Destroyed, Reply as _, Response},
-    runner::Call,
 };
 
 /// The system call that asked for an advisory lock.
