@@ -19,7 +19,7 @@ use crate::{
     Error, Held, Locks as _, Mode, Name, Namespace, RecoverError, Recoverer, Server, Service,
     SessionId, Span, Table,
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
-    message::{Command, Kind, Renewal},
+    message::{Command, Kind},
     server::{
         self,
         engine::{Engine, InMemory},
@@ -218,33 +218,6 @@ fn earlier_advisory_waiter_expires_the_holder() {
         assert_eq!(flock(&other, WaitMode::Wait).await, LockOutcome::Done);
         assert!(it.world.clock.now().since(silent) < LEASE + Duration::from_secs(1));
     });
-}
-
-#[test]
-fn waiter_that_was_cut_off_gives_the_holder_a_lease() {
-    for is_advisory in [true, false] {
-        run(|it| async move {
-            assert_eq!(flock(&it.holder, WaitMode::Try).await, LockOutcome::Done);
-            let waiter = it.open("waiter").await;
-            waiter.outlast_outages(RETENTION);
-            it.holder.abandon();
-            let mut request = match is_advisory {
-                true => flock(&waiter, WaitMode::Wait).map(drop).boxed(),
-                false => waiter.acquire(LOCK, LOCK, Mode::Shared).map(drop).boxed(),
-            };
-            assert!(it.world.until(it.world.clock.now() + LEASE / 6, &mut request).await.is_err());
-            waiter.abandon();
-            // This is longer than a revocation may take.
-            it.world.clock.sleep(10 * LEASE).await;
-            it.server.accuse(it.holder.session(), true, Time::NEVER).await.unwrap();
-            for _ in 0..4 {
-                assert!(it.is_live(), "advisory: {is_advisory}");
-                it.server.renew(waiter.session(), Renewal::default(), Time::NEVER).await.unwrap();
-                it.world.clock.sleep(LEASE * 3 / 10).await;
-            }
-            assert!(!it.is_live(), "advisory: {is_advisory}");
-        });
-    }
 }
 
 #[test]

@@ -50,15 +50,14 @@ impl Table {
             .filter(|(_, retention)| *retention != Retention::default())
     }
 
-    /// Those of `silent` that block a waiter whose session `counts`, or have a recovery to finish.
+    /// Those of `silent` that block a waiter of another session, or have a recovery to finish.
     /// Examines at most `limit` waiters.
     pub(crate) fn awaited_among(
         &self,
         silent: &BTreeSet<SessionId>,
-        counts: &dyn Fn(SessionId) -> bool,
         limit: usize,
     ) -> BTreeSet<SessionId> {
-        let is_active = |session: &SessionId| !silent.contains(session) && counts(*session);
+        let is_active = |session: &SessionId| !silent.contains(session);
         let waiters = self.queue.iter().map(|(_, waiter)| waiter);
         let waiters = waiters.filter(|waiter| is_active(&waiter.session)).take(limit);
         let holders = waiters.flat_map(|waiter| self.blockers_of(waiter));
