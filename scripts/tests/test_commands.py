@@ -1,6 +1,7 @@
 """Tests the scripts behind `make test` and `make t`, with stand-ins for what they run."""
 
 import os
+import runpy
 import shutil
 import subprocess
 import tempfile
@@ -120,3 +121,17 @@ class OneTest(Checkout):
     def test_unknown_bug_is_an_error(self):
         for name in ("misspelled", "online_check_quiesces_mounts"):
             self.assertEqual(self.run_one(1, "--package=fs", f"--bug={name}").returncode, 2)
+
+    def test_bug_of_the_raft_simulation_is_an_error(self):
+        self.assertIn("SIM=raft", self.run_one(1, "--package=raft", "--bug=half-is-most").stderr)
+
+    def test_names_in_inline_modules_and_macros_are_found(self):
+        source = """
+            mod outer { mod inner { #[test] fn nested() {} } }
+            macro_rules! cases { ($name:ident) => { #[test] fn $name() {} }; }
+            cases!(generated);
+        """
+        (self.root / "lib.rs").write_text(source)
+        program = runpy.run_path(str(ROOT / "scripts/test-one"))["Program"]
+        names = set(program({}, {"src_path": self.root / "lib.rs"}).likely_tests())
+        self.assertLessEqual({"outer::inner::nested", "generated"}, names)
