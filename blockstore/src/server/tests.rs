@@ -362,6 +362,20 @@ fn update_of(server: &Server, map: u64, chain: Chain) -> MapUpdate {
     MapUpdate { known, bits, chains: vec![chain], fenced: Vec::new(), bygone: None }
 }
 
+/// Stops a server's calls of the map, whose updates and stamps would race with delivered ones.
+/// Returns its incarnation and the last version of the map that it knows.
+async fn detach_from_map(server: &Server) -> (Incarnation, u64) {
+    server.tasks.iter().for_each(world::Task::abort);
+    while Arc::strong_count(&server.core.updates) > 1 {
+        tokio::task::yield_now().await;
+    }
+    let (lease, stamps) = (&server.core.context.lease, server.core.updates.stamps());
+    lease.set_until(world::Time::NEVER);
+    stamps.require(u64::MAX);
+    stamps.record().await;
+    (lease.incarnation(), server.core.updates.with_known(|known| known.map))
+}
+
 /// Delivers a chain configuration to a server.
 fn deliver(server: &Server, map: u64, incarnation: Incarnation, chain: Chain) {
     server.core.updates.apply(incarnation, &update_of(server, map, chain), None);
@@ -372,8 +386,7 @@ async fn dropped_blocks_match_no_real_version() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, tail) = (cluster.chain_config(0), cluster.server(cluster.member(2, 0)));
-    let (incarnation, known) =
-        (tail.core.context.lease.incarnation(), tail.core.updates.with_known(|known| known.map));
+    let (incarnation, known) = detach_from_map(tail).await;
     let list = Request::List { group: config.group, chain: config.version, after: None };
     let listed = async || match tail.call(list.clone(), world::Time::NEVER).await {
         Ok(Reply::Blocks { blocks, .. }) => blocks,
@@ -397,8 +410,7 @@ async fn joiner_commits_before_replying() {
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, id) = (cluster.chain_config(0), cluster.member(2, 0));
     let (tail, store) = (cluster.server(id), cluster.store(id));
-    let (incarnation, known) =
-        (tail.core.context.lease.incarnation(), tail.core.updates.with_known(|known| known.map));
+    let (incarnation, known) = detach_from_map(tail).await;
     let (members, joiner) = (config.members[..2].to_vec(), Some(config.members[2].clone()));
     deliver(
         tail,
@@ -420,8 +432,7 @@ async fn dismissed_spare_drops_its_blocks() {
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, id) = (cluster.chain_config(0), cluster.member(2, 0));
     let tail = cluster.server(id);
-    let (incarnation, known) =
-        (tail.core.context.lease.incarnation(), tail.core.updates.with_known(|known| known.map));
+    let (incarnation, known) = detach_from_map(tail).await;
     let members = config.members[..2].to_vec();
     // The server first waits for a backfill behind another spare, and is then dismissed.
     let waits = Chain { members, spare: vec![ServerId(9), ServerId(id)], ..config };
