@@ -66,7 +66,12 @@ pub fn channel(world: &World, me: Identity, address: &Address) -> Channel {
 #[must_use]
 pub fn channel_to(world: &World, me: Identity, address: &Address, role: Role) -> Channel {
     let (world, target) = (world.clone(), address.clone());
+    let mut is_reconnection = false;
     let connector = tower::service_fn(move |_: http::Uri| {
+        // A path that loses only large packets admits each new connection.
+        if std::mem::replace(&mut is_reconnection, true) {
+            tls::suspect_path(&world, &target);
+        }
         let (world, target) = (world.clone(), target.clone());
         async move {
             let connected = tls::connect(&world, &target, me.cluster, role).await;

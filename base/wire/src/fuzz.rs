@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures_util::FutureExt as _;
 use world::{
     Wall,
     fuzz::{Decoder, resized},
@@ -37,6 +38,11 @@ pub const DECODERS: &[Decoder] = &[
         samples: || certificate().into_iter().collect(),
     },
     Decoder { name: "signing request", decode: signing_request, samples: signing_requests },
+    Decoder {
+        name: "relay target",
+        decode: |mut input| crate::tls::read_address(&mut input).now_or_never()?.ok().map(drop),
+        samples: || vec![b"\x0a\x00host1:7000".into()],
+    },
 ];
 
 const IDENTITY: Identity = Identity::new(ClusterId(7), NodeId(1), Role::Mount);

@@ -22,6 +22,8 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 pub mod pki;
 pub mod rights;
 mod routes;

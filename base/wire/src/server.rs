@@ -137,7 +137,8 @@ fn incoming(
     });
     let (sender, secured) = mpsc::channel(16);
     let plain = accepted.filter_map(move |(stream, handshake)| {
-        let stopping = stopping.clone();
+        let (stopping, mut signal, pending) =
+            (stopping.clone(), stopping.clone(), handshake.clone());
         let finish = move |stream, caller| {
             AbortableStream::new(stream, stopping).with_info(ConnectionInfo { handshake, caller })
         };
@@ -146,7 +147,12 @@ fn incoming(
         };
         let (context, sender) = (world.clone(), sender.clone());
         world.spawn("tls handshake", async move {
-            if let Some((stream, caller)) = tls::accept(&context, &credentials, stream).await {
+            let accepted = tokio::select! {
+                biased;
+                accepted = tls::accept(&context, &credentials, stream, &pending) => accepted,
+                _ = signal.wait_for(|stop| *stop != Shutdown::No) => None,
+            };
+            if let Some((stream, caller)) = accepted {
                 // Sending fails only if the server has stopped.
                 let _ = sender.send(finish(stream, caller)).await;
             }

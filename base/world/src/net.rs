@@ -151,6 +151,10 @@ pub trait Net: Send + Sync {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>>;
     /// Connects to `address`. TCP streams have Nagle's algorithm disabled.
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>>;
+    /// As [`Net::connect`], with TCP segments in both directions that fit the MTU of any path.
+    async fn connect_with_small_packets(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
+        self.connect(address).await
+    }
     /// Returns the settings that a higher layer attached to this network, such as its TLS
     /// credentials. A network that wraps another one must forward this call.
     fn extension(&self) -> Option<&dyn std::any::Any> {

@@ -173,6 +173,7 @@ impl Client {
             }
             let calls = connection.calls.lock().in_flight.len();
             connection.writer.dispatch(calls);
+            let reply = tls::suspect_if_slow(world, &self.0.address, reply);
             return match world.until(deadline, reply).await {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(_)) => Err(Error::lost(&self.0.address, "the connection was dropped")),

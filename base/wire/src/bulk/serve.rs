@@ -167,11 +167,13 @@ impl Connection {
         &self,
         stream: Box<dyn Stream>,
         credentials: Option<Credentials>,
+        handshake: &Handshake,
     ) -> Option<(Box<dyn Stream>, Caller)> {
         let Some(credentials) = credentials else { return Some((stream, Caller::Trusted)) };
         let mut stopping = self.stopping.clone();
         let stopped = pin!(stopping.wait_for(|stop| *stop != Shutdown::No));
-        match select(pin!(tls::accept(&self.world, &credentials, stream)), stopped).await {
+        match select(pin!(tls::accept(&self.world, &credentials, stream, handshake)), stopped).await
+        {
             Either::Left((accepted, _)) => accepted,
             Either::Right(_) => None,
         }
@@ -183,7 +185,9 @@ impl Connection {
         credentials: Option<Credentials>,
         handshake: &Handshake,
     ) {
-        let Some((stream, caller)) = self.secure(stream, credentials).await else { return };
+        let Some((stream, caller)) = self.secure(stream, credentials, handshake).await else {
+            return;
+        };
         let stream = AbortableStream::new(stream, self.stopping.clone());
         let (reading, writing) = tokio::io::split(stream);
         let writer = Writer::start(&self.world, writing);

@@ -1,26 +1,25 @@
 //! The client side: connects, verifies the server, and renews open connections.
 
-use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use rustls::pki_types::ServerName;
+use futures_util::future::{Either, select};
 use tokio::io::AsyncWriteExt as _;
-use tokio_rustls::{TlsConnector, client::TlsStream};
 use world::{Address, Stream, World};
 
 use super::{
-    config::bootstrap_config,
-    credentials::Mode,
-    explain,
+    detour::{suspect_if_slow, suspect_path},
+    dial::{Dialer, Handshake, open_socket},
     live::{self, LiveConnection, LiveConnections, Side},
-    net::{self, Security},
-    protocol::{self, ALPN_DATA, ALPN_RENEWAL, Socket, WRITE_BUFFER_SIZE},
+    net::Security,
+    paths::Route,
+    protocol::{self, ALPN_DATA, ALPN_RENEWAL},
     stream::SecureStream,
 };
 use crate::{
     auth::{GrantKind, Principal},
     error::Error,
     identity::{ClusterId, Role},
-    pki::CertificateInfo,
+    shutdown::AbortableStream,
 };
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,24 +33,23 @@ pub(crate) async fn connect(
     cluster: ClusterId,
     role: Role,
 ) -> Result<(Box<dyn Stream>, Option<Arc<Principal>>), Error> {
-    let security = net::security(world, address).filter(
-        |security| !matches!(security, Security::Node(node) if node.mode() == Mode::Accept),
-    );
-    let Some(security) = security else {
+    let Some(dialer) = Dialer::new(world, address) else {
         return Ok((open_socket(world, address).await?, None));
     };
-    let connections: Arc<LiveConnections> = match &security {
+    let connections: Arc<LiveConnections> = match &dialer.security {
         Security::Node(credentials) => credentials.connections().clone(),
         Security::Bootstrap(_) => Arc::default(),
     };
-    let dialer = Dialer { world: world.clone(), address: address.clone(), security };
-    let Handshake { tls, server, own_expiry } = dialer.handshake(ALPN_DATA).await?;
+    let Handshake { tls, server, own_expiry } = dialer.dial_on_path(ALPN_DATA).await?;
     let failed = |reason: String| Error::unreachable(address, &reason);
     check_server(&server.principal, cluster, role).map_err(failed)?;
     let id = protocol::connection_id(tls.get_ref().1).map_err(|error| failed(error.to_string()))?;
     let registration = connections.register(id, Side::Client, &server).ok_or_else(|| {
         failed(format!("the server's certificate, of {}, is revoked", server.principal))
     })?;
+    if let Some(path) = dialer.path() {
+        path.record_role(role);
+    }
     let connection = registration.connection.clone();
     let principal = connection.peer.clone();
     let renewals = async move {
@@ -60,10 +58,6 @@ pub(crate) async fn connect(
         }
     };
     Ok((Box::new(SecureStream::new(world, tls, registration, renewals)), Some(principal)))
-}
-
-async fn open_socket(world: &World, address: &Address) -> Result<Box<dyn Stream>, Error> {
-    world.net.connect(address).await.map_err(|error| Error::unreachable(address, &error))
 }
 
 fn check_server(server: &Principal, cluster: ClusterId, role: Role) -> Result<(), String> {
@@ -85,50 +79,25 @@ fn check_server(server: &Principal, cluster: ClusterId, role: Role) -> Result<()
     Err(format!("the server's certificate, of {server}, lacks the role {role}: check the address"))
 }
 
-/// Opens TLS connections to one address.
-struct Dialer {
-    world: World,
-    address: Address,
-    security: Security,
-}
-
-/// A connection that the server has admitted.
-struct Handshake {
-    tls: TlsStream<Socket>,
-    server: CertificateInfo,
-    /// The expiry of the certificate that the client presented.
-    own_expiry: Option<i64>,
-}
-
 impl Dialer {
-    async fn handshake(&self, alpn: &[u8]) -> Result<Handshake, Error> {
-        let Self { world, address, security } = self;
-        let (config, own) = match security {
-            Security::Node(credentials) => {
-                let configs = credentials.configs();
-                (configs.client.clone(), Some(configs.certificate.clone()))
+    /// Connects on the current route. A change of the route restarts the attempt, or closes the
+    /// connection.
+    async fn dial_on_path(&self, alpn: &[u8]) -> Result<Handshake, Error> {
+        let Self { world, address, .. } = self;
+        let Some(path) = self.path() else { return self.dial(&Route::Direct, alpn).await };
+        loop {
+            let (route, mut rerouted) = path.subscribe();
+            let closed = rerouted.clone();
+            let attempt = Box::pin(async {
+                let socket = AbortableStream::new(self.open(&route).await?, closed);
+                self.handshake(Box::new(socket), alpn).await
+            });
+            let rerouted = pin!(rerouted.changed());
+            let ended = suspect_if_slow(world, address, select(rerouted, attempt)).await;
+            if let Either::Right((result, _)) = ended {
+                return result.inspect_err(|_| suspect_path(world, address));
             }
-            Security::Bootstrap(ca) => {
-                let config = bootstrap_config(&world.clock, *ca);
-                (config.map_err(|error| Error::unreachable(address, &error))?, None)
-            }
-        };
-        let socket = protocol::buffered(open_socket(world, address).await?);
-        let failed = |error: io::Error| {
-            explain::client_failure(address, &error, own.as_ref(), world.clock.wall())
-        };
-        // The verifier ignores the name.
-        let name = ServerName::from(Ipv4Addr::UNSPECIFIED);
-        let connector = TlsConnector::from(config);
-        let connecting = connector.with_alpn(vec![alpn.to_vec()]).connect(name, socket);
-        let mut tls = connecting.await.map_err(failed)?;
-        tls.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_SIZE));
-        let admitted = protocol::read_result(&mut tls).await.map_err(failed)?;
-        admitted.map_err(|reason| Error::Refused { address: address.to_string(), reason })?;
-        let server = protocol::peer_certificate(tls.get_ref().1)
-            .map_err(|error| Error::unreachable(address, &error))?
-            .ok_or_else(|| Error::unreachable(address, "the server presented no certificate"))?;
-        Ok(Handshake { tls, server, own_expiry: own.map(|own| own.expires_at.seconds) })
+        }
     }
 
     /// Renews `connection` whenever half of its remaining time has passed, so that either side's
@@ -150,7 +119,7 @@ impl Dialer {
 
     /// Exchanges the current certificates, and returns the expiry of the client's.
     async fn renew(&self, connection: &LiveConnection) -> Result<Option<i64>, Error> {
-        let Handshake { mut tls, server, own_expiry } = self.handshake(ALPN_RENEWAL).await?;
+        let Handshake { mut tls, server, own_expiry } = self.dial_on_path(ALPN_RENEWAL).await?;
         if !connection.renew(&server) {
             let reason =
                 format!("the server changed from {} to {}", connection.peer, server.principal);

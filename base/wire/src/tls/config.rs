@@ -17,7 +17,7 @@ use rustls::{
 };
 use world::{Clock, Wall};
 
-use super::protocol::{ALPN_DATA, ALPN_RENEWAL};
+use super::protocol::{ALPN_DATA, ALPN_PROBE, ALPN_RELAY, ALPN_RENEWAL};
 use crate::pki::{self, CertificateInfo, Error, Fingerprint};
 
 /// The configurations for one certificate.
@@ -105,7 +105,7 @@ fn server_config(
             .with_single_cert(chain, key)?;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    config.alpn_protocols = vec![ALPN_DATA.to_vec(), ALPN_RENEWAL.to_vec()];
+    config.alpn_protocols = [ALPN_DATA, ALPN_RENEWAL, ALPN_PROBE, ALPN_RELAY].map(Vec::from).into();
     Ok(Arc::new(config))
 }
 

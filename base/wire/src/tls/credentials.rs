@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use world::{Clock, Disk, Task, Time, Wall, World};
 
-use super::{config::Configs, live::LiveConnections};
+use super::{config::Configs, live::LiveConnections, paths::Paths};
 use crate::{
     auth::Principal,
     pki::{CertificateInfo, Error},
@@ -97,6 +97,7 @@ struct Shared {
     /// The files as they were last loaded. Locked during a reload.
     files: Mutex<Pems>,
     connections: Arc<LiveConnections>,
+    paths: Paths,
     next_warning: Mutex<Time>,
 }
 
@@ -127,6 +128,7 @@ impl Credentials {
             current: Mutex::new((pems.clone(), Arc::new(configs))),
             files: Mutex::new(pems.clone()),
             connections: Arc::default(),
+            paths: Paths::default(),
             next_warning: Mutex::new(Time::ZERO),
         })))
     }
@@ -240,6 +242,10 @@ impl Credentials {
 
     pub(super) fn configs(&self) -> Arc<Configs> {
         self.0.current.lock().1.clone()
+    }
+
+    pub(crate) fn paths(&self) -> &Paths {
+        &self.0.paths
     }
 
     pub(super) fn connections(&self) -> &Arc<LiveConnections> {

@@ -38,6 +38,10 @@ impl Net for SecureNet {
         self.inner.connect(address).await
     }
 
+    async fn connect_with_small_packets(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
+        self.inner.connect_with_small_packets(address).await
+    }
+
     fn extension(&self) -> Option<&dyn Any> {
         Some(&self.security)
     }

@@ -11,10 +11,14 @@ use super::{
     explain,
     live::{Registration, Side},
     net::{self, Security},
-    protocol::{self, ALPN_RENEWAL, ConnectionId, Socket, WRITE_BUFFER_SIZE},
+    protocol::{
+        self, ALPN_PROBE, ALPN_RELAY, ALPN_RENEWAL, ConnectionId, Socket, WRITE_BUFFER_SIZE,
+    },
+    relay,
     stream::SecureStream,
 };
 use crate::{
+    accept::Handshake,
     auth::{Denied, Principal},
     identity::{ClusterId, Identity},
     pki::CertificateInfo,
@@ -61,32 +65,54 @@ pub(crate) fn server_credentials(world: &World, address: &Address) -> Option<Cre
     }
 }
 
+/// What a client wants of its connection.
+enum Purpose {
+    Calls(Caller),
+    Probe,
+    Relay,
+}
+
 /// Runs the handshake of an accepted connection. Returns `None` if the handshake failed or timed
-/// out, or if the connection was a renewal.
+/// out. Serves a renewal, a probe or a relay connection to its end, and then returns `None` too.
 pub(crate) async fn accept(
     world: &World,
     credentials: &Credentials,
     stream: Box<dyn Stream>,
+    pending: &Handshake,
 ) -> Option<(Box<dyn Stream>, Caller)> {
     let deadline = world.clock.now() + HANDSHAKE_TIMEOUT;
     let handshake = handshake(world, credentials, protocol::buffered(stream));
     let result = world.until(deadline, handshake).await;
-    result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).unwrap_or_else(|error| {
-        tracing::debug!(%error, "TLS handshake failed");
-        None
-    })
+    let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let (stream, purpose) =
+        result.inspect_err(|error| tracing::debug!(%error, "TLS handshake failed")).ok()??;
+    let served = match purpose {
+        Purpose::Calls(caller) => return Some((stream, caller)),
+        Purpose::Probe => {
+            pending.complete();
+            relay::answer_probe(world, stream).await
+        }
+        Purpose::Relay => {
+            pending.complete();
+            relay::relay(world, credentials.paths(), stream).await
+        }
+    };
+    if let Err(error) = served {
+        tracing::debug!(%error, "a probe or relay connection has failed");
+    }
+    None
 }
 
 async fn handshake(
     world: &World,
     credentials: &Credentials,
     mut socket: Socket,
-) -> io::Result<Option<(Box<dyn Stream>, Caller)>> {
+) -> io::Result<Option<(Box<dyn Stream>, Purpose)>> {
     let Some(&first) = socket.fill_buf().await?.first() else { return Ok(None) };
     if first != TLS_HANDSHAKE_RECORD {
         let required = credentials.mode() == Mode::Require;
         let caller = if required { Caller::PlainRefused } else { Caller::Trusted };
-        return Ok(Some((Box::new(socket), caller)));
+        return Ok(Some((Box::new(socket), Purpose::Calls(caller))));
     }
     let configs = credentials.configs();
     let accepting = TlsAcceptor::from(configs.server.clone()).accept(socket);
@@ -110,21 +136,22 @@ async fn handshake(
         credentials.log_refusal(reason);
     }
     protocol::write_result(&mut tls, admitted.as_ref().map(drop).map_err(String::as_str)).await?;
-    let is_renewal = tls.get_ref().1.alpn_protocol() == Some(ALPN_RENEWAL);
-    match admitted {
-        Ok(Some((client, _))) if is_renewal => {
-            renew(credentials, &client, tls).await?;
-            Ok(None)
+    let Ok(admitted) = admitted else { return Ok(None) };
+    let alpn = tls.get_ref().1.alpn_protocol();
+    let Some((client, registration)) = admitted else {
+        if matches!(alpn, Some(ALPN_RENEWAL | ALPN_PROBE | ALPN_RELAY)) {
+            return Ok(None);
         }
-        Ok(Some((_, registration))) => {
-            let caller = Caller::Tls(registration.connection.peer.clone());
-            Ok(Some((Box::new(SecureStream::new(world, tls, registration, async {})), caller)))
-        }
-        Ok(None) if !is_renewal => {
-            Ok(Some((Box::new(tls), Caller::Tls(Arc::new(Principal::anonymous(cluster))))))
-        }
-        Ok(None) | Err(_) => Ok(None),
-    }
+        let caller = Caller::Tls(Arc::new(Principal::anonymous(cluster)));
+        return Ok(Some((Box::new(tls), Purpose::Calls(caller))));
+    };
+    let purpose = match alpn {
+        Some(ALPN_RENEWAL) => return renew(credentials, &client, tls).await.map(|()| None),
+        Some(ALPN_PROBE) => Purpose::Probe,
+        Some(ALPN_RELAY) => Purpose::Relay,
+        _ => Purpose::Calls(Caller::Tls(registration.connection.peer.clone())),
+    };
+    Ok(Some((Box::new(SecureStream::new(world, tls, registration, async {})), purpose)))
 }
 
 /// Checks the cluster and revocation of the client's certificate, if there is one.

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     os::unix::fs::FileTypeExt as _,
     path::Path,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -9,8 +10,9 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::future::select_ok;
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
 use super::{descriptors, resolve};
 use crate::net::{Address, Listener, Net, Stream};
@@ -24,6 +26,8 @@ const TCP_USER_TIMEOUT_MS: u32 = 6000;
 /// How long an outgoing connection is idle before the first keepalive probe.
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// A segment of this size fits into 1,280 bytes, the smallest MTU of IPv6.
+const SMALL_SEGMENT_BYTES: u32 = 1200;
 
 /// The send buffer of a Unix socket. The kernel doubles the value, so that a message of 1 MiB fits.
 /// With the default size, sender and receiver would wake each other five times for that message.
@@ -97,9 +101,25 @@ impl Net for RealNet {
         }
     }
 
+    async fn connect_with_small_packets(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
+        let peers = resolve::resolve(address).await?;
+        if peers.is_empty() {
+            return self.connect(address).await;
+        }
+        let attempts = peers.into_iter().map(|peer| Box::pin(connect_with_small_segments(peer)));
+        configure_outgoing(select_ok(attempts).await?.0)
+    }
+
     fn extension(&self) -> Option<&dyn std::any::Any> {
         None
     }
+}
+
+/// The handshake announces the size, so it limits the peer's segments too.
+async fn connect_with_small_segments(peer: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if peer.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket2::SockRef::from(&socket).set_tcp_mss(SMALL_SEGMENT_BYTES)?;
+    socket.connect(peer).await
 }
 
 fn configure_outgoing(stream: TcpStream) -> io::Result<Box<dyn Stream>> {

@@ -1,0 +1,26 @@
+//! Items for Plumeria's own crates. They are no part of the API.
+
+use world::{Address, World};
+
+use crate::tls::{self, Route};
+
+/// How connections avoid a fault of the direct path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detour {
+    /// They use the same path with small packets.
+    SmallPackets,
+    /// Another server relays them.
+    Relay,
+}
+
+/// The servers that this process reaches only by a detour.
+#[must_use]
+pub fn detours(world: &World) -> Vec<(Address, Detour)> {
+    let routes = tls::credentials(world).into_iter().flat_map(|own| own.paths().routes());
+    let detours = routes.filter_map(|(address, route)| match route {
+        Route::Direct => None,
+        Route::SmallPackets => Some((address, Detour::SmallPackets)),
+        Route::Relay(_) => Some((address, Detour::Relay)),
+    });
+    detours.collect()
+}

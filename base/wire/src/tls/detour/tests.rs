@@ -1,0 +1,146 @@
+//! Detours between hosts whose names all stand for the loopback address.
+
+use std::{collections::BTreeSet, io, sync::Arc};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use world::{Listener, Net, Stream};
+
+use super::*;
+use crate::{
+    ClusterId, Identity, NodeId, Role, ServerHandle,
+    auth::{Denied, Grant, Principal},
+    bulk::{self, Message},
+    internal::{Detour, detours},
+    tls::{self, Mode, testing::TestCa},
+};
+
+/// The network of one machine, on which connections to some hosts never complete.
+#[derive(Default)]
+struct Links {
+    cut: Mutex<BTreeSet<String>>,
+    only_small: Mutex<BTreeSet<String>>,
+}
+
+#[async_trait]
+impl Net for Links {
+    async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
+        World::real().net.listen(address).await
+    }
+
+    async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
+        if self.only_small.lock().contains(&address.host()) {
+            return std::future::pending().await;
+        }
+        self.connect_with_small_packets(address).await
+    }
+
+    async fn connect_with_small_packets(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
+        if self.cut.lock().contains(&address.host()) {
+            return std::future::pending().await;
+        }
+        let loopback = Address::Tcp(([127, 0, 0, 1], address.port().unwrap()).into());
+        World::real().net.connect(&loopback).await
+    }
+}
+
+/// Answers with the caller's node number.
+struct WhoCalls;
+
+#[async_trait]
+impl bulk::Service for WhoCalls {
+    async fn call(&self, _: Identity, _: Message) -> Message {
+        unreachable!("all callers use TLS")
+    }
+
+    async fn call_as(
+        &self,
+        _: Identity,
+        caller: &Principal,
+        _: Message,
+    ) -> Result<Message, Denied> {
+        Ok(Message::new(caller.node as u16, "", ""))
+    }
+}
+
+struct Machine {
+    world: World,
+    me: Identity,
+    links: Arc<Links>,
+    address: Address,
+    _serving: ServerHandle,
+}
+
+impl Machine {
+    async fn start(ca: &TestCa, node: u64) -> Self {
+        let links = Arc::new(Links::default());
+        let credentials = ca.credentials(node, &[Grant::Block(NodeId(node))], Mode::Require);
+        let world = tls::secure(&World { net: links.clone(), ..World::real() }, credentials);
+        let listener = crate::listen(&world, &"127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let address = format!("host{node}:{}", listener.address().port().unwrap()).parse().unwrap();
+        let me = Identity::new(ClusterId(1), NodeId(node), Role::Block);
+        let serving = bulk::serve(&world, me, listener, Arc::new(WhoCalls));
+        Self { world, me, links, address, _serving: serving }
+    }
+
+    /// Retries a call until `server` answers, and returns the open connection.
+    async fn call(&self, server: &Self) -> bulk::Client {
+        let client = bulk::Client::new(&self.world, self.me, server.address.clone());
+        let deadline = self.world.clock.now() + Duration::from_secs(30);
+        loop {
+            match client.call(Message::default(), deadline).await {
+                Ok(reply) => break assert_eq!(u64::from(reply.kind), self.me.node.0),
+                Err(error) => assert!(self.world.clock.now() < deadline, "{error}"),
+            }
+        }
+        client
+    }
+}
+
+async fn machines() -> (TestCa, [Machine; 3]) {
+    let ca = TestCa::new(&World::real(), ClusterId(1));
+    let all = tokio::join!(Machine::start(&ca, 1), Machine::start(&ca, 2), Machine::start(&ca, 3));
+    (ca, all.into())
+}
+
+#[tokio::test]
+async fn broken_link_is_relayed_until_it_is_repaired() {
+    let (_ca, [client, relay, server]) = machines().await;
+    client.call(&relay).await;
+    relay.call(&server).await;
+    client.links.cut.lock().insert(server.address.host());
+    let _connection = client.call(&server).await;
+    assert_eq!(detours(&client.world), [(server.address.clone(), Detour::Relay)]);
+
+    client.links.cut.lock().clear();
+    let clock = &client.world.clock;
+    let deadline = clock.now() + Duration::from_secs(50);
+    while !detours(&client.world).is_empty() {
+        assert!(clock.now() < deadline, "the detour has outlasted the fault");
+        clock.sleep(Duration::from_millis(50)).await;
+    }
+    drop(relay);
+    client.call(&server).await;
+}
+
+#[tokio::test]
+async fn path_that_loses_large_packets_gets_small_ones() {
+    let (_ca, [client, _, server]) = machines().await;
+    client.links.only_small.lock().insert(server.address.host());
+    client.call(&server).await;
+    assert_eq!(detours(&client.world), [(server.address.clone(), Detour::SmallPackets)]);
+}
+
+#[tokio::test]
+async fn relay_connects_only_nodes_to_known_servers() {
+    let (ca, [client, relay, server]) = machines().await;
+    let route = Route::Relay(relay.address.clone());
+    let open = async |world| Dialer::new(world, &server.address).unwrap().open(&route).await;
+    let refusal = open(&client.world).await.err().unwrap().to_string();
+    assert!(refusal.contains("knows no server"), "{refusal}");
+
+    relay.call(&server).await;
+    assert!(open(&client.world).await.is_ok());
+    let stranger = World { net: client.links.clone(), ..World::real() };
+    assert!(open(&tls::bootstrap(&stranger, ca.authority().fingerprint())).await.is_err());
+}
