@@ -2,7 +2,8 @@
 //!
 //! `driver` feeds the Raft node, `apply` runs the state machine, and `runtime` owns the log writer
 //! and the timer that all groups share. `recovery`, `bootstrap` and `upgrade` bring a group into
-//! service, and `rollback` notices files that are older than they should be.
+//! service, and `rollback` notices files that are older than they should be. `stalled_log` moves
+//! leadership away from a disk that hangs.
 
 mod apply;
 mod bootstrap;
@@ -15,6 +16,7 @@ mod recovery;
 mod request;
 mod rollback;
 pub(crate) mod runtime;
+mod stalled_log;
 mod state;
 mod upgrade;
 
@@ -173,6 +175,7 @@ impl<M: StateMachine> Host<M> {
             world.spawn("raft bootstrap", task);
         }
         world.spawn("raft upgrade", upgrade::run(world.clone(), Arc::downgrade(&shared)));
+        world.spawn("raft stalled log", stalled_log::run(world.clone(), Arc::downgrade(&shared)));
         shared.event(Event::Wake);
         Ok(Self(Arc::new(Handle { shared, owns_runtime })))
     }

@@ -132,7 +132,7 @@ impl<M: StateMachine> Shared<M> {
                     self.requests.lock().clear();
                     return;
                 }
-                if core.paused || (core.is_busy() && !others) {
+                if core.paused || (core.batches_commands() && !others) {
                     return;
                 }
                 self.pump(&mut core);
@@ -168,7 +168,7 @@ impl<M: StateMachine> Shared<M> {
             let (mut taken, commands) = {
                 let mut requests = self.requests.lock();
                 let others = std::mem::take(&mut requests.others);
-                let commands = if core.is_busy() {
+                let commands = if core.batches_commands() {
                     Vec::new()
                 } else {
                     std::mem::take(&mut requests.commands)

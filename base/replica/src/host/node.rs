@@ -88,6 +88,12 @@ impl Core {
         self.issued > self.stored
     }
 
+    /// Returns whether commands wait for the persist in flight. A follower refuses them at once,
+    /// because its disk may hang.
+    pub(super) fn batches_commands(&self) -> bool {
+        self.is_leader() && self.is_busy()
+    }
+
     pub(super) fn is_leader(&self) -> bool {
         matches!(self.role, raft::Role::Leader { .. })
     }

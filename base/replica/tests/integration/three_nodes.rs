@@ -1,8 +1,11 @@
 //! Three nodes on both transports: replication, leader failure and catch-up.
 
+use std::sync::{Arc, OnceLock};
+
 use crate::testing::cluster::{Cluster, number};
 use replica::Error;
 use wire::NodeId;
+use world::testing::FaultyDisk;
 
 async fn all_apply_the_same(cluster: &Cluster) {
     for value in 1..=20 {
@@ -102,4 +105,31 @@ async fn lagging_follower_gets_checkpoint() {
     cluster.nodes.remove(&lagging);
     cluster.start(lagging).await.unwrap();
     cluster.applied(lagging, count + 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_hung_disk_is_replaced() {
+    let mut cluster = Cluster::empty(3);
+    let disk = FaultyDisk::on(&cluster.world.disk);
+    cluster.world.disk = disk.clone();
+    cluster.start_all().await;
+    cluster.add(1).await;
+    let leader = cluster.leader().await;
+    let (dir, thawed) = (cluster.path(leader), Arc::new(OnceLock::new()));
+    let gate = thawed.clone();
+    disk.intercept(move |call| {
+        if call.path.starts_with(&dir) {
+            gate.wait();
+        }
+        Ok(())
+    });
+    // The followers commit this command. All later ones wait for the leader's disk.
+    cluster.add(2).await;
+    let mut role = cluster.host(leader).role();
+    let deadline = cluster.world.clock.now() + std::time::Duration::from_secs(30);
+    let deposed = role.wait_for(|role| !role.is_ready_leader());
+    assert!(cluster.world.until(deadline, deposed).await.is_ok(), "the leader stays");
+    assert_eq!(cluster.add(4).await, 7);
+    thawed.set(()).unwrap();
+    cluster.applied(leader, 3).await;
 }
