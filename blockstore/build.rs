@@ -2,6 +2,9 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = protox::compile(["proto/blockstore.proto"], ["proto"])?;
-    tonic_prost_build::configure().bytes(".plumeria.blockstore.JournalBatch").compile_fds(files)?;
+    tonic_prost_build::configure()
+        .bytes(".plumeria.blockstore.JournalBatch")
+        .bytes("padding")
+        .compile_fds(files)?;
     Ok(())
 }

@@ -163,6 +163,26 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        TimeOnlyFinishedSyncs(
+            "time-only-finished-syncs",
+            "a disk that hangs reports a latency of zero",
+            Test("cluster_works_around_each_half_failure")
+        ),
+        NeedTwoReporters(
+            "need-two-reporters",
+            "a broken link between two block servers excludes neither",
+            Test("cluster_works_around_each_half_failure")
+        ),
+        ProbeWithSmallPackets(
+            "probe-with-small-packets",
+            "probes pass a path that loses all large packets",
+            Test("cluster_works_around_each_half_failure")
+        ),
+        ReadmitStalledServer(
+            "readmit-stalled-server",
+            "a server returns to its chains although its fault lasts",
+            Test("cluster_works_around_each_half_failure")
+        ),
         ListNoDiscards(
             "list-no-discards",
             "the list of changed blocks omits those that were discarded",

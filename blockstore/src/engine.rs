@@ -555,6 +555,12 @@ impl Store for Engine {
         receiver.blocking_recv().unwrap_or_else(|_| Err(self.core.stopped()))
     }
 
+    fn probe(&self) {
+        if let Err(error) = self.core.dir.probe(&self.core.world) {
+            self.core.fail(&error);
+        }
+    }
+
     fn failure(&self) -> Option<String> {
         let state = self.core.state.lock();
         if state.failed { state.stopped.clone() } else { None }

@@ -27,6 +27,8 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod ids;
+#[doc(hidden)]
+pub mod internal;
 pub mod map;
 #[allow(
     missing_docs,

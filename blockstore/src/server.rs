@@ -175,6 +175,11 @@ impl Server {
         self.core.context.lease.check().is_ok()
     }
 
+    /// For how long the server has been waiting for a small sync of its disk.
+    pub(crate) fn disk_stall(&self) -> Duration {
+        self.core.sync_latency.stall(self.core.context.world.clock.now())
+    }
+
     /// Adds the server's metrics, without those of its store.
     pub fn collect_metrics(&self, into: &mut Snapshot) {
         self.core.context.metrics.collect(into);

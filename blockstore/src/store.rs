@@ -222,6 +222,10 @@ pub trait Store: Send + Sync {
     /// [`StoreError::Stopped`]; the stop is then not clean.
     fn close(&self, clean: bool) -> Result<(), StoreError>;
 
+    /// Syncs a small write, and checks that the store's files still exist. A fault sets
+    /// [`Store::failure`]. Blocks.
+    fn probe(&self) {}
+
     /// The reason why the store stopped, if it failed.
     fn failure(&self) -> Option<String>;
 

@@ -35,6 +35,9 @@ const ENTRIES: [&str; 18] = [
     "scrub.new",
 ];
 
+/// The entries that exist for as long as a server runs.
+const PERMANENT_ENTRIES: [&str; 4] = ["format", "extents", "journal.0", "journal.1"];
+
 /// A locked data directory.
 pub(crate) struct Dir {
     pub(crate) path: PathBuf,
@@ -43,7 +46,7 @@ pub(crate) struct Dir {
     /// Whether the file system can punch holes.
     pub(crate) can_punch: bool,
     // Held for as long as the directory is used.
-    _lock: Arc<dyn File>,
+    lock: Arc<dyn File>,
 }
 
 /// What a data directory holds.
@@ -156,7 +159,7 @@ impl Dir {
         disk.sync_dir(path).map_err(|error| unusable(path, &error))?;
         let clean = path.join("clean");
         let was_clean = disk.exists(&clean) || !disk.exists(&path.join("index"));
-        Ok(Self { path: path.to_owned(), directory, was_clean, can_punch, _lock: lock })
+        Ok(Self { path: path.to_owned(), directory, was_clean, can_punch, lock })
     }
 
     /// Removes the clean-stop marker, because a crash can lose data from now on.
@@ -167,6 +170,20 @@ impl Dir {
             world.disk.sync_dir(&self.path).map_err(|error| unusable(&self.path, &error))?;
         }
         Ok(())
+    }
+
+    /// See [`crate::store::Store::probe`]. Writes to deleted files succeed, and are lost at the next
+    /// start.
+    pub(crate) fn probe(&self, world: &World) -> Result<(), StoreError> {
+        let synced = self.lock.write_all_at(b"\n", 0).and_then(|()| self.lock.sync());
+        probe::unless_full(synced).map_err(|error| super::disk_error(&error))?;
+        let mut paths = PERMANENT_ENTRIES.iter().map(|name| self.path.join(name));
+        paths.find(|path| !world.disk.exists(path)).map_or(Ok(()), |path| {
+            Err(StoreError::Unusable(format!(
+                "{} is gone: another program has deleted it, or the disk was unmounted",
+                path.display()
+            )))
+        })
     }
 
     /// Reads the record of the volume map.

@@ -18,16 +18,19 @@ pub(super) fn lacks(dir: &Path, feature: &str, error: &io::Error) -> StoreError 
     ))
 }
 
-/// Tries each operation on `file`, an empty file in `dir`. Returns whether hole punching works,
-/// which is optional.
-pub(super) fn probe(disk: &dyn Disk, dir: &Path, file: &dyn File) -> Result<bool, StoreError> {
-    // A server must start on a full disk, or nothing could be deleted from it.
-    let unless_full = |result: io::Result<()>| match result {
+/// Ignores a lack of space. A server must run on a full disk, or nothing could be deleted from it.
+pub(super) fn unless_full(result: io::Result<()>) -> io::Result<()> {
+    match result {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
             Ok(())
         }
         other => other,
-    };
+    }
+}
+
+/// Tries each operation on `file`, an empty file in `dir`. Returns whether hole punching works,
+/// which is optional.
+pub(super) fn probe(disk: &dyn Disk, dir: &Path, file: &dyn File) -> Result<bool, StoreError> {
     let require =
         |feature, result| unless_full(result).map_err(|error| lacks(dir, feature, &error));
     require("statvfs", disk.space(dir).map(drop))?;

@@ -50,6 +50,18 @@ fn unusable(path: &Path, reason: &str) -> StoreError {
     ))
 }
 
+/// Only damage is a reason to give up this copy.
+fn open_error(path: &Path, error: &rocksdb::Error) -> StoreError {
+    if error.kind() == ErrorKind::Corruption {
+        return unusable(path, error.as_ref());
+    }
+    StoreError::Unusable(format!(
+        "cannot open the index {}: {error}; check the disk and its free space, and keep the \
+         server's files",
+        path.display()
+    ))
+}
+
 impl Rocks {
     /// Opens or creates the index.
     pub(super) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, StoreError> {
@@ -89,7 +101,7 @@ impl Rocks {
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         options.set_block_based_table_factory(&table);
-        let db = DB::open(&options, path).map_err(|error| unusable(path, error.as_ref()))?;
+        let db = DB::open(&options, path).map_err(|error| open_error(path, &error))?;
         Ok(Self { db, disk: Arc::clone(disk), damaged })
     }
 

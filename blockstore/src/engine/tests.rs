@@ -15,6 +15,7 @@ use crate::{
 mod bulk;
 mod concurrent;
 mod digest_tree;
+mod half_failures;
 mod host;
 mod lost_commits;
 mod resources;

@@ -24,6 +24,17 @@ pub(super) fn safe_headroom(free: u64, groups: u32, all_groups: u32) -> Option<u
     Some(headroom(free - first_chunk, groups, all_groups)?.saturating_add(first_chunk))
 }
 
+/// Whether a server can take another chunk.
+pub(super) fn has_room(space: Space) -> bool {
+    space.grantable() >= CHUNK
+}
+
+/// Whether a server that is in the chains of `groups` limits the volume. One that is full and in no
+/// chain stays behind until it has room again.
+pub(super) fn limits_the_volume(space: Space, groups: u32) -> bool {
+    groups > 0 || has_room(space)
+}
+
 /// The size of the volume and the user data that can still be written, as `df` shows them. Space that
 /// the fullest server makes unusable counts for neither.
 ///
@@ -36,6 +47,7 @@ pub fn volume_space<'a>(
     let servers: Vec<&ServerInfo> = servers.into_iter().collect();
     let limit = |info: &&ServerInfo| match info.state {
         ServerState::Expected | ServerState::Draining => None,
+        _ if !limits_the_volume(info.space, info.groups) => None,
         _ => {
             let groups = info.groups.saturating_add(info.missing);
             headroom(info.space.grantable(), groups, view.bits.groups())

@@ -9,6 +9,7 @@ mod changes;
 mod config;
 mod disks;
 mod duplicates;
+mod exclusions;
 mod followers;
 mod handover;
 mod initial;
@@ -18,6 +19,7 @@ mod losses;
 mod machines;
 mod maintenance;
 mod monitor;
+mod peer_reports;
 mod pending_fence;
 mod polls;
 mod prune;
@@ -26,7 +28,6 @@ mod reports;
 mod requests;
 mod rollbacks;
 mod row_index;
-mod slow;
 mod snapshots;
 mod space;
 mod space_account;
@@ -80,7 +81,8 @@ struct LeaderState {
     backlog: monitor::Backlog,
     repair: monitor::RepairLog,
     space: space_account::SpaceAccount,
-    slow: slow::SlowServers,
+    peer_reports: peer_reports::PeerReports,
+    exclusions: exclusions::Exclusions,
     followers: followers::Followers,
     blocked_recoveries: losses::BlockedRecoveries,
     /// When each session last requested space.

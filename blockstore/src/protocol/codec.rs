@@ -204,7 +204,8 @@ pub(crate) fn decode_extended_request(request: ExtendedRequest) -> ServerRequest
         ExtendedRequest::ListChunks { group, chain, hashes, after } => {
             member(MemberRequest::List { group, chain, chunks: Some(hashes), after })
         }
-        ExtendedRequest::Ping => ServerRequest::Ping,
+        ExtendedRequest::Ping => ServerRequest::Ping { is_padded: false },
+        ExtendedRequest::PaddedPing => ServerRequest::Ping { is_padded: true },
         ExtendedRequest::ListChanges(list) => ServerRequest::ListChanges(list),
         ExtendedRequest::Journal(id, op) => ServerRequest::Journal(id, op),
     }
@@ -254,7 +255,8 @@ fn encode_request(request: ServerRequest) -> Encoded {
             }
         },
         ServerRequest::Journal(id, op) => Extended(ExtendedRequest::Journal(id, op)),
-        ServerRequest::Ping => Extended(ExtendedRequest::Ping),
+        ServerRequest::Ping { is_padded: false } => Extended(ExtendedRequest::Ping),
+        ServerRequest::Ping { is_padded: true } => Extended(ExtendedRequest::PaddedPing),
         ServerRequest::ListChanges(list) => Extended(ExtendedRequest::ListChanges(list)),
         ServerRequest::Status => Basic(Request::Status),
     }
@@ -297,7 +299,8 @@ fn decode_reply(reply: ExtendedReply) -> ServerReply {
             Reply::Refused(refusal) => ServerReply::Refused(refusal),
         },
         ExtendedReply::Digests(digests) => ServerReply::Digests(digests),
-        ExtendedReply::Latency(latency) => ServerReply::Latency(latency),
+        ExtendedReply::Latency(sync) => ServerReply::Latency { sync, is_padded: false },
+        ExtendedReply::PaddedLatency(sync) => ServerReply::Latency { sync, is_padded: true },
         ExtendedReply::Batches { batches, more, copied } => {
             ServerReply::Batches { batches, more, copied }
         }
@@ -320,7 +323,8 @@ pub(crate) fn encode_extended_reply(reply: ServerReply) -> ExtendedReply {
         ServerReply::Status(status) => basic(Reply::Status(status)),
         ServerReply::Refused(refusal) => basic(Reply::Refused(refusal)),
         ServerReply::Digests(digests) => ExtendedReply::Digests(digests),
-        ServerReply::Latency(latency) => ExtendedReply::Latency(latency),
+        ServerReply::Latency { sync, is_padded: false } => ExtendedReply::Latency(sync),
+        ServerReply::Latency { sync, is_padded: true } => ExtendedReply::PaddedLatency(sync),
         ServerReply::Batches { batches, more, copied } => {
             ExtendedReply::Batches { batches, more, copied }
         }

@@ -84,6 +84,10 @@ pub struct MapStatus {
     pub refusals: Vec<MapRefusal>,
     /// Servers that are kept out of their chains because they were persistently slow.
     pub slow: Vec<ServerId>,
+    /// Each running server that answers no probe of a peer, and that peer.
+    pub broken_paths: Vec<(ServerId, ServerId)>,
+    /// Servers that are kept out of their chains because other programs have filled their disks.
+    pub filled: Vec<ServerId>,
     /// Servers that wait for their disks.
     pub waiting: Vec<WaitingServer>,
     /// Servers that wait, because they run on old images of their disks.

@@ -205,6 +205,14 @@ pub enum Notice {
     /// The server does not support the newest catalogs. The map's RPC service sends this for it,
     /// before each of its heartbeats.
     RunsEarlierRelease,
+    /// The disk of this server has made no progress for several seconds, while others have.
+    /// [`Verdict::Accepted`] means that it is out of its chains for as long as such notices continue.
+    StalledPeer(ServerId),
+    /// As [`Notice::StalledPeer`], for a server that answers no probe.
+    UnreachablePeer(ServerId),
+    /// Other programs have filled the sender's disk. [`Verdict::Accepted`] means that its chains
+    /// continue without it.
+    DiskFilled,
 }
 
 /// The map's answer to a [`Notice`].

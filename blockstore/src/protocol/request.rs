@@ -43,7 +43,9 @@ pub(crate) enum ServerRequest {
     Journal(JournalId, JournalOp),
     ListChanges(ListChanges),
     /// Asks for the time that small syncs take.
-    Ping,
+    Ping {
+        is_padded: bool,
+    },
     Status,
 }
 
@@ -145,7 +147,10 @@ pub(crate) enum ServerReply {
     },
     UnknownJournal,
     Changes(ChangePage),
-    Latency(Duration),
+    Latency {
+        sync: Duration,
+        is_padded: bool,
+    },
     Status(ServerStatus),
     Refused(Refusal),
 }

@@ -37,7 +37,7 @@ use crate::{
     protocol::{
         extended::JournalOp,
         link::{LinkError, MapLink, RestartState},
-        message::{Dial, Refusal, ServerStatus},
+        message::{Dial, Freshness, Refusal, ServerStatus},
         request::{ServerReply, ServerRequest},
     },
     store::{HashRange, Store, StoreError, Verify},
@@ -57,11 +57,11 @@ pub(super) struct ServerCore {
     replication: Arc<Replication>,
     backfills: Arc<Backfills>,
     map: Arc<MapSession>,
-    peers: Arc<Peers>,
+    prober: Arc<PeerProber>,
     reports: Arc<Reports>,
     space: Arc<SpaceAdmission>,
     stamps: Arc<Stamps>,
-    sync_latency: Arc<SyncLatency>,
+    pub(super) sync_latency: Arc<SyncLatency>,
     pub(super) scrub_rate: watch::Sender<Option<u64>>,
 }
 
@@ -103,7 +103,7 @@ impl ServerCore {
         let context = Context::new(world, config.server, store);
         let fences = Arc::new(FenceState::default());
         let sync_latency = Arc::new(SyncLatency::default());
-        let space = SpaceAdmission::new(&context, config.reserve);
+        let space = SpaceAdmission::new(&context, &reports, config.reserve);
 
         let map = MapSession::new(&context, &link, &stamps, &space, config.address);
         let peers = Peers::new(&context, &dial);
@@ -120,6 +120,7 @@ impl ServerCore {
         let backfills = Backfills::new(&context, &members, &reports, config.few);
         let collector = Collector::new(&context, &replication);
         let ended = EndedSessions::new(&context, &fences, &journals, &map);
+        let prober = PeerProber::new(&context, &peers, &map, &sync_latency);
 
         let updates =
             MapUpdates::new(&context, &stamps, &fences, &reports, &resyncs, &backfills, &collector);
@@ -136,7 +137,7 @@ impl ServerCore {
             replication,
             backfills,
             map,
-            peers,
+            prober,
             reports,
             space,
             stamps,
@@ -161,7 +162,7 @@ impl ServerCore {
             stamps: Arc::clone(&self.stamps),
         };
         let confirmer = FenceConfirmer::new(&self.context, &self.fences, &self.members, &self.map);
-        let prober = PeerProber::new(&self.context, &self.peers, &self.map, &self.sync_latency);
+        let disk_probes = Arc::clone(&self.sync_latency).probe_disk(Arc::clone(&self.context));
         let (context, link) = (Arc::clone(&self.context), Arc::clone(&self.link));
         let usage_reports = usage_reports::run(context, link, self.scrub_rate.clone());
         let world = &self.context.world;
@@ -169,7 +170,8 @@ impl ServerCore {
             world.spawn("block-lease", heartbeats.run(restart_state)),
             world.spawn("block-updates", Arc::clone(&self.updates).poll(Arc::clone(&self.map))),
             world.spawn("block-fence", confirmer.run()),
-            world.spawn("block-probe", prober.run()),
+            world.spawn("block-probe", Arc::clone(&self.prober).run()),
+            world.spawn("block-disk-probe", disk_probes),
             world.spawn("block-usage", usage_reports),
         ])
     }
@@ -232,6 +234,9 @@ impl ServerCore {
                 | ServerRequest::Forward(..)
                 | ServerRequest::Journal(_, JournalOp::Append { .. })
         );
+        if is_change {
+            self.prober.note_write(started);
+        }
         let answer = self.dispatch(request, verify, deadline).await;
         if is_change {
             self.stamps.note_change();
@@ -250,6 +255,8 @@ impl ServerCore {
     ) -> Result<ServerReply, Refusal> {
         match &request {
             ServerRequest::Status => {}
+            // An excluded server has no lease, and returns once its probes pass.
+            ServerRequest::Ping { .. } => self.context.lease.check_fresh(Freshness::Any)?,
             ServerRequest::Read(read) => self.context.lease.check_fresh(read.freshness)?,
             _ => self.context.lease.check()?,
         }
@@ -267,8 +274,9 @@ impl ServerCore {
             ServerRequest::ListChanges(list) => {
                 changes::list(&self.context, list).await.map(ServerReply::Changes)
             }
-            ServerRequest::Ping => {
-                Ok(ServerReply::Latency(self.sync_latency.current(self.context.world.clock.now())))
+            ServerRequest::Ping { is_padded } => {
+                let sync = self.sync_latency.current(self.context.world.clock.now());
+                Ok(ServerReply::Latency { sync, is_padded })
             }
             ServerRequest::Status => Ok(ServerReply::Status(self.status())),
         }

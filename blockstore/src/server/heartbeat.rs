@@ -17,10 +17,12 @@ use super::{
     stamps::Stamps,
     updates::MapUpdates,
 };
-use crate::protocol::link::{Answer, Call, Heartbeat, LinkError, RestartState};
+use crate::protocol::link::{Answer, Call, Heartbeat, LinkError, Notice, RestartState, Verdict};
 
 /// How often a server whose data keeps changing writes a newer stamp. Each write takes two syncs.
 const STAMPS_PER_LEASE: u32 = 5;
+/// A notice delays the heartbeat after it by at most this time.
+const NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The task that keeps the server registered and its lease valid.
 pub(super) struct Heartbeats {
@@ -52,10 +54,12 @@ impl Heartbeats {
                 self.context.fail(&reason);
                 return;
             }
-            let sent = self.context.world.clock.now();
             let dropped = self.reports.dropped();
             let heartbeat = self.heartbeat(&dropped);
             let incarnation = heartbeat.incarnation;
+            // The map must know why the space is gone before it refuses a writer.
+            let is_undecided = self.space.is_filled() && self.report_filled_disk().await;
+            let sent = self.context.world.clock.now();
             let mut pause = RETRY_INTERVAL;
             match self.map.call(Call::Heartbeat(heartbeat), sent + MAP_TIMEOUT).await {
                 Ok((Answer::Granted(granted), catalog)) => {
@@ -69,7 +73,9 @@ impl Heartbeats {
                     self.ended.drop_state(granted.lease);
                     self.journals.catch_up();
                     let until_stamp = self.record_progress(&mut next_stamp, granted.lease);
-                    pause = until_stamp.unwrap_or(granted.lease / 3);
+                    if !is_undecided {
+                        pause = until_stamp.unwrap_or(granted.lease / 3);
+                    }
                 }
                 Ok(_) => return self.context.fail(&unexpected_answer().to_string()),
                 Err(LinkError::Unreachable(reason)) => {
@@ -98,6 +104,16 @@ impl Heartbeats {
             // A lost wake-up delays a report by at most one heartbeat.
             let _ = self.context.world.until(wake, self.reports.heartbeat_requested()).await;
         }
+    }
+
+    /// Returns whether the notice must be repeated soon.
+    async fn report_filled_disk(&self) -> bool {
+        let deadline = self.context.world.clock.now() + NOTICE_TIMEOUT;
+        let verdict = self.map.notify(Notice::DiskFilled, deadline).await;
+        if verdict == Ok(Verdict::Declined) {
+            self.space.stop_deferring();
+        }
+        verdict == Ok(Verdict::Pending)
     }
 
     /// Writes a newer stamp in the background, if data has changed and `next` has passed. Returns the
@@ -135,7 +151,8 @@ impl Heartbeats {
     }
 
     fn heartbeat(&self, dropped: &Versions) -> Heartbeat {
-        let usage = self.space.sample();
+        // In this order, the sample explains any lack of space in the offer.
+        let (space, usage) = (self.space.offer(), self.space.sample());
         let mut equal = self.reports.resynced();
         equal.extend(dropped.iter().map(|(group, chain)| (*group, *chain)));
         let incarnation = self.context.lease.incarnation();
@@ -143,7 +160,7 @@ impl Heartbeats {
             server: self.context.server,
             incarnation,
             known,
-            space: self.space.offer(),
+            space,
             dirty_bytes: usage.dirty,
             confirmed: self.fences.confirmed_version(),
             equal,

@@ -7,6 +7,7 @@ use world::{Address, Time};
 
 use super::{context::Context, lease::UNREGISTERED, space::SpaceAdmission, stamps::Stamps};
 use crate::{
+    disk::Space,
     ids::{Incarnation, ServerId},
     protocol::link::{
         Answer, Call, LinkError, MapLink, Notice, Registration, RestartState, Verdict,
@@ -133,10 +134,11 @@ impl MapSession {
             start: fresh(),
             address: self.address.clone(),
             past: restart_state,
-            space: self.space.offer(),
+            space: Space::default(),
         };
         let mut warn_at = Some(world.clock.now() + WARN_AFTER);
         loop {
+            registration.space = self.space.offer();
             let call = Call::Register(registration.clone());
             let deadline = world.clock.now() + MAP_TIMEOUT;
             match self.call(call, deadline).await {

@@ -52,7 +52,7 @@ impl ServerMetrics {
             ServerRequest::Applied { .. }
             | ServerRequest::Journal(..)
             | ServerRequest::ListChanges(_)
-            | ServerRequest::Ping
+            | ServerRequest::Ping { .. }
             | ServerRequest::Status => None,
         }
     }

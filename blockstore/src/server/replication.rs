@@ -120,7 +120,7 @@ impl Replication {
         // A mutation that is already ordered will be applied, so its retry must not be refused.
         let is_full = mutation.data().is_some_and(|change| self.space.is_full(change));
         if is_full && !replica.machine.lock().is_duplicate(&ticket) {
-            return Err(Refusal::NoSpace(self.context.server));
+            return Err(self.space.refusal());
         }
         self.space.wait_for_memory(deadline).await?;
         let admission = self.admit_from_client(&replica, chain, &ticket, &mut mutation).await?;

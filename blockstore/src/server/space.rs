@@ -1,21 +1,30 @@
 //! Admission of writes by the free space of the server's disk and the memory of its store.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
 };
 
+use parking_lot::Mutex;
 use world::Time;
 
-use super::context::Context;
+use super::{context::Context, reports::Reports};
 use crate::{
-    disk::Space,
+    disk::{BLOCK, CHUNK, Space},
     protocol::message::{Change, Refusal},
     store::Usage,
 };
 
 /// The reserve divided by this value is kept for the server's index and for forwarded writes.
 const SERVER_RESERVE_DIVISOR: u64 = 16;
+/// The server's index and journals, and the local file system's own reserve, take less than the
+/// reserve plus this fraction of the disk.
+const OVERHEAD_DIVISOR: u64 = 10;
+/// How long writes wait for the map to take a filled disk out of its chains.
+const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Decides from the last sample of the disk's free space which writes are admitted.
 pub(super) struct SpaceAdmission {
@@ -28,16 +37,24 @@ pub(super) struct SpaceAdmission {
     exhausted: AtomicBool,
     /// Bytes admitted since the sample.
     admitted: AtomicU64,
+    /// Set while other programs' files fill the disk: until when writes wait instead of failing.
+    filled: Mutex<Option<Time>>,
+    /// The fewest bytes that other programs have used in any sample.
+    least_foreign: AtomicU64,
+    reports: Arc<Reports>,
 }
 
 impl SpaceAdmission {
-    pub(super) fn new(context: &Arc<Context>, reserve: u64) -> Arc<Self> {
+    pub(super) fn new(context: &Arc<Context>, reports: &Arc<Reports>, reserve: u64) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(context),
             reserve,
             full: AtomicBool::new(false),
             exhausted: AtomicBool::new(false),
             admitted: AtomicU64::new(0),
+            filled: Mutex::default(),
+            least_foreign: AtomicU64::new(u64::MAX),
+            reports: Arc::clone(reports),
         })
     }
 
@@ -53,11 +70,51 @@ impl SpaceAdmission {
         // refused only below three quarters of the reserve. On a shared disk the offer is the
         // better measure, since `free` omits the spare slots of the other servers.
         let floor = self.reserve - self.reserve / 4;
-        self.full
-            .store(free <= floor && self.context.store.offer(floor).free <= usage.dirty, SeqCst);
+        let is_full = free <= floor && self.context.store.offer(floor).free <= usage.dirty;
+        self.set_filled(self.is_crowded_out(usage, is_full));
+        self.full.store(is_full, SeqCst);
         self.exhausted.store(free <= self.reserve / SERVER_RESERVE_DIVISOR, SeqCst);
         self.admitted.store(0, SeqCst);
         usage
+    }
+
+    /// Whether writes are about to fail because other programs' files have grown. A disk that the
+    /// cluster has filled itself must stay in its chains, or deleting files could not free it.
+    fn is_crowded_out(&self, Usage { space, slots, .. }: Usage, is_full: bool) -> bool {
+        let offer = self.offer();
+        let servers_on_disk =
+            (space.total.saturating_sub(self.reserve) / offer.total.max(1)).max(1);
+        let stored = (slots * BLOCK).saturating_mul(servers_on_disk);
+        let foreign = space.total.saturating_sub(space.free).saturating_sub(stored);
+        let growth = foreign.saturating_sub(self.least_foreign.fetch_min(foreign, SeqCst));
+        // Granted writes do not make a disk full, so that shows a growth before the server's start.
+        (is_full || offer.grantable() < CHUNK / 2 && growth > 2 * CHUNK)
+            && foreign > self.reserve.saturating_add(space.total / OVERHEAD_DIVISOR)
+    }
+
+    fn set_filled(&self, is_filled: bool) {
+        let mut filled = self.filled.lock();
+        if is_filled != filled.is_some() {
+            *filled = is_filled.then(|| self.context.world.clock.now() + EXCLUSION_TIMEOUT);
+            self.reports.request_heartbeat();
+        }
+    }
+
+    /// Whether the disk is full, and would not be without other programs' files.
+    pub(super) fn is_filled(&self) -> bool {
+        self.filled.lock().is_some()
+    }
+
+    /// Notes that the map keeps the filled disk in its chains.
+    pub(super) fn stop_deferring(&self) {
+        self.filled.lock().iter_mut().for_each(|until| *until = Time::ZERO);
+    }
+
+    /// The answer to a client's write that has found no space.
+    pub(super) fn refusal(&self) -> Refusal {
+        let Context { world, server, .. } = &*self.context;
+        let is_deferred = self.filled.lock().is_some_and(|until| world.clock.now() < until);
+        if is_deferred { Refusal::Waiting(*server) } else { Refusal::NoSpace(*server) }
     }
 
     /// The space that clients may use.

@@ -93,6 +93,12 @@ pub(crate) fn status(x: MapStatus) -> pb::MapStatus {
         absent: x.absent.iter().map(|id| id.0).collect(),
         refusals: x.refusals.into_iter().map(refusal).collect(),
         slow: x.slow.iter().map(|id| id.0).collect(),
+        broken_paths: x
+            .broken_paths
+            .iter()
+            .map(|(server, reporter)| pb::BrokenPath { server: server.0, reporter: reporter.0 })
+            .collect(),
+        filled: x.filled.iter().map(|id| id.0).collect(),
         waiting: x.waiting.into_iter().map(empty_disk::waiting).collect(),
         rolled_back: x.rolled_back.iter().map(rollback::server).collect(),
         journal_losses: x.journal_losses.iter().map(super::loss::loss).collect(),
@@ -119,6 +125,12 @@ pub(crate) fn from_status(x: pb::MapStatus) -> MapStatus {
         formatted: x.formatted,
         absent: x.absent.into_iter().map(ServerId).collect(),
         slow: x.slow.into_iter().map(ServerId).collect(),
+        broken_paths: x
+            .broken_paths
+            .iter()
+            .map(|it| (ServerId(it.server), ServerId(it.reporter)))
+            .collect(),
+        filled: x.filled.into_iter().map(ServerId).collect(),
         waiting: x.waiting.into_iter().map(empty_disk::from_waiting).collect(),
         rolled_back: x.rolled_back.into_iter().map(rollback::from_server).collect(),
         journal_losses: x.journal_losses.into_iter().map(super::loss::from_loss).collect(),

@@ -19,6 +19,9 @@ pub(super) const fn ask(
         Notice::Fenced(session) => What::Fenced(session.0),
         Notice::AbandonedJournal(session) => What::AbandonedJournal(session.0),
         Notice::RunsEarlierRelease => What::RunsEarlierRelease(true),
+        Notice::StalledPeer(peer) => What::StalledPeer(peer.0),
+        Notice::UnreachablePeer(peer) => What::UnreachablePeer(peer.0),
+        Notice::DiskFilled => What::DiskFilled(true),
     };
     pb::NoticeAsk { server: server.0, incarnation: incarnation.0, what: Some(what) }
 }
@@ -31,6 +34,9 @@ pub(super) fn from_ask(x: pb::NoticeAsk) -> Result<((ServerId, Incarnation), Not
         What::Fenced(session) => Notice::Fenced(Fence(session)),
         What::AbandonedJournal(session) => Notice::AbandonedJournal(Fence(session)),
         What::RunsEarlierRelease(_) => Notice::RunsEarlierRelease,
+        What::StalledPeer(peer) => Notice::StalledPeer(ServerId(peer)),
+        What::UnreachablePeer(peer) => Notice::UnreachablePeer(ServerId(peer)),
+        What::DiskFilled(_) => Notice::DiskFilled,
     };
     Ok(((ServerId(x.server), Incarnation(x.incarnation)), notice))
 }

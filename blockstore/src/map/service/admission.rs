@@ -170,7 +170,8 @@ impl MapServer {
         self.log.barrier(deadline).await?;
         let now = self.world.clock.now();
         let refusals = self.leader.lock().refusals.current(now).cloned().collect();
-        let slow = self.leader.lock().slow.excluded(now);
+        let (slow, filled) = self.leader.lock().exclusions.reported_and_filled(now);
+        let broken_paths = self.leader.lock().peer_reports.broken_paths(now);
         let journal_losses = self.journal_losses();
         let waiting = self.waiting_servers();
         let rolled_back = Rollbacks(self).rolled_back_servers();
@@ -188,6 +189,8 @@ impl MapServer {
             weighs_by_size: map.settings.weighs_by_size,
             fixed_weights: map.fixed_weights().collect(),
             slow,
+            broken_paths,
+            filled,
             waiting,
             rolled_back,
             journal_losses,

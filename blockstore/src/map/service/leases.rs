@@ -48,6 +48,15 @@ pub(super) struct Lease {
     /// The incarnation is being expired, and must not get another lease.
     pub(super) revoked: bool,
     pub(super) stop: Option<Stop>,
+    pub(super) filled: Option<FilledDisk>,
+}
+
+/// The state of a server's notice that its disk is filled.
+#[derive(Clone, Copy)]
+pub(super) struct FilledDisk {
+    /// When the other servers were asked for their space.
+    pub(super) asked_at: Time,
+    pub(super) is_declined: bool,
 }
 
 /// An incarnation's announced stop.

@@ -17,7 +17,7 @@ use crate::{
     ids::ServerId,
     map::{
         Map, MapError,
-        capacity::safe_headroom,
+        capacity::{limits_the_volume, safe_headroom},
         machine::{Command, Row},
     },
 };
@@ -35,8 +35,10 @@ impl LeaderState {
     fn fullest_server(&self, map: &Map, index: &mut RowIndex) -> Option<(u64, ServerId)> {
         let staying = map.servers.iter().filter(|(_, it)| !it.draining && it.incarnation.0 > 0);
         let limits = staying.filter_map(|(id, server)| {
-            let (free, load) = (self.space(*id, server).grantable(), index.load(map, *id));
-            Some((safe_headroom(free, load.groups + load.missing, map.rows.len() as u32)?, *id))
+            let (space, load) = (self.space(*id, server), index.load(map, *id));
+            let groups = load.groups + load.missing;
+            let bytes = safe_headroom(space.grantable(), groups, map.rows.len() as u32)?;
+            limits_the_volume(space, load.groups).then_some((bytes, *id))
         });
         limits.min()
     }
@@ -67,6 +69,18 @@ impl LeaderState {
         let bytes = self.fullest_server(map, index).map_or(0, |(bytes, _)| bytes);
         self.space.reports = 0;
         *self.space.total.insert(Total { map_version: map.version, bytes, oldest_report })
+    }
+
+    /// Wants a heartbeat of each server that is polling, and returns those. Their polls must be woken.
+    pub(super) fn request_reports(&mut self, now: Time) -> Vec<ServerId> {
+        let mut asked = Vec::new();
+        for (server, lease) in &mut self.servers {
+            if lease.report.polls_until > now && lease.until > now && !lease.revoked {
+                lease.report.requested = true;
+                asked.push(*server);
+            }
+        }
+        asked
     }
 
     /// Whether a heartbeat of `server` is wanted. Each request is returned once.
@@ -119,7 +133,9 @@ impl MapServer {
         let waits = {
             let mut leader = self.leader.lock();
             self.with_index(|map, index| {
-                !map.fences.contains(session) && leader.will_have_space(map, index, request.least)
+                !map.fences.contains(session)
+                    && (leader.will_have_space(map, index, request.least)
+                        || leader.expects_filled_disk_to_leave(map, now))
             }) && leader.balancer.may_wait(session, now)
         };
         if !waits {
@@ -182,13 +198,7 @@ impl MapServer {
     /// server was asked.
     async fn refresh_reports(&self, deadline: Time) -> Result<bool, MapError> {
         let now = self.world.clock.now();
-        let mut asked = Vec::new();
-        for (server, lease) in &mut self.leader.lock().servers {
-            if lease.report.polls_until > now && lease.until > now {
-                lease.report.requested = true;
-                asked.push(*server);
-            }
-        }
+        let asked = self.leader.lock().request_reports(now);
         if asked.is_empty() {
             return Ok(false);
         }

@@ -11,7 +11,7 @@ use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{Incarnation, ServerId},
     map::{MapService, ServerState, capacity::safe_headroom, machine::Command, volume_space},
-    protocol::link::{FenceWatermark, Heartbeat, KnownVersions},
+    protocol::link::{FenceWatermark, Heartbeat, KnownVersions, Notice, Verdict},
 };
 
 fn request(least: u64, most: u64) -> SpaceRequest {
@@ -233,4 +233,24 @@ fn ended_sessions_lose_their_grants_and_fences() {
     assert_eq!((update.bygone, map.fences.listed.len()), (Some(ended), 0));
     let all = Command::Grant { session: Fence(4), request: request(20, 20), available: 30 };
     assert_eq!(map.handle(all), Ok(20));
+}
+
+#[tokio::test]
+async fn filled_disk_is_excluded_only_if_the_others_still_have_space() {
+    const GIB: u64 = 1 << 30;
+    for (left, expected) in [(GIB, Verdict::Accepted), (0, Verdict::Declined)] {
+        let (clock, map) = service::solo();
+        service::register_three(&map).await;
+        let report = async |free| {
+            clock.advance(Duration::from_millis(1));
+            for server in [1, 2] {
+                let plain = service::heartbeat(server, 1, KnownVersions::default(), 0);
+                let space = Space { total: GIB, free };
+                map.heartbeat(Heartbeat { space, ..plain }, Time::NEVER).await.unwrap();
+            }
+            map.notify((ServerId(3), Incarnation(1)), Notice::DiskFilled, Time::NEVER).await
+        };
+        assert_eq!(report(GIB).await, Ok(Verdict::Pending), "all may share the disk");
+        assert_eq!(report(left).await, Ok(expected));
+    }
 }

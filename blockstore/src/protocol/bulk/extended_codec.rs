@@ -10,7 +10,7 @@ use super::{
     codec::{self, Malformed},
 };
 use crate::{
-    disk::Fence,
+    disk::{BLOCK, Fence},
     ids::{
         BlockId, ChainVersion, Group, ServerId, Volume,
         hashes::{DigestLevel, HashRange},
@@ -28,7 +28,13 @@ pub(crate) const REQUEST: u16 = 11;
 /// The kind of every reply but [`ExtendedReply::Basic`].
 pub(crate) const REPLY: u16 = 108;
 
+fn padding(is_padded: bool) -> Bytes {
+    static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
+    if is_padded { Bytes::from_static(&ZEROS) } else { Bytes::new() }
+}
+
 pub(crate) fn encode_request(request: ExtendedRequest) -> Bytes {
+    let padding = padding(request == ExtendedRequest::PaddedPing);
     let body = match request {
         ExtendedRequest::Digests { group, chain, level, ranges } => {
             RequestBody::Digests(pb::ListDigests {
@@ -47,15 +53,16 @@ pub(crate) fn encode_request(request: ExtendedRequest) -> Bytes {
                 after,
             })
         }
-        ExtendedRequest::Ping => RequestBody::Ping(true),
+        ExtendedRequest::Ping | ExtendedRequest::PaddedPing => RequestBody::Ping(true),
         ExtendedRequest::ListChanges(x) => RequestBody::ListChanges(changes_codec::request(x)),
         ExtendedRequest::Journal(id, op) => RequestBody::Journal(journal_record(id, op)),
     };
-    pb::ExtendedAsk { what: Some(body) }.encode_to_vec().into()
+    pb::ExtendedAsk { what: Some(body), padding }.encode_to_vec().into()
 }
 
 pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> {
-    Ok(match pb::ExtendedAsk::decode(body).ok().and_then(|ask| ask.what).ok_or(Malformed)? {
+    let ask = pb::ExtendedAsk::decode(body).map_err(|_| Malformed)?;
+    Ok(match ask.what.ok_or(Malformed)? {
         RequestBody::Digests(x) => from_list_digests(&x).ok_or(Malformed)?,
         RequestBody::ListChunks(x) if x.hashes.len() <= MAX_CHUNKS => {
             let after = match x.after[..] {
@@ -67,7 +74,8 @@ pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> 
             ExtendedRequest::ListChunks { group, chain, hashes: x.hashes, after }
         }
         RequestBody::ListChunks(_) => return Err(Malformed),
-        RequestBody::Ping(_) => ExtendedRequest::Ping,
+        RequestBody::Ping(_) if ask.padding.is_empty() => ExtendedRequest::Ping,
+        RequestBody::Ping(_) => ExtendedRequest::PaddedPing,
         RequestBody::ListChanges(x) => ExtendedRequest::ListChanges(changes_codec::from_request(x)),
         RequestBody::Journal(x) => {
             let (id, op) = from_journal_record(x)?;
@@ -89,13 +97,14 @@ fn from_list_digests(x: &pb::ListDigests) -> Option<ExtendedRequest> {
 
 /// Encodes a reply as kind, header and body.
 pub(crate) fn encode_reply(reply: ExtendedReply) -> (u16, Bytes, Bytes) {
+    let padding = padding(matches!(reply, ExtendedReply::PaddedLatency(_)));
     let body = match reply {
         ExtendedReply::Basic(reply) => return codec::encode_reply(&reply),
         ExtendedReply::Digests(digests) => {
             let (hashes, digests) = digests.into_iter().unzip();
             ReplyBody::Digests(pb::Digests { hashes, digests })
         }
-        ExtendedReply::Latency(latency) => {
+        ExtendedReply::Latency(latency) | ExtendedReply::PaddedLatency(latency) => {
             ReplyBody::LatencyMicros(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX))
         }
         ExtendedReply::Batches { batches, more, copied } => {
@@ -105,7 +114,7 @@ pub(crate) fn encode_reply(reply: ExtendedReply) -> (u16, Bytes, Bytes) {
         ExtendedReply::UnknownJournal => ReplyBody::UnknownJournal(true),
         ExtendedReply::Changes(x) => ReplyBody::Changes(changes_codec::page(&x)),
     };
-    (REPLY, Bytes::new(), pb::ExtendedAnswer { what: Some(body) }.encode_to_vec().into())
+    (REPLY, Bytes::new(), pb::ExtendedAnswer { what: Some(body), padding }.encode_to_vec().into())
 }
 
 pub(crate) fn decode_reply(
@@ -116,14 +125,20 @@ pub(crate) fn decode_reply(
     if kind != REPLY {
         return codec::decode_reply(kind, header, body).map(ExtendedReply::Basic);
     }
-    Ok(match pb::ExtendedAnswer::decode(body).ok().and_then(|it| it.what).ok_or(Malformed)? {
+    let answer = pb::ExtendedAnswer::decode(body).map_err(|_| Malformed)?;
+    Ok(match answer.what.ok_or(Malformed)? {
         ReplyBody::Digests(x) => {
             if x.hashes.len() != x.digests.len() || !x.hashes.is_sorted_by(|a, b| a < b) {
                 return Err(Malformed);
             }
             ExtendedReply::Digests(x.hashes.into_iter().zip(x.digests).collect())
         }
-        ReplyBody::LatencyMicros(micros) => ExtendedReply::Latency(Duration::from_micros(micros)),
+        ReplyBody::LatencyMicros(micros) if answer.padding.is_empty() => {
+            ExtendedReply::Latency(Duration::from_micros(micros))
+        }
+        ReplyBody::LatencyMicros(micros) => {
+            ExtendedReply::PaddedLatency(Duration::from_micros(micros))
+        }
         ReplyBody::Batches(x) => {
             let batches = x.batches.into_iter().map(from_batch).collect::<Result<_, _>>()?;
             ExtendedReply::Batches { batches, more: x.more, copied: x.copied }

@@ -49,6 +49,9 @@ pub enum ExtendedRequest {
     Journal(JournalId, JournalOp),
     /// Asks for the differences between two views. Needs version 6. Reply: [`ExtendedReply::Changes`].
     ListChanges(ListChanges),
+    /// As [`Self::Ping`], padded to the size of a block. Reply: [`ExtendedReply::PaddedLatency`], or
+    /// [`ExtendedReply::Latency`] from a release up to 0.3.0.
+    PaddedPing,
 }
 
 impl ExtendedRequest {
@@ -57,7 +60,7 @@ impl ExtendedRequest {
         match self {
             Self::Journal(_, op) => matches!(op, JournalOp::Read { .. }),
             Self::ListChanges(_) => false,
-            Self::Digests { .. } | Self::ListChunks { .. } | Self::Ping => true,
+            Self::Digests { .. } | Self::ListChunks { .. } | Self::Ping | Self::PaddedPing => true,
         }
     }
 }
@@ -136,6 +139,8 @@ pub enum ExtendedReply {
     UnknownJournal,
     /// The differences in some chunks.
     Changes(ChangePage),
+    /// As [`Self::Latency`], padded to the size of a block.
+    PaddedLatency(Duration),
 }
 
 impl From<Refusal> for ExtendedReply {

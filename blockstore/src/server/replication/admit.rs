@@ -58,7 +58,7 @@ impl Replication {
                 false => self.prepare(replica, &catalog, mutation).await?,
             };
             if !self.space.has_space_to_copy(prepared.copied_bytes()) {
-                return Err(Refusal::NoSpace(self.context.server));
+                return Err(self.space.refusal());
             }
             let changed = mutation.data().map(|change| changed_chunks(change, &prepared));
             if let Some(admission) =
