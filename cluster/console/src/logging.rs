@@ -1,5 +1,6 @@
 //! Sets up this process's log: the level, the format, the destination and the rate limit.
 
+mod detached;
 mod escaped;
 pub(crate) mod journal;
 mod rate_limit;
@@ -21,6 +22,7 @@ use tracing_subscriber::{
 };
 
 use self::{
+    detached::Detached,
     escaped::{Escaped, Style},
     journal::Prioritized,
     rate_limit::RateLimited,
@@ -57,6 +59,8 @@ pub(crate) fn init(is_daemon: bool, owns_file: bool) -> Outcome {
         Some(path) => (BoxMakeWriter::new(Arc::new(open(path, foreign.is_none())?)), false),
         None => (BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal()),
     };
+    let writer =
+        if is_daemon { BoxMakeWriter::new(Arc::new(Detached::new(writer))) } else { writer };
     let logger = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
