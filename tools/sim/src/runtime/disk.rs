@@ -73,6 +73,8 @@ struct State {
     cut: Option<u64>,
     dead: bool,
     capacity: u64,
+    /// The bytes that other programs use.
+    foreign: u64,
     /// Faults that will affect the next matching operation.
     armed: BTreeSet<DiskFault>,
     /// Faults that took effect and have not been reported yet.
@@ -135,7 +137,7 @@ impl State {
     }
 
     fn used(&self) -> u64 {
-        self.files.iter().map(Content::allocated).sum()
+        self.files.iter().map(Content::allocated).sum::<u64>() + self.foreign
     }
 }
 
@@ -156,6 +158,7 @@ impl SimDisk {
             cut: None,
             dead: false,
             capacity,
+            foreign: 0,
             armed: BTreeSet::new(),
             triggered: Vec::new(),
             misdirect_dir: PathBuf::new(),
@@ -260,6 +263,13 @@ impl SimDisk {
     /// Sets the capacity in bytes, regardless of current usage.
     pub fn resize(&self, capacity: u64) {
         self.0.lock().capacity = capacity;
+    }
+
+    /// Lets other programs take all but `free` bytes, or with `None` nothing.
+    pub(crate) fn fill(&self, free: Option<u64>) {
+        let mut state = self.0.lock();
+        state.foreign = 0;
+        state.foreign = free.map_or(0, |free| state.capacity.saturating_sub(state.used() + free));
     }
 
     /// Flips one stored bit in a file below `dir`. Returns the file and byte offset, or `None` if

@@ -57,6 +57,19 @@ fn cluster_schedules_outlast_outages() {
 }
 
 #[test]
+fn cluster_works_around_each_half_failure() {
+    let (mut total, options) =
+        (Report::default(), Options { strikes: Some(0), ..Options::default() });
+    // These seeds choose one fault each.
+    for seed in [2, 6, 10, 14, 18] {
+        total.add(&Cluster::run(seed, &options).unwrap_or_else(|error| panic!("{error}")));
+    }
+    for event in EVENTS.iter().filter(|event| event.starts_with("half failures")) {
+        assert_eq!(total.of(event), 1, "{event}");
+    }
+}
+
+#[test]
 fn cluster_schedules_reload_mounts() {
     let (mut total, options) =
         (Report::default(), Options { strikes: Some(2), ..Options::default() });

@@ -14,7 +14,7 @@ use blockstore::{
 };
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use world::{Address, Clock, Task, Tasks, World};
+use world::{Address, Clock, Task, Tasks, World, watch};
 
 use super::{
     faults::{Fault, FaultCounts},
@@ -53,6 +53,7 @@ struct Machine {
     disk: SimDisk,
     /// The maximum extra latency of disk work, in milliseconds.
     slow: Arc<Mutex<u64>>,
+    is_disk_hung: watch::Sender<bool>,
     slot: Slot,
     /// The number of pages that the engine keeps in its journal before a checkpoint.
     journal_pages: u64,
@@ -127,7 +128,9 @@ impl Cluster {
         let (machine, world) = self.executor.machine(skew);
         let disk = self.empty_disk();
         let slow = Arc::new(Mutex::new(0));
+        let (is_disk_hung, is_hung) = watch::channel(false);
         let tasks = SlowDiskTasks {
+            is_hung,
             tasks: Arc::clone(&world.tasks),
             clock: Arc::clone(&world.clock),
             rng: Mutex::new(self.rng.fork()),
@@ -143,6 +146,7 @@ impl Cluster {
             world,
             disk,
             slow,
+            is_disk_hung,
             slot: Slot::default(),
             journal_pages,
             small_commit_bytes,
@@ -195,6 +199,11 @@ impl Cluster {
         if let Some(machine) = self.machines.get(&id) {
             *machine.slow.lock() = millis;
         }
+    }
+
+    /// Holds all disk work of a server back, or releases it.
+    pub(crate) fn hang_disk(&self, id: NodeAddr, is_hung: bool) {
+        self.machines[&id].is_disk_hung.send_replace(is_hung);
     }
 
     /// Returns the running servers.
@@ -381,6 +390,7 @@ pub(crate) fn no_drift() -> ClockSkew {
 
 /// Wraps a machine's tasks so that blocking disk work takes simulated time.
 struct SlowDiskTasks {
+    is_hung: watch::Receiver<bool>,
     tasks: Arc<dyn Tasks>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
@@ -400,11 +410,13 @@ impl Tasks for SlowDiskTasks {
         }
         let time = self.rng.lock().millis(0, 2 + slow);
         let timer = self.clock.sleep(time);
+        let mut is_hung = self.is_hung.clone();
         // Dropping the handle does not cancel the task.
         let _ = self.tasks.spawn(
             "disk",
             Box::pin(async move {
                 timer.await;
+                drop(is_hung.wait_for(|is_hung| !is_hung).await);
                 work();
             }),
         );

@@ -12,13 +12,13 @@ use std::{
 
 use async_trait::async_trait;
 use blockstore::{
-    Fence, SpaceRequest,
+    BLOCK, Fence, SpaceRequest,
     ids::{Incarnation, ServerId, Volume},
     map::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
         empty_disk::{DiskReport, DiskVerdict},
-        extended::{ExtendedReply, ExtendedRequest},
+        extended::{ExtendedReply, ExtendedRequest, JournalOp},
         identity::{Claim, MapStatus},
         link::{
             Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
@@ -49,6 +49,16 @@ struct NetFaults {
     repeat: u64,
     /// Directed links that drop everything, each with the fault to count.
     cut: BTreeMap<(NodeAddr, NodeAddr), Fault>,
+    /// A machine whose switch port hinders block requests and replies.
+    bad_port: Option<(NodeAddr, BadPort)>,
+}
+
+/// A fault that depends on the size of a message.
+#[derive(Clone, Copy)]
+pub(crate) enum BadPort {
+    /// Messages of more bytes than this are lost.
+    Mtu(usize),
+    BytesPerSecond(u32),
 }
 
 /// The attached servers and the active faults. Clones share them.
@@ -97,6 +107,10 @@ impl Net {
 
     pub(crate) fn cut(&self, links: &[(NodeAddr, NodeAddr)], fault: Fault) {
         self.faults.lock().cut.extend(links.iter().map(|link| (*link, fault)));
+    }
+
+    pub(crate) fn set_bad_port(&self, machine: NodeAddr, fault: BadPort) {
+        self.faults.lock().bad_port = Some((machine, fault));
     }
 
     pub(crate) fn heal(&self) {
@@ -210,6 +224,18 @@ struct ServerConnection {
 type Encoded = (u16, bytes::Bytes, bytes::Bytes);
 
 impl ServerConnection {
+    /// Waits until a message of `bytes` has passed a bad port at either end, which may be never.
+    async fn pass_ports(&self, bytes: usize) {
+        let port = self.net.faults.lock().bad_port;
+        match port.filter(|(machine, _)| [self.from, self.to].contains(machine)) {
+            Some((_, BadPort::Mtu(limit))) if bytes > limit => std::future::pending().await,
+            Some((_, BadPort::BytesPerSecond(rate))) => {
+                self.world.clock.sleep(Duration::from_secs(bytes as u64) / rate).await;
+            }
+            _ => {}
+        }
+    }
+
     /// Runs a request as a task on the server's machine, and sends the reply to `answer`.
     fn deliver(
         &self,
@@ -245,6 +271,7 @@ impl ServerConnection {
         let encoded = encode_request(&request);
         let time_left = deadline.since(self.world.clock.now());
         let call = async {
+            self.pass_ports(encoded.2.len()).await;
             if !self.net.transmit(&self.world, self.from, self.to).await {
                 return None;
             }
@@ -258,6 +285,7 @@ impl ServerConnection {
                 });
             }
             let (kind, head, body) = answer.await.ok()?;
+            self.pass_ports(body.len()).await;
             if !self.net.transmit(&self.world, self.to, self.from).await {
                 return None;
             }
@@ -283,6 +311,13 @@ impl Service for ServerConnection {
         request: ExtendedRequest,
         deadline: Time,
     ) -> Result<ExtendedReply, Unanswered> {
+        let bytes = match &request {
+            ExtendedRequest::PaddedPing => 2 * BLOCK as usize,
+            ExtendedRequest::Journal(_, JournalOp::Append { batch, .. }) => batch.bytes.len(),
+            _ => 0,
+        };
+        let passed = self.world.until(deadline, self.pass_ports(bytes)).await;
+        passed.map_err(|_| Unanswered("lost".to_owned()))?;
         let service_slot = Arc::new(Mutex::new(self.net.servers.lock().get(&self.to).cloned()));
         let (net, world) = (self.net.clone(), self.world.clone());
         let connection =

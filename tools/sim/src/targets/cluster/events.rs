@@ -2,6 +2,11 @@
 
 use crate::targets::raft::rollback::{DETECTED_ROLLBACKS, RESTORED_IMAGES};
 
+pub(super) const HUNG_DISKS: &str = "half failures: hung disk";
+pub(super) const BROKEN_LINKS: &str = "half failures: broken link";
+pub(super) const LOST_LARGE_PACKETS: &str = "half failures: large packets lost";
+pub(super) const SLOW_LINKS: &str = "half failures: slow link";
+pub(super) const FILLED_DISKS: &str = "half failures: filled disk";
 pub(super) const ADDED_SERVERS: &str = "servers added";
 pub(super) const DRAINS: &str = "drains started";
 pub(super) const CANCELLED_DRAINS: &str = "drains cancelled";
@@ -44,6 +49,11 @@ pub(super) const NEW_DAEMON_CRASHES: &str = "new daemons killed after the switch
 
 /// The names of the counts of events that are not faults.
 pub const EVENTS: &[&str] = &[
+    HUNG_DISKS,
+    BROKEN_LINKS,
+    LOST_LARGE_PACKETS,
+    SLOW_LINKS,
+    FILLED_DISKS,
     ADDED_SERVERS,
     DRAINS,
     CANCELLED_DRAINS,

@@ -3,6 +3,7 @@
 mod backups;
 mod clients;
 mod finish;
+mod half_failure;
 mod nemesis;
 mod operator;
 mod outage;

@@ -9,7 +9,7 @@ use blockstore::{
 };
 use parking_lot::Mutex;
 
-use super::{RECOVERY_TIMEOUT, Schedule};
+use super::{RECOVERY_TIMEOUT, Schedule, half_failure};
 use crate::{
     Error,
     linearizability::Verdict,
@@ -49,6 +49,7 @@ impl Schedule {
         replica.as_ref().map_or(Ok(()), |replica| self.compare_read_replica(replica))?;
         self.wait_for_recoveries()?;
         self.run_under_cache_pressure()?;
+        half_failure::run(self)?;
         let checks_cleanup = self.scope == Scope::Cluster;
         if checks_cleanup {
             self.check_idle_volume()?;
