@@ -6,7 +6,7 @@
 
 mod locks;
 mod memory;
-mod outage;
+pub(crate) mod outage;
 pub(crate) mod owner;
 mod retry;
 pub(crate) mod signals;

@@ -8,7 +8,7 @@ use world::Time;
 
 use crate::{
     barrier::Barrier,
-    context::Context,
+    context::{Context, outage::LOCK_HOLDER},
     error::Error,
     journal::JournalWriter,
     journal_slot::JournalSlot,
@@ -24,7 +24,6 @@ use crate::{
 
 /// What a timeout error names as the cause of the wait.
 const DISK: &str = "the virtual disk";
-const LOCK_HOLDER: &str = "a lock holder";
 const LOCK_SERVICE: &str = "the lock service";
 const JOURNAL: &str = "the journal";
 const WRITE_BACK: &str = "a write-back";

@@ -94,6 +94,34 @@ groups:
         annotations:
           summary: "A block server is out of its chains because it is slow"
           description: "`plumeria health` names it. Check its disk, processor and network."
+      - alert: PlumeriaDiskStalled
+        expr: plumeria_health_problems{code="disk_stalled"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server's disk completes no writes"
+          description: "`plumeria health` names the machine and the disk."
+      - alert: PlumeriaCoordinatorDiskFull
+        expr: plumeria_health_problems{code="coordinator_disk_full"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A coordinator's disk is nearly full"
+          description: "The coordinator stops when its log cannot grow. `plumeria health` names the disk."
+      - alert: PlumeriaPathBroken
+        expr: plumeria_health_problems{code="path_broken"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The network between two running machines has a fault"
+          description: "`plumeria health` names the path."
+      - alert: PlumeriaMountWaiting
+        expr: plumeria_health_problems{code="mount_waiting"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A mount's calls make no progress"
+          description: "`plumeria health` names the mount, and what it waits for."
       - alert: PlumeriaServerRolledBack
         expr: plumeria_health_problems{code="server_rolled_back"} > 0
         for: 2m

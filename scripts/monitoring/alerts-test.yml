@@ -502,3 +502,51 @@ tests:
             exp_annotations:
               summary: "The certificate of the S3 gateway a expires within a week"
               description: "Replace the files of --tls-cert and --tls-key. The gateway needs no restart."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="disk_stalled"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaDiskStalled}
+      - eval_time: 90m
+        alertname: PlumeriaDiskStalled
+        exp_alerts:
+          - exp_labels: {"code": "disk_stalled", "severity": "warning"}
+            exp_annotations:
+              summary: "A server's disk completes no writes"
+              description: "`plumeria health` names the machine and the disk."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="coordinator_disk_full"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaCoordinatorDiskFull}
+      - eval_time: 90m
+        alertname: PlumeriaCoordinatorDiskFull
+        exp_alerts:
+          - exp_labels: {"code": "coordinator_disk_full", "severity": "critical"}
+            exp_annotations:
+              summary: "A coordinator's disk is nearly full"
+              description: "The coordinator stops when its log cannot grow. `plumeria health` names the disk."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="path_broken"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaPathBroken}
+      - eval_time: 90m
+        alertname: PlumeriaPathBroken
+        exp_alerts:
+          - exp_labels: {"code": "path_broken", "severity": "warning"}
+            exp_annotations:
+              summary: "The network between two running machines has a fault"
+              description: "`plumeria health` names the path."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="mount_waiting"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaMountWaiting}
+      - eval_time: 90m
+        alertname: PlumeriaMountWaiting
+        exp_alerts:
+          - exp_labels: {"code": "mount_waiting", "severity": "critical"}
+            exp_annotations:
+              summary: "A mount's calls make no progress"
+              description: "`plumeria health` names the mount, and what it waits for."

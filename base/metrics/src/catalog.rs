@@ -63,6 +63,10 @@ define! {
         "Processor time of the process.";
     PROCESS_MEMORY: Gauge "process_resident_memory_bytes"
         "Resident memory of the process.";
+    PATH_RELAYED: Gauge "plumeria_path_relayed" {peer}
+        "1 for each server that the process reaches only through another server.";
+    PATH_SMALL_PACKETS: Gauge "plumeria_path_small_packets" {peer}
+        "1 for each server that the process reaches only with small packets.";
 
     // Mounts
     MOUNT_STATE: Gauge "plumeria_mount_state" {state}
@@ -129,7 +133,15 @@ define! {
     TASK_FAILURES: Counter "plumeria_task_failures_total" {kind}
         "Map and reduce attempts that failed or were cancelled.";
 
+    // Coordinators and block servers
+    DISK_STALL: Gauge "plumeria_disk_stall_seconds" {directory}
+        "For how long the server has been waiting for a small sync of its disk.";
+
     // Coordinators
+    COORDINATOR_DISK_SIZE: Gauge "plumeria_coordinator_disk_size_bytes" {directory}
+        "The size of the file system that holds the coordinator's state.";
+    COORDINATOR_DISK_FREE: Gauge "plumeria_coordinator_disk_free_bytes" {directory}
+        "The free space of that file system.";
     RAFT_TERM: Gauge "plumeria_raft_term" {group}
         "The current term, which increases with every election.";
     RAFT_IS_LEADER: Gauge "plumeria_raft_is_leader" {group}

@@ -56,6 +56,14 @@ impl Snapshot {
         }
     }
 
+    /// The series of a counter or gauge, with their label values.
+    pub fn numbers(&self, metric: &Metric) -> impl Iterator<Item = (&str, f64)> {
+        self.series(metric).filter_map(|(label, value)| match value {
+            Value::Number(number) => Some((label, *number)),
+            Value::Distribution(_) => None,
+        })
+    }
+
     /// The series of a histogram, with their label values.
     pub fn distributions(&self, metric: &Metric) -> impl Iterator<Item = (&str, &Distribution)> {
         self.series(metric).filter_map(|(label, value)| match value {

@@ -47,6 +47,9 @@ pub(crate) async fn run(world: &World, top: &Top, output: Output) -> Outcome {
 fn print(overview: &Overview, output: Output) {
     let health = &overview.health;
     output.heading(&format!("{}: {}", health.state, health.summary));
+    // The table shows only the waits of calls that have ended.
+    let waits = health.problems.iter().filter(|problem| problem.code == "mount_waiting");
+    waits.for_each(|wait| output.line(&output::printable(&wait.summary)));
     overview.repairs.iter().for_each(|repair| output.line(&format!("repair: {repair}")));
     let (mut mounts, servers): (Vec<&Process>, Vec<&Process>) =
         overview.processes.iter().partition(|process| process.server.is_none());

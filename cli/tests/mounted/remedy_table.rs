@@ -122,6 +122,9 @@ pub(crate) fn codes<S>(rows: &[Row<S>]) -> Vec<&'static str> {
 #[test]
 fn every_problem_has_a_row() {
     let tables = [crate::members::remedies::codes(), crate::nodes::remedies::codes()];
-    let tested: BTreeSet<&str> = tables.concat().into_iter().collect();
+    let mut tested: BTreeSet<&str> = tables.concat().into_iter().collect();
+    // These rows need network namespaces and loop disks.
+    let half_failures = include_str!("../../../scripts/half-failures/faults.py");
+    tested.extend(half_failures.split("code=\"").skip(1).filter_map(|it| it.split('"').next()));
     assert_eq!(tested, monitor::Problem::CODES.iter().copied().collect());
 }

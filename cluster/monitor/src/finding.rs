@@ -1,5 +1,7 @@
 //! The faults that the observer finds by asking processes and by comparing their answers.
 
+use crate::report::Role;
+
 /// A fault that the [`crate::ClusterState`] does not show. Times are text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -139,6 +141,57 @@ pub enum Finding {
         /// The cause.
         reason: String,
     },
+    /// The calls of a mount or an S3 gateway make no progress.
+    MountWaiting {
+        /// What it is and where, such as `the mount host1:/mnt`.
+        client: String,
+        /// What it waits for.
+        cause: String,
+    },
+    /// The disk of a running server has a fault.
+    Disk {
+        /// The server's role.
+        role: Role,
+        /// Its number.
+        node: u64,
+        /// Its directory.
+        directory: String,
+        /// The fault.
+        fault: DiskFault,
+    },
+    /// The network between two machines has a fault, although both run.
+    Path {
+        /// The machine or the process that calls.
+        from: String,
+        /// The addresses that it calls.
+        to: Vec<String>,
+        /// The fault.
+        fault: PathFault,
+    },
+}
+
+/// What is wrong with a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DiskFault {
+    /// A sync has been in flight for this many seconds.
+    Stalled(u64),
+    /// Other programs have filled it, and the block server is out of its chains.
+    Filled,
+    /// A coordinator has only this many bytes free.
+    NearlyFull(u64),
+}
+
+/// What is wrong with a network path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum PathFault {
+    /// It is broken or slow, and another server relays its connections.
+    Relayed,
+    /// It carries only small packets.
+    LosesLargePackets,
+    /// It is broken or slow, and has no detour.
+    Stalled,
 }
 
 /// The way in which a coordinator lags.

@@ -2,6 +2,7 @@
 
 mod copies;
 mod findings;
+mod half_failures;
 mod losses;
 mod outage;
 mod problem;
@@ -60,7 +61,8 @@ impl Health {
                  and mounts for \"recovery failed\"",
             ));
         }
-        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        // A wait is a symptom, so its causes come first.
+        problems.sort_by_key(|it| (std::cmp::Reverse(it.severity), it.code == "mount_waiting"));
         let summary = match &problems[..] {
             [] => inventory(cluster),
             [only] => only.summary.clone(),

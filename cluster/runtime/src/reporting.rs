@@ -6,10 +6,13 @@ use client::failure::{Kind, OrFail as _, Outcome};
 use metrics::{Snapshot, catalog};
 use monitor::{Probes, Report, Reporter};
 use rustix::time::{ClockId, clock_gettime};
+use wire::internal::Detour;
 use world::{Address, World};
 
 /// The release. All crates of the workspace share it.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The detours that a report names. That of a mount must fit into a lease renewal.
+const MAX_DETOURS: usize = 16;
 
 /// Builds a report from the metrics of the process, and from those that `collect` adds.
 pub fn report(
@@ -31,6 +34,13 @@ pub fn report(
         metrics.set_seconds(&catalog::CERTIFICATE_START, certificate.starts_at().seconds as f64);
         metrics.set_seconds(&catalog::CERTIFICATE_EXPIRY, certificate.expires_at.seconds as f64);
         metrics.set_seconds(&catalog::CERTIFICATE_RENEWAL, certificate.renew_at().seconds as f64);
+    }
+    for (peer, detour) in wire::internal::detours(world).into_iter().take(MAX_DETOURS) {
+        let metric = match detour {
+            Detour::SmallPackets => &catalog::PATH_SMALL_PACKETS,
+            Detour::Relay => &catalog::PATH_RELAYED,
+        };
+        metrics.set_labeled(metric, &peer.to_string(), 1);
     }
     collect(&mut metrics);
     let version = VERSION.to_owned();

@@ -4,6 +4,7 @@
 pub(crate) mod adoption;
 pub mod block;
 pub(crate) mod coordinator;
+mod coordinator_disk;
 mod coordinator_peers;
 mod coordinator_report;
 pub mod daemon;

@@ -12,6 +12,9 @@ use std::{
 use parking_lot::Mutex;
 use world::Time;
 
+/// The cause of a wait for a lock or a loan.
+pub(crate) const LOCK_HOLDER: &str = "a lock holder";
+
 /// The longest timeout. It keeps the deadline of a call below [`Time::NEVER`], which marks the
 /// waits of write-back.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -74,8 +77,11 @@ impl Outage {
         Stall { outage: self, key }
     }
 
-    /// The start and the cause of the longest stalled wait.
+    /// The start and the cause of the longest stalled wait. Waits for locks count last, because a
+    /// mount that cannot write back also waits for the locks that it is giving up.
     pub(crate) fn oldest_stall(&self) -> Option<(Time, &'static str)> {
-        self.stalls.lock().first_key_value().map(|((since, _), cause)| (*since, *cause))
+        let stalls = self.stalls.lock();
+        let oldest = stalls.iter().min_by_key(|(_, cause)| **cause == LOCK_HOLDER);
+        oldest.map(|((since, _), cause)| (*since, *cause))
     }
 }

@@ -1,6 +1,7 @@
 //! The problem and the remedy for each [`Finding`].
 
 use super::{
+    half_failures,
     outage::NO_LEADER_REMEDY,
     problem::{Problem, Verdict, degraded},
     servers::failed_disk_remedy,
@@ -187,6 +188,11 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
             format!("the mount {name} has failed: {reason}"),
             "correct that, then mount it again or restart its unit, which replaces it",
         ),
+        Finding::MountWaiting { client, cause } => half_failures::wait(client, cause, cluster),
+        Finding::Disk { role, node, directory, fault } => {
+            half_failures::disk((*role, *node), directory, *fault, conditions)
+        }
+        Finding::Path { from, to, fault } => half_failures::path(from, to, *fault),
     }
 }
 

@@ -78,6 +78,10 @@ impl Problem {
         "ca_replacement_stalled",
         "schedule_stopped",
         "backup_overdue",
+        "disk_stalled",
+        "coordinator_disk_full",
+        "path_broken",
+        "mount_waiting",
     ];
 }
 

@@ -18,7 +18,7 @@ pub(super) fn problems(cluster: &ClusterState, conditions: &Conditions) -> Vec<P
         if let Some(problem) = missing_disk(server, conditions) {
             Some(problem)
         } else if server.role == Role::Block && cluster.slow_servers.contains(&server.node) {
-            Some(slow(server, conditions))
+            (!is_explained(server, conditions)).then(|| slow(server, conditions))
         } else if server.up {
             full(server, conditions)
         } else {
@@ -35,6 +35,7 @@ fn is_explained(server: &Server, conditions: &Conditions) -> bool {
         Finding::Maintenance { machine, .. } => own_machine == Some(*machine),
         Finding::Restarting { name, .. } => *name == own_name,
         Finding::RolledBack { node, .. } => (server.role, server.node) == (Role::Block, *node),
+        Finding::Disk { role, node, .. } => (server.role, server.node) == (*role, *node),
         _ => false,
     })
 }
@@ -74,7 +75,7 @@ fn slow(server: &Server, conditions: &Conditions) -> Problem {
     );
     degraded(
         "server_slow",
-        format!("{server} is persistently slow and out of its chains"),
+        format!("{server} ({}) is persistently slow and out of its chains", server.address),
         format!("check its disk, processor and network, then {restart}"),
     )
 }

@@ -1,6 +1,7 @@
 //! Reads the state of a whole cluster, for `status`, `health`, `top`, `doctor` and the dashboard.
 
 mod backups;
+mod half_failures;
 mod jobs;
 mod model;
 mod reports;
@@ -41,7 +42,7 @@ use parking_lot::Mutex;
 use runtime::membership::{self, Registration};
 use world::{Time, World};
 
-use self::voters::Voters;
+use self::{reports::Answer, voters::Voters};
 use super::{
     raft_groups::MAP,
     rows::{CoordinatorRow, ServerRow, SessionRow},
@@ -179,7 +180,11 @@ impl Observer {
                 conditions.findings = self.findings(&state, &survey, contents, &conditions).await;
             }
             Err(_) => {
-                let others = self.probe_peers(&state.servers).await;
+                let coordinators = state.servers.iter().filter(|server| server.up).collect();
+                let answers = self.ask_each(coordinators).await;
+                conditions.findings =
+                    half_failures::findings(&answers, &[], &MapStatus::default(), &[]);
+                let others = self.probe_peers(answers).await;
                 state.servers.extend(others);
             }
         }
@@ -197,21 +202,18 @@ impl Observer {
         contents: &Contents,
         conditions: &Conditions,
     ) -> Vec<Finding> {
-        let mut asked = Vec::new();
-        for server in state.servers.iter().filter(|server| server.up) {
-            asked.push(
-                async move { (server, self.fetch_report(server.role, &server.address).await) },
-            );
-        }
+        let is_running = |it: &&Server| it.up || half_failures::is_excluded(it, &contents.map);
+        let running = state.servers.iter().filter(is_running).collect();
         let voters = Voters::new(&self.world, self.handles().0.me, survey);
         let not_replaced = voters.not_replaced().filter(|_| contents.has_lost_coordinator);
         let (answers, voters) =
-            tokio::join!(join_all(asked), voters.findings(&contents.nodes, state));
+            tokio::join!(self.ask_each(running), voters.findings(&contents.nodes, state));
         let (sessions, now) = (&contents.sessions, self.world.clock.wall().seconds);
         let own_ca = wire::tls::credentials(&self.world).map(|own| own.ca_expires_at().seconds);
         let lease = survey.lease().unwrap_or(self.client.lease);
         [
             reports::of_block_servers(&answers),
+            half_failures::findings(&answers, sessions, &contents.map, &conditions.machines),
             voters,
             Vec::from_iter(not_replaced),
             model::findings(contents),
@@ -222,6 +224,16 @@ impl Observer {
             backups::findings(&contents.backups),
         ]
         .concat()
+    }
+
+    async fn ask_each<'a>(&self, servers: Vec<&'a Server>) -> Vec<Answer<'a>> {
+        let mut asked = Vec::new();
+        for server in servers {
+            asked.push(
+                async move { (server, self.fetch_report(server.role, &server.address).await) },
+            );
+        }
+        join_all(asked).await
     }
 
     async fn contents(&self, deadline: Time) -> Outcome<Contents> {
@@ -299,18 +311,22 @@ impl Observer {
     }
 
     /// Calls each block server and worker that a running coordinator or the client's file knows.
-    async fn probe_peers(&self, coordinators: &[Server]) -> Vec<Server> {
-        let running = coordinators.iter().filter(|server| server.up);
-        let reports = join_all(running.map(|server| self.report(server))).await;
-        let reported = reports.into_iter().flatten().flat_map(|report| report.peers);
+    async fn probe_peers(&self, coordinators: Vec<Answer<'_>>) -> Vec<Server> {
+        let mut reported = Vec::new();
+        for (_, reply) in coordinators {
+            reported.extend(reply.ok().flatten().unwrap_or_default().peers);
+        }
         let listed = self.client.workers.iter().map(|worker| Peer {
             role: Role::Worker,
             node: worker.node,
             address: worker.address.to_string(),
         });
         let mut seen = BTreeSet::new();
-        let peers: BTreeSet<Peer> =
-            reported.chain(listed).filter(|peer| seen.insert((peer.role, peer.node))).collect();
+        let peers: BTreeSet<Peer> = reported
+            .into_iter()
+            .chain(listed)
+            .filter(|peer| seen.insert((peer.role, peer.node)))
+            .collect();
         let probe = async |peer: Peer| {
             let up = self.fetch_report(peer.role, &peer.address).await.is_ok();
             model::server(peer.role, peer.node, peer.address, up)

@@ -69,7 +69,7 @@ fn state_checks(path: &Path, state: &MountState) -> Vec<Check> {
     let mut checks = vec![match &state.condition {
         Condition::Waiting { cause, seconds } => {
             found(path, format!("has been waiting for {cause} for {}", time_span(*seconds)))
-                .error("bring the cluster or the network back; the mount then continues by itself")
+                .error("correct what `plumeria health` reports; the mount then continues by itself")
         }
         Condition::Failed { reason } => {
             found(path, format!("has failed, and every call fails: {reason}")).error(REPLACE)

@@ -93,7 +93,8 @@ impl BlockServer {
         let scrub = ScrubConfig { period, rate, file: config.dir.join("scrub") };
         let scrubber = Scrubber::new(world, server.clone(), scrub).await;
         let scrub_task = world.spawn("scrub", scrubber.clone().run());
-        let reporter = reporter(world.clone(), server.clone(), engine, scrubber.clone());
+        let dir = config.dir.display().to_string();
+        let reporter = reporter(world.clone(), dir, server.clone(), engine, scrubber.clone());
         let service = BulkService::new(world, server.clone());
         let service = Extended { service, extension: ScrubService(scrubber.clone()) };
         let service = Extended { service, extension: UsageService::new(world, server.clone()) };
@@ -145,6 +146,7 @@ impl BlockServer {
 
 fn reporter(
     world: World,
+    dir: String,
     server: Arc<Server>,
     engine: Arc<Engine>,
     scrubber: Arc<Scrubber>,
@@ -153,6 +155,8 @@ fn reporter(
         let not_ready = (!server.has_lease()).then(|| "no lease from the coordinators".to_owned());
         reporting::report(&world, not_ready, |into| {
             server.collect_metrics(into);
+            let stall = blockstore::internal::disk_stall(&server);
+            into.set_labeled(&metrics::catalog::DISK_STALL, &dir, stall.as_secs());
             engine.collect_metrics(into);
             scrubber.collect_metrics(into);
         })

@@ -26,7 +26,10 @@ use world::{File, World};
 
 use crate::{
     admin::raft_groups::{MAP, group_of},
-    role::{coordinator_peers, coordinator_report::CoordinatorReporter, publisher::Publisher},
+    role::{
+        coordinator_disk::DiskWatch, coordinator_peers, coordinator_report::CoordinatorReporter,
+        publisher::Publisher,
+    },
 };
 
 /// How long a shutdown waits for leadership transfers.
@@ -49,6 +52,7 @@ pub(crate) struct Coordinator {
     pub(crate) follower: Arc<Follower>,
     mesh: Arc<Mesh>,
     pub(crate) reporter: Arc<dyn monitor::Reporter>,
+    disk: Arc<DiskWatch>,
     _lock: Arc<dyn File>,
 }
 
@@ -97,7 +101,9 @@ impl Coordinator {
             .or_fail(Kind::Failed, cannot)?;
         let locks = serve_locks(world, me, config, &follower, &lock_hosts);
         let map = serve_map(world, config, &map_host, &lock_hosts[0]);
-        let reporter = CoordinatorReporter::start(world, &runtime, &lock_hosts, &locks, &map_host);
+        let disk = DiskWatch::start(world, &config.dir, &lock);
+        let reporter =
+            CoordinatorReporter::start(world, &runtime, &disk, &lock_hosts, &locks, &map_host);
         let server = super::enrollment::server(world, me, config, &follower, &locks[0])?;
         let server = add_services(world, server, &lock_hosts[0], &locks[0], &map);
         let quotas = super::quota_reader::Reader::new(world, &config.client, &follower);
@@ -124,6 +130,7 @@ impl Coordinator {
             follower,
             mesh,
             reporter,
+            disk,
             _lock: lock,
         })
     }
@@ -148,13 +155,14 @@ impl Coordinator {
         let stopped = select_all(roles.iter_mut().map(|role| role.wait_for(stopped).boxed()));
         let superseded =
             super::generation::wait_until_superseded(&self.world, &self.mesh, &self.map_host);
-        tokio::select! {
+        let emptied = tokio::select! {
             biased;
             failure = superseded => return failure,
-            _ = stopped => {}
-        }
+            reason = self.disk.wait_until_emptied() => Some(reason),
+            _ = stopped => None,
+        };
         let groups = self.lock_hosts.iter().map(Host::status).chain([self.map_host.status()]);
-        let cause = groups.filter_map(|status| status.stopped).next();
+        let cause = groups.filter_map(|status| status.stopped).next().or(emptied);
         let cause = cause.as_deref().unwrap_or("see its log for the cause");
         Failure::new(Kind::Failed, format!("coordinator {} has stopped: {cause}", self.node))
     }

@@ -10,12 +10,14 @@ use runtime::{membership, reporting};
 use tokio::sync::watch;
 use world::World;
 
+use super::coordinator_disk::DiskWatch;
 use crate::admin::raft_groups;
 
 /// The parts of a coordinator. `lock_hosts` and `locks` are indexed by shard.
 pub(crate) struct CoordinatorReporter {
     world: World,
     runtime: Runtime,
+    disk: Arc<DiskWatch>,
     lock_hosts: Vec<Host<Table>>,
     locks: Vec<Arc<Server>>,
     map_host: Host<Map>,
@@ -23,9 +25,10 @@ pub(crate) struct CoordinatorReporter {
 
 impl CoordinatorReporter {
     /// Also logs each change of this coordinator's role in a group, until the group stops.
-    pub(crate) fn start(
+    pub(super) fn start(
         world: &World,
         runtime: &Runtime,
+        disk: &Arc<DiskWatch>,
         lock_hosts: &[Host<Table>],
         locks: &[Arc<Server>],
         map_host: &Host<Map>,
@@ -38,6 +41,7 @@ impl CoordinatorReporter {
         Arc::new(Self {
             world: world.clone(),
             runtime: runtime.clone(),
+            disk: disk.clone(),
             lock_hosts: lock_hosts.to_vec(),
             locks: locks.to_vec(),
             map_host: map_host.clone(),
@@ -71,6 +75,7 @@ impl Reporter for CoordinatorReporter {
             .find_map(|(name, status)| Some(format!("group {name} {}", fault(status)?)));
         let report = reporting::report(&self.world, not_ready, |into| {
             self.runtime.collect_metrics(into);
+            self.disk.collect_metrics(into);
             for (name, status) in &groups {
                 status.collect_metrics(name, into);
             }

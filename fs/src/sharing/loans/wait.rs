@@ -3,6 +3,7 @@
 use world::Time;
 
 use crate::{
+    context::outage::LOCK_HOLDER,
     error::Error,
     layout::geometry::InodeNo,
     sharing::{Sharing, policy::Policy, state::loans::Want},
@@ -11,9 +12,6 @@ use crate::{
         retry::{NoLoans, RetryState},
     },
 };
-
-/// What a timeout error names as the cause of the wait.
-const LOCK_HOLDER: &str = "a lock holder";
 
 impl Sharing {
     /// Asks for a loan of `ino`. If there is none, the next attempt waits for the lock.

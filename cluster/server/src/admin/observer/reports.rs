@@ -1,4 +1,4 @@
-//! Finds lost blocks, failed mounts and expiring certificates in the reports of running processes.
+//! Finds lost blocks, failed or waiting mounts, and expiring certificates in the reports of running processes.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,10 @@ pub(super) fn of_block_servers(answers: &[Answer<'_>]) -> Vec<Finding> {
     for (server, reply) in answers.iter().filter(|(server, _)| server.role == Role::Block) {
         let node = server.node;
         match reply {
-            Err(error) => unreachable.push(Finding::Unreachable { node, error: error.clone() }),
-            Ok(None) => {}
+            Err(error) if server.up => {
+                unreachable.push(Finding::Unreachable { node, error: error.clone() })
+            }
+            Err(_) | Ok(None) => {}
             Ok(Some(report)) => {
                 let blocks = number(report, &catalog::SCRUB_LOST_BLOCKS).unwrap_or(0.0) as u64;
                 if blocks > 0 {
@@ -43,17 +45,25 @@ pub(super) fn of_block_servers(answers: &[Answer<'_>]) -> Vec<Finding> {
 }
 
 /// The sessions whose reports are current, with those reports.
-fn reporting(sessions: &[SessionRow]) -> impl Iterator<Item = (&SessionRow, &Report)> {
+pub(super) fn reporting(sessions: &[SessionRow]) -> impl Iterator<Item = (&SessionRow, &Report)> {
     let live = sessions.iter().filter(|row| row.state() == SessionState::Live);
     live.filter_map(|row| Some((row, row.latest.report.as_ref()?)))
+}
+
+pub(super) fn client_name(row: &SessionRow) -> String {
+    format!("the {} {}", if row.is_s3_gateway() { "S3 gateway" } else { "mount" }, row.location)
 }
 
 /// A mount that has failed for good reports that under the session of a tool. One that is not ready
 /// under its own session only waits, unless its release cannot wait and so has no such state.
 pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
-    let failed = |(row, report): (&SessionRow, &Report)| {
+    let finding = |(row, report): (&SessionRow, &Report)| {
         let is_waiting = report.metrics.number(&catalog::MOUNT_STATE, "waiting") > Some(0.0);
-        let reason = report.not_ready.clone().filter(|_| row.kind == Kind::Tool || !is_waiting)?;
+        let reason = report.not_ready.clone()?;
+        if is_waiting && row.kind != Kind::Tool {
+            let cause = reason.strip_prefix("waiting for ").unwrap_or(&reason).to_owned();
+            return Some(Finding::MountWaiting { client: client_name(row), cause });
+        }
         let reason = reason.strip_prefix("failed: ").unwrap_or(&reason).to_owned();
         let name = row.location.clone();
         Some(if row.is_s3_gateway() {
@@ -62,7 +72,7 @@ pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
             Finding::MountFailed { name, reason }
         })
     };
-    reporting(sessions).filter_map(failed).collect()
+    reporting(sessions).filter_map(finding).collect()
 }
 
 /// At most one finding for each machine, and one for the CA. `own_ca_expiry` is that of this process.

@@ -1,0 +1,88 @@
+//! Finds faulty disks and network paths in the reports of running processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blockstore::{ids::ServerId, protocol::identity::MapStatus};
+use metrics::catalog;
+use monitor::{DiskFault, Finding, Machine, PathFault, Report, Role, Server};
+
+use super::reports::{Answer, client_name, reporting};
+use crate::admin::rows::SessionRow;
+
+/// A busy disk completes a small sync well within this time.
+const MAX_STALL_SECONDS: f64 = 8.0;
+/// A coordinator should have this share of its disk free, within these limits in bytes.
+const MIN_FREE_SHARE: f64 = 0.03;
+const MIN_FREE_LIMITS: (u64, u64) = (64 << 20, 1 << 30);
+
+/// Whether `server` runs, although the map keeps it out of its chains.
+pub(super) fn is_excluded(server: &Server, map: &MapStatus) -> bool {
+    let id = ServerId(server.node);
+    server.role == Role::Block && (map.slow.contains(&id) || map.filled.contains(&id))
+}
+
+pub(super) fn findings(
+    answers: &[Answer<'_>],
+    sessions: &[SessionRow],
+    map: &MapStatus,
+    machines: &[Machine],
+) -> Vec<Finding> {
+    let reports = || {
+        answers.iter().filter_map(|(server, reply)| Some((*server, reply.as_ref().ok()?.as_ref()?)))
+    };
+    let mut findings: Vec<Finding> =
+        reports().filter_map(|(server, report)| disk(server, report, map)).collect();
+
+    let place = |server: &Server| {
+        let machine = machines.iter().find(|machine| machine.has(server));
+        machine.map_or_else(|| server.to_string(), |machine| machine.name.clone())
+    };
+    let mut paths = BTreeMap::<(String, PathFault), BTreeSet<String>>::new();
+    let mounts = reporting(sessions).map(|(row, report)| (client_name(row), report));
+    for (from, report) in reports().map(|(server, report)| (place(server), report)).chain(mounts) {
+        for (metric, fault) in [
+            (&catalog::PATH_RELAYED, PathFault::Relayed),
+            (&catalog::PATH_SMALL_PACKETS, PathFault::LosesLargePackets),
+        ] {
+            for (to, _) in report.metrics.numbers(metric) {
+                paths.entry((from.clone(), fault)).or_default().insert(to.to_owned());
+            }
+        }
+    }
+    let block_server = |id: ServerId| {
+        let mut servers = answers.iter().map(|(server, _)| *server);
+        servers.find(|server| (server.role, server.node) == (Role::Block, id.0))
+    };
+    for &(to, from) in &map.broken_paths {
+        if let Some((to, from)) = block_server(to).zip(block_server(from)) {
+            paths.entry((place(from), PathFault::Stalled)).or_default().insert(to.address.clone());
+        }
+    }
+    findings.extend(paths.into_iter().map(|((from, fault), to)| Finding::Path {
+        from,
+        to: Vec::from_iter(to),
+        fault,
+    }));
+    findings
+}
+
+fn disk(server: &Server, report: &Report, map: &MapStatus) -> Option<Finding> {
+    let (directory, stall) = report.metrics.numbers(&catalog::DISK_STALL).next()?;
+    let fault = if stall >= MAX_STALL_SECONDS {
+        DiskFault::Stalled(stall as u64)
+    } else if server.role == Role::Block {
+        map.filled.contains(&ServerId(server.node)).then_some(DiskFault::Filled)?
+    } else {
+        let size = report.metrics.number(&catalog::COORDINATOR_DISK_SIZE, directory)?;
+        let free = report.metrics.number(&catalog::COORDINATOR_DISK_FREE, directory)? as u64;
+        let wanted = ((size * MIN_FREE_SHARE) as u64).clamp(MIN_FREE_LIMITS.0, MIN_FREE_LIMITS.1);
+        // Some file systems report no size.
+        (size > 0.0 && free < wanted).then_some(DiskFault::NearlyFull(free))?
+    };
+    Some(Finding::Disk {
+        role: server.role,
+        node: server.node,
+        directory: directory.to_owned(),
+        fault,
+    })
+}

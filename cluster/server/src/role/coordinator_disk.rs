@@ -1,0 +1,77 @@
+//! Watches the disk of a running coordinator: its progress, its free space, and its files.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use metrics::{Snapshot, catalog};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use world::{File, Time, World, disk::Space};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The results of the probes. Reading them never waits for the disk.
+pub(super) struct DiskWatch {
+    world: World,
+    dir: PathBuf,
+    /// The start of the probe in flight.
+    probing_since: Mutex<Option<Time>>,
+    space: Mutex<Option<Space>>,
+    emptied: Notify,
+}
+
+impl DiskWatch {
+    /// Probes `dir` through its `lock` file, until that is closed.
+    pub(super) fn start(world: &World, dir: &Path, lock: &Arc<dyn File>) -> Arc<Self> {
+        let watch = Arc::new(Self {
+            world: world.clone(),
+            dir: dir.to_owned(),
+            probing_since: Mutex::default(),
+            space: Mutex::default(),
+            emptied: Notify::new(),
+        });
+        world.spawn("coordinator disk", watch.clone().run(Arc::downgrade(lock)));
+        watch
+    }
+
+    async fn run(self: Arc<Self>, lock: Weak<dyn File>) {
+        while let Some(lock) = lock.upgrade() {
+            let watch = self.clone();
+            self.world.blocking(move || watch.probe(&*lock)).await;
+            self.world.clock.sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    fn probe(&self, lock: &dyn File) {
+        let World { clock, disk, .. } = &self.world;
+        *self.probing_since.lock() = Some(clock.now());
+        let space = disk.space(&self.dir).ok();
+        *self.space.lock() = space;
+        // The Raft log reports the errors that matter.
+        let _ = lock.write_all_at(b"\n", 0).and_then(|()| lock.sync());
+        if !disk.exists(&self.dir.join(super::disk::COORDINATOR_STATE).join("lock")) {
+            self.emptied.notify_one();
+        }
+        *self.probing_since.lock() = None;
+    }
+
+    /// Completes with the reason when the files are gone. Votes that went into deleted files would
+    /// be forgotten at the next start.
+    pub(super) async fn wait_until_emptied(&self) -> String {
+        self.emptied.notified().await;
+        format!("its files in {} were deleted, or the disk was unmounted", self.dir.display())
+    }
+
+    pub(super) fn collect_metrics(&self, into: &mut Snapshot) {
+        let (dir, now) = (self.dir.display().to_string(), self.world.clock.now());
+        let stall = self.probing_since.lock().map_or(0, |since| now.since(since).as_secs());
+        into.set_labeled(&catalog::DISK_STALL, &dir, stall);
+        if let Some(Space { total, free }) = *self.space.lock() {
+            into.set_labeled(&catalog::COORDINATOR_DISK_SIZE, &dir, total);
+            into.set_labeled(&catalog::COORDINATOR_DISK_FREE, &dir, free);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+"""The table of faults. When one begins, host1 leads all Raft groups."""
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from machines import ADDRESSES, CheckFailed, Cluster, mount_new_disk, run, wait_until
+
+# A thousandth of 2 Gbit/s.
+SLOW_QUEUE = "tbf rate 2mbit burst 16kb latency 200ms"
+
+
+@dataclass
+class Fault:
+    cause: Callable[[], object]
+    # The problem that `health` must report, and a pattern for its summary.
+    code: str
+    summary: str
+    # Words of the printed remedy, and a function that follows it.
+    remedy: str
+    repair: Callable[[Cluster, str], object]
+    is_tolerated: bool = True
+
+
+def freeze(flag: str, *disks: str) -> None:
+    for disk in disks:
+        if not Path(disk).is_mount():
+            raise CheckFailed(f"{disk} is not a disk of this test")
+        run(f"fsfreeze {flag} {disk}")
+
+
+def hung(machine: str, disk: str) -> Fault:
+    return Fault(
+        lambda: freeze("--freeze", f"{machine}/{disk}"),
+        code="disk_stalled",
+        summary=f"{machine}/{disk}.* on {machine}",
+        remedy="frozen",
+        repair=lambda *_: freeze("--unfreeze", f"{machine}/{disk}"),
+    )
+
+
+def two_hung_disks() -> Fault:
+    return Fault(
+        lambda: freeze("--freeze", "host2/data", "host3/data"),
+        code="mount_waiting",
+        summary="client1",
+        remedy="correct the other problems",
+        repair=lambda *_: freeze("--unfreeze", "host2/data", "host3/data"),
+        is_tolerated=False,
+    )
+
+
+def filled(machine: str, disk: str, code: str) -> Fault:
+    filler = f"{machine}/{disk}/lost+found/filler"
+    return Fault(
+        lambda: run(f"fallocate -l 9G {filler} 2>&1 || cat /dev/zero 2>&1 >{filler}2 || true"),
+        code=code,
+        summary=f"{machine}/{disk}",
+        remedy="remove other programs' files",
+        repair=lambda *_: run(f"rm {filler}*"),
+    )
+
+
+def emptied(machine: str) -> Fault:
+    def replace(cluster: Cluster, remedy: str) -> None:
+        run(f"umount --lazy {machine}/data")
+        mount_new_disk(f"{machine}/data")
+        wait_until("the new disk is seen", lambda: "disk_missing" in str(cluster.problems()))
+        run(re.findall("`(plumeria disk replace .*?)`", remedy)[0], machine)
+
+    return Fault(
+        lambda: run(f"find {machine}/data -ignore_readdir_race -type f -delete"),
+        code="server_restarting",
+        summary=f"on {machine} .*{machine}/data",
+        remedy="mount an empty one",
+        repair=replace,
+    )
+
+
+def filtered(rules: dict[str, str], summary: str, remedy: str) -> Fault:
+    """Each machine in `rules` drops the arriving packets that match its rule."""
+
+    def cause() -> None:
+        for machine, rule in rules.items():
+            chain = f"chain input {{ type filter hook input priority 0; {rule} drop; }}"
+            run(f"nft 'table ip fault {{ {chain}; }}'", machine)
+
+    def repair(*_: object) -> None:
+        for machine in rules:
+            run("nft delete table ip fault", machine)
+
+    return Fault(cause, code="path_broken", summary=summary, remedy=remedy, repair=repair)
+
+
+def cut(one: str, other: str, both_ways: bool = True) -> Fault:
+    rules = {one: f"ip saddr {ADDRESSES[other]}"}
+    if both_ways:
+        rules[other] = f"ip saddr {ADDRESSES[one]}"
+    return filtered(rules, f"{one}.* to {other}|{other}.* to {one}", "firewalls")
+
+
+def loses_large_packets(machine: str) -> Fault:
+    def limit_port(mtu: int, segments: int) -> None:
+        # With segmentation offload, a packet of any size would pass the port.
+        for each in ADDRESSES:
+            run(f"ip link set eth0 gso_max_segs {segments}", each)
+        run(f"ip link set {machine} mtu {mtu}")
+
+    return Fault(
+        lambda: limit_port(1300, 1),
+        code="path_broken",
+        summary=f"{machine}.* loses large packets",
+        remedy="the same MTU",
+        repair=lambda *_: limit_port(1500, 65535),
+    )
+
+
+def slow_link(sender: str, receiver: str) -> Fault:
+    def cause() -> None:
+        run("tc qdisc add dev eth0 root handle 1: htb", sender)
+        run("tc class add dev eth0 parent 1: classid 1:1 htb rate 2mbit", sender)
+        match = f"u32 match ip dst {ADDRESSES[receiver]}"
+        run(f"tc filter add dev eth0 parent 1: protocol ip {match} flowid 1:1", sender)
+
+    return Fault(
+        cause,
+        code="path_broken",
+        summary=f"{sender}.* to {receiver}",
+        remedy="check the link",
+        repair=lambda *_: run("tc qdisc del dev eth0 root", sender),
+    )
+
+
+def slow_port(machine: str) -> Fault:
+    def cause() -> None:
+        run(f"tc qdisc add dev {machine} root {SLOW_QUEUE}")
+        run(f"tc qdisc add dev eth0 root {SLOW_QUEUE}", machine)
+
+    def repair(cluster: Cluster, _: str) -> None:
+        run(f"tc qdisc del dev {machine} root")
+        run("tc qdisc del dev eth0 root", machine)
+        cluster.restart(machine)
+
+    remedy = f"`systemctl restart plumeria` on {machine}"
+    return Fault(cause, code="server_slow", summary=machine, remedy=remedy, repair=repair)
+
+
+FAULTS = {
+    "hung-data-disk": hung("host3", "data"),
+    "hung-leader-disk": hung("host1", "system"),
+    "hung-follower-disk": hung("host3", "system"),
+    "full-leader-disk": filled("host1", "system", code="coordinator_disk_full"),
+    "filled-data-disk": filled("host3", "data", code="disk_full"),
+    "emptied-data-disk": emptied("host3"),
+    "server-link": cut("host2", "host3"),
+    "leader-link-one-way": cut("host1", "host3", both_ways=False),
+    "client-leader-link": cut("client1", "host1"),
+    "client-link-one-way": cut("client1", "host3", both_ways=False),
+    "leader-mtu": loses_large_packets("host1"),
+    "client-mtu": loses_large_packets("client1"),
+    "slow-client-link": slow_link("client1", "host3"),
+    "slow-server-port": slow_port("host3"),
+    "slow-leader-port": slow_port("host1"),
+    "two-hung-disks": two_hung_disks(),
+}
