@@ -136,6 +136,8 @@ async fn ask(
 
 /// Connects without a protocol, which yields the operating system's error code.
 async fn connect(world: &World, address: &Address) -> Result<(), Cause> {
+    let resolved = world.until(world.clock.now() + CONNECT_TIMEOUT, world::resolve(address)).await;
+    resolved.map_err(|_| Cause::LookupTimeout)?.map_err(|it| Cause::Unresolved(it.to_string()))?;
     let connected = world.until(world.clock.now() + CONNECT_TIMEOUT, world.net.connect(address));
     let Err(error) = connected.await.map_err(|_| Cause::ConnectTimeout)? else { return Ok(()) };
     Err(match error.kind() {

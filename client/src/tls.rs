@@ -2,6 +2,7 @@
 
 pub mod renewal;
 
+use nodes::NodeDir;
 use parking_lot::Mutex;
 use wire::{ClusterId, Identity, NodeId, Role, tls::Credentials};
 use world::World;
@@ -10,6 +11,9 @@ use crate::{
     config::{Client, Tls},
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
+
+/// The file of a node directory with the last known addresses of host names.
+const KNOWN_HOSTS_FILE: &str = "resolved-hosts";
 
 /// Secures `world` and all its clones if `client` has a `[tls]` table. Later calls only check the
 /// cluster. `world` must come from [`wire::tls::deferred`].
@@ -32,6 +36,10 @@ pub fn enable(world: &World, client: &Client) -> Outcome {
     }
     let credentials = Credentials::load(world, &dir, config.mode).or_fail(Kind::Usage, cannot)?;
     check_cluster(&credentials, config, client)?;
+    // The renewal is the first connection of a node's process.
+    if let Some(node) = dir.parent().filter(|node| NodeDir::new(world, node).is_claimed()) {
+        world::internal::keep_known_hosts_in(&node.join(KNOWN_HOSTS_FILE));
+    }
     renewal::start(world, client, &credentials, &dir)?;
     credentials.watch_files(world);
     Ok(())

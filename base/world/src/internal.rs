@@ -8,6 +8,8 @@ use std::{
 
 pub use macros::compile_once;
 
+pub use crate::real::known_hosts::keep_known_hosts_in;
+
 /// A boxed future whose code is generated in the crate that creates it; see [`compile_once`].
 ///
 /// A `dyn Future` would do the same, but needs one named lifetime, and a decision about `Send`.

@@ -12,6 +12,7 @@ pub(crate) mod descriptors;
 mod direct;
 pub(crate) mod disk;
 pub mod heap;
+pub(crate) mod known_hosts;
 pub(crate) mod net;
 mod private;
 pub(crate) mod process;

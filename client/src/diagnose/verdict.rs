@@ -29,7 +29,11 @@ pub(super) enum Cause {
     SocketDenied,
     #[error("the connection timed out")]
     ConnectTimeout,
-    /// The name does not resolve, or there is no route.
+    #[error("the name server does not answer")]
+    LookupTimeout,
+    #[error("{0}")]
+    Unresolved(String),
+    /// There is no route, for example.
     #[error("{0}")]
     Network(String),
     /// The TLS handshake failed, for example because of the coordinator's certificate.
@@ -53,6 +57,9 @@ impl Cause {
             }
             Self::SocketDenied => "run the command as the cluster's user or as root",
             Self::ConnectTimeout => "check the machines, the network and the firewall",
+            Self::LookupTimeout | Self::Unresolved(_) => {
+                "check the host names and the name servers in /etc/resolv.conf, or use /etc/hosts"
+            }
             Self::Network(_) => "check the addresses and the network",
             Self::NoReply => "check whether the coordinators are frozen or overloaded",
             Self::Protocol(_) => {

@@ -5,6 +5,7 @@ use std::{io, net::SocketAddr, time::Duration};
 use futures_util::future::select_ok;
 use tokio::net::{TcpListener, TcpStream};
 
+use super::known_hosts::KNOWN_HOSTS;
 use crate::net::Address;
 
 /// The delay between the connection attempts to two addresses of one host, as in RFC 8305. An
@@ -12,7 +13,7 @@ use crate::net::Address;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the socket addresses that `address` stands for now; none for a Unix socket. Uses the
-/// real resolver, also in a simulation.
+/// real resolver, also in a simulation. If that is slow or fails, returns its last answer.
 ///
 /// # Errors
 /// The host name does not resolve.
@@ -26,15 +27,12 @@ pub async fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
 
 /// Returns at least one address.
 async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let unresolved = |reason: &str| {
-        let reason = reason.trim_start_matches("failed to lookup address information: ");
+    let mut sockets = KNOWN_HOSTS.addresses(host).await.map_err(|reason| {
         let message = format!("the host name {host} does not resolve: {reason}");
         io::Error::new(io::ErrorKind::HostUnreachable, message)
-    };
-    let found = tokio::net::lookup_host((host, port)).await;
-    let sockets: Vec<_> = found.map_err(|error| unresolved(&error.to_string()))?.collect();
-    if sockets.is_empty() {
-        return Err(unresolved("it has no address"));
+    })?;
+    for socket in &mut sockets {
+        socket.set_port(port);
     }
     Ok(sockets)
 }
