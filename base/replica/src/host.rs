@@ -155,6 +155,7 @@ impl<M: StateMachine> Host<M> {
                 requests: Mutex::default(),
                 outgoing: Mutex::default(),
                 sending: Mutex::default(),
+                changing_addresses: tokio::sync::Mutex::default(),
                 steps: Mutex::new(VecDeque::new()),
                 role: watch::Sender::new(Role::Follower { leader: None }),
                 applied: watch::Sender::new(machine.applied.index),
@@ -344,6 +345,8 @@ impl<M: StateMachine> Shared<M> {
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), Error> {
+        let changing = self.world.until(deadline, self.changing_addresses.lock()).await;
+        let changing = changing.map_err(|_| Error::Deadline)?;
         // Replicate the addresses first: a node that learns of a member must be able to reach it.
         let mut addresses = self.transport.addresses();
         addresses.append(&mut self.machine.lock().addresses.clone());
@@ -359,6 +362,7 @@ impl<M: StateMachine> Shared<M> {
         check_addresses(&addresses)?;
         if let Change::Add { node, address } = &change {
             self.request(deadline, |reply| Request::SetAddresses(addresses, reply)).await?;
+            drop(changing);
             self.transport.learn(*node, address);
             return self.request(deadline, |reply| Request::Change(change, reply)).await;
         }

@@ -50,6 +50,8 @@ pub(crate) struct Shared<M> {
     pub(crate) outgoing: Mutex<VecDeque<Message>>,
     /// Held by the thread that drains `outgoing`.
     pub(crate) sending: Mutex<()>,
+    /// Held from reading the replicated addresses until their replacement is applied.
+    pub(crate) changing_addresses: tokio::sync::Mutex<()>,
     /// The apply queue.
     pub(crate) steps: Mutex<VecDeque<Step>>,
     pub(crate) machine: Mutex<ReplicatedState<M>>,
