@@ -33,6 +33,8 @@ mod follow;
 mod handover;
 mod hooks;
 pub mod identity;
+#[doc(hidden)]
+pub mod internal;
 mod journals;
 pub mod mount_table;
 mod outage;

@@ -5,6 +5,7 @@ pub(crate) mod admin;
 pub(crate) mod local;
 pub(crate) mod mesh;
 mod proto;
+mod route;
 pub(crate) mod rules;
 pub(crate) mod send_queue;
 pub(crate) mod transport;

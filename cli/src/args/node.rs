@@ -3,6 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Subcommand, value_parser};
+use client::config::Peer;
 use wire::{
     ClusterId,
     auth::{Grant, GrantKind, JobUser, VolumeRight},
@@ -238,7 +239,7 @@ pub(crate) enum NodeCommand {
 }
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["advertise", "name", "domain", "port", "listen", "relocate"]))]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["advertise", "name", "domain", "port", "listen", "coordinator", "relocate"]))]
 pub(crate) struct NodeSet {
     /// Node directory [default: /var/lib/plumeria, or else /etc/plumeria].
     #[arg(env = "PLUMERIA_CLUSTER")]
@@ -258,9 +259,20 @@ pub(crate) struct NodeSet {
     /// IP address to listen on.
     #[arg(long, value_name = "IP")]
     pub(crate) listen: Option<IpAddr>,
+    /// New address of a coordinator, if a majority of them moves at once. Repeatable.
+    #[arg(long, value_name = "NUMBER=HOST:PORT", value_parser = parse_coordinator)]
+    pub(crate) coordinator: Vec<Peer>,
     /// Make a copied or moved node directory of an earlier release use its own files.
     #[arg(long)]
     pub(crate) relocate: bool,
+}
+
+fn parse_coordinator(text: &str) -> Result<Peer, &'static str> {
+    let parts = text.split_once('=');
+    parts
+        .and_then(|(node, address)| Some(Peer::new(node.parse().ok()?, address.parse().ok()?)))
+        .filter(|peer| !peer.address.is_wildcard() && peer.address.port().is_some_and(|it| it != 0))
+        .ok_or("expected a coordinator's number and its address, such as 2=host2:7400")
 }
 
 #[derive(Args, Debug)]

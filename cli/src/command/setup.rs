@@ -77,6 +77,7 @@ pub(super) async fn change(world: &World, set: &NodeSet, output: Output) -> Outc
     flags.domain.clone_from(&set.domain);
     flags.port = set.port;
     flags.listen = set.listen;
+    flags.moved_coordinators.clone_from(&set.coordinator);
     let dir = default_cluster::locate(set.dir.as_deref())?;
     let Setup { settings, changed, .. } = setup::change(world, &dir, &flags, set.relocate).await?;
     let NodeSettings { node, machine, .. } = &settings;
@@ -96,6 +97,12 @@ pub(super) async fn change(world: &World, set: &NodeSet, output: Output) -> Outc
     output.line(&format!("node {node} is {when} {}{place}", machine.name));
     if changed && !machine.host.is_empty() {
         output.line("the cluster learns of this when the node's servers start");
+        if set.coordinator.is_empty() && (set.advertise.is_some() || set.port.is_some()) {
+            output.line(
+                "if a majority of the coordinators moves at once, also give every machine their \
+                 addresses with `plumeria node set --coordinator NUMBER=HOST:PORT`",
+            );
+        }
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Clusters made by `init`, `join` and `run`: their growth, certificates and revocations.
 
+mod addresses;
 mod administration;
 mod adoption;
 mod backup_role;

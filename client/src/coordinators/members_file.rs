@@ -53,7 +53,7 @@ pub fn load(world: &World, client: &Client) -> Option<Vec<Peer>> {
 
 /// Replaces the stored coordinators atomically. Refuses a file with other contents, because the
 /// user may have named it by mistake.
-pub(super) async fn store(
+pub(crate) async fn store(
     world: &World,
     file: PathBuf,
     cluster: u128,

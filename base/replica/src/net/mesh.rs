@@ -19,6 +19,7 @@ use crate::{
     config::{GroupId, node},
     net::{
         admin::{self, encode_failure},
+        route::Route,
         send_queue::{BatchScope, SendQueue},
         transport::{Inbox, Transport},
     },
@@ -56,7 +57,7 @@ struct Published {
 }
 
 struct Peer {
-    address: Address,
+    route: Arc<Mutex<Route>>,
     queue: Arc<SendQueue>,
     task: Option<Task>,
 }
@@ -84,15 +85,20 @@ impl Mesh {
         let inboxes = Arc::default();
         let mesh = Self { world: world.clone(), me, peers: Mutex::default(), inboxes, published };
         for (peer, address) in peers {
-            mesh.connect(*peer, address, true);
+            mesh.introduce(*peer, address);
         }
         Arc::new(mesh)
     }
 
-    /// Opens a stream to `peer` unless its address is known. The replicated addresses are applied
-    /// only once there is a leader, so a node whose peers have all changed needs another source.
+    /// Opens a stream to a new `peer`. A known one is called at `address` if its replicated address
+    /// fails. That changes only under a leader, so a node whose peers have all changed needs this.
     pub fn introduce(&self, peer: NodeId, address: &Address) {
-        self.connect(peer, address, false);
+        let mut peers = self.peers.lock();
+        let known = peers.entry(peer).or_insert_with(|| {
+            self.publish_address(peer, address);
+            self.connect(peer, Arc::new(Mutex::new(Route::new(address))))
+        });
+        known.route.lock().introduced = address.clone();
     }
 
     /// Sets the text that [`crate::NodeReport::settings`] returns.
@@ -105,22 +111,31 @@ impl Mesh {
         self.published.send_modify(|published| published.generation += 1);
     }
 
-    /// Opens a stream to a node that is new, or has a new address if `replace` is set.
-    fn connect(&self, peer: NodeId, address: &Address, replace: bool) {
+    /// Applies a replicated address.
+    fn record(&self, peer: NodeId, address: &Address) {
         let mut peers = self.peers.lock();
-        if peers.get(&peer).is_some_and(|known| !replace || known.address == *address) {
-            return;
-        }
+        self.publish_address(peer, address);
+        let route = match peers.get(&peer) {
+            Some(known) if !known.route.lock().record(address) => return,
+            Some(known) => known.route.clone(),
+            None => Arc::new(Mutex::new(Route::new(address))),
+        };
+        peers.insert(peer, self.connect(peer, route));
+    }
+
+    fn publish_address(&self, peer: NodeId, address: &Address) {
         self.published.send_modify(|published| {
             published.addresses.insert(peer, address.to_string());
         });
+    }
+
+    fn connect(&self, peer: NodeId, route: Arc<Mutex<Route>>) -> Peer {
         let queue = Arc::new(SendQueue::default());
         let task = (peer != self.me.node).then(|| {
-            let client = PeersClient::new(wire::channel(&self.world, self.me, address));
-            let work = deliver(self.world.clone(), peer, wire::limits!(client), queue.clone());
+            let work = deliver(self.world.clone(), self.me, peer, route.clone(), queue.clone());
             self.world.spawn("raft stream", work)
         });
-        peers.insert(peer, Peer { address: address.clone(), queue, task });
+        Peer { route, queue, task }
     }
 
     /// Returns the receiving service, which must be added to the node's [`wire::Server`].
@@ -148,7 +163,7 @@ impl Transport for Mesh {
         node: NodeId,
         deadline: Time,
     ) -> BoxFuture<'static, Option<crate::Status>> {
-        let address = self.peers.lock().get(&node).map(|peer| peer.address.clone());
+        let address = self.peers.lock().get(&node).map(|peer| peer.route.lock().active.clone());
         let (world, me) = (self.world.clone(), self.me);
         Box::pin(async move {
             let reports = admin::fetch_status(&world, me, &address?, deadline).await.ok()?;
@@ -166,7 +181,7 @@ impl Transport for Mesh {
 
     fn learn(&self, node: NodeId, address: &str) {
         match address.parse() {
-            Ok(address) => self.connect(node, &address, true),
+            Ok(address) => self.record(node, &address),
             Err(error) => {
                 tracing::error!(%node, %error, "invalid member address; the member is unreachable");
             }
@@ -192,10 +207,13 @@ fn can_wait(message: &Message) -> bool {
 /// Keeps a stream to one peer open and sends the queued batches on it.
 async fn deliver(
     world: World,
+    me: Identity,
     peer: NodeId,
-    mut client: PeersClient<wire::Channel>,
+    route: Arc<Mutex<Route>>,
     queue: Arc<SendQueue>,
 ) {
+    let connect = |to: &Address| wire::limits!(PeersClient::new(wire::channel(&world, me, to)));
+    let mut client = connect(&route.lock().active);
     let mut reachable = true;
     loop {
         // Messages queued while the peer was unreachable are stale.
@@ -212,6 +230,9 @@ async fn deliver(
             tracing::info!(%peer, reason, "Raft stream to a peer is down; reconnecting");
         }
         world.clock.sleep(RECONNECT_INTERVAL).await;
+        if let Some(other) = route.lock().fail_over() {
+            client = connect(other);
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Changes the name, address or failure domain of a node that is stopped.
+//! Changes the name, address or failure domain of a node that is stopped, and the addresses at which
+//! it calls the coordinators.
 //!
 //! The cluster learns of the change at the next start: the coordinator and the block servers are
 //! admitted again, which updates their address or domain, and the supervisor updates the node's record.
@@ -6,9 +7,9 @@
 use std::path::{Path, PathBuf};
 
 use client::{
-    config,
+    config::{self, Peer},
     coordinators::members_file,
-    failure::{Failure, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
 };
 use nodes::{NodeDir, NodeSettings};
 use toml::{Table, Value};
@@ -29,14 +30,17 @@ pub async fn change(
     let old = super::disks::settings_of(&dir)?;
     let _lock = lock_unchanged(&dir, Some(&old))?;
     let mut new = changed_settings(&old, flags).await?;
-    check_coordinator_can_move(world, &dir, &old, &new)?;
+    let coordinators = coordinator_addresses(world, &dir, &new, &flags.moved_coordinators)?;
+    if flags.moved_coordinators.is_empty() {
+        check_coordinator_can_move(world, &dir, &old, &new)?;
+    }
     let client: Table = config::read(&dir.client_file())?;
     let original = original_dir(&client).filter(|_| relocate);
     for disk in &mut new.disks {
         let inside = original.as_ref().and_then(|original| disk.strip_prefix(original).ok());
         *disk = inside.map_or_else(|| disk.clone(), |rest| dir.path().join(rest));
     }
-    let edit = Edit { old: &old, new: &new, original };
+    let edit = Edit { old: &old, new: &new, original, coordinators: &coordinators };
     let mut tables = Vec::new();
     for (grant, file) in dir.roles()? {
         let mut role: Table = config::read(&file)?;
@@ -47,7 +51,7 @@ pub async fn change(
         tables.push((file, role));
     }
     let mut edited = client.clone();
-    edit.client(&mut edited)?;
+    edit.client(&mut edited);
     let changed = new != old || edited != client;
     // An interrupted call is repeated in full, because it finds its work in the last two files.
     for (file, table) in &tables {
@@ -55,6 +59,7 @@ pub async fn change(
     }
     dir.store_settings(&new)?;
     dir.store(&dir.client_file(), &edited)?;
+    let changed = update_members_files(world, &dir, &flags.moved_coordinators).await? || changed;
     Ok(Setup { dir, settings: new, changed, adopted: Vec::new() })
 }
 
@@ -93,6 +98,65 @@ async fn changed_settings(old: &NodeSettings, flags: &MachineOptions) -> Outcome
     Ok(new)
 }
 
+/// Checks the `moved` coordinators, and adds the node's own.
+fn coordinator_addresses(
+    world: &World,
+    dir: &NodeDir,
+    node: &NodeSettings,
+    moved: &[Peer],
+) -> Outcome<Vec<Peer>> {
+    let mut peers = Vec::new();
+    let own = Grant::Coordinator(NodeId(node.node));
+    if node.grants.contains(&own) {
+        peers.push(Peer::new(node.node, node.machine.address_of(&own)?));
+    }
+    for peer @ Peer { node, address, .. } in moved {
+        if let Some(other) = peers.iter().find(|it| it.node == *node && it.address != *address) {
+            return Err(Failure::usage(format!(
+                "coordinator {node} cannot be at both {} and {address}: check --coordinator, and \
+                 on its own machine --advertise and --port",
+                other.address
+            )));
+        }
+        let known = members_file::known_coordinators(world, &config::Client::find(dir.path())?);
+        if known.iter().chain(&peers).all(|it| it.node != *node) {
+            let known = known.iter().map(|it| format!("{}={}", it.node, it.address));
+            return Err(Failure::usage(format!(
+                "this node knows no coordinator {node}: leave it out; it knows {}",
+                known.collect::<Vec<_>>().join(", ")
+            )));
+        }
+        peers.push(peer.clone());
+    }
+    Ok(peers)
+}
+
+/// Enters the `moved` coordinators into the lists that the node's processes have stored. Returns
+/// whether any has changed.
+async fn update_members_files(world: &World, dir: &NodeDir, moved: &[Peer]) -> Outcome<bool> {
+    if moved.is_empty() {
+        return Ok(false);
+    }
+    let mut clients = vec![config::Client::find(dir.path())?];
+    for (grant, file) in dir.roles()? {
+        let (client, data) = match grant {
+            Grant::Coordinator(_) => {
+                config::load(&file).map(|it: config::Coordinator| (it.client, it.dir))
+            }
+            Grant::Block(_) => config::load(&file).map(|it: config::Block| (it.client, it.dir)),
+            _ => config::load(&file).map(|it: config::Worker| (it.client, it.scratch)),
+        }?;
+        clients.push(members_file::stored_in(&client, &data));
+    }
+    let mut changed = false;
+    for client in clients {
+        let stored = client::internal::move_stored_coordinators(world, &client, moved).await;
+        let file = client.members_file.unwrap_or_default();
+        changed |= stored.or_fail(Kind::Failed, || format!("cannot write {}", file.display()))?;
+    }
+    Ok(changed)
+}
+
 /// The others store a coordinator's new address, which needs a majority that can reach each other.
 fn check_coordinator_can_move(
     world: &World,
@@ -108,8 +172,8 @@ fn check_coordinator_can_move(
     let members = members_file::load(world, &client).unwrap_or(client.coordinators);
     if members.len() == 2 && members.iter().any(|peer| peer.node == old.node) {
         return Err(Failure::usage(
-            "one of two coordinators cannot change its address, because the other has no majority \
-             to record that: add a third coordinator first",
+            "one of two coordinators cannot move unless both are told, because the other has no \
+             majority to record that: run `plumeria node set` with --coordinator on both machines",
         ));
     }
     Ok(())
@@ -127,6 +191,8 @@ struct Edit<'a> {
     new: &'a NodeSettings,
     /// The directory whose paths become relative.
     original: Option<PathBuf>,
+    /// The addresses that replace those of the seeds.
+    coordinators: &'a [Peer],
 }
 
 impl Edit<'_> {
@@ -146,23 +212,21 @@ impl Edit<'_> {
         for key in ["dir", "scratch"] {
             self.relocate(role.get_mut(key));
         }
-        role.get_mut("client").and_then(Value::as_table_mut).map_or(Ok(()), |it| self.client(it))
-    }
-
-    fn client(&self, client: &mut Table) -> Outcome {
-        self.relocate(client.get_mut("tls").and_then(|tls| tls.get_mut("dir")));
-        let own = Grant::Coordinator(NodeId(self.new.node));
-        if !self.new.grants.contains(&own) {
-            return Ok(());
-        }
-        let address = self.new.machine.address_of(&own)?.to_string();
-        let seeds = client.get_mut("coordinators").and_then(Value::as_array_mut);
-        for seed in seeds.into_iter().flatten().filter_map(Value::as_table_mut) {
-            if seed.get("node").and_then(Value::as_integer) == Some(self.new.node.cast_signed()) {
-                seed.insert("address".to_owned(), address.as_str().into());
-            }
+        if let Some(client) = role.get_mut("client").and_then(Value::as_table_mut) {
+            self.client(client);
         }
         Ok(())
+    }
+
+    fn client(&self, client: &mut Table) {
+        self.relocate(client.get_mut("tls").and_then(|tls| tls.get_mut("dir")));
+        let seeds = client.get_mut("coordinators").and_then(Value::as_array_mut);
+        for seed in seeds.into_iter().flatten().filter_map(Value::as_table_mut) {
+            let node = seed.get("node").and_then(Value::as_integer).map(i64::cast_unsigned);
+            if let Some(peer) = self.coordinators.iter().find(|peer| Some(peer.node) == node) {
+                seed.insert("address".to_owned(), peer.address.to_string().into());
+            }
+        }
     }
 
     fn relocate(&self, value: Option<&mut Value>) {

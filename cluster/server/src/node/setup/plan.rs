@@ -43,6 +43,8 @@ pub struct MachineOptions {
     pub listen: Option<IpAddr>,
     /// The machine may get the role `mount` although it cannot open `/dev/fuse`.
     pub skip_fuse_check: bool,
+    /// The new addresses of coordinators, for a machine that has already joined.
+    pub moved_coordinators: Vec<client::config::Peer>,
 }
 
 /// What the machine will be, apart from its number.
