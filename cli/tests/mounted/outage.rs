@@ -6,8 +6,9 @@ mod jobs;
 use std::{fs, time::Duration};
 
 use crate::{
-    harness::{Cluster, Frozen, eventually, is_running},
+    harness::{Cluster, Frozen, assert_rejected, eventually, is_running, kill},
     linux_calls::run_case,
+    shell::{Background, sh, wait_until},
 };
 
 /// A cluster whose second mount has `options`.
@@ -106,4 +107,31 @@ fn unmount_does_not_wait_for_the_end_of_an_outage() {
     });
     cluster.run(&["umount", &cluster.text("mnt2")]);
     assert!(!is_running(daemon));
+}
+
+#[test]
+fn killed_daemon_that_cannot_exit_is_replaced() {
+    let cluster = start("nofuseblk");
+    let daemon = cluster.pid("mount-mnt2");
+    sh(&cluster, "head -c 20M /dev/urandom > mnt/file; sync mnt/file; mkfifo go");
+    // The second write keeps a page locked, because it changes only a part of it.
+    let script = "import os; f = os.open('mnt2/file', os.O_WRONLY); os.pwrite(f, b'a', 9); \
+                  open('opened', 'w'); open('go').read(); os.pwrite(f, b'b', 15000000)";
+    let mut writer = Background::start(&cluster, &format!("exec python3 -c \"{script}\""));
+    wait_until("the first write", || cluster.path("opened").exists());
+    let servers = ["block-11", "block-12", "block-13", "coordinator-1"]
+        .map(|it| Frozen::new(cluster.pid(it)));
+    sh(&cluster, ": > go");
+    wait_until("a blocked notification", || {
+        sh(&cluster, &format!("ps -Lo state,comm {daemon}")).contains("D fuse-pages")
+    });
+    sh(&cluster, &format!("kill -STOP {daemon}; kill -KILL $(pgrep -P {daemon})"));
+    drop(servers);
+    let mount = ["mount", &cluster.text("data"), &cluster.text("mnt2"), "--detach"];
+    // A daemon that is only stopped may have unsaved changes.
+    assert_rejected(&mount, 2, "already mounted");
+    kill(daemon);
+    cluster.run(&mount);
+    assert!(!writer.succeeds());
+    sh(&cluster, "cmp mnt/file mnt2/file");
 }

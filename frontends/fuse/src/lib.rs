@@ -23,6 +23,7 @@ mod intake;
 mod interrupt;
 mod ioctl;
 mod kernel_version;
+mod killed_daemon;
 mod lock_waits;
 mod loop_device;
 mod mount_point;
@@ -81,6 +82,7 @@ pub mod internal {
     pub use crate::{
         current_call::{Call, current_call},
         file_users::FileUsers,
+        killed_daemon::has_killed_daemon,
     };
 }
 

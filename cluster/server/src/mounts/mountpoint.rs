@@ -20,7 +20,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// daemon connects to the cluster, programs get errors instead of writing to the directory underneath.
 pub fn check(path: &Path, needed: &Path) -> Outcome<PathBuf> {
     if let Some(existing) = plumeria_mount(path)? {
-        match control::state(&existing.path, PROBE_TIMEOUT).map(|state| state.condition) {
+        match probe(&existing) {
             Err(control::Error::Dead) | Ok(Condition::Failed { .. }) => return Ok(existing.path),
             Ok(Condition::Waiting { cause, .. }) => {
                 return Err(Failure::usage(format!(
@@ -136,17 +136,30 @@ pub fn plumeria_mount(path: &Path) -> Outcome<Option<Mounted>> {
 
 /// The topmost mount on `path`, if it is a Plumeria mount that has neither died nor failed.
 pub fn live_mount(path: &Path) -> Outcome<Option<Mounted>> {
-    let is_live = |found: &Mounted| match control::state(&found.path, PROBE_TIMEOUT) {
-        Ok(state) => !state.condition.has_failed(),
+    let is_live = |found: &Mounted| match probe(found) {
+        Ok(condition) => !condition.has_failed(),
         Err(error) => error != control::Error::Dead,
     };
     Ok(plumeria_mount(path)?.filter(is_live))
 }
 
 fn dead_mount(path: &Path) -> Outcome<Option<Mounted>> {
-    let is_dead =
-        |found: &Mounted| control::daemon(&found.path, PROBE_TIMEOUT) == Err(control::Error::Dead);
-    Ok(plumeria_mount(path)?.filter(is_dead))
+    Ok(plumeria_mount(path)?.filter(|found| matches!(probe(found), Err(control::Error::Dead))))
+}
+
+/// Asks a mount for its condition. If its daemon was killed but cannot exit, aborts the connection,
+/// as the exit would have.
+fn probe(mount: &Mounted) -> Result<Condition, control::Error> {
+    let state = control::state(&mount.path, PROBE_TIMEOUT);
+    if matches!(state, Err(control::Error::Timeout(_)))
+        && fuse::internal::has_killed_daemon(mount.connection)
+        && plumeria_mount(&mount.path).is_ok_and(|top| top.as_ref() == Some(mount))
+        && fuse::abort(&mount.path).is_ok()
+    {
+        tracing::warn!(mountpoint = ?mount.path, "aborted the connection of a killed daemon");
+        return Err(control::Error::Dead);
+    }
+    state.map(|state| state.condition)
 }
 
 /// `path`, absolute, with symbolic links resolved as far as the path exists.
