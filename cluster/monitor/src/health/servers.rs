@@ -150,7 +150,11 @@ fn remedy_on_machine(
          itself, run `systemctl restart plumeria` on {name}"
     );
     match server.role {
-        Role::Block => format!("{restart}. {}", failed_disk_remedy(server.node, name)),
+        Role::Block => format!(
+            "{restart}. If the node directory was restored without this disk, run `plumeria disk \
+             add PATH` on {name}. {}",
+            failed_disk_remedy(server.node, name)
+        ),
         Role::Coordinator | Role::Worker | Role::Mount => restart,
     }
 }

@@ -71,14 +71,14 @@ pub(super) fn conditions(contents: &Contents) -> Conditions {
             accepted_at,
         ));
     }
-    conditions.machines = contents.nodes.iter().map(machine).collect();
+    conditions.machines = contents.nodes.iter().map(|it| machine(it, contents)).collect();
     conditions.reweighting_helps =
         contents.map.reweighting.as_ref().is_some_and(|it| it.is_worthwhile());
     conditions
 }
 
 /// A machine without a host runs its servers from hand-written files, if it has any.
-fn machine(record: &NodeRecord) -> Machine {
+fn machine(record: &NodeRecord, contents: &Contents) -> Machine {
     let server = |grant: &Grant| match grant {
         _ if record.machine.host.is_empty() => None,
         Grant::Coordinator(id) => Some((Role::Coordinator, id.0)),
@@ -86,7 +86,11 @@ fn machine(record: &NodeRecord) -> Machine {
         Grant::Worker(id) => Some((Role::Worker, id.0)),
         _ => None,
     };
-    let servers = record.grants.iter().filter_map(server).collect();
+    // The certificate in a restored node directory may lack a disk.
+    let is_own = |id: &NodeId| nodes::disk_of(*id).is_some_and(|(node, _)| node == record.node);
+    let disks = contents.servers.iter().map(|row| NodeId(row.0.server.0)).filter(is_own);
+    let grants: BTreeSet<Grant> = disks.map(Grant::Block).chain(record.grants.clone()).collect();
+    let servers = grants.iter().filter_map(server).collect();
     Machine::new(record.node, record.machine.name.clone(), servers)
 }
 
