@@ -45,7 +45,9 @@ pub(crate) async fn run(
     let cluster = default_cluster::locate(cluster.cluster.as_deref())?;
     let context = Context { world, cluster, timeout, output };
     match command {
-        DiskCommand::Ls(_) => list::run(&context.disks()?, output).await,
+        DiskCommand::Ls(_) => {
+            list::run(&context.disks()?, &NodeDir::new(world, &context.cluster), output).await
+        }
         DiskCommand::Add { path, .. } => {
             let (Disk { server, path, .. }, changed) = context.add(path).await?;
             output.json(&json!({ "server": server.0, "path": path, "changed": changed }));

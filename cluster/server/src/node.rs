@@ -7,3 +7,4 @@ pub mod replace_disk;
 pub mod servers;
 pub mod setup;
 mod status_reports;
+mod traded_disks;

@@ -6,20 +6,22 @@ use blockstore::{
     protocol::identity::MapStatus,
 };
 use client::failure::Outcome;
+use nodes::NodeDir;
 use serde_json::json;
 use server::node::setup::disks::Disks;
+use wire::NodeId;
 
 use crate::output::{self, Output};
 
 /// Lists the disks even if the cluster is unreachable, because their paths help to repair it.
-pub(super) async fn run(disks: &Disks<'_>, output: Output) -> Outcome {
+pub(super) async fn run(disks: &Disks<'_>, dir: &NodeDir, output: Output) -> Outcome {
     let local = disks.list()?;
     let cluster = disks.query().await.inspect_err(|error| {
         tracing::warn!("the state of the disks is unknown: {error:#}");
     });
     let cluster = cluster.ok();
     let (mut rows, mut values) = (Vec::new(), Vec::new());
-    for disk in local {
+    for disk in &local {
         let mut servers = cluster.iter().flat_map(|(servers, _)| servers);
         let info = servers.find(|info| info.server == disk.server);
         let state =
@@ -46,11 +48,26 @@ pub(super) async fn run(disks: &Disks<'_>, output: Output) -> Outcome {
             disk.path.display().to_string(),
         ]);
     }
-    output.json(&json!({ "disks": values }));
+    let node = dir.settings()?.map(|settings| settings.node);
+    // A server that is up runs from a hand-written file.
+    let servers =
+        cluster.iter().flat_map(|(servers, _)| servers).filter(|it| !server::admin::is_up(it));
+    let not_configured: Vec<u64> = servers
+        .map(|info| info.server.0)
+        .filter(|id| nodes::disk_of(NodeId(*id)).is_some_and(|(owner, _)| Some(owner) == node))
+        .filter(|id| local.iter().all(|disk| disk.server.0 != *id))
+        .collect();
+    output.json(&json!({ "disks": values, "not_configured": not_configured }));
     output.table(
         &["server", "state", "total", "free", "weight", "groups", "backfilling", "path"],
         rows,
     );
+    for server in not_configured {
+        output.line(&format!(
+            "block server {server} belongs to this machine, but the node directory lacks it: mount \
+             its disk and run `plumeria disk add PATH`, which keeps its data"
+        ));
+    }
     Ok(())
 }
 

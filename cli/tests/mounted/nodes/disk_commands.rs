@@ -5,7 +5,10 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::machines::{DEADLINE, Machines, write_synced};
-use crate::harness::{assert_rejected, eventually};
+use crate::{
+    harness::{assert_rejected, eventually},
+    shell::{sh, wait_until},
+};
 
 /// Runs `line`, in which `@NAME` stands for a path in the scratch directory.
 pub(super) fn run(cluster: &Machines, line: &str) -> Value {
@@ -93,4 +96,40 @@ fn disks_change_and_machines_are_maintained_while_the_cluster_serves() {
         assert_eq!(fs::read_to_string(cluster.path(file)).unwrap(), text);
     }
     run(&cluster, "umount @mnt");
+}
+
+#[test]
+fn node_finds_disks_that_it_forgot_or_that_traded_places() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.start("a");
+    let (token, host, port) = (cluster.token("a", "block", 1), cluster.host(2), cluster.port());
+    run(
+        &cluster,
+        &format!("join @b {token} --name b --advertise {host} --port {port} --disk @first"),
+    );
+    cluster.start("b");
+    sh(&cluster, "cp -a b copy");
+    run(&cluster, "disk add @b @second");
+    run(&cluster, "health @a --wait");
+
+    cluster.stop("b");
+    sh(&cluster, "rm -r b; mv copy b");
+    cluster.start("b");
+    wait_until("the disk to be listed", || {
+        run(&cluster, "disk ls @b")["not_configured"] == json!([202])
+    });
+    eventually(DEADLINE, || {
+        let health = sh(&cluster, "$P health a || true");
+        let is_right = health.contains("disk add PATH") && !health.contains("server remove");
+        is_right.then_some(()).ok_or(health)
+    });
+    assert_eq!(run(&cluster, "disk add @b @second")["server"], 202);
+
+    cluster.stop("b");
+    sh(&cluster, "mv first spare; mv second first; mv spare second");
+    cluster.start("b");
+    await_disks(&cluster, "b", &[(201, "up"), (202, "up")]);
+    assert_eq!(run(&cluster, "disk ls @b")["disks"][0]["path"], cluster.text("second"));
+    run(&cluster, "health @a --wait");
 }

@@ -32,6 +32,7 @@ use world::{Time, World};
 use super::{
     setup::disks::settings_of,
     status_reports::{StatusReports, record_machine},
+    traded_disks,
 };
 use crate::process::supervisor::{self, Restart, Service, Spec, Tier};
 
@@ -139,6 +140,10 @@ impl Node {
         timeout: Duration,
         on_running: impl Fn(&NodeSettings, &str, &[Grant]),
     ) -> Outcome {
+        if let Err(error) = traded_disks::follow(&self.world, &self.dir, self.client.cluster).await
+        {
+            tracing::warn!(%error, "cannot check whether disks have traded mount points");
+        }
         self.enable_tls().await?;
         // Keeps the node's list of the coordinators current, for servers that have lost their own.
         let _members = Remote::new(&self.world, &self.client, wire::Role::Tool, 0)?;
