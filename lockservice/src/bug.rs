@@ -161,6 +161,11 @@ world::seeded_bugs! {
             "a client resumes a session that the service has expired",
             Test("lock_schedules_resume_sessions")
         ),
+        FirstBackExpiresOthers(
+            "first-back-expires-others",
+            "a waiter that was cut off itself expires a silent holder at once",
+            Test("waiter_that_was_cut_off_gives_the_holder_a_lease")
+        ),
         SilentHolderBlocks(
             "silent-holder-blocks",
             "a silent session is kept although another one waits for its lock",

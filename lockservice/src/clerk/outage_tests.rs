@@ -19,7 +19,7 @@ use crate::{
     Error, Held, Locks as _, Mode, Name, Namespace, RecoverError, Recoverer, Server, Service,
     SessionId, Span, Table,
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
-    message::{Command, Kind},
+    message::{Command, Kind, Renewal},
     server::{
         self,
         engine::{Engine, InMemory},
@@ -217,6 +217,66 @@ fn earlier_advisory_waiter_expires_the_holder() {
         let silent = it.world.clock.now();
         assert_eq!(flock(&other, WaitMode::Wait).await, LockOutcome::Done);
         assert!(it.world.clock.now().since(silent) < LEASE + Duration::from_secs(1));
+    });
+}
+
+#[test]
+fn waiter_that_was_cut_off_gives_the_holder_a_lease() {
+    for is_advisory in [true, false] {
+        run(|it| async move {
+            assert_eq!(flock(&it.holder, WaitMode::Try).await, LockOutcome::Done);
+            let waiter = it.open("waiter").await;
+            waiter.outlast_outages(RETENTION);
+            it.holder.abandon();
+            let mut request = match is_advisory {
+                true => flock(&waiter, WaitMode::Wait).map(drop).boxed(),
+                false => waiter.acquire(LOCK, LOCK, Mode::Shared).map(drop).boxed(),
+            };
+            assert!(it.world.until(it.world.clock.now() + LEASE / 6, &mut request).await.is_err());
+            waiter.abandon();
+            // This is longer than a revocation may take.
+            it.world.clock.sleep(10 * LEASE).await;
+            it.server.accuse(it.holder.session(), true, Time::NEVER).await.unwrap();
+            for _ in 0..4 {
+                assert!(it.is_live(), "advisory: {is_advisory}");
+                it.server.renew(waiter.session(), Renewal::default(), Time::NEVER).await.unwrap();
+                it.world.clock.sleep(LEASE * 3 / 10).await;
+            }
+            assert!(!it.is_live(), "advisory: {is_advisory}");
+        });
+    }
+}
+
+#[test]
+fn request_of_a_silent_session_blocks_no_later_one() {
+    run(|it| async move {
+        let (both, free) = (Span::new(NAME, Name(3)).unwrap(), Span::one(Name(2)));
+        let waiter = it.open("waiter").await;
+        waiter.outlast_outages(RETENTION);
+        it.holder.abandon();
+        let mut request = waiter.acquire(both, both, Mode::Exclusive);
+        assert!(it.world.until(it.world.clock.now() + LEASE / 6, &mut request).await.is_err());
+        waiter.abandon();
+        it.world.clock.sleep(2 * LEASE).await;
+        let (third, deadline) = (it.open("third").await, it.world.clock.now() + LEASE);
+        drop(third.acquire_by(free, free, Mode::Exclusive, deadline).await.unwrap());
+        assert!(it.is_live(), "nobody needed the holder's lock");
+    });
+}
+
+#[test]
+fn waiter_that_always_renews_late_does_not_starve() {
+    run(|it| async move {
+        let waiter = it.open("waiter").await;
+        it.holder.abandon();
+        let mut request = waiter.acquire(LOCK, LOCK, Mode::Shared);
+        assert!(it.world.until(it.world.clock.now() + LEASE / 6, &mut request).await.is_err());
+        waiter.abandon();
+        for _ in 0..5 {
+            it.world.clock.sleep(LEASE * 6 / 10).await;
+            it.server.renew(waiter.session(), Renewal::default(), Time::NEVER).await.unwrap();
+        }
+        assert!(!it.is_live());
     });
 }
 

@@ -11,7 +11,7 @@ use std::{
 use world::Time;
 
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     protocol::{
         message::{Renewal, SessionRow},
         name::SessionId,
@@ -25,6 +25,8 @@ const EXPIRY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 struct Lease {
     until: Time,
     renewed: Time,
+    /// When the client last renewed after it had missed a renewal.
+    returned: Option<Time>,
     /// The payload of the last renewal.
     renewal: Renewal,
     /// The leader has decided to expire the session and refuses renewals.
@@ -33,7 +35,17 @@ struct Lease {
 
 impl Lease {
     fn new(until: Time) -> Self {
-        Self { until, renewed: Time::ZERO, renewal: Renewal::default(), expiring: false }
+        Self {
+            until,
+            renewed: Time::ZERO,
+            returned: None,
+            renewal: Renewal::default(),
+            expiring: false,
+        }
+    }
+
+    fn is_overdue(&self, now: Time, lease: Duration) -> bool {
+        self.expiring || self.until.since(now) < lease / 2
     }
 }
 
@@ -65,7 +77,12 @@ impl Leases {
         self.begin(session, until);
         match self.0.get_mut(&session) {
             Some(held) if !held.expiring => {
-                *held = Lease { until, renewed: now, renewal, expiring: false };
+                // A client whose renewals are all late must count as a waiter at times.
+                let is_repeated =
+                    now <= held.until && held.returned.is_some_and(|at| now.since(at) < 2 * lease);
+                let has_returned = held.is_overdue(now, lease) && !is_repeated;
+                let returned = if has_returned { Some(now) } else { held.returned };
+                *held = Lease { until, renewed: now, returned, renewal, expiring: false };
                 true
             }
             Some(_) | None => false,
@@ -123,7 +140,16 @@ impl Leases {
 
     /// Whether `session` has missed a renewal, and is therefore likely to expire.
     pub(super) fn is_overdue(&self, session: SessionId, now: Time, lease: Duration) -> bool {
-        self.0.get(&session).is_some_and(|it| it.expiring || it.until.since(now) < lease / 2)
+        self.0.get(&session).is_some_and(|it| it.is_overdue(now, lease))
+    }
+
+    /// Whether `session` is overdue, or was less than a lease ago.
+    pub(super) fn was_cut_off(&self, session: SessionId, now: Time, lease: Duration) -> bool {
+        let was_overdue = |it: &Lease| {
+            it.is_overdue(now, lease) || it.returned.is_some_and(|at| now.since(at) < lease)
+        };
+        self.0.get(&session).is_some_and(was_overdue)
+            && !InternalBug::FirstBackExpiresOthers.is_enabled()
     }
 
     /// Refuses further renewals of `session`. The current lease runs to its end, because the client

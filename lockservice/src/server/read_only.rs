@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use world::Time;
 
-use super::{Inner, MAX_WAITERS_CHECKED, Server};
+use super::{Inner, Server};
 use crate::{
     protocol::{
         advisory::WaitMode,
@@ -72,7 +72,7 @@ impl Server {
     pub(super) fn fence_slow_readers(self: &Arc<Self>, inner: &mut Inner, now: Time) {
         let Some(mark) = inner.marks.at(now - self.config.lease * 3 / 2) else { return };
         let mark = Mark { newest: Grant(u64::MAX), ..mark };
-        let holders = self.look(|table| table.unresponsive_holders(mark, MAX_WAITERS_CHECKED));
+        let holders = self.slow_holders(inner, mark, now);
         for session in holders.into_iter().filter(|session| session.is_read_only()) {
             tracing::error!(session = session.0, "read-only client blocks a writer; fencing it");
             self.fence(inner, session, true, now);

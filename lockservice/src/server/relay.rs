@@ -38,8 +38,9 @@ pub(super) struct Relays {
     /// The latest time at which each session may have replied. A session without an entry may be
     /// replying through an earlier leader.
     last_replies: BTreeMap<SessionId, Option<Time>>,
-    /// The sessions that were sent a request by name, and have neither replied nor renewed since.
-    unanswered: BTreeSet<SessionId>,
+    /// The sessions that were sent a request by name, and have neither replied nor renewed since,
+    /// each with the senders.
+    unanswered: BTreeMap<SessionId, BTreeSet<SessionId>>,
 }
 
 struct Route {
@@ -52,12 +53,12 @@ impl Relays {
     pub(super) fn sweep(&mut self, live: &[SessionId]) {
         let is_live = |session: &SessionId| live.binary_search(session).is_ok();
         self.routes.retain(|session, route| is_live(session) && !route.queue.is_closed());
-        self.unanswered.retain(is_live);
+        self.unanswered.retain(|session, _| is_live(session));
     }
 
-    /// Whether another session waits for a reply of `session`.
-    pub(super) fn owes_reply(&self, session: SessionId) -> bool {
-        self.unanswered.contains(&session)
+    /// The sessions that wait for a reply of `session`.
+    pub(super) fn waiting_for(&self, session: SessionId) -> impl Iterator<Item = SessionId> {
+        self.unanswered.get(&session).into_iter().flatten().copied()
     }
 
     /// Records a renewal. A request that is still unanswered will be repeated.
@@ -125,7 +126,7 @@ impl Forwarder {
                 if let Recipient::Session(to) = peer
                     && self.is_in_namespace(to)
                 {
-                    self.relays.lock().unanswered.insert(to);
+                    self.relays.lock().unanswered.entry(to).or_default().insert(self.session);
                 }
                 let to = match peer {
                     Recipient::Holder(name) => self.holder(name).filter(|it| self.is_live(*it)),

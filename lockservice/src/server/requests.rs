@@ -304,6 +304,9 @@ impl Service for Server {
             return Err(Error::NotLeader { leader: None });
         }
         let now = self.world.clock.now();
+        if self.shares_outage_with_waiters(&inner, session, now) {
+            return Ok(());
+        }
         if hopeless
             || inner.leases.reports_no_revocation(session, now - self.config.lease / 2)
             || inner.leases.silent_for(session, now).is_some()

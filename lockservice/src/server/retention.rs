@@ -4,9 +4,13 @@
 //! live afterwards, and resumes with its next renewal. It is expired when:
 //!
 //! - another session waits for one of its locks, on any shard, or requests a conflicting advisory lock;
+//! - another session's request is blocked only by an earlier one of the silent session;
 //! - another session waits for its reply to a relayed request, or for a recovery that it had begun;
 //! - a client asks for that with [`Service::expire_silent`](crate::Service::expire_silent);
 //! - its node is revoked, or its retention is over.
+//!
+//! Clients return from one outage at different times. So the requests of a session that was cut off
+//! itself count only once it has been back for a lease.
 
 use std::{
     collections::BTreeSet,
@@ -102,6 +106,9 @@ impl Server {
         if !ops.iter().any(|op| matches!(op, LockOp::Claim { .. })) {
             return Ok(());
         }
+        if self.was_cut_off(&self.inner.lock(), session, self.world.clock.now()) {
+            return Ok(());
+        }
         let blockers = self.look(|table| table.advisory_blockers(session, ops));
         self.expire_if_silent(blockers, deadline).await
     }
@@ -159,7 +166,7 @@ impl Server {
         let mut kept: BTreeSet<SessionId> =
             retained.iter().filter(is_kept).map(|(session, _)| *session).collect();
         if !kept.is_empty() && !InternalBug::SilentHolderBlocks.is_enabled() {
-            for session in self.awaited_among(&kept) {
+            for session in self.awaited_among(&kept, &|it| !self.was_cut_off(inner, it, now)) {
                 tracing::warn!(session = session.0, "another client needs a silent session");
                 kept.remove(&session);
             }
@@ -172,17 +179,40 @@ impl Server {
         self.look(|table| table.retained_sessions().collect())
     }
 
-    /// Those of `silent` that another session waits for. This coordinator's tables of the other
-    /// shards may lag; their leaders then accuse the holder.
-    fn awaited_among(&self, silent: &BTreeSet<SessionId>) -> BTreeSet<SessionId> {
-        let in_table =
-            |server: &Self| server.look(|table| table.awaited_among(silent, MAX_WAITERS_CHECKED));
+    fn was_cut_off(&self, inner: &Inner, session: SessionId, now: Time) -> bool {
+        inner.leases.was_cut_off(session, now, self.config.lease)
+    }
+
+    /// Whether `holder` was cut off, and so were all sessions that wait for it. It is then not slow.
+    pub(super) fn shares_outage_with_waiters(
+        &self,
+        inner: &Inner,
+        holder: SessionId,
+        now: Time,
+    ) -> bool {
+        let blocks = |counts: &dyn Fn(SessionId) -> bool| {
+            !self.awaited_among(&[holder].into(), counts).is_empty()
+        };
+        let was_cut_off = |session| self.was_cut_off(inner, session, now);
+        was_cut_off(holder) && blocks(&was_cut_off) && !blocks(&|session| !was_cut_off(session))
+    }
+
+    /// Those of `silent` that a session which `counts` waits for. This coordinator's tables of the
+    /// other shards may lag; their leaders then accuse the holder.
+    fn awaited_among(
+        &self,
+        silent: &BTreeSet<SessionId>,
+        counts: &dyn Fn(SessionId) -> bool,
+    ) -> BTreeSet<SessionId> {
+        let in_table = |server: &Self| {
+            server.look(|table| table.awaited_among(silent, counts, MAX_WAITERS_CHECKED))
+        };
         let mut awaited = in_table(self);
         for shard in self.siblings.get().into_iter().flatten().skip(1).filter_map(Weak::upgrade) {
             awaited.extend(in_table(&shard));
         }
         let relays = self.relays.lock();
-        awaited.extend(silent.iter().filter(|session| relays.owes_reply(**session)));
+        awaited.extend(silent.iter().filter(|session| relays.waiting_for(**session).any(counts)));
         awaited
     }
 

@@ -1,14 +1,18 @@
 //! Resends revocations to holders that do not release a lock, and then fences them.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use world::Time;
 
-use super::{Inner, MAX_WAITERS_CHECKED, Server, marks::Marks};
-use crate::protocol::group::Shard;
+use super::{Inner, MAX_WAITERS_CHECKED, Server};
+use crate::{
+    protocol::{group::Shard, name::SessionId},
+    table::Mark,
+};
 
 impl Server {
     /// Restarts the [revocation timeout](super::Config::revocation_timeout) on all shards of this
@@ -20,6 +24,13 @@ impl Server {
         for shard in self.siblings.get().into_iter().flatten().filter_map(Weak::upgrade) {
             shard.inner.lock().last_storage_outage = now;
         }
+    }
+
+    /// The sessions that have blocked a waiter since `mark`, other than through a common outage.
+    pub(super) fn slow_holders(&self, inner: &Inner, mark: Mark, now: Time) -> BTreeSet<SessionId> {
+        let mut holders = self.look(|table| table.unresponsive_holders(mark, MAX_WAITERS_CHECKED));
+        holders.retain(|holder| !self.shares_outage_with_waiters(inner, *holder, now));
+        holders
     }
 
     /// Handles holders that have blocked a waiter for a whole lease. A holder that reports no
@@ -35,18 +46,17 @@ impl Server {
         }
         inner.last_holder_check = Some(now);
         self.fence_slow_readers(inner, now);
-        let since = |marks: &Marks, age: Duration| {
-            let mark = marks.at(now - age)?;
-            Some(self.look(|table| table.unresponsive_holders(mark, MAX_WAITERS_CHECKED)))
+        let since = |inner: &Inner, age: Duration| {
+            Some(self.slow_holders(inner, inner.marks.at(now - age)?, now))
         };
-        let slow = since(&inner.marks, lease).unwrap_or_default();
+        let slow = since(inner, lease).unwrap_or_default();
         inner.resent_at.retain(|session, _| slow.contains(session));
         if slow.is_empty() {
             return;
         }
         let timeout = self.config.revocation_timeout();
         let is_excused = inner.last_storage_outage.is_some_and(|last| now.since(last) < timeout);
-        for session in since(&inner.marks, timeout).filter(|_| !is_excused).unwrap_or_default() {
+        for session in since(inner, timeout).filter(|_| !is_excused).unwrap_or_default() {
             tracing::error!(session = session.0, "revocation timed out; fencing the client");
             self.fence(inner, session, true, now);
         }

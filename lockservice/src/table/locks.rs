@@ -265,7 +265,7 @@ impl Table {
     }
 
     /// Finds a waiter before `position` that must be served first.
-    fn blocking_waiter(
+    pub(super) fn blocking_waiter(
         &self,
         position: u64,
         session: SessionId,

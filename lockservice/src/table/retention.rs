@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{State, Table};
 use crate::protocol::{
-    message::{LockOp, Reply},
+    message::{Acquire, LockOp, Reply},
     name::SessionId,
     retention::RetentionCommand,
 };
@@ -50,17 +50,25 @@ impl Table {
             .filter(|(_, retention)| *retention != Retention::default())
     }
 
-    /// Those of `silent` that block a waiter of another session, or have a recovery to finish.
+    /// Those of `silent` that block a waiter whose session `counts`, or have a recovery to finish.
     /// Examines at most `limit` waiters.
     pub(crate) fn awaited_among(
         &self,
         silent: &BTreeSet<SessionId>,
+        counts: &dyn Fn(SessionId) -> bool,
         limit: usize,
     ) -> BTreeSet<SessionId> {
-        let is_active = |session: &SessionId| !silent.contains(session);
-        let waiters = self.queue.iter().map(|(_, waiter)| waiter);
-        let waiters = waiters.filter(|waiter| is_active(&waiter.session)).take(limit);
-        let holders = waiters.flat_map(|waiter| self.blockers_of(waiter));
+        let is_active = |session: &SessionId| !silent.contains(session) && counts(*session);
+        let waiters = self.queue.iter().filter(|(_, waiter)| is_active(&waiter.session));
+        let holders = waiters.take(limit).flat_map(|(position, waiter)| {
+            let (Acquire { need, mode, .. }, holders) = (waiter.request, self.blockers_of(waiter));
+            if holders.is_empty() {
+                // An earlier request is in the way. It may be waiting for a silent session in turn.
+                let earlier = self.blocking_waiter(position, waiter.session, need, mode);
+                return Vec::from_iter(earlier.and_then(|it| Some(self.queue.get(it)?.session)));
+            }
+            holders
+        });
         let advisory_waiters = self.advisory.waits().map(|(_, request)| request);
         let advisory_holders = advisory_waiters
             .filter(|request| is_active(&request.session))
