@@ -14,10 +14,11 @@ use tonic::{Code, Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
 
 use crate::{
+    accept::Handshake,
     auth::{Principal, Rules},
     error::refusal_status,
     identity::Identity,
-    shutdown::ConnectionInfo,
+    tls::Caller,
 };
 
 /// The header that carries the caller's identity.
@@ -27,6 +28,13 @@ pub(crate) const PEER_HEADER: &str = "plumeria-peer";
 pub type ServiceError = Infallible;
 
 type Route = BoxCloneSyncService<Request<Body>, Response<Body>, ServiceError>;
+
+/// What tonic attaches to every request of an accepted connection.
+#[derive(Clone)]
+pub(crate) struct ConnectionInfo {
+    pub(crate) handshake: Handshake,
+    pub(crate) caller: Caller,
+}
 
 /// Returns the caller's identity as checked by [`crate::Server`], or `None` if the service was
 /// called directly within the process.
@@ -92,7 +100,7 @@ impl Routes {
             None => Err(format!("a call to {} needs the identity header {PEER_HEADER}", self.me)),
         };
         let peer = peer.map_err(refuse)?;
-        let Some(Some(connection)) = request.extensions().get::<Option<ConnectionInfo>>() else {
+        let Some(connection) = request.extensions().get::<ConnectionInfo>() else {
             return Err(Status::internal("the request belongs to no connection"));
         };
         let principal = connection.caller.admit(peer).map_err(refuse)?;

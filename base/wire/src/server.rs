@@ -15,8 +15,8 @@ use crate::{
     auth::Rules,
     error::Error,
     identity::Identity,
-    routes::{Routes, RoutesBuilder, ServiceError},
-    shutdown::{AbortableStream, ConnectionInfo, Shutdown},
+    routes::{ConnectionInfo, Routes, RoutesBuilder, ServiceError},
+    shutdown::{AbortableStream, Shutdown},
     tls::{self, Caller},
 };
 
@@ -130,7 +130,7 @@ fn incoming(
     world: World,
     listener: Box<dyn Listener>,
     stopping: watch::Receiver<Shutdown>,
-) -> impl futures_util::Stream<Item = io::Result<AbortableStream>> {
+) -> impl futures_util::Stream<Item = io::Result<AbortableStream<ConnectionInfo>>> {
     let address = listener.address();
     let accepted = stream::unfold(Acceptor::new(&world, listener), |acceptor| async {
         Some((acceptor.accept().await, acceptor))

@@ -14,8 +14,6 @@ use tokio::{
 use tonic::transport::server::Connected;
 use world::Stream;
 
-use crate::{accept::Handshake, tls::Caller};
-
 /// The shutdown state of a server or connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Shutdown {
@@ -26,19 +24,12 @@ pub(crate) enum Shutdown {
     Now,
 }
 
-/// What tonic attaches to every request of an accepted connection.
-#[derive(Clone)]
-pub(crate) struct ConnectionInfo {
-    pub(crate) handshake: Handshake,
-    pub(crate) caller: Caller,
-}
-
 /// A stream whose reads and writes fail once the shutdown state is [`Shutdown::Now`].
-pub(crate) struct AbortableStream {
+pub(crate) struct AbortableStream<I = ()> {
     stream: Box<dyn Stream>,
     abort_signal: BoxFuture<'static, ()>,
     aborted: bool,
-    info: Option<ConnectionInfo>,
+    info: I,
 }
 
 impl AbortableStream {
@@ -47,14 +38,17 @@ impl AbortableStream {
             // An error means that the handle was dropped, which also aborts the connection.
             let _ = stopping.wait_for(|stop| *stop == Shutdown::Now).await;
         };
-        Self { stream, abort_signal: abort_signal.boxed(), aborted: false, info: None }
+        Self { stream, abort_signal: abort_signal.boxed(), aborted: false, info: () }
     }
 
     /// Makes tonic attach `info` to every request that arrives on this stream.
-    pub(crate) fn with_info(self, info: ConnectionInfo) -> Self {
-        Self { info: Some(info), ..self }
+    pub(crate) fn with_info<I>(self, info: I) -> AbortableStream<I> {
+        let Self { stream, abort_signal, aborted, .. } = self;
+        AbortableStream { stream, abort_signal, aborted, info }
     }
+}
 
+impl<I> AbortableStream<I> {
     fn aborted_error() -> io::Error {
         io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was closed locally")
     }
@@ -68,14 +62,14 @@ impl AbortableStream {
     }
 }
 
-impl Connected for AbortableStream {
-    type ConnectInfo = Option<ConnectionInfo>;
+impl<I: Clone + Send + Sync + 'static> Connected for AbortableStream<I> {
+    type ConnectInfo = I;
     fn connect_info(&self) -> Self::ConnectInfo {
         self.info.clone()
     }
 }
 
-impl AsyncRead for AbortableStream {
+impl<I: Unpin> AsyncRead for AbortableStream<I> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -87,7 +81,7 @@ impl AsyncRead for AbortableStream {
     }
 }
 
-impl AsyncWrite for AbortableStream {
+impl<I: Unpin> AsyncWrite for AbortableStream<I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

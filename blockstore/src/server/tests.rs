@@ -366,7 +366,7 @@ fn update_of(server: &Server, map: u64, chain: Chain) -> MapUpdate {
 /// Returns its incarnation and the last version of the map that it knows.
 async fn detach_from_map(server: &Server) -> (Incarnation, u64) {
     server.tasks.iter().for_each(world::Task::abort);
-    while Arc::strong_count(&server.core.updates) > 1 {
+    while std::sync::Arc::strong_count(&server.core.updates) > 1 {
         tokio::task::yield_now().await;
     }
     let (lease, stamps) = (&server.core.context.lease, server.core.updates.stamps());

@@ -109,7 +109,10 @@ impl LeaderState {
     }
 }
 
-impl MapServer {
+/// The leader's decisions on exclusions.
+pub(super) struct Excluder<'a>(pub(super) &'a MapServer);
+
+impl Excluder<'_> {
     /// Handles a peer's report on `suspect`.
     pub(super) fn note_peer_report(
         &self,
@@ -117,18 +120,19 @@ impl MapServer {
         suspect: ServerId,
         symptom: Symptom,
     ) -> Result<Verdict, MapError> {
-        self.check(reporter, incarnation)?;
-        let row = self.with_map(|map| map.servers.get(&suspect).map(|it| (it.incarnation, it.up)));
-        let now = self.world.clock.now();
-        let mut leader = self.leader.lock();
+        self.0.check(reporter, incarnation)?;
+        let row =
+            self.0.with_map(|map| map.servers.get(&suspect).map(|it| (it.incarnation, it.up)));
+        let now = self.0.world.clock.now();
+        let mut leader = self.0.leader.lock();
         let is_excluded = leader.exclusions.0.get(&suspect).is_some_and(|it| it.is_active(now));
         let Some((incarnation, _)) = row.filter(|(_, is_up)| *is_up || is_excluded) else {
             return Ok(Verdict::Declined);
         };
-        let lease = leader.lease_mut(suspect, incarnation, now + self.config.lease);
+        let lease = leader.lease_mut(suspect, incarnation, now + self.0.config.lease);
         let last_heard = if is_excluded { now } else { lease.report.received };
         lease.report.requested = true;
-        self.polls.wake_server(suspect);
+        self.0.polls.wake_server(suspect);
         let report = PeerReport { suspect, reporter, symptom };
         let is_due = leader.peer_reports.add(report, last_heard, now);
         let cause = Cause::Reported(symptom);
@@ -142,21 +146,21 @@ impl MapServer {
         &self,
         (server, incarnation): (ServerId, Incarnation),
     ) -> Result<Verdict, MapError> {
-        self.check(server, incarnation)?;
-        let now = self.world.clock.now();
-        let until = now + self.config.lease;
-        let mut leader = self.leader.lock();
+        self.0.check(server, incarnation)?;
+        let now = self.0.world.clock.now();
+        let until = now + self.0.config.lease;
+        let mut leader = self.0.leader.lock();
         let lease = *leader.lease_mut(server, incarnation, until);
         if lease.revoked {
             return Ok(Verdict::Accepted);
         }
         let open = lease.filled.filter(|it| is_open(*it, now));
         let asked_at = open.map_or(now, |it| it.asked_at);
-        let others = self.with_map(|map| leader.servers_elsewhere(map, server, now));
+        let others = self.0.with_map(|map| leader.servers_elsewhere(map, server, now));
         let leases = || others.iter().filter_map(|id| leader.servers.get(id));
         let helps = !others.is_empty()
             && leases().all(|it| it.space.is_none_or(has_room))
-            && self.can_spare(&leader, server) != Verdict::Declined;
+            && self.0.can_spare(&leader, server) != Verdict::Declined;
         let is_current = leases().all(|it| it.report.received > asked_at);
         let verdict = if helps
             && is_current
@@ -165,7 +169,7 @@ impl MapServer {
             Verdict::Accepted
         } else if helps && now.since(asked_at) < SPACE_REPORT_TIMEOUT {
             if open.is_none() {
-                leader.request_reports(now).into_iter().for_each(|id| self.polls.wake_server(id));
+                leader.request_reports(now).into_iter().for_each(|id| self.0.polls.wake_server(id));
             }
             Verdict::Pending
         } else {
@@ -184,21 +188,65 @@ impl MapServer {
         (server, incarnation): (ServerId, Incarnation),
         cause: Cause,
     ) -> bool {
-        let now = self.world.clock.now();
-        if leader.lease_mut(server, incarnation, now + self.config.lease).revoked
-            || self.can_spare(leader, server) != Verdict::Accepted
+        let now = self.0.world.clock.now();
+        if leader.lease_mut(server, incarnation, now + self.0.config.lease).revoked
+            || self.0.can_spare(leader, server) != Verdict::Accepted
         {
             return false;
         }
         let repeats = leader.exclusions.0.get(&server).map_or(0, |last| last.repeats + 1);
-        let until = now + self.config.lease * (cause.leases() << repeats.min(MAX_DOUBLINGS));
+        let until = now + self.0.config.lease * (cause.leases() << repeats.min(MAX_DOUBLINGS));
         let exclusion = Exclusion { incarnation, cause, until, last_heard: Some(now), repeats };
         leader.exclusions.0.insert(server, exclusion);
-        self.end_lease(leader, (server, incarnation));
+        self.0.end_lease(leader, (server, incarnation));
         tracing::warn!(%server, "taking the block server out of its chains, because {}", cause.explain());
         true
     }
 
+    /// Delays the registration of an excluded server, unless it was restarted or a chain needs it.
+    pub(super) async fn check_not_excluded(
+        &self,
+        new: &Registration,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        let (server, now) = (new.server, self.0.world.clock.now());
+        if !self.0.with_map(|map| map.is_next_start(new)) {
+            return Ok(());
+        }
+        let exclusion = {
+            let mut leader = self.0.leader.lock();
+            if new.past != RestartState::Unbroken {
+                leader.exclusions.0.remove(&server);
+            }
+            let lasts = |cause| match cause {
+                _ if InternalBug::ReadmitStalledServer.is_enabled() => false,
+                Cause::Reported(_) => leader.peer_reports.is_reported(server, now),
+                Cause::Filled => !has_room(new.space),
+            };
+            let open = leader.exclusions.0.get(&server).filter(|it| it.last_heard.is_some());
+            open.filter(|it| now < it.until || lasts(it.cause)).copied()
+        };
+        let mut delay = None;
+        if let Some(Exclusion { incarnation, cause, .. }) = exclusion
+            && self.0.expire_and_check_chains(server, incarnation, deadline).await?
+        {
+            delay = Some(cause);
+        }
+        let mut leader = self.0.leader.lock();
+        leader.exclusions.0.entry(server).and_modify(|it| it.last_heard = delay.map(|_| now));
+        let Some(cause) = delay else {
+            leader.peer_reports.forget(server);
+            return Ok(());
+        };
+        Err(MapError::NotYet(format!(
+            "block server {server} stays out of its chains, because {}. It then returns by \
+             itself, or at once after a restart",
+            cause.explain()
+        )))
+    }
+}
+
+impl MapServer {
     /// Makes an incarnation stop serving and register again.
     pub(super) fn end_lease(
         &self,
@@ -229,47 +277,5 @@ impl MapServer {
             let mut rows = index.rows(map, server);
             rows.all(|row| row.chain.len() >= majority && row.replica(server).is_none())
         }))
-    }
-
-    /// Delays the registration of an excluded server, unless it was restarted or a chain needs it.
-    pub(super) async fn check_not_excluded(
-        &self,
-        new: &Registration,
-        deadline: Time,
-    ) -> Result<(), MapError> {
-        let (server, now) = (new.server, self.world.clock.now());
-        if !self.with_map(|map| map.is_next_start(new)) {
-            return Ok(());
-        }
-        let exclusion = {
-            let mut leader = self.leader.lock();
-            if new.past != RestartState::Unbroken {
-                leader.exclusions.0.remove(&server);
-            }
-            let lasts = |cause| match cause {
-                _ if InternalBug::ReadmitStalledServer.is_enabled() => false,
-                Cause::Reported(_) => leader.peer_reports.is_reported(server, now),
-                Cause::Filled => !has_room(new.space),
-            };
-            let open = leader.exclusions.0.get(&server).filter(|it| it.last_heard.is_some());
-            open.filter(|it| now < it.until || lasts(it.cause)).copied()
-        };
-        let mut delay = None;
-        if let Some(Exclusion { incarnation, cause, .. }) = exclusion
-            && self.expire_and_check_chains(server, incarnation, deadline).await?
-        {
-            delay = Some(cause);
-        }
-        let mut leader = self.leader.lock();
-        leader.exclusions.0.entry(server).and_modify(|it| it.last_heard = delay.map(|_| now));
-        let Some(cause) = delay else {
-            leader.peer_reports.forget(server);
-            return Ok(());
-        };
-        Err(MapError::NotYet(format!(
-            "block server {server} stays out of its chains, because {}. It then returns by \
-             itself, or at once after a restart",
-            cause.explain()
-        )))
     }
 }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use world::{Address, Time};
 
-use super::{MapServer, duplicates, machines, peer_reports::Symptom};
+use super::{MapServer, duplicates, exclusions::Excluder, machines, peer_reports::Symptom};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId, Volume},
@@ -44,7 +44,7 @@ impl MapService for MapServer {
         }
         self.with_processes(|processes| processes.check_not_running(&registration))?;
         self.check_new_directory(&registration)?;
-        self.check_not_excluded(&registration, deadline).await?;
+        Excluder(self).check_not_excluded(&registration, deadline).await?;
         self.check_not_in_maintenance(&registration, deadline).await?;
         let (server, space) = (registration.server, registration.space);
         let address = registration.address.clone();
@@ -165,12 +165,14 @@ impl MapService for MapServer {
         match notice {
             Notice::Stopping => self.decide_handover(sender, false),
             Notice::Stopped => self.remove_stopped(sender, deadline).await,
-            Notice::SlowPeer(peer) => self.note_peer_report(sender, peer, Symptom::Slow),
-            Notice::StalledPeer(peer) => self.note_peer_report(sender, peer, Symptom::Stalled),
-            Notice::UnreachablePeer(peer) => {
-                self.note_peer_report(sender, peer, Symptom::Unreachable)
+            Notice::SlowPeer(peer) => Excluder(self).note_peer_report(sender, peer, Symptom::Slow),
+            Notice::StalledPeer(peer) => {
+                Excluder(self).note_peer_report(sender, peer, Symptom::Stalled)
             }
-            Notice::DiskFilled => self.note_filled_disk(sender),
+            Notice::UnreachablePeer(peer) => {
+                Excluder(self).note_peer_report(sender, peer, Symptom::Unreachable)
+            }
+            Notice::DiskFilled => Excluder(self).note_filled_disk(sender),
             Notice::Fenced(session) => self.confirm_one_fence(sender, session),
             Notice::AbandonedJournal(session) => Ok(self.judge_abandoned_journal(session)),
             Notice::RunsEarlierRelease => self.note_earlier_release(sender),

@@ -27,7 +27,7 @@ pub(super) fn of_block_servers(answers: &[Answer<'_>]) -> Vec<Finding> {
         let node = server.node;
         match reply {
             Err(error) if server.up => {
-                unreachable.push(Finding::Unreachable { node, error: error.clone() })
+                unreachable.push(Finding::Unreachable { node, error: error.clone() });
             }
             Err(_) | Ok(None) => {}
             Ok(Some(report)) => {
