@@ -123,13 +123,16 @@ async fn leader_with_a_hung_disk_is_replaced() {
         }
         Ok(())
     });
-    // The followers commit this command. All later ones wait for the leader's disk.
-    cluster.add(2).await;
+    // The leader applies only what it has stored, so this command gets no reply.
+    let soon = cluster.world.clock.now() + std::time::Duration::from_millis(100);
+    cluster.host(leader).propose(number(0), soon).await.unwrap_err();
     let mut role = cluster.host(leader).role();
     let deadline = cluster.world.clock.now() + std::time::Duration::from_secs(30);
     let deposed = role.wait_for(|role| !role.is_ready_leader());
     assert!(cluster.world.until(deadline, deposed).await.is_ok(), "the leader stays");
-    assert_eq!(cluster.add(4).await, 7);
+    let refused = cluster.host(leader).propose(number(2), cluster.deadline()).await;
+    assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
+    assert_eq!(cluster.add(4).await, 5);
     thawed.set(()).unwrap();
-    cluster.applied(leader, 3).await;
+    cluster.applied(leader, 2).await;
 }

@@ -190,11 +190,12 @@ mod tests {
     }
 
     async fn wait_until(condition: impl AsyncFn() -> bool) {
-        let started = Instant::now();
-        while !condition().await {
-            assert!(started.elapsed() < DEADLINE);
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let poll = async {
+            while !condition().await {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(DEADLINE, poll).await.unwrap();
     }
 
     #[tokio::test]
