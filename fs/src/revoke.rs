@@ -79,7 +79,8 @@ impl Revoker {
         if revocation.scan_detected && !revocation.is_closing {
             self.writeback.start_flush_for_scan();
         }
-        join(self.writeback.flush_early(span), self.sharing.recall_span(span)).await;
+        let flush = self.ctx.watch_write_back(self.writeback.flush_early(span));
+        join(flush, self.sharing.recall_span(span)).await;
         if !is_downgrade {
             self.open_locks.acquire(span).await;
         }
@@ -95,7 +96,8 @@ impl Revoker {
         self.ctx.state.lock().gates.advance(revocation.gate, Stage::Closed);
         let releases_quota = !is_downgrade && has_quota_locks(span);
         let published = if releases_quota { self.quotas.publish_usage().await } else { Ok(()) };
-        if let Err(error) = published.and(self.writeback.flush_span(span).await) {
+        let flushed = self.ctx.watch_write_back(self.writeback.flush_span(span)).await;
+        if let Err(error) = published.and(flushed) {
             // Unflushed changes cannot be handed over. Recovery must replay the journal instead.
             self.ctx.fail(error);
         }

@@ -44,7 +44,7 @@ def two_hung_disks() -> Fault:
     return Fault(
         lambda: freeze("--freeze", "host2/data", "host3/data"),
         code="mount_waiting",
-        summary="client1",
+        summary="client.* is waiting for (?!a lock holder)",
         remedy="correct the other problems",
         repair=lambda *_: freeze("--unfreeze", "host2/data", "host3/data"),
         is_tolerated=False,

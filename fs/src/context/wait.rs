@@ -145,6 +145,22 @@ impl Context {
         self.wait(deadline, waiting_for, || self.last_write_back_progress(), pin!(work)).await
     }
 
+    /// Runs a write-back that has no deadline of its own. The mount counts as waiting while
+    /// write-back makes no progress.
+    pub(crate) async fn watch_write_back<T>(&self, work: impl Future<Output = T> + Send) -> T {
+        let (clock, mut work) = (&self.world.clock, Box::pin(work));
+        let started = clock.now();
+        loop {
+            let since = self.last_write_back_progress().map_or(started, |at| at.max(started));
+            let is_stalled = clock.now().since(since) >= STALL_THRESHOLD;
+            let _stall = is_stalled.then(|| self.outage.begin_stall(since, "a write-back"));
+            let wake = (since + STALL_THRESHOLD).max(clock.now() + CHECK_INTERVAL);
+            if let Ok(result) = self.world.until(wake, work.as_mut()).await {
+                return result;
+            }
+        }
+    }
+
     /// Runs `work` until `deadline`, or until a full timeout after `last_progress`.
     async fn wait<T>(
         &self,
