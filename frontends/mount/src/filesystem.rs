@@ -1,6 +1,7 @@
 //! Implements [`fuse::FileSystem`] on top of [`Fs`].
 
 mod attributes;
+mod links;
 mod locks;
 mod names;
 mod open;
@@ -32,7 +33,6 @@ use crate::{
     control,
     convert::{
         attributes_out, caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out,
-        rename_mode_in,
     },
     in_flight::InFlightIo,
     lock_owners::LockOwners,
@@ -309,16 +309,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn link(&self, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
-        let request = self.name_request(parent, name);
-        let link = |fs: Arc<Fs>| async move {
-            self.sessions.check_link(ino)?;
-            fs.link(ino_in(ino), ino_in(parent), name).await
-        };
-        let mut entry = self.change(&[ino, parent], link).await?;
-        self.announce_unconditional(&mut entry).await;
-        // The kernel would cache these attributes even if a revocation overtook the reply.
-        entry.valid_until = self.world.clock.now();
-        Ok(self.created_entry(request, &entry))
+        links::link(self, ino, parent, name).await
     }
 
     async fn unlink(&self, parent: Ino, name: &[u8]) -> Result<()> {
@@ -334,25 +325,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn rename(&self, from: (Ino, &[u8]), to: (Ino, &[u8]), flags: RenameFlags) -> Result<()> {
-        let mode = rename_mode_in(flags)?;
-        let (old, new) = (ino_in(from.0), ino_in(to.0));
-        let rename = |fs: Arc<Fs>| async move {
-            self.sessions.check_rename(&fs, old, from.1).await?;
-            if flags.exchange {
-                self.sessions.check_rename(&fs, new, to.1).await?;
-            }
-            fs.rename_inodes((old, from.1), (new, to.1), mode).await
-        };
-        let inodes = self.change(&[from.0, to.0], rename).await?;
-        self.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
-        if let Some((source, target)) = inodes {
-            let mut paths = self.monitor.paths.lock();
-            paths.renamed(ino_out(source), to);
-            if let Some(target) = target.filter(|_| flags.exchange) {
-                paths.renamed(ino_out(target), from);
-            }
-        }
-        Ok(())
+        links::rename(self, from, to, flags).await
     }
 
     async fn rename_whiteout(
@@ -362,16 +335,7 @@ impl FileSystem for MountedFs {
         flags: RenameFlags,
         caller: Caller,
     ) -> Result<()> {
-        let mode = rename_mode_in(flags)?;
-        let (old, new) = (ino_in(from.0), ino_in(to.0));
-        let rename = |fs: Arc<Fs>| async move {
-            self.sessions.check_rename(&fs, old, from.1).await?;
-            fs.rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
-        };
-        self.change(&[from.0, to.0], rename).await?;
-        // The kernel drops its entry for the old name, as after any rename.
-        self.names.lock().renamed(from, to, false, self.world.clock.now());
-        Ok(())
+        links::rename_whiteout(self, from, to, flags, caller).await
     }
 
     async fn open(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
