@@ -29,6 +29,8 @@ const MAX_LISTED_FILES: usize = 1000;
 pub(crate) struct SessionLoss {
     /// The inodes with lost changes, each with its generation if that is known.
     pub(crate) changes: BTreeMap<u64, Option<u64>>,
+    /// The new entries of [`Table::losses_below`].
+    pub(crate) below: BTreeMap<(u64, u64), Option<u64>>,
     /// The handles through which lost advisory locks were taken.
     pub(crate) lock_handles: BTreeSet<u64>,
     /// The open inodes that no longer exist.
@@ -71,6 +73,15 @@ impl Table {
     fn faults_of(&self, ino: u64) -> impl Iterator<Item = (u64, LossKind)> {
         let faults = self.faults.range((ino, 0)..=(ino, u64::MAX));
         faults.map(|((_, handle), kind)| (*handle, *kind))
+    }
+
+    /// Counts the loss of `ino` as reported, and returns it.
+    fn report(&mut self, ino: u64) -> Option<Option<u64>> {
+        let lost = self.unreported.remove(&ino)?;
+        if self.unreported.is_empty() {
+            self.losses_below.clear();
+        }
+        Some(lost)
     }
 
     fn add_fault(&mut self, ino: u64, handle: u64, kind: LossKind) {
@@ -149,12 +160,8 @@ impl Descriptors {
         ino: Ino,
         generation: impl FnOnce() -> Option<u64>,
     ) -> bool {
-        let lost = self.after_loss(|table| table.unreported.remove(&ino.0)).flatten();
+        let lost = self.after_loss(|table| table.report(ino.0)).flatten();
         lost.is_some_and(|lost| may_be_same_file(lost, generation()))
-    }
-
-    pub(crate) fn add_loss_below(&self, directory: Ino, generation: Option<u64>, lost: Ino) {
-        self.table.lock().losses_below.insert((directory.0, lost.0), generation);
     }
 
     /// Whether the tree of `directory` has lost changes that were not reported. True only once.
@@ -185,7 +192,10 @@ impl Descriptors {
             let worst = affected.entry(ino).or_insert(kind);
             *worst = kind.max(*worst);
         }
-        table.unreported.extend(&loss.changes);
+        let Table { losses_below, unreported, .. } = &mut *table;
+        losses_below.retain(|(_, lost), _| unreported.contains_key(lost));
+        losses_below.extend(&loss.below);
+        unreported.extend(&loss.changes);
         table.has_unreported_loss |= !loss.changes.is_empty();
         self.has_lost.fetch_or(!affected.is_empty() || !loss.deleted.is_empty(), Ordering::AcqRel);
         affected
@@ -380,6 +390,12 @@ mod tests {
         descriptors
     }
 
+    fn loss_below(directory: u64, lost: Ino) -> SessionLoss {
+        let (changes, below) =
+            ([(lost.0, Some(5))].into(), [((directory, lost.0), Some(1))].into());
+        SessionLoss { changes, below, ..SessionLoss::default() }
+    }
+
     #[test]
     fn lost_changes_fail_only_earlier_writers() {
         let descriptors = after_lost_changes();
@@ -401,10 +417,24 @@ mod tests {
     }
 
     #[test]
+    fn reported_loss_guards_no_directory() {
+        let descriptors = after_lost_changes();
+        descriptors.apply(&loss_below(2, FILE));
+        descriptors.apply(&loss_below(3, Ino(8)));
+        assert!(descriptors.take_unreported(FILE, || None));
+        // The file loses changes again, in another directory.
+        descriptors.apply(&loss_below(4, FILE));
+        assert!(!descriptors.take_loss_below(Ino(2), None));
+        assert_eq!(descriptors.export().losses_below.len(), 2);
+        assert!([FILE, Ino(8)].iter().all(|ino| descriptors.take_unreported(*ino, || None)));
+        assert_eq!(descriptors.export().losses_below, []);
+    }
+
+    #[test]
     fn import_restores_an_export() {
         let (old, new) = (after_lost_changes(), Descriptors::default());
-        old.add_loss_below(Ino(2), Some(1), FILE);
-        old.add_loss_below(Ino(3), Some(1), FILE);
+        old.apply(&loss_below(2, FILE));
+        old.apply(&loss_below(3, FILE));
         new.import(old.export());
         assert_eq!((new.export(), new.losses()), (old.export(), old.losses()));
         assert!(new.check(FILE, 2 | WRITABLE).is_err());

@@ -5,7 +5,7 @@ use fs::{Fs, InodeNo, Kind};
 use fuse::Ino;
 
 use super::{FsResult, LOST_DESCRIPTOR, Sessions};
-use crate::convert::ino_out;
+use crate::{convert::ino_out, descriptors::SessionLoss};
 
 impl Sessions {
     /// Fails if `name` in `parent` must not be renamed.
@@ -30,11 +30,13 @@ impl Sessions {
         if has_lost { Err(LOST_DESCRIPTOR) } else { Ok(()) }
     }
 
-    /// Makes the next rename of each directory on the path of `lost` fail.
-    pub(super) fn guard_directories_of(&self, lost: Ino) {
-        let directories = self.monitor.paths.lock().directories_of(lost);
-        for directory in directories {
-            self.descriptors.add_loss_below(directory, self.generation(directory), lost);
+    /// Makes `loss` fail the next rename of each directory on the paths of its changes.
+    pub(super) fn guard_directories(&self, loss: &mut SessionLoss) {
+        for lost in loss.changes.keys() {
+            let directories = self.monitor.paths.lock().directories_of(Ino(*lost));
+            for directory in directories {
+                loss.below.insert((directory.0, *lost), self.generation(directory));
+            }
         }
     }
 }

@@ -37,7 +37,7 @@ impl Sessions {
             deleted: deleted.into_iter().map(|ino| ino_out(ino).0).collect(),
             ..SessionLoss::default()
         };
-        loss.changes.keys().for_each(|ino| self.guard_directories_of(Ino(*ino)));
+        self.guard_directories(&mut loss);
         let locked = lost.locks.iter().copied().map(ino_out).collect();
         let mappable = self.lost_locks.find_mappable(locked).await;
         let mappable = mappable.unwrap_or_else(|| self.lookups.open_files().into_iter().collect());
@@ -61,9 +61,10 @@ impl Sessions {
 
     /// Records that a write from a mapping of `ino` was lost, in an outage or with its session.
     pub(super) fn note_lost_mapped_write(&self, ino: Ino) {
-        self.guard_directories_of(ino);
         let generation = self.generation(ino);
-        let loss = SessionLoss { changes: [(ino.0, generation)].into(), ..SessionLoss::default() };
+        let mut loss =
+            SessionLoss { changes: [(ino.0, generation)].into(), ..SessionLoss::default() };
+        self.guard_directories(&mut loss);
         self.report(&self.descriptors.apply(&loss));
     }
 
