@@ -6,11 +6,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobSpec, Program};
+use super::{JobSpec, Program, mounts::MOUNTS};
 use crate::{data::input::limit::MAX_RECORD_PROPERTY, error::Error};
 
 /// The newest spec version that workers of this release run. Version 4 workers report 0.
-pub(crate) const SPEC_VERSION: u32 = 6;
+pub(crate) const SPEC_VERSION: u32 = 7;
+/// The first spec version whose workers know the submitter's mounts.
+const MOUNTS_VERSION: u32 = 7;
+/// The first spec version whose workers limit the length of records, and can omit their keys.
+const RECORD_SETTINGS_VERSION: u32 = 6;
 /// The first spec version whose workers decode the envelope.
 pub(crate) const ENVELOPE_VERSION: u32 = 5;
 /// The property that holds the spec version that a job requires.
@@ -40,9 +44,12 @@ impl JobSpec {
 
     /// The spec version that a worker must report to take part in the job.
     pub(crate) fn required_version(&self) -> u32 {
+        if self.properties.contains_key(MOUNTS) {
+            return MOUNTS_VERSION;
+        }
         let omits_key = matches!(&self.program, Program::Streaming(program) if program.omits_key);
         if omits_key || self.properties.contains_key(MAX_RECORD_PROPERTY) {
-            return SPEC_VERSION;
+            return RECORD_SETTINGS_VERSION;
         }
         let has_escapes = |path: &String| *fs::path::unescape(path) != *path.as_bytes();
         let is_required = self.properties.contains_key(REQUIRED_VERSION)
@@ -98,6 +105,17 @@ mod tests {
         assert_eq!(version("-D plumeria.record.max.bytes=1m"), 6);
         let omit_key = "-inputformat KeyValueTextInputFormat -D stream.map.input.ignoreKey=true";
         assert_eq!(version(omit_key), 6);
+    }
+
+    #[test]
+    fn mount_of_a_directory_excludes_version_6_workers() {
+        for (root, version) in [("", 0), ("/team", 7)] {
+            let (mut spec, mut mounts) = (JobSpec::default(), crate::internal::Mounts::default());
+            mounts.add("/mnt".to_owned(), root.to_owned());
+            crate::internal::set_mounts(&mut spec, &mounts);
+            assert_eq!(spec.required_version(), version);
+            assert_eq!(JobSpec::decode(&spec.encode()).unwrap(), spec);
+        }
     }
 
     #[test]

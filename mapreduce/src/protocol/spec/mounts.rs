@@ -4,7 +4,7 @@ use super::JobSpec;
 use crate::{data::input::links::Mounts, error::Error};
 
 /// The property that holds the mounts as JSON, unless [`JobSpec::mountpoint`] describes them.
-const MOUNTS: &str = "plumeria.job.mounts";
+pub(super) const MOUNTS: &str = "plumeria.job.mounts";
 
 /// Makes the links in the input of `spec` mean what they mean in `mounts`.
 pub fn set_mounts(spec: &mut JobSpec, mounts: &Mounts) {
