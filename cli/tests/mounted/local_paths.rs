@@ -55,3 +55,14 @@ fn namespace_covered_and_moved_files_are_not_used() {
         cd $top; quotas";
     assert_ne!(with_bind_mount(script), "/team");
 }
+
+#[test]
+fn namespace_jobs_read_no_covered_files() {
+    let script = "echo covered > home/dir/file; mount -t tmpfs none home/dir
+        mkdir home/links; ln -s ../dir/file home/links/link
+        for input in home 'home/d*/file' home/links; do
+            refused 'is mounted there' count \"$input\" mnt/out
+        done
+        count home/in mnt/a; count mnt/team/dir home/b";
+    assert_eq!(with_bind_mount(script), "mine\ncovered");
+}

@@ -37,6 +37,26 @@ impl VolumePath {
         let inside = format!("/{}", inside.trim_matches('/'));
         Ok(Some(Self { mount, root, inside }))
     }
+
+    /// The paths of the volume that other mounts hide in this mount.
+    pub fn covered_paths(&self) -> Outcome<Vec<String>> {
+        let rows =
+            world::mount_table::rows().or_fail(Kind::Failed, || "cannot list the mounts".into())?;
+        let mut covered = Vec::new();
+        for row in rows {
+            let path = &row.mounted.path;
+            if let Ok(rest) = path.strip_prefix(&self.mount.mountpoint)
+                && mount_table::containing(path)?.as_ref() != Some(&self.mount)
+            {
+                covered.push(format!(
+                    "{}/{}",
+                    self.root,
+                    fs::path::escape(rest.as_os_str().as_bytes())
+                ));
+            }
+        }
+        Ok(covered)
+    }
 }
 
 /// Only the daemon knows the path of a bound directory: after a rename on another mount, the kernel's

@@ -2,6 +2,7 @@
 //! a mount, or to absolute local paths. A path may be given as a `file:` URI.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsStr,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -60,6 +61,7 @@ impl JobPaths {
         let client = client.on_volume(Some(volume));
         let (mut found, mut mounts) = (Vec::new(), Mounts::default());
         mounts.add(escape(&output_location.mount.mountpoint), output_location.root);
+        let mut input_mounts = BTreeSet::new();
         for input in inputs {
             let location = locate(input)?;
             if location.mount != output_location.mount && location.mount.origin()? != origin {
@@ -68,6 +70,9 @@ impl JobPaths {
                     input.display(),
                     output.display()
                 )));
+            }
+            if input_mounts.insert(location.mount.mountpoint.clone()) {
+                location.covered_paths()?.into_iter().for_each(|path| mounts.cover(path));
             }
             mounts.add(escape(&location.mount.mountpoint), location.root);
             found.push(location.inside);

@@ -9,7 +9,7 @@ use fs::{
 
 use super::{
     glob::{MAX_ALTERNATIVES, alternatives, is_pattern, matches},
-    links::{Mounts, follow},
+    links::{Mounts, covered_error, follow},
 };
 use crate::{
     data::files::{DirEntry, Files, Stat},
@@ -45,7 +45,9 @@ pub(crate) async fn input_files(
     inputs: &[String],
     options: InputOptions<'_>,
 ) -> Result<Vec<InputFile>, Error> {
-    let mut search = Search { files, options, found: Vec::new(), hidden: 0, special: Vec::new() };
+    let covered = options.mounts.covered_inodes(files).await?;
+    let mut search =
+        Search { files, options, covered, found: Vec::new(), hidden: 0, special: Vec::new() };
     // The inputs without files, and the number of hidden names in those inputs.
     let (mut empty, mut hidden) = (Vec::new(), 0);
     for input in inputs {
@@ -91,6 +93,8 @@ fn list(paths: &[String]) -> String {
 struct Search<'a> {
     files: &'a dyn Files,
     options: InputOptions<'a>,
+    /// The inodes on which the submitter has mounted something else.
+    covered: BTreeSet<InodeNo>,
     found: Vec<InputFile>,
     /// Number of hidden names skipped in the current input.
     hidden: usize,
@@ -189,6 +193,7 @@ impl Search<'_> {
             let broken =
                 |reason: &str| Error::Input { path: path.clone(), reason: reason.to_owned() };
             match kind {
+                _ if self.covered.contains(&ino) => return Err(covered_error(path)),
                 Kind::File => self.found.push(InputFile { ino, size, path }),
                 Kind::Directory if depth > 0 && !self.options.nested => {
                     return Err(Error::Spec(format!(

@@ -1,7 +1,9 @@
 //! Resolves symbolic links in input paths. The file system leaves link resolution to the kernel,
 //! which jobs bypass.
 
-use fs::Kind;
+use std::collections::BTreeSet;
+
+use fs::{InodeNo, Kind};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -15,7 +17,11 @@ const MAX_LINKS: usize = 40;
 /// The submitter's mounts, which give links their meaning. Without any, absolute targets count from
 /// the root of the file system.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Mounts(Vec<Mount>);
+pub struct Mounts {
+    mounts: Vec<Mount>,
+    /// The paths in the file system that other mounts hide from the submitter.
+    covered: BTreeSet<String>,
+}
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Mount {
@@ -28,33 +34,54 @@ impl Mounts {
     /// Adds a mount of the directory `root`, which is empty for the whole volume.
     pub fn add(&mut self, mountpoint: String, root: String) {
         let mount = Mount { mountpoint, root };
-        if !self.0.contains(&mount) {
-            self.0.push(mount);
+        if !self.mounts.contains(&mount) {
+            self.mounts.push(mount);
         }
+    }
+
+    /// Notes that another mount hides `path` of the file system.
+    pub fn cover(&mut self, path: String) {
+        self.covered.insert(path);
+    }
+
+    /// The hidden inodes, except those that the job cannot reach anyway.
+    pub(crate) async fn covered_inodes(
+        &self,
+        files: &dyn Files,
+    ) -> Result<BTreeSet<InodeNo>, Error> {
+        let mut inodes = BTreeSet::new();
+        for path in &self.covered {
+            match files.stat(path).await {
+                Ok(stat) => inodes.extend(stat.map(|stat| stat.ino)),
+                Err(fs::Error::NotDirectory | fs::Error::NotPermitted) => {}
+                Err(error) => return Err(Error::files(format!("looking up {path}"), error)),
+            }
+        }
+        Ok(inodes)
     }
 
     /// The first mount point of the whole volume; empty if there is none.
     #[must_use]
     pub fn whole_volume(&self) -> &str {
-        self.0.iter().find(|it| it.root.is_empty()).map_or("", |it| &it.mountpoint)
+        self.mounts.iter().find(|it| it.root.is_empty()).map_or("", |it| &it.mountpoint)
     }
 
     /// Whether [`Self::whole_volume`] describes all mounts.
     pub(crate) fn is_simple(&self) -> bool {
-        self.0.iter().all(|it| it.mountpoint == self.whole_volume())
+        self.covered.is_empty() && self.mounts.iter().all(|it| it.mountpoint == self.whole_volume())
     }
 
     /// Whether `..` of `directory` can be outside the file system.
     fn is_top(&self, directory: &str) -> bool {
-        self.0.iter().any(|it| it.root == directory && it.mountpoint != "/")
+        self.mounts.iter().any(|it| it.root == directory && it.mountpoint != "/")
     }
 
     /// Converts a path on the submitter's host to a path in the file system.
     fn translate(&self, path: &str) -> Option<String> {
-        if self.0.is_empty() {
+        if self.mounts.is_empty() {
             return Some(path.to_owned());
         }
-        let inside = self.0.iter().filter_map(|mount| {
+        let inside = self.mounts.iter().filter_map(|mount| {
             let rest = path.strip_prefix(mount.mountpoint.trim_end_matches('/'))?;
             (rest.is_empty() || rest.starts_with('/')).then_some((&mount.root, rest))
         });
@@ -70,6 +97,7 @@ pub(crate) async fn follow(
 ) -> Result<Option<Stat>, Error> {
     match lookup(files, path).await? {
         Some(Stat { kind: Kind::Symlink, .. }) | None => {}
+        Some(_) if !mounts.covered.is_empty() => {}
         found => return Ok(found),
     }
     let parts = |path: &str| path.split('/').rev().map(str::to_owned).collect::<Vec<_>>();
@@ -89,6 +117,9 @@ pub(crate) async fn follow(
             _ => {}
         }
         let next = format!("{at}/{part}");
+        if mounts.covered.contains(&next) {
+            return Err(covered_error(next));
+        }
         let Some(stat) = lookup(files, &next).await? else { return Ok(None) };
         if stat.kind != Kind::Symlink {
             at = next;
@@ -112,6 +143,11 @@ pub(crate) async fn follow(
         }
     }
     lookup(files, if at.is_empty() { "/" } else { &at }).await
+}
+
+pub(super) fn covered_error(path: String) -> Error {
+    let reason = "another file system is mounted there; unmount it, or choose inputs that avoid it";
+    Error::Input { path, reason: reason.to_owned() }
 }
 
 async fn lookup(files: &dyn Files, path: &str) -> Result<Option<Stat>, Error> {
