@@ -18,16 +18,19 @@ use crate::{
             BITMAP_BITS, Extent, ExtentKind, InodeNo, LOCK_NEW_INODE_SEGMENT,
             LOCK_NEW_SPACE_SEGMENT, MAX_CLASS, SEGMENTS, SegmentNo, class_slots,
         },
-        inode::Inode,
+        inode::{FileType, Inode},
         quota::RESERVED_SEGMENT,
         version::Version,
     },
     search::{Search, Segments},
+    span::inodes_in,
     txn::{Access, Effect, Need, PageKind, Stop, Tx, driver::Driver},
 };
 
 /// The most free inodes that are examined to find one whose lock is held.
 const MAX_CANDIDATES: u32 = 64;
+/// The most directories whose locks are released after their segment was taken.
+const MAX_RELEASED_DIRECTORIES: usize = 64;
 
 const INODE_SEGMENTS: Segments =
     Segments { count: SEGMENTS, bitmaps: |it| (it.inode_map(), 2 * PAGE) };
@@ -190,7 +193,9 @@ impl SegmentAllocator {
                 continue;
             }
             let span = segment.inode_locks();
+            let only_read = self.shared_directories_in(span);
             let Some(_pin) = self.ctx.try_acquire(span).await? else { continue };
+            self.release_later(only_read);
             self.adopt_orphans_in(segment).await?;
             if !self.has_free_inodes(segment).await? {
                 continue;
@@ -202,6 +207,32 @@ impl SegmentAllocator {
             return Ok(());
         }
         Err(Error::NoSpace)
+    }
+
+    /// The locks of the oldest directories under `span` that this mount has only read. They must not
+    /// stay exclusive with their segment, because a silent session cannot forfeit such a lock.
+    fn shared_directories_in(&self, span: Span) -> Vec<Name> {
+        let Some(range) = inodes_in(span).filter(|_| self.ctx.outage.timeout().is_some()) else {
+            return Vec::new();
+        };
+        let state = self.ctx.state.lock();
+        let cached = state.cache.inodes_in(range);
+        cached
+            .filter(|(_, it)| it.inode.file_type() == Some(FileType::Directory))
+            .map(|(ino, _)| ino.lock())
+            .filter(|name| self.ctx.locks.granted(*name, Mode::Exclusive).is_none())
+            .take(MAX_RELEASED_DIRECTORIES)
+            .collect()
+    }
+
+    /// Releases `names` once the running operations have unpinned them.
+    fn release_later(&self, names: Vec<Name>) {
+        for name in names {
+            let locks = Arc::clone(&self.ctx.locks);
+            // After an error, the lock ends with the session.
+            let release = async move { drop(locks.give_up(Span::one(name)).await) };
+            self.ctx.world.spawn("release directory", release);
+        }
     }
 
     /// Pins `lock`, which excludes a file system check while a segment is being taken. The check

@@ -18,6 +18,7 @@ mod durability;
 mod failures;
 mod follow;
 mod follow_deleted;
+mod forfeiture;
 mod format;
 mod fsck;
 mod handover;
