@@ -233,10 +233,13 @@ impl Connector {
             clerk.outlast_outages(policy.retention);
             fs.set_outage_timeout(policy.timeout);
         }
-        // The file system requests an inode lock before every use, so idle ones can be released.
+        // The file system requests an inode lock before every use, so it can lose unused ones.
         let first = Name::new(LOCK_INODES, 0, 0);
         if let Some(inodes) = Span::new(first, Name::new(LOCK_INODES + 1, 0, 0)) {
             clerk.release_idle_locks(IDLE_LOCK_TIMEOUT, inodes);
+            if self.outage_policy.is_some_and(|policy| !policy.retention.is_zero()) {
+                lockservice::internal::allow_forfeiture(&clerk, inodes);
+            }
         }
         let hook_task = self.hooks.connected(&clerk, &disk, &fs).await;
         Ok(Connection { fs, clerk, hook_task })

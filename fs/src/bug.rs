@@ -291,6 +291,16 @@ world::seeded_bugs! {
             "a read replica keeps its cache across a restore",
             Test("replica_follows_restores")
         ),
+        ForfeitedCacheKept(
+            "forfeited-cache-kept",
+            "a mount keeps what it has cached under a lock that was taken from its silent session",
+            Test("cluster_schedules_outlast_outages")
+        ),
+        ForfeitedFileStaysOpen(
+            "forfeited-file-stays-open",
+            "a session resumes although another mount may have freed a file that it has open",
+            Test("open_file_is_forfeited_only_with_its_open_lock")
+        ),
         SnapshotNameCached(
             "snapshot-name-cached",
             "the kernel may cache the name of a snapshot, which a later one can get",

@@ -11,6 +11,7 @@ use lockservice::{Mode, Span};
 
 use crate::{
     barrier::Barrier,
+    bug::InternalBug,
     coherence::{advisory::Advisory, invalidate::Invalidator, open_files::OpenLocks},
     context::Context,
     layout::{
@@ -20,7 +21,7 @@ use crate::{
     },
     quota::Quotas,
     sharing::Sharing,
-    span::has_only_open_locks,
+    span::{has_only_open_locks, inodes_in},
     state::gates::Stage,
     writeback::Writeback,
 };
@@ -63,6 +64,39 @@ impl Revoker {
         if span != Span::one(LOCK_BARRIER) {
             self.revoke_cached(span, keep).await;
         }
+    }
+
+    /// Drops what is cached under shared inode locks that were taken while the lease had lapsed.
+    /// Returns `false` if a revocation would have had to do more before the release.
+    ///
+    /// Such a lock covers no change, loan or local advisory lock: a downgrade ends all three.
+    pub(crate) async fn forfeit(&self, span: Span) -> bool {
+        let referenced = {
+            let mut state = self.ctx.state.lock();
+            let may_be_freed = |ino: InodeNo| {
+                ino != InodeNo::ROOT
+                    && self.ctx.locks.granted(ino.open_lock(), Mode::Shared).is_none()
+                    && !InternalBug::ForfeitedFileStaysOpen.is_enabled()
+            };
+            if inodes_in(span)
+                .is_some_and(|range| state.open_files.open_in(range).any(may_be_freed))
+                || !state.is_idle(span)
+            {
+                return false;
+            }
+            // The gate invalidates the loads in flight.
+            let gate = state.gates.open(span, None);
+            state.gates.advance(gate, Stage::Finished);
+            if !InternalBug::ForfeitedCacheKept.is_enabled() {
+                state.drop_span(span);
+            }
+            state.open_files.referenced_in(span).collect()
+        };
+        let kernel = self.ctx.kernel.read().clone();
+        if let Some(kernel) = kernel {
+            self.invalidator.invalidate_inodes(&*kernel, referenced).await;
+        }
+        true
     }
 
     /// Flushes what `span` protects, and drops it from the caches unless `keep` is given.

@@ -166,6 +166,11 @@ world::seeded_bugs! {
             "a waiter that was cut off itself expires a silent holder at once",
             Test("waiter_that_was_cut_off_gives_the_holder_a_lease")
         ),
+        RenewalHidesForfeiture(
+            "renewal-hides-forfeiture",
+            "a session renews before it has dropped the locks that were taken from it",
+            Test("cluster_schedules_outlast_outages")
+        ),
         SilentHolderBlocks(
             "silent-holder-blocks",
             "a silent session is kept although another one waits for its lock",

@@ -10,6 +10,7 @@ pub(crate) mod api;
 mod cancel;
 mod closing;
 mod effects;
+pub(crate) mod forfeiture;
 mod held;
 #[cfg(test)]
 mod lease_tests;
@@ -129,6 +130,8 @@ struct Shared {
     report: Mutex<String>,
     /// Wakes the renewal task.
     renew: Notify,
+    /// Wakes the task that resumes the session.
+    renewal_refused: Notify,
     /// One link per shard, indexed by shard number.
     links: Mutex<Vec<Arc<ShardLink>>>,
     relay: Mutex<relay::RelayLink>,
@@ -147,6 +150,8 @@ struct State {
     advisory_waiters: BTreeMap<Ticket, oneshot::Sender<Result<LockOutcome, Error>>>,
     /// Dead sessions for which a recovery task is running.
     recovering: BTreeSet<SessionId>,
+    /// How often forfeited locks were dropped. An older stream may still report them as granted.
+    forfeitures: u64,
 }
 
 /// A result on its way to a caller. A grant carries its [`Pin`], which unpins on drop if the caller
@@ -173,6 +178,10 @@ pub struct NoopHolder;
 impl Holder for NoopHolder {
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
     fn expired(&self) {}
+
+    async fn forfeit(&self, _: Span) -> bool {
+        true
+    }
 
     fn uses_relay(&self) -> bool {
         false

@@ -8,6 +8,7 @@ use world::fuzz::{Decoder, join, split};
 use crate::{
     protocol::{
         convert::{self, Decoded, groups, registry},
+        forfeiture::{Forfeited, Resume},
         message::{Command, Reply},
         name::SessionId,
         proto::{self, ask::Ask, command::Command as Request},
@@ -109,7 +110,13 @@ fn retention(input: &[u8]) -> Option<()> {
 fn retention_samples() -> Vec<Vec<u8>> {
     let (session, retention) = (SessionId(2), std::time::Duration::from_secs(900));
     let silence = RetentionCommand::Silence { silent: vec![session], resumed: vec![SessionId(1)] };
-    vec![RetentionCommand::Retain { session, retention }.encode(), silence.encode()]
+    let forfeitable = crate::Span::one(crate::Name(1));
+    let resume = RetentionCommand::Resume(Resume { session, forfeitable, seen: 1 });
+    let locks = Forfeited { revision: 1, spans: vec![forfeitable] };
+    let forfeit = RetentionCommand::Forfeit { session, locks };
+    [RetentionCommand::Retain { session, retention }, silence, resume, forfeit]
+        .map(|it| it.encode())
+        .into()
 }
 
 fn checkpoint(input: &[u8]) -> Option<()> {

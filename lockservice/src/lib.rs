@@ -52,3 +52,12 @@ pub use protocol::{
 pub use registry::Registry;
 pub use server::{Server, engine};
 pub use table::Table;
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{
+        clerk::forfeiture::allow_forfeiture,
+        protocol::forfeiture::{Forfeited, Resume},
+    };
+}

@@ -14,6 +14,7 @@ pub(crate) mod access;
 pub mod advisory;
 pub(crate) mod convert;
 pub(crate) mod error;
+pub(crate) mod forfeiture;
 pub(crate) mod group;
 pub mod message;
 pub(crate) mod name;

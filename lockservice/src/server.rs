@@ -7,6 +7,7 @@ mod crash;
 pub mod engine;
 mod events;
 mod expiry;
+mod forfeiture;
 mod groups;
 pub mod leases;
 mod marks;

@@ -12,6 +12,7 @@ mod check;
 mod checkpoint;
 mod chunks;
 mod directory;
+mod forfeiture;
 mod groups;
 mod hold;
 mod list;
@@ -48,6 +49,7 @@ pub(crate) use retention::Retention;
 use crate::{
     bug::{self, Bug},
     protocol::{
+        forfeiture::Forfeited,
         group::{LockGroup, MoveId, Shard},
         message::{Client, Command, Event, LockOp, Reply, Seq, Ticket},
         name::{Grant, Held, SessionId, Span},
@@ -107,6 +109,9 @@ struct Session {
     newest: Grant,
     state: State,
     retention: Retention,
+    /// The names whose shared locks the session may forfeit.
+    forfeitable: Option<Span>,
+    forfeited: Forfeited,
     /// The last batch of registry operations.
     tree_seq: Seq,
     /// The results of that batch, kept for retries.

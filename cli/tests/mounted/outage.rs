@@ -52,6 +52,18 @@ fn silent_mount_resumes() {
 }
 
 #[test]
+fn silent_mount_forfeits_what_it_has_read() {
+    let log = run("a_silent_mount_forfeits_what_it_has_read", "defaults");
+    assert!(log.contains("session resumed") && !log.contains("reconnected"), "{log}");
+}
+
+#[test]
+fn silent_mount_loses_its_session_with_an_open_file() {
+    let log = run("a_silent_mount_loses_an_open_file", "defaults");
+    assert!(log.contains("still needed was taken") && !log.contains("session resumed"), "{log}");
+}
+
+#[test]
 fn lost_session_fails_only_what_it_lost() {
     let log = run("a_lost_session_fails_only_what_it_lost", "defaults");
     for (path, loss) in [

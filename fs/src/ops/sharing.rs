@@ -69,6 +69,10 @@ impl Holder for Fs {
         self.revoker.revoke(span, keep).await;
     }
 
+    async fn forfeit(&self, span: Span) -> bool {
+        self.revoker.forfeit(span).await
+    }
+
     fn expired(&self) {
         self.ctx.fail(Error::Expired);
     }

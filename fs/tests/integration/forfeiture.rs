@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lockservice::{Locks as _, Mode};
+use lockservice::{Holder as _, Locks as _, Mode, Span};
 
-use crate::common::{ROOT, Volume};
+use crate::common::{ROOT, Volume, two_without_loans};
 
 #[tokio::test]
 async fn directory_that_was_only_read_does_not_stay_exclusive_with_its_segment() {
@@ -24,4 +24,17 @@ async fn directory_that_was_only_read_does_not_stay_exclusive_with_its_segment()
         clock.sleep(Duration::from_millis(5)).await;
     }
     assert!(mount.clerk.held(dir.lock(), Mode::Exclusive).is_some());
+}
+
+#[tokio::test]
+async fn open_file_is_forfeited_only_with_its_open_lock() {
+    let (_volume, a, b) = two_without_loans().await;
+    let file = a.file(ROOT, "file", b"text").await;
+    let lock = Span::one(file.lock());
+    b.fs.open(file, false).await.unwrap();
+    assert!(!b.fs.forfeit(lock).await);
+    // A revocation takes the open lock.
+    b.clerk.give_up(lock).await.unwrap();
+    b.fs.getattr(file).await.unwrap();
+    assert!(b.fs.forfeit(lock).await);
 }

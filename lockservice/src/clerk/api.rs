@@ -163,6 +163,13 @@ pub trait Holder: Send + Sync {
     /// and dirty state cannot be written.
     fn expired(&self);
 
+    /// Drops what is cached under shared locks that the service has already taken from the silent
+    /// session. Must not wait for the lease. With `false`, the session ends instead.
+    #[doc(hidden)]
+    async fn forfeit(&self, _span: Span) -> bool {
+        false
+    }
+
     /// Whether the holder exchanges requests with other sessions; see [`crate::relay`].
     fn uses_relay(&self) -> bool {
         false

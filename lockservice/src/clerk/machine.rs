@@ -457,6 +457,15 @@ impl Machine {
         effects
     }
 
+    /// Forgets locks that the service has taken. Returns `false` during a transfer, which relies on
+    /// every lock.
+    pub(crate) fn forfeit(&mut self, spans: &[Span]) -> bool {
+        for span in spans {
+            self.held.remove(*span);
+        }
+        self.paused_kinds.is_empty()
+    }
+
     /// Handles an event from `shard`.
     pub fn event(&mut self, shard: Shard, event: Event) -> Vec<Effect> {
         if self.end_reason.is_some() || self.follows_stale_snapshot(shard, &event) {

@@ -144,6 +144,7 @@ impl Clerk {
             state: Mutex::default(),
             report: Mutex::default(),
             renew: Notify::new(),
+            renewal_refused: Notify::new(),
             links: Mutex::default(),
             relay: Mutex::default(),
             tasks: Mutex::default(),

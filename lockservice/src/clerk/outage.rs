@@ -2,7 +2,7 @@
 //!
 //! A clerk in jeopardy reports no lock as held, and makes acquires wait. It keeps its state, and
 //! keeps renewing. A renewal succeeds only if the session never expired, so all of its locks were
-//! held throughout.
+//! held throughout, except those that it has [forfeited](super::forfeiture) and dropped.
 
 use std::{
     pin::pin,
@@ -16,7 +16,7 @@ use super::{Clerk, RPC_TIMEOUT, Shared};
 use crate::protocol::error::Error;
 
 /// The pause before the retention is requested again from a service that was unreachable.
-const RETAIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const RETAIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Clerk {
     /// Makes the session outlast the end of its lease. From now on, calls without an explicit
@@ -77,7 +77,7 @@ impl Shared {
     /// Called when a renewal has ended the jeopardy that began at `since`.
     pub(super) fn on_resumed(&self, since: Time) {
         let seconds = self.world.clock.now().since(since).as_secs();
-        tracing::warn!(session = self.session.0, seconds, "the session resumed with all its locks");
+        tracing::warn!(session = self.session.0, seconds, "the session resumed");
         // The old streams may be stuck, and new ones start with the revocations that were missed.
         for link in self.links.lock().iter() {
             link.relisten.notify_one();

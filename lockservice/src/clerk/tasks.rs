@@ -92,19 +92,20 @@ async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
 /// Receives the session's events from one shard, and reopens the stream whenever it ends.
 async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
     loop {
-        {
+        let forfeitures = {
             let mut state = shared.state.lock();
             if state.machine.end_reason.is_some() {
                 return;
             }
             state.machine.begin_listen(link.shard);
-        }
+            state.forfeitures
+        };
         shared.messages.fetch_add(1, Ordering::Relaxed);
         let deadline = shared.world.clock.now() + RPC_TIMEOUT;
         let listen = link.service.listen(shared.session, deadline);
         let stream = shared.world.until(deadline, listen).await;
         match stream {
-            Ok(Ok(mut events)) => loop {
+            Ok(Ok(mut events)) => 'stream: loop {
                 let relisten = std::pin::pin!(link.relisten.notified());
                 let next = futures_util::future::select(events.next(), relisten).await;
                 let futures_util::future::Either::Left((Some(group), _)) = next else { break };
@@ -112,7 +113,12 @@ async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
                     return;
                 }
                 for event in group {
-                    let effects = shared.state.lock().machine.event(link.shard, event);
+                    let mut state = shared.state.lock();
+                    if state.forfeitures != forfeitures {
+                        break 'stream;
+                    }
+                    let effects = state.machine.event(link.shard, event);
+                    drop(state);
                     shared.run(effects);
                 }
             },
@@ -194,6 +200,9 @@ pub(super) async fn renew(
             }
             Err(error) => {
                 tracing::debug!(%error, "lease renewal failed; retrying");
+                if matches!(error, Error::Protocol(_)) {
+                    shared.renewal_refused.notify_one();
+                }
                 next = world.clock.now() + (shared.lease / 60).max(RETRY_INTERVAL);
             }
         }

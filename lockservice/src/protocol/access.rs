@@ -43,7 +43,7 @@ pub fn rules() -> Rules {
         .allow(LOCKS, &session, Rule::AnyOf(SESSION_HOLDERS))
         .allow(LOCKS, &["Request", "Relay", "TransferLocks"], Rule::AnyOf(READERS))
         .allow(LOCKS, &["TellRecovered", "TellEstate"], Rule::AnyOf(WRITERS))
-        .allow(LOCKS, &["RetainSession", "ReportCrash"], Rule::AnyOf(READERS))
+        .allow(LOCKS, &["RetainSession", "ResumeSession", "ReportCrash"], Rule::AnyOf(READERS))
         .allow(LOCKS, &["ExpireSilent"], Rule::AnyOf(WRITERS))
         .allow(LOCKS, &["ListSessions", "ListLocks", "ListGroups", "ListLoad"], Rule::AnyNode)
         .allow(LOCKS, &["Direct"], Rule::AnyOf(OPERATORS))

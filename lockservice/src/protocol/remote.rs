@@ -27,6 +27,7 @@ use crate::protocol::{
         transfer::{decode_transferred, encode_transfer},
     },
     error::Error,
+    forfeiture::{Forfeited, Resume},
     group::{LockGroup, MoveId, Shard},
     message::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
@@ -237,6 +238,14 @@ impl Service for Remote {
         deadline: Time,
     ) -> Result<Relay, Error> {
         self.open_relay(session, namespace, deadline).await
+    }
+
+    async fn resume(&self, resume: Resume, deadline: Time) -> Result<Forfeited, Error> {
+        let call = |mut client: LockServiceClient<_>, request| async move {
+            client.resume_session(request).await
+        };
+        let reply = self.call(deadline, resume.encode(), call).await?;
+        Forfeited::decode(reply).map_err(|error| Error::Protocol(error.to_string()))
     }
 
     async fn retain(

@@ -6,6 +6,7 @@ use prost::Message as _;
 
 use crate::protocol::{
     convert::{DecodeError, Decoded, decode_session_id, millis, required},
+    forfeiture::{Forfeited, Resume},
     name::SessionId,
     proto::{self, retention_command::Command as Encoded},
 };
@@ -17,6 +18,10 @@ pub(crate) enum RetentionCommand {
     Retain { session: SessionId, retention: Duration },
     /// Records which retained sessions have fallen silent, and which have renewed since.
     Silence { silent: Vec<SessionId>, resumed: Vec<SessionId> },
+    /// See [`crate::Service::resume`]. From version 7 on.
+    Resume(Resume),
+    /// Takes shared locks from a silent session that is still at this revision. From version 7 on.
+    Forfeit { session: SessionId, locks: Forfeited },
 }
 
 impl RetentionCommand {
@@ -31,6 +36,10 @@ impl RetentionCommand {
                 silent: numbers(silent),
                 resumed: numbers(resumed),
             }),
+            Self::Resume(resume) => Encoded::Resume(resume.encode()),
+            Self::Forfeit { session, locks } => {
+                Encoded::Forfeit(proto::Forfeit { session: session.0, locks: Some(locks.encode()) })
+            }
         };
         proto::RetentionCommand { command: Some(command) }.encode_to_vec()
     }
@@ -49,6 +58,11 @@ impl RetentionCommand {
             Encoded::Silence(silence) => Self::Silence {
                 silent: sessions(silence.silent)?,
                 resumed: sessions(silence.resumed)?,
+            },
+            Encoded::Resume(resume) => Self::Resume(Resume::decode(resume)?),
+            Encoded::Forfeit(forfeit) => Self::Forfeit {
+                session: decode_session_id(forfeit.session)?,
+                locks: Forfeited::decode(required(forfeit.locks)?)?,
             },
         })
     }

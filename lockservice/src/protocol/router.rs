@@ -13,6 +13,7 @@ use world::{Time, World, watch};
 
 use crate::protocol::{
     error::Error,
+    forfeiture::{Forfeited, Resume},
     group::{LockGroup, MoveId, Shard},
     message::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
@@ -300,6 +301,14 @@ impl Service for Router {
             .await?;
         let incoming = incoming.take_until(Box::pin(self.leader_changed(at))).boxed();
         Ok(Relay { sender, incoming })
+    }
+
+    async fn resume(&self, resume: Resume, deadline: Time) -> Result<Forfeited, Error> {
+        self.call_leader(
+            deadline,
+            |member, until| async move { member.resume(resume, until).await },
+        )
+        .await
     }
 
     async fn retain(

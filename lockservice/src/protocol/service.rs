@@ -9,6 +9,7 @@ use world::Time;
 
 use crate::protocol::{
     error::Error,
+    forfeiture::{Forfeited, Resume},
     group::{LockGroup, MoveId, Shard},
     message::{
         Assignment, Client, Event, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
@@ -97,6 +98,15 @@ pub trait Service: Store {
     /// Fails with [`Error::Protocol`] until all coordinators run version 6.
     async fn retain(&self, _: SessionId, _retention: Duration, _: Time) -> Result<(), Error> {
         Err(Error::Protocol("this service retains no sessions".to_owned()))
+    }
+
+    /// Lets the service take shared locks from a silent session instead of expiring it. After any
+    /// silence, the session can then renew only once this call has returned an empty list.
+    ///
+    /// Fails with [`Error::Protocol`] until all coordinators run version 7.
+    #[doc(hidden)]
+    async fn resume(&self, _: Resume, _: Time) -> Result<Forfeited, Error> {
+        Err(Error::Protocol("this service takes no locks from silent sessions".to_owned()))
     }
 
     /// Expires the silent sessions of a namespace, or `only` one of them. A session whose lease is

@@ -9,11 +9,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use wire::rights::SessionOwner;
 use world::Time;
 
-use super::{Server, SessionEnd, Stream, groups, monitoring};
+use super::{Server, SessionEnd, Stream, forfeiture::not_resumed, groups, monitoring};
 use crate::{
     bug::{self, Bug},
     protocol::{
         error::Error,
+        forfeiture::{Forfeited, Resume},
         group::{LockGroup, MoveId, Shard},
         message::{
             Assignment, Client, Command, Event, GroupCommand, GroupPart, GroupReply, LoadRow,
@@ -110,7 +111,10 @@ impl Service for Server {
         // Read both under one lock. If the session were announced in between, it would appear
         // expired.
         let (first, unannounced) =
-            self.look(|table| (table.listen(session), table.is_unannounced(session)));
+            self.look(|table| match table.forfeiture(session).pending() {
+                Some(_) => Err(not_resumed()),
+                None => Ok((table.listen(session), table.is_unannounced(session))),
+            })?;
         if first.contains(&Event::Ended) {
             return Err(if unannounced { Error::Unmet } else { Error::Expired });
         }
@@ -143,6 +147,9 @@ impl Service for Server {
         }
         if self.is_revoked(session) || !self.look(|table| table.is_live(session)) {
             return Err(Error::Expired);
+        }
+        if self.look(|table| table.forfeiture(session).must_resume()) {
+            return Err(not_resumed());
         }
         let now = self.world.clock.now();
         if !inner.leases.renew(session, now, self.config.lease, renewal) {
@@ -223,6 +230,10 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<Relay, Error> {
         self.open_relay(session, namespace, deadline).await
+    }
+
+    async fn resume(&self, resume: Resume, deadline: Time) -> Result<Forfeited, Error> {
+        self.resume_session(resume, deadline).await
     }
 
     async fn retain(

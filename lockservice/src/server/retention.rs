@@ -9,6 +9,8 @@
 //! - a client asks for that with [`Service::expire_silent`](crate::Service::expire_silent);
 //! - its node is revoked, or its retention is over.
 //!
+//! A session that can [forfeit](super::forfeiture) the awaited lock loses only that.
+//!
 //! Clients return from one outage at different times. So the requests of a session that was cut off
 //! itself count only once it has been back for a lease.
 
@@ -46,6 +48,8 @@ pub(super) struct Review {
     last_run: Option<Time>,
     /// A [`RetentionCommand::Silence`] is in flight.
     is_committing: bool,
+    /// The sessions for which a [`RetentionCommand::Forfeit`] is in flight.
+    pub(super) forfeiting: BTreeSet<SessionId>,
 }
 
 impl Server {
@@ -64,7 +68,7 @@ impl Server {
         self.commit_retention(&command, deadline).await
     }
 
-    async fn commit_retention(
+    pub(super) async fn commit_retention(
         &self,
         command: &RetentionCommand,
         deadline: Time,
@@ -166,12 +170,14 @@ impl Server {
         let mut kept: BTreeSet<SessionId> =
             retained.iter().filter(is_kept).map(|(session, _)| *session).collect();
         if !kept.is_empty() && !InternalBug::SilentHolderBlocks.is_enabled() {
-            for session in self.awaited_among(&kept, &|it| !self.was_cut_off(inner, it, now)) {
+            let counts = |session| !self.was_cut_off(inner, session, now);
+            for session in self.awaited_among(&kept, &counts, true) {
                 tracing::warn!(session = session.0, "another client needs a silent session");
                 kept.remove(&session);
             }
         }
         self.record_silence(inner, now, &retained, &kept);
+        self.take_awaited_locks(inner, now, &kept);
         kept
     }
 
@@ -179,7 +185,7 @@ impl Server {
         self.look(|table| table.retained_sessions().collect())
     }
 
-    fn was_cut_off(&self, inner: &Inner, session: SessionId, now: Time) -> bool {
+    pub(super) fn was_cut_off(&self, inner: &Inner, session: SessionId, now: Time) -> bool {
         inner.leases.was_cut_off(session, now, self.config.lease)
     }
 
@@ -191,7 +197,7 @@ impl Server {
         now: Time,
     ) -> bool {
         let blocks = |counts: &dyn Fn(SessionId) -> bool| {
-            !self.awaited_among(&[holder].into(), counts).is_empty()
+            !self.awaited_among(&[holder].into(), counts, false).is_empty()
         };
         let was_cut_off = |session| self.was_cut_off(inner, session, now);
         was_cut_off(holder) && blocks(&was_cut_off) && !blocks(&|session| !was_cut_off(session))
@@ -203,9 +209,11 @@ impl Server {
         &self,
         silent: &BTreeSet<SessionId>,
         counts: &dyn Fn(SessionId) -> bool,
+        may_forfeit: bool,
     ) -> BTreeSet<SessionId> {
         let in_table = |server: &Self| {
-            server.look(|table| table.awaited_among(silent, counts, MAX_WAITERS_CHECKED))
+            server
+                .look(|table| table.awaited_among(silent, counts, may_forfeit, MAX_WAITERS_CHECKED))
         };
         let mut awaited = in_table(self);
         for shard in self.siblings.get().into_iter().flatten().skip(1).filter_map(Weak::upgrade) {

@@ -95,6 +95,8 @@ impl Table {
             over: row.state == State::Ended,
             retention_ms: millis(row.retention.duration),
             silent: row.retention.is_silent,
+            forfeitable: row.forfeitable.map(Into::into),
+            forfeited: row.forfeitable.map(|_| row.forfeited.encode()),
         });
         let waiters = self
             .queue
@@ -278,6 +280,8 @@ fn decode_session(row: proto::SessionState) -> Result<Session, DecodeError> {
             duration: std::time::Duration::from_millis(row.retention_ms),
             is_silent: row.silent,
         },
+        forfeitable: row.forfeitable.map(|span| decode_span(Some(span))).transpose()?,
+        forfeited: super::Forfeited::decode(row.forfeited.unwrap_or_default())?,
         tree_seq: Seq(row.tree_seq),
         tree_last: row.tree_last.map(decode_op_results).transpose()?,
     })

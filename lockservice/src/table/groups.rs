@@ -389,6 +389,8 @@ impl Session {
             newest: Grant(0),
             state,
             retention: super::Retention::default(),
+            forfeitable: None,
+            forfeited: super::Forfeited::default(),
             tree_seq: Seq(0),
             tree_last: None,
         }

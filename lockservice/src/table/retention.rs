@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{State, Table};
+use super::{Session, State, Table};
 use crate::protocol::{
     message::{Acquire, LockOp, Reply},
     name::SessionId,
@@ -21,6 +21,15 @@ pub(crate) struct Retention {
     pub(crate) is_silent: bool,
 }
 
+impl Session {
+    pub(super) fn set_silent(&mut self, is_silent: bool) {
+        self.retention.is_silent = is_silent;
+        if self.forfeitable.is_some() {
+            self.forfeited.revision = self.forfeited.revision.wrapping_add(1);
+        }
+    }
+}
+
 impl Table {
     pub(crate) fn handle_retention(&mut self, command: RetentionCommand) -> Reply {
         match command {
@@ -32,13 +41,13 @@ impl Table {
             RetentionCommand::Silence { silent, resumed } => {
                 for (sessions, is_silent) in [(silent, true), (resumed, false)] {
                     for session in sessions {
-                        self.sessions
-                            .entry(session)
-                            .and_modify(|row| row.retention.is_silent = is_silent);
+                        self.sessions.entry(session).and_modify(|row| row.set_silent(is_silent));
                     }
                 }
                 self.assign_recoverers();
             }
+            RetentionCommand::Resume(resume) => return self.resume(resume),
+            RetentionCommand::Forfeit { session, locks } => self.forfeit(session, locks),
         }
         Reply::Done
     }
@@ -51,11 +60,12 @@ impl Table {
     }
 
     /// Those of `silent` that block a waiter whose session `counts`, or have a recovery to finish.
-    /// Examines at most `limit` waiters.
+    /// With `may_forfeit`, locks that can be forfeited block nobody. Examines at most `limit` waiters.
     pub(crate) fn awaited_among(
         &self,
         silent: &BTreeSet<SessionId>,
         counts: &dyn Fn(SessionId) -> bool,
+        may_forfeit: bool,
         limit: usize,
     ) -> BTreeSet<SessionId> {
         let is_active = |session: &SessionId| !silent.contains(session) && counts(*session);
@@ -67,7 +77,9 @@ impl Table {
                 let earlier = self.blocking_waiter(position, waiter.session, need, mode);
                 return Vec::from_iter(earlier.and_then(|it| Some(self.queue.get(it)?.session)));
             }
-            holders
+            let stays =
+                |it: &SessionId| !may_forfeit || self.forfeiture(*it).parts_in(need).is_empty();
+            holders.into_iter().filter(|it| silent.contains(it)).filter(stays).collect()
         });
         let advisory_waiters = self.advisory.waits().map(|(_, request)| request);
         let advisory_holders = advisory_waiters

@@ -57,13 +57,17 @@ impl Table {
         Reply::Done
     }
 
-    /// [`Reply::Done`] if both sessions are live, and belong to one client of one volume.
+    /// [`Reply::Done`] if both sessions are live with all their locks, and belong
+    /// to one client of one volume.
     pub(crate) fn check_transfer(&self, transfer: &Transfer) -> Reply {
         let Transfer { from, to, .. } = *transfer;
         if self.is_unannounced(from) || self.is_unannounced(to) {
             return Reply::Unmet;
         }
-        if !self.is_live(from) || !self.is_live(to) {
+        if [from, to]
+            .iter()
+            .any(|it| !self.is_live(*it) || self.forfeiture(*it).pending().is_some())
+        {
             return Reply::Expired;
         }
         // Only the home shard knows the namespaces.

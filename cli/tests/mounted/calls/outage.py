@@ -127,6 +127,48 @@ def a_silent_mount_resumes(a, b, daemon, _coordinator):
     assert is_locked(f"{a}/dirty")
 
 
+def a_silent_mount_forfeits_what_it_has_read(a, b, daemon, _coordinator):
+    os.mkdir(f"{b}/own")
+    os.mkdir(f"{a}/busy")
+    for name in "changed", "renamed":
+        write(f"{a}/busy/{name}", b"old")
+    take_shared_locks(b, ["busy/changed", "busy/renamed"])
+    assert not os.path.exists(f"{b}/new")
+    root = os.open(b, os.O_RDONLY)
+    dirty = create(f"{b}/own/dirty", b"unsaved")
+    flock(dirty, LOCK_EX)
+    with silent(daemon):
+        os.mkdir(f"{a}/new")
+        write(f"{a}/busy/changed", b"new")
+        os.rename(f"{a}/busy/renamed", f"{a}/busy/moved")
+    equal(read(f"{b}/busy/changed"), b"new")
+    assert os.path.exists(f"{b}/new") and not os.path.exists(f"{b}/busy/renamed")
+    equal(sorted(os.listdir(root)), ["busy", "new", "own"])
+    os.fsync(dirty)
+    equal(read(f"{a}/own/dirty"), b"unsaved")
+    assert is_locked(f"{a}/own/dirty")
+
+
+def a_silent_mount_loses_an_open_file(a, b, daemon, _coordinator):
+    write(f"{a}/file", b"old")
+    take_shared_locks(b, ["file"])
+    reader = os.open(f"{b}/file", os.O_RDONLY)
+    with silent(daemon):
+        os.unlink(f"{a}/file")
+        time.sleep(LEASE)
+        write(f"{a}/other", b"foreign")
+    equal(read(f"{b}/other"), b"foreign")
+    assert error_of(os.pread, reader, 9, 0) == "EIO" or os.pread(reader, 9, 0) == b"old"
+
+
+def take_shared_locks(reader, names):
+    """Reads files until their loans have ended, and are not repeated."""
+    for _ in range(3):
+        for name in names:
+            read(f"{reader}/{name}")
+        time.sleep(LEASE)
+
+
 def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
     names = ["clean", "changed", "closed", "locked", "deleted"]
     fds = {name: create(f"{b}/{name}", b"old") for name in names}

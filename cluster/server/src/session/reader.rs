@@ -24,6 +24,10 @@ impl Holder for NoCache {
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
     fn expired(&self) {}
 
+    async fn forfeit(&self, _: Span) -> bool {
+        false
+    }
+
     fn uses_relay(&self) -> bool {
         false
     }

@@ -47,6 +47,10 @@ impl Holder for LeaseWatch {
         self.0.notify_one();
     }
 
+    async fn forfeit(&self, _: Span) -> bool {
+        false
+    }
+
     fn uses_relay(&self) -> bool {
         false
     }

@@ -18,6 +18,7 @@ use crate::protocol::{
         transfer::{decode_transfer, encode_transferred},
     },
     error::Error,
+    forfeiture::Resume,
     group::Shard,
     message::{Renewal, Seq},
     name::{Grant, Name, SessionId},
@@ -180,6 +181,13 @@ impl LockService for Adapter {
         let session = decode_session_id(request.session).map_err(invalid_request)?;
         let retention = std::time::Duration::from_millis(request.retention_ms);
         done(self.service.retain(session, retention, self.deadline()).await)
+    }
+
+    async fn resume_session(&self, request: Request<proto::Resume>) -> RpcResult<proto::Forfeited> {
+        access::check_session(&request, request.get_ref().session)?;
+        let resume = Resume::decode(request.into_inner()).map_err(invalid_request)?;
+        let forfeited = self.service.resume(resume, self.deadline()).await;
+        Ok(Response::new(forfeited.map_err(|error| to_status(&error))?.encode()))
     }
 
     async fn expire_silent(

@@ -62,6 +62,7 @@ fn lock_schedules_resume_sessions() {
         total.add(&Lockservice::run(seed, &Options::default()).unwrap_or_else(|it| panic!("{it}")));
     }
     assert!(total.of("sessions resumed") >= 5, "{:?}", total.counts);
+    assert!(total.of("locks forfeited") > 0, "{:?}", total.counts);
     assert!(total.faults.contains_key("outage"));
 }
 

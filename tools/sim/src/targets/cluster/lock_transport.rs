@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use lockservice::{
     Error, Grant, Namespace, SessionId, Transfer, Transferred,
+    internal::{Forfeited, Resume},
     message::{Assignment, Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     relay::Relay,
@@ -187,6 +188,13 @@ impl Service for LockConnection {
     ) -> Result<(), Error> {
         self.call(deadline, move |service_slot, until| async move {
             service_slot.renew(session, renewal, until).await
+        })
+        .await
+    }
+
+    async fn resume(&self, resume: Resume, deadline: Time) -> Result<Forfeited, Error> {
+        self.call(deadline, move |service_slot, until| async move {
+            service_slot.resume(resume, until).await
         })
         .await
     }

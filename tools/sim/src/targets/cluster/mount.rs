@@ -39,6 +39,7 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// One client in this many behaves like those of version 4, which know no loans.
 const CLIENTS_PER_ONE_WITHOUT_LOANS: u64 = 6;
+pub(super) const FIRST_CLIENT_WITHOUT_LOANS: u64 = 3;
 /// One client in this many is mounted `soft`.
 const CLIENTS_PER_SOFT_ONE: u64 = 4;
 /// How long the cluster keeps a silent session. It exceeds a partition of five leases.
@@ -241,7 +242,8 @@ fn connector_with(
     };
     let connector = Connector::new(world.clone(), cluster, config).with_hooks(Arc::new(hooks));
     let connector = connector.with_journal_quorum(Some(params.features.quorum));
-    connector.with_loans(params.client % CLIENTS_PER_ONE_WITHOUT_LOANS != 3)
+    connector
+        .with_loans(params.client % CLIENTS_PER_ONE_WITHOUT_LOANS != FIRST_CLIENT_WITHOUT_LOANS)
 }
 
 /// Makes the first connection, retrying until it succeeds.

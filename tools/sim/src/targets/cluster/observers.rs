@@ -253,6 +253,11 @@ impl Holder for ObservedHolder {
         clean::check_release(&mut self.observers.blocks.lock().results, &self.fs, span);
     }
 
+    async fn forfeit(&self, span: Span) -> bool {
+        clean::check_release(&mut self.observers.blocks.lock().results, &self.fs, span);
+        self.fs.forfeit(span).await
+    }
+
     fn expired(&self) {
         self.fs.expired();
     }

@@ -84,6 +84,13 @@ impl Holder for Mount {
         self.cache.lock().end_revocation(gate, span, keep);
     }
 
+    async fn forfeit(&self, span: Span) -> bool {
+        self.checker.lock().count("locks forfeited");
+        let gate = self.cache.lock().begin_revocation(span);
+        self.cache.lock().end_revocation(gate, span, None);
+        true
+    }
+
     fn expired(&self) {
         self.checker.lock().check_expiry(self.session, self.world.clock.now());
         self.cache.lock().expire();

@@ -11,6 +11,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::Bo
 use lockservice::{
     Error, Grant, LockGroup, MoveId, Name, Namespace, Server, Service, SessionId, Shard, Transfer,
     Transferred,
+    internal::{Forfeited, Resume},
     message::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LockOp, LockRows, LocksToRecover,
         Opened, Renewal, Seq, SessionRow,
@@ -390,6 +391,11 @@ impl Service for Connection {
             self.checker.lock().record_refused_renewal(session);
         }
         renewed
+    }
+
+    async fn resume(&self, resume: Resume, deadline: Time) -> Result<Forfeited, Error> {
+        let call = handler(move |server, until| async move { server.resume(resume, until).await });
+        self.call(deadline, call).await
     }
 
     async fn retain(

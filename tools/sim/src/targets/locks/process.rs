@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lockservice::{
-    Clerk, Error, Locks as _, Router, Service, SessionId,
+    Clerk, Error, Locks as _, Router, Service, SessionId, Span,
     clerk::{self, Predecessor},
 };
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use world::World;
 use super::{
     check::{ClientHandle, LockChecker},
     client::Mount,
-    names::everything,
+    names::{NAMES, everything, name},
 };
 use crate::runtime::rng::Rng;
 
@@ -60,6 +60,11 @@ impl Launcher {
         });
         clerk.attach(Arc::clone(&mount) as _, Some(Arc::clone(&mount) as _));
         self.retention.into_iter().for_each(|retention| clerk.outlast_outages(retention));
+        // The history of the later names has no forfeitures.
+        let contended = Span::new(name(false, 0), name(false, NAMES));
+        if let Some(span) = contended.filter(|_| self.retention.is_some_and(|it| !it.is_zero())) {
+            lockservice::internal::allow_forfeiture(&clerk, span);
+        }
         let client = ClientHandle { clerk: Arc::clone(&clerk), world, cache: mount.cache.clone() };
         self.checker.lock().clients.insert(clerk.session(), client);
         self.sessions.lock().push(clerk.session());
