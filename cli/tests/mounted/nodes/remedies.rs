@@ -108,10 +108,11 @@ const SERVERS: &[Row<Nodes>] = &[
     },
     Row {
         cause: |it| {
-            let (nobody, port) = (it.machines.host(9), it.machines.port());
-            it.sh(&format!(
-                "plumeria raft transfer a 1 && plumeria raft add a 3 --address {nobody}:{port}"
-            ));
+            // Coordinator 3 moves, and only the commands on `a` know where to.
+            let [old, new] = [3, 9].map(|number| it.machines.host(number));
+            it.sh("plumeria raft transfer a 1");
+            it.sh(&format!("sed -i s/{old}:/{new}:/ c/coordinator-3.toml a/client.toml.members"));
+            kill(it.machines.child("c", "coordinator"));
         },
         problems: &[("coordinator_lagging", &[Run("raft add", 0)])],
     },
