@@ -73,7 +73,7 @@ def overload(cluster: Cluster, seconds: int) -> None:
     loads = [start(f"while ((SECONDS < {seconds})); do {loop}; done") for loop in loops]
     while any(load.poll() is None for load in loads):
         writers = Writers()
-        writers.wait_for_progress(30)
+        writers.wait_for_progress(3)
         writers.finish()
     if any(load.returncode for load in loads):
         raise CheckFailed("a write has failed under overload")
