@@ -116,6 +116,8 @@ mod fsck;
 pub mod fuzz;
 pub mod handover;
 mod inode_map;
+#[doc(hidden)]
+pub mod internal;
 pub mod journal;
 mod journal_slot;
 mod kernel;

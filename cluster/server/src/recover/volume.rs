@@ -245,6 +245,11 @@ impl Restore<'_> {
             }
             Err(error) => return Err(error).or_fail(Kind::Failed, cannot),
         }
+        // After a loss, an extent that counts as free may have data that a repair can save.
+        if findings.damage.is_empty() && !self.accept_data_loss {
+            let requested = fs::internal::request_cleaning(self.world, &**disk).await;
+            requested.or_fail(Kind::Failed, || "cannot write to the volume".into())?;
+        }
         if !inodes.is_empty() || !findings.damage.is_empty() || record.worst_doubt().is_some() {
             let bar = self.progress.meter(Unit::Names, entries + 1);
             let doubt = |at| record.doubt_at(volume.handle, at);
