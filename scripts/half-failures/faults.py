@@ -9,6 +9,7 @@ from machines import ADDRESSES, CheckFailed, Cluster, mount_new_disk, run, wait_
 
 # A thousandth of 2 Gbit/s.
 SLOW_QUEUE = "tbf rate 2mbit burst 16kb latency 200ms"
+REPLACE_COMMAND = re.compile("`(plumeria disk replace .*?)`")
 
 
 @dataclass
@@ -67,7 +68,7 @@ def emptied(machine: str) -> Fault:
         run(f"umount --lazy {machine}/data")
         mount_new_disk(f"{machine}/data")
         wait_until("the new disk is seen", lambda: "disk_missing" in str(cluster.problems()))
-        run(re.findall("`(plumeria disk replace .*?)`", remedy)[0], machine)
+        run(REPLACE_COMMAND.findall(remedy)[0], machine)
 
     return Fault(
         lambda: run(f"find {machine}/data -ignore_readdir_race -type f -delete"),
@@ -75,6 +76,16 @@ def emptied(machine: str) -> Fault:
         summary=f"on {machine} .*{machine}/data",
         remedy="mount an empty one",
         repair=replace,
+    )
+
+
+def emptied_first_coordinator() -> Fault:
+    return Fault(
+        lambda: run("find host1/system/node/coordinator -ignore_readdir_race -type f -delete"),
+        code="disk_missing",
+        summary="coordinator 1",
+        remedy="disk replace",
+        repair=lambda _, remedy: run(REPLACE_COMMAND.findall(remedy)[0], "host1"),
     )
 
 
@@ -153,6 +164,7 @@ FAULTS = {
     "full-leader-disk": filled("host1", "system", code="coordinator_disk_full"),
     "filled-data-disk": filled("host3", "data", code="disk_full"),
     "emptied-data-disk": emptied("host3"),
+    "emptied-leader-disk": emptied_first_coordinator(),
     "server-link": cut("host2", "host3"),
     "leader-link-one-way": cut("host1", "host3", both_ways=False),
     "client-leader-link": cut("client1", "host1"),

@@ -76,7 +76,7 @@ pub async fn coordinator(
 ) -> Outcome<config::Coordinator> {
     let config: config::Coordinator = config::load(file)?;
     let config::Coordinator { node: id, dir, .. } = &config;
-    if disk::is_coordinator_formatted(dir) {
+    if disk::coordinator_may_start(&config) {
         let message = format!(
             "{} holds the state of coordinator {id}; stop it and mount the empty disk first",
             dir.display()

@@ -153,6 +153,20 @@ pub(crate) fn is_coordinator_formatted(dir: &Path) -> bool {
     [COORDINATOR_STATE, UNFINISHED_RECOVERY].iter().any(|name| dir.join(name).exists())
 }
 
+/// Whether a coordinator may start on its directory. Directories without files are a consent only
+/// to join, because a clean-up that deletes all files leaves the same.
+pub(crate) fn coordinator_may_start(config: &config::Coordinator) -> bool {
+    fn has_files(path: &Path) -> bool {
+        let entries = path.read_dir();
+        entries.map_or_else(|_| path.exists(), |all| all.flatten().any(|it| has_files(&it.path())))
+    }
+    let dir = &config.dir;
+    is_coordinator_formatted(dir)
+        && (config.joining
+            || dir.join(UNFINISHED_RECOVERY).exists()
+            || has_files(&dir.join(COORDINATOR_STATE)))
+}
+
 /// Loads a coordinator's configuration. The coordinator of a node first waits for a directory that
 /// it has used before. On an empty one, the first coordinator of a cluster would create a second
 /// cluster, and any other would cast votes that its real disk does not record.
@@ -163,7 +177,7 @@ pub(crate) async fn load_coordinator(
 ) -> Outcome<(config::Coordinator, Option<NodeServer>)> {
     let config: config::Coordinator = config::load(file)?;
     let node = NodeServer::of(world, file, Grant::Coordinator(NodeId(config.node)));
-    let Some(server) = node.as_ref().filter(|_| !is_coordinator_formatted(&config.dir)) else {
+    let Some(server) = node.as_ref().filter(|_| !coordinator_may_start(&config)) else {
         return Ok((config, node));
     };
     if !server.coordinator_has_run(world, &config)? {
@@ -183,7 +197,7 @@ pub(crate) async fn load_coordinator(
         tracing::warn!(error = %failure, "`health` cannot learn why the coordinator waits");
     });
     parent::report_started_but_waiting(&message);
-    while !is_coordinator_formatted(&config.dir) {
+    while !config::load(file).is_ok_and(|config| coordinator_may_start(&config)) {
         world.clock.sleep(POLL_INTERVAL).await;
     }
     if let Ok(reporting) = reporting {
