@@ -14,7 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from faults import FAULTS, Fault
+from faults import COMMANDS, FAULTS, Fault
 from machines import CLIENTS, SERVERS, CheckFailed, Cluster, Problem, run, start, wait_until
 from writers import LARGE_BYTES, SMALL_BYTES, Writers
 
@@ -52,6 +52,8 @@ def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
         writers.wait_for_progress(10)
     large, small = (writers.longest_pause(size, began) for size in (LARGE_BYTES, SMALL_BYTES))
     print(f"{name:22} {named:5.1f} s {large:9.1f} s {small:9.1f} s  {problem['summary']}")
+    for command in COMMANDS.get(name, ()):
+        run(command, "host1")
     if not cluster.problems():
         raise CheckFailed("the cluster is called healthy while the fault lasts")
     if fault.remedy not in problem["remedy"]:

@@ -176,3 +176,11 @@ FAULTS = {
     "slow-leader-port": slow_port("host1"),
     "two-hung-disks": two_hung_disks(),
 }
+
+# Commands that must succeed on host1 during a fault.
+MAINTENANCE_IS_REFUSED = "plumeria node maintain host2 2>&1 | grep 'do not switch.*has a fault'"
+SNAPSHOT = 'for verb in create delete; do plumeria snapshot $verb "$PLUMERIA_CLUSTER" s 2>&1; done'
+COMMANDS = {
+    "hung-follower-disk": [MAINTENANCE_IS_REFUSED],
+    "leader-link-one-way": [SNAPSHOT, MAINTENANCE_IS_REFUSED],
+}

@@ -24,3 +24,11 @@ pub fn detours(world: &World) -> Vec<(Address, Detour)> {
     });
     detours.collect()
 }
+
+/// Lets this process also relay to the addresses for which `is_server` holds. Only the first call
+/// has an effect.
+pub fn relay_to(world: &World, is_server: impl Fn(&Address) -> bool + Send + Sync + 'static) {
+    if let Some(own) = tls::credentials(world) {
+        own.paths().is_listed.get_or_init(|| Box::new(is_server));
+    }
+}

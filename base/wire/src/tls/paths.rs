@@ -1,6 +1,10 @@
 //! The route by which this process reaches each server on another machine.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -85,11 +89,15 @@ impl Path {
 
 /// The paths of one process.
 #[derive(Default)]
-pub(crate) struct Paths(Mutex<BTreeMap<Address, Arc<Path>>>);
+pub(crate) struct Paths {
+    by_address: Mutex<BTreeMap<Address, Arc<Path>>>,
+    /// Recognizes the servers that this process does not call itself.
+    pub(crate) is_listed: OnceLock<Box<dyn Fn(&Address) -> bool + Send + Sync>>,
+}
 
 impl Paths {
     pub(super) fn to(&self, address: &Address) -> Arc<Path> {
-        let mut paths = self.0.lock();
+        let mut paths = self.by_address.lock();
         if paths.len() >= MAX_PATHS {
             paths.retain(|_, path| path.is_used());
         }
@@ -97,25 +105,27 @@ impl Paths {
     }
 
     pub(crate) fn routes(&self) -> Vec<(Address, Route)> {
-        self.0.lock().values().map(|path| (path.address.clone(), path.route())).collect()
+        self.by_address.lock().values().map(|path| (path.address.clone(), path.route())).collect()
     }
 
-    /// Whether this process has ever found a server of its cluster at `address`.
+    /// Whether this process knows of a server of its cluster at `address`.
     pub(super) fn is_server(&self, address: &Address) -> bool {
-        self.0.lock().get(address).is_some_and(|path| path.role().is_some())
+        let was_found =
+            self.by_address.lock().get(address).is_some_and(|path| path.role().is_some());
+        was_found || !address.is_local() && self.is_listed.get().is_some_and(|it| it(address))
     }
 
     /// The servers in use that have the same host as `address`.
     pub(super) fn on_host_of(&self, address: &Address) -> Vec<Address> {
-        let (paths, host) = (self.0.lock(), address.host());
+        let (paths, host) = (self.by_address.lock(), address.host());
         let found = paths.values().filter(|path| path.is_used() && path.address.host() == host);
         found.map(|path| path.address.clone()).collect()
     }
 
     /// A random choice of servers that may be able to relay to `target`. Those of its own role come
-    /// first, because a server relays only to those that it calls itself.
+    /// first, because a server relays only to those that it knows.
     pub(super) fn relays(&self, target: &Path, count: usize, rng: &dyn Rng) -> Vec<Address> {
-        let (paths, host, role) = (self.0.lock(), target.address.host(), target.role());
+        let (paths, host, role) = (self.by_address.lock(), target.address.host(), target.role());
         let can_relay = |path: &&Arc<Path>| {
             path.role().is_some() && path.route() == Route::Direct && path.address.host() != host
         };

@@ -42,7 +42,7 @@ pub(crate) struct Coordinator {
     runtime: Runtime,
     /// The Raft hosts of the lock shards, indexed by shard.
     lock_hosts: Vec<Host<Table>>,
-    map_host: Host<Map>,
+    map_host: Arc<Host<Map>>,
     /// The lock servers, indexed by shard.
     locks: Vec<Arc<Server>>,
     map: Arc<MapServer>,
@@ -99,6 +99,8 @@ impl Coordinator {
         let map_host = Host::open_on(world, &runtime, group(MAP), Map::new(), transport)
             .await
             .or_fail(Kind::Failed, cannot)?;
+        let map_host = Arc::new(map_host);
+        relay_to_block_servers(world, &map_host);
         let locks = serve_locks(world, me, config, &follower, &lock_hosts);
         let map = serve_map(world, config, &map_host, &lock_hosts[0]);
         let disk = DiskWatch::start(world, &config.dir, &lock);
@@ -191,6 +193,15 @@ impl Coordinator {
         self.runtime.stop().await;
         tracing::info!(node = self.node, "coordinator stopped");
     }
+}
+
+/// A new client knows no other relay than the coordinators.
+fn relay_to_block_servers(world: &World, host: &Arc<Host<Map>>) {
+    let host = Arc::downgrade(host);
+    wire::internal::relay_to(world, move |target| {
+        let is_listed = |map: &mut Map| map.addresses().any(|(_, address)| address == target);
+        host.upgrade().is_some_and(|host| host.with(is_listed))
+    });
 }
 
 /// Rejects an unsupported number of replicas.
