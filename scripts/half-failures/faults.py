@@ -133,6 +133,8 @@ def slow_link(sender: str, receiver: str) -> Fault:
         run("tc class add dev eth0 parent 1: classid 1:1 htb rate 2mbit", sender)
         match = f"u32 match ip dst {ADDRESSES[receiver]}"
         run(f"tc filter add dev eth0 parent 1: protocol ip {match} flowid 1:1", sender)
+        # Only a link that delays a call is noticed. Syncs of this size go to all servers.
+        run(f"dd if=/dev/urandom of={sender}/mnt/work/dd bs=64k count=40 oflag=dsync status=none")
 
     return Fault(
         cause,

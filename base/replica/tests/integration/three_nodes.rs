@@ -133,6 +133,7 @@ async fn leader_with_a_hung_disk_is_replaced() {
     let refused = cluster.host(leader).propose(number(2), cluster.deadline()).await;
     assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
     assert_eq!(cluster.add(4).await, 5);
+    let count = cluster.host(cluster.leader().await).with(|sum| sum.count);
     thawed.set(()).unwrap();
-    cluster.applied(leader, 2).await;
+    cluster.applied(leader, count).await;
 }
