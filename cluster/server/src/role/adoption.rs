@@ -16,10 +16,10 @@ use nodes::Adoption;
 use wire::{NodeId, Role};
 use world::World;
 
-use crate::{admin, role::disk::COORDINATOR_STATE};
-
-/// The file that a coordinator's directory has from `init --adopt` until the recovery.
-const AWAITING_RECOVERY: &str = "awaiting-recovery";
+use crate::{
+    admin,
+    role::disk::{AWAITING_RECOVERY, COORDINATOR_STATE},
+};
 
 /// Lets the coordinator with the directory `dir` start without state, although the node's disks are
 /// in use.

@@ -24,6 +24,8 @@ use crate::shell::quoted;
 
 /// The subdirectory with a coordinator's log and checkpoints.
 pub(crate) const COORDINATOR_STATE: &str = "raft";
+/// The file that a coordinator's directory has from `init --adopt` until the recovery.
+pub(super) const AWAITING_RECOVERY: &str = "awaiting-recovery";
 /// How often a waiting coordinator checks its directory.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a running block server checks that its disk is mounted.
@@ -163,7 +165,7 @@ pub(crate) fn coordinator_may_start(config: &config::Coordinator) -> bool {
     let dir = &config.dir;
     is_coordinator_formatted(dir)
         && (config.joining
-            || dir.join(UNFINISHED_RECOVERY).exists()
+            || [UNFINISHED_RECOVERY, AWAITING_RECOVERY].iter().any(|it| dir.join(it).exists())
             || has_files(&dir.join(COORDINATOR_STATE)))
 }
 
