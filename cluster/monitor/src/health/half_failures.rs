@@ -29,7 +29,11 @@ pub(super) fn disk(
         DiskFault::Filled => degraded(
             "disk_full",
             format!("other programs have filled {disk}, so it is out of its chains"),
-            "remove other programs' files from that disk, and the server returns by itself",
+            format!(
+                "remove other programs' files from that disk, and the server returns by itself; \
+                 `plumeria volume ls {}` shows what the cluster's own data takes",
+                conditions.cluster()
+            ),
         ),
         DiskFault::NearlyFull(free) => degraded(
             "coordinator_disk_full",
