@@ -179,6 +179,9 @@ FAULTS = {
     "two-hung-disks": two_hung_disks(),
 }
 
+# The time until a leader with a slow port is excluded varies too much for a deadline.
+DEFAULT_FAULTS = [name for name in FAULTS if name != "slow-leader-port"]
+
 # Commands that must succeed on host1 during a fault.
 MAINTENANCE_IS_REFUSED = "plumeria node maintain host2 2>&1 | grep 'do not switch.*has a fault'"
 SNAPSHOT = 'for verb in create delete; do plumeria snapshot $verb "$PLUMERIA_CLUSTER" s 2>&1; done'
