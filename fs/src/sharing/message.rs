@@ -39,3 +39,12 @@ impl Body {
         Request { body: Some(self) }.encode_to_vec().into()
     }
 }
+
+/// Whether the reply to a request is worth the session of a silent mount.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// A call waits for the reply.
+    Awaited,
+    /// Nothing waits for the reply until this mount's session is about to end.
+    Background,
+}

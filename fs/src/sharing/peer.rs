@@ -9,16 +9,20 @@ use lockservice::{
 };
 use prost::Message as _;
 
-use super::message::{Body, Request};
+use super::message::{Body, Request, Urgency};
 use crate::{
     disk::RETRY_INTERVAL,
     error::Error,
+    handover::state::Phase,
     layout::geometry::InodeNo,
     sharing::{Sharing, appends::AppendTarget},
+    state::State,
 };
 
 /// The timeout of one attempt of a request that is repeated until it is answered.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+/// How often a background request checks whether its silent recipient has returned.
+const SILENT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Sharing {
     /// Answers a request of another mount. A request that this release does not know gets no reply.
@@ -48,11 +52,12 @@ impl Sharing {
     }
 
     /// Repeats a request until `peer` has answered it or `check` fails. Returns `None` if the peer's
-    /// session has ended. The lock service ends the session of a mount that stays unreachable.
+    /// session has ended. The lock service ends a silent session that is sent requests.
     pub(super) async fn call_until_answered(
         &self,
         peer: SessionId,
         body: Body,
+        urgency: Urgency,
         check: fn() -> Result<(), Error>,
     ) -> Result<Option<Bytes>, Error> {
         let request = body.encode_request();
@@ -80,6 +85,23 @@ impl Sharing {
                     pause = (pause * 2).min(ATTEMPT_TIMEOUT);
                 }
             }
+            if urgency == Urgency::Background && self.wait_while_silent(peer).await? {
+                timeout = ATTEMPT_TIMEOUT;
+            }
         }
+    }
+
+    /// Waits until `peer` renews its lease, or one of the two sessions ends. Returns whether it had to.
+    async fn wait_while_silent(&self, peer: SessionId) -> Result<bool, Error> {
+        let is_ending =
+            |state: &State| state.status.is_closing() || state.handover != Phase::Serving;
+        let mut has_waited = false;
+        while !is_ending(&self.ctx.state.lock()) && self.ctx.locks.may_be_silent(peer).await {
+            has_waited = true;
+            let deadline = self.ctx.world.clock.now() + SILENT_POLL_INTERVAL;
+            let ending = self.ctx.wait_until(|state| is_ending(state));
+            self.ctx.world.until(deadline, ending).await.unwrap_or(Ok(()))?;
+        }
+        Ok(has_waited)
     }
 }

@@ -201,6 +201,10 @@ impl Locks for SnapshotLocks {
         Err(Error::Protocol("this client cannot list sessions".to_owned()))
     }
 
+    async fn may_be_silent(&self, _: SessionId) -> bool {
+        false
+    }
+
     async fn call_peer(
         &self,
         _: Recipient,

@@ -9,6 +9,7 @@ use lockservice::{
     Locks, Mode,
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
     relay::MAX_REPLY_LIFETIME,
+    testing::LocalLocks,
 };
 use world::{World, testing::simulate};
 
@@ -333,5 +334,46 @@ fn polling_reader_changes_from_the_lock_to_loans() {
         let revocations = a.fs.stats().revocations - revocations;
         assert!(revocations < 3, "{revocations} revocations");
         close(volume, a, b).await;
+    });
+}
+
+/// Cuts one of the two off right after a loan, and lets two leases pass. Returns the other one.
+async fn silence_after_a_loan(world: &World, is_lender_silent: bool) -> (Volume, Mount, InodeNo) {
+    let mut volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+    volume.locks = LocalLocks::with_lease(world.clone(), Duration::from_secs(30));
+    let (a, b) = (volume.mount().await, volume.mount().await);
+    for mount in [&a, &b] {
+        mount.fs.set_outage_timeout(Duration::from_secs(900));
+        mount.clerk.outlast_outages(Duration::from_secs(900));
+    }
+    world.clock.sleep(Duration::from_millis(50)).await;
+    let own = b.file(ROOT, "own", b"content").await;
+    a.dir(ROOT, "other").await;
+    assert!(b.find(ROOT, "other").await.is_some() && a.fs.is_lent(ROOT));
+    let (silent, active) = if is_lender_silent { (a, b) } else { (b, a) };
+    silent.clerk.abandon();
+    world.clock.sleep(Duration::from_secs(60)).await;
+    let sessions = active.clerk.sessions_without(lockservice::Name(u64::MAX - 1)).await.unwrap();
+    assert!(sessions.iter().any(|row| row.is_silent()), "the silent session has ended");
+    (volume, active, own)
+}
+
+#[test]
+fn silent_borrower_keeps_its_session_until_the_lender_unmounts() {
+    simulate(|world| async move {
+        let (_volume, lender, _) = silence_after_a_loan(&world, false).await;
+        let started = world.clock.now();
+        lender.fs.close().await.unwrap();
+        assert!(world.clock.now().since(started) < Duration::from_secs(5));
+    });
+}
+
+#[test]
+fn silent_lender_keeps_its_session_until_the_borrower_syncs() {
+    simulate(|world| async move {
+        let (_volume, borrower, own) = silence_after_a_loan(&world, true).await;
+        let started = world.clock.now();
+        borrower.fs.fsync(own).await.unwrap();
+        assert!(world.clock.now().since(started) < Duration::from_secs(2));
     });
 }

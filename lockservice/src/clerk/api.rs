@@ -127,6 +127,13 @@ pub trait Locks: Send + Sync {
         Err(RelayError::Unreachable)
     }
 
+    /// Whether `peer` may have stopped renewing its lease. A [request](Locks::call_peer) to it can
+    /// then end its session.
+    #[doc(hidden)]
+    async fn may_be_silent(&self, _peer: SessionId) -> bool {
+        false
+    }
+
     /// Sets the stats (a small JSON object) that the next renewal sends for `plumeria status`.
     fn report(&self, stats: String);
 

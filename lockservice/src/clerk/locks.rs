@@ -141,6 +141,10 @@ impl Locks for Clerk {
         self.shared.call_peer(to, request, deadline).await
     }
 
+    async fn may_be_silent(&self, peer: SessionId) -> bool {
+        self.shared.may_be_silent(peer).await
+    }
+
     fn report(&self, stats: String) {
         *self.shared.report.lock() = stats;
     }

@@ -2,10 +2,26 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::Shared;
-use crate::protocol::{error::Error, message::SessionRow, name::Name, shards};
+use super::{RPC_TIMEOUT, Shared};
+use crate::protocol::{
+    error::Error,
+    message::SessionRow,
+    name::{Name, SessionId},
+    shards,
+};
 
 impl Shared {
+    /// See [`crate::Locks::may_be_silent`].
+    pub(super) async fn may_be_silent(&self, peer: SessionId) -> bool {
+        let deadline = self.world.clock.now() + RPC_TIMEOUT;
+        let Ok(Ok(rows)) = self.world.until(deadline, self.service.sessions(deadline)).await else {
+            return true;
+        };
+        // A client renews with two thirds of its lease left, and is overdue with half.
+        let is_late = |row: &SessionRow| row.live && row.lease_left < self.lease * 3 / 5;
+        rows.iter().any(|row| row.session == peer && is_late(row))
+    }
+
     /// See [`crate::Locks::sessions_without`].
     pub(super) async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error> {
         let deadline = self.world.clock.now() + self.acquire_timeout;

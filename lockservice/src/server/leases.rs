@@ -143,6 +143,11 @@ impl Leases {
         self.0.get(&session).is_some_and(|it| it.is_overdue(now, lease))
     }
 
+    /// When `session` becomes overdue, unless it renews.
+    pub(super) fn overdue_at(&self, session: SessionId, lease: Duration) -> Time {
+        self.0.get(&session).map_or(Time::NEVER, |it| it.until - lease / 2)
+    }
+
     /// Whether `session` is overdue, or was less than a lease ago.
     pub(super) fn was_cut_off(&self, session: SessionId, now: Time, lease: Duration) -> bool {
         let was_overdue = |it: &Lease| {

@@ -2,7 +2,7 @@
 //! can still rely on its replies.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Weak},
 };
 
@@ -39,8 +39,8 @@ pub(super) struct Relays {
     /// replying through an earlier leader.
     last_replies: BTreeMap<SessionId, Option<Time>>,
     /// The sessions that were sent a request by name, and have neither replied nor renewed since,
-    /// each with the senders.
-    unanswered: BTreeMap<SessionId, BTreeSet<SessionId>>,
+    /// each with the senders and the times of their last requests.
+    unanswered: BTreeMap<SessionId, BTreeMap<SessionId, Time>>,
 }
 
 struct Route {
@@ -56,9 +56,14 @@ impl Relays {
         self.unanswered.retain(|session, _| is_live(session));
     }
 
-    /// The sessions that wait for a reply of `session`.
-    pub(super) fn waiting_for(&self, session: SessionId) -> impl Iterator<Item = SessionId> {
-        self.unanswered.get(&session).into_iter().flatten().copied()
+    /// The sessions that have sent `session` a request after `since`, and got no reply.
+    pub(super) fn waiting_for(
+        &self,
+        session: SessionId,
+        since: Time,
+    ) -> impl Iterator<Item = SessionId> {
+        let senders = self.unanswered.get(&session).into_iter().flatten();
+        senders.filter(move |(_, at)| **at > since).map(|(sender, _)| *sender)
     }
 
     /// Records a renewal. A request that is still unanswered will be repeated.
@@ -126,7 +131,8 @@ impl Forwarder {
                 if let Recipient::Session(to) = peer
                     && self.is_in_namespace(to)
                 {
-                    self.relays.lock().unanswered.entry(to).or_default().insert(self.session);
+                    let now = self.world.clock.now();
+                    self.relays.lock().unanswered.entry(to).or_default().insert(self.session, now);
                 }
                 let to = match peer {
                     Recipient::Holder(name) => self.holder(name).filter(|it| self.is_live(*it)),

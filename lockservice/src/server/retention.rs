@@ -5,7 +5,7 @@
 //!
 //! - another session waits for one of its locks, on any shard, or requests a conflicting advisory lock;
 //! - another session's request is blocked only by an earlier one of the silent session;
-//! - another session waits for its reply to a relayed request, or for a recovery that it had begun;
+//! - another session has sent it a request since it became overdue, or needs a recovery that it had begun;
 //! - a client asks for that with [`Service::expire_silent`](crate::Service::expire_silent);
 //! - its node is revoked, or its retention is over.
 //!
@@ -15,7 +15,7 @@
 //! itself count only once it has been back for a lease.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -171,8 +171,13 @@ impl Server {
             retained.iter().filter(is_kept).map(|(session, _)| *session).collect();
         if !kept.is_empty() && !InternalBug::SilentHolderBlocks.is_enabled() {
             let counts = |session| !self.was_cut_off(inner, session, now);
-            for session in self.awaited_among(&kept, &counts, true) {
-                tracing::warn!(session = session.0, "another client needs a silent session");
+            for (session, waiter) in self.awaited_among(inner, &kept, &counts, true) {
+                let needed_by = self.client_of(waiter).map(|client| monitoring::describe(&client));
+                tracing::warn!(
+                    session = session.0,
+                    needed_by,
+                    "another client needs a silent session"
+                );
                 kept.remove(&session);
             }
         }
@@ -197,20 +202,21 @@ impl Server {
         now: Time,
     ) -> bool {
         let blocks = |counts: &dyn Fn(SessionId) -> bool| {
-            !self.awaited_among(&[holder].into(), counts, false).is_empty()
+            !self.awaited_among(inner, &[holder].into(), counts, false).is_empty()
         };
         let was_cut_off = |session| self.was_cut_off(inner, session, now);
         was_cut_off(holder) && blocks(&was_cut_off) && !blocks(&|session| !was_cut_off(session))
     }
 
-    /// Those of `silent` that a session which `counts` waits for. This coordinator's tables of the
-    /// other shards may lag; their leaders then accuse the holder.
+    /// Those of `silent` that a session which `counts` waits for, each with that session. This
+    /// coordinator's tables of the other shards may lag; their leaders then accuse the holder.
     fn awaited_among(
         &self,
+        inner: &Inner,
         silent: &BTreeSet<SessionId>,
         counts: &dyn Fn(SessionId) -> bool,
         may_forfeit: bool,
-    ) -> BTreeSet<SessionId> {
+    ) -> BTreeMap<SessionId, SessionId> {
         let in_table = |server: &Self| {
             server
                 .look(|table| table.awaited_among(silent, counts, may_forfeit, MAX_WAITERS_CHECKED))
@@ -220,7 +226,12 @@ impl Server {
             awaited.extend(in_table(&shard));
         }
         let relays = self.relays.lock();
-        awaited.extend(silent.iter().filter(|session| relays.waiting_for(**session).any(counts)));
+        for &session in silent {
+            // A sender that waits repeats its request. Background work stops before this time.
+            let since = inner.leases.overdue_at(session, self.config.lease);
+            let sender = relays.waiting_for(session, since).find(|sender| counts(*sender));
+            awaited.extend(sender.map(|sender| (session, sender)));
+        }
         awaited
     }
 

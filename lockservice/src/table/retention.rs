@@ -3,7 +3,10 @@
 //! The table has no clock. It stores each session's retention, so that a new leader knows it, and
 //! whether the session is silent, so that it is assigned no recovery.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{Session, State, Table};
 use crate::protocol::{
@@ -59,36 +62,41 @@ impl Table {
             .filter(|(_, retention)| *retention != Retention::default())
     }
 
-    /// Those of `silent` that block a waiter whose session `counts`, or have a recovery to finish.
-    /// With `may_forfeit`, locks that can be forfeited block nobody. Examines at most `limit` waiters.
+    /// Those of `silent` that block a waiter whose session `counts`, or have a session to recover,
+    /// each with that session. With `may_forfeit`, locks that can be forfeited block nobody. Examines
+    /// at most `limit` waiters.
     pub(crate) fn awaited_among(
         &self,
         silent: &BTreeSet<SessionId>,
         counts: &dyn Fn(SessionId) -> bool,
         may_forfeit: bool,
         limit: usize,
-    ) -> BTreeSet<SessionId> {
+    ) -> BTreeMap<SessionId, SessionId> {
         let is_active = |session: &SessionId| !silent.contains(session) && counts(*session);
+        let mut awaited = BTreeMap::new();
         let waiters = self.queue.iter().filter(|(_, waiter)| is_active(&waiter.session));
-        let holders = waiters.take(limit).flat_map(|(position, waiter)| {
+        for (position, waiter) in waiters.take(limit) {
             let (Acquire { need, mode, .. }, holders) = (waiter.request, self.blockers_of(waiter));
             if holders.is_empty() {
                 // An earlier request is in the way. It may be waiting for a silent session in turn.
                 let earlier = self.blocking_waiter(position, waiter.session, need, mode);
-                return Vec::from_iter(earlier.and_then(|it| Some(self.queue.get(it)?.session)));
+                let earlier = earlier.and_then(|it| self.queue.get(it));
+                awaited.extend(earlier.map(|it| (it.session, waiter.session)));
             }
             let stays =
                 |it: &SessionId| !may_forfeit || self.forfeiture(*it).parts_in(need).is_empty();
-            holders.into_iter().filter(|it| silent.contains(it)).filter(stays).collect()
-        });
+            let holders = holders.into_iter().filter(|it| silent.contains(it)).filter(stays);
+            awaited.extend(holders.map(|holder| (holder, waiter.session)));
+        }
         let advisory_waiters = self.advisory.waits().map(|(_, request)| request);
-        let advisory_holders = advisory_waiters
-            .filter(|request| is_active(&request.session))
-            .take(limit)
-            .flat_map(|request| self.advisory.blockers(request.session, &request.claim));
-        let recoverers = self.sessions.keys().filter_map(|dead| self.recoverer_of(*dead));
-        let awaited = holders.chain(advisory_holders).chain(recoverers);
-        awaited.filter(|session| silent.contains(session)).collect()
+        for request in advisory_waiters.filter(|it| is_active(&it.session)).take(limit) {
+            for holder in self.advisory.blockers(request.session, &request.claim) {
+                awaited.insert(holder, request.session);
+            }
+        }
+        awaited.extend(self.sessions.keys().filter_map(|it| Some((self.recoverer_of(*it)?, *it))));
+        awaited.retain(|session, _| silent.contains(session));
+        awaited
     }
 
     /// The sessions whose advisory locks conflict with a request of `session` in `ops`.

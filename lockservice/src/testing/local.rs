@@ -33,8 +33,15 @@ impl LocalLocks {
     /// An empty table. Must be called inside the runtime of `world`.
     #[must_use]
     pub fn new(world: World) -> Self {
+        Self::with_lease(world, LEASE)
+    }
+
+    /// As [`Self::new`], with leases that end during a test.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lease(world: World, lease: Duration) -> Self {
         let engine = Arc::new(InMemory::default());
-        let config = server::Config { lease: LEASE };
+        let config = server::Config { lease };
         let server = Server::start(world.clone(), Arc::clone(&engine) as _, config);
         Self { world, engine, server }
     }

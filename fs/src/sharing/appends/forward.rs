@@ -18,7 +18,7 @@ use crate::{
     sharing::{
         Sharing,
         message::{
-            Body,
+            Body, Urgency,
             append::{Append, Reply},
         },
         state::appends::{forwarded::Holder, served::Outcome},
@@ -116,8 +116,12 @@ impl Sharing {
         let id = AppendId { grant: request.grant, sequence: request.sequence };
         let ino = InodeNo(request.ino);
         let receipt_at = receipt_address(holder.slot, request.slot);
-        let reply =
-            self.call_until_answered(holder.session, Body::Append(request), check_cancelled);
+        let reply = self.call_until_answered(
+            holder.session,
+            Body::Append(request),
+            Urgency::Awaited,
+            check_cancelled,
+        );
         if let Some(reply) = reply.await? {
             return Ok(Reply::decode(reply).unwrap_or_default().outcome());
         }

@@ -15,7 +15,7 @@ use crate::{
     sharing::{
         Sharing,
         message::{
-            Body,
+            Body, Urgency,
             loan::{Borrow, Loans},
         },
         state::loans::{
@@ -138,6 +138,8 @@ impl Sharing {
     /// Ends the loans in both directions, after a handover has ruled out new ones. Afterwards no
     /// other mount relies on this session, and no sync depends on another one.
     pub(crate) async fn end_all_loans(&self) -> Result<(), Error> {
+        // Recalls that wait for a silent borrower are urgent now.
+        self.ctx.signals.state_changed.notify_waiters();
         drop(self.page_drops.write().await);
         let lent = self.ctx.state.lock().lent.inodes_in(..);
         self.recall(&lent).await?;
@@ -231,7 +233,7 @@ impl Sharing {
     /// may depend on another mount's rename.
     pub(crate) async fn commit_lenders(&self) -> Result<(), Error> {
         let lenders = self.ctx.state.lock().borrowed.uncommitted_lenders();
-        let commit = |(lender, sequence)| self.commit_lender(lender, sequence);
+        let commit = |(lender, sequence)| self.commit_lender(lender, sequence, Urgency::Awaited);
         try_join_all(lenders.into_iter().map(commit)).await.map(drop)
     }
 
@@ -242,14 +244,22 @@ impl Sharing {
             let Some(this) = self.weak_self.upgrade() else { return };
             // This fails only if the mount has stopped.
             self.ctx.world.spawn("commit lender", async move {
-                drop(this.commit_lender(lender, sequence).await);
+                drop(this.commit_lender(lender, sequence, Urgency::Background).await);
             });
         }
     }
 
-    async fn commit_lender(&self, lender: SessionId, sequence: u64) -> Result<(), Error> {
+    async fn commit_lender(
+        &self,
+        lender: SessionId,
+        sequence: u64,
+        urgency: Urgency,
+    ) -> Result<(), Error> {
         if !bug::is_enabled(Bug::LenderNotCommitted)
-            && self.call_until_answered(lender, Body::Commit(()), || Ok(())).await?.is_none()
+            && self
+                .call_until_answered(lender, Body::Commit(()), urgency, || Ok(()))
+                .await?
+                .is_none()
         {
             // The lender is dead, and what it lost must not be visible after the sync.
             let lost = self.ctx.state.lock().borrowed.on_lender_ended(lender);

@@ -14,7 +14,7 @@ use crate::{
     sharing::{
         Sharing,
         message::{
-            Body,
+            Body, Urgency,
             loan::{self, Borrow, LentInode, LentPage, Loans},
         },
         state::loans::{GRACE, TERM, Want, borrowed::MAX_BATCH, lent::Recall},
@@ -211,6 +211,8 @@ impl Sharing {
     /// open. The final release covers all locks at once, so during it neither this mount nor a
     /// borrower could get an open lock.
     pub(crate) async fn end_lending(&self) {
+        // Recalls that wait for a silent borrower are urgent now.
+        self.ctx.signals.state_changed.notify_waiters();
         let lent = self.ctx.state.lock().lent.inodes_in(..);
         // A mount that has failed releases no lock.
         let _ = self.recall(&lent).await;
@@ -244,7 +246,13 @@ impl Sharing {
     /// here until the borrower has answered or its session has ended.
     async fn recall_from(&self, borrower: SessionId, Recall { inodes, deadline }: Recall) {
         let recall = loan::Recall { inodes: inodes.iter().map(|ino| ino.0).collect() };
-        let mut answer = pin!(self.call_until_answered(borrower, Body::Recall(recall), || Ok(())));
+        let call = self.call_until_answered(
+            borrower,
+            Body::Recall(recall),
+            Urgency::Background,
+            || Ok(()),
+        );
+        let mut answer = pin!(call);
         let now = self.ctx.world.clock.now();
         let deadline =
             if bug::is_enabled(Bug::RecallTimeoutEarly) { now + GRACE } else { deadline };
