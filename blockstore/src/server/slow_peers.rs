@@ -73,6 +73,8 @@ impl Suspects {
             let slow = if is_slow { slow + length } else { slow.saturating_sub(length) };
             let is_stalled = is_slow && latency >= STALL_LATENCY;
             let stalled = if is_stalled { stalled + length } else { Duration::ZERO };
+            // A link that stalls under load is merely slow once its server is excluded.
+            let slow = if stalled >= REPORT_STALL_AFTER { REPORT_SLOW_AFTER } else { slow };
             if slow.is_zero() || self.0.len() == MAX_SUSPECTS {
                 continue;
             }
@@ -215,6 +217,18 @@ mod tests {
         assert_eq!(first_report(|_| [1, 1, 100]), None, "slower, but usable");
         assert_eq!(first_report(|_| [1, 200, 300]), None, "all peers are slow");
         assert_eq!(first_report(|_| [200, 1, 300]), None, "this server is as busy");
+    }
+
+    #[test]
+    fn stalled_peer_stays_reported_while_it_is_slow() {
+        let mut suspects = Suspects::default();
+        let mut judge = |latency| {
+            let round = [(ServerId(1), Duration::ZERO), (ServerId(2), latency)];
+            suspects.judge(Duration::ZERO, &round, REPORT_STALL_AFTER).pop().map(|it| it.1)
+        };
+        assert_eq!(judge(NO_ANSWER), Some(Notice::UnreachablePeer(ServerId(2))));
+        assert_eq!(judge(2 * SLOW_LATENCY), SLOW);
+        assert_eq!(judge(Duration::ZERO), None);
     }
 
     #[test]

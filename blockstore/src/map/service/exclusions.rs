@@ -61,7 +61,7 @@ struct Exclusion {
     cause: Cause,
     /// The earliest return.
     until: Time,
-    /// When the server last asked to return. `None` once it has been admitted.
+    /// When the server last asked to return, or is first expected to. `None` once it has been admitted.
     last_heard: Option<Time>,
     /// The number of earlier exclusions of this process.
     repeats: u32,
@@ -196,7 +196,9 @@ impl Excluder<'_> {
         }
         let repeats = leader.exclusions.0.get(&server).map_or(0, |last| last.repeats + 1);
         let until = now + self.0.config.lease * (cause.leases() << repeats.min(MAX_DOUBLINGS));
-        let exclusion = Exclusion { incarnation, cause, until, last_heard: Some(now), repeats };
+        // Over a congested link, the server may learn of this only when its lease has ended.
+        let last_heard = Some(now + self.0.config.lease);
+        let exclusion = Exclusion { incarnation, cause, until, last_heard, repeats };
         leader.exclusions.0.insert(server, exclusion);
         self.0.end_lease(leader, (server, incarnation));
         tracing::warn!(%server, "taking the block server out of its chains, because {}", cause.explain());
