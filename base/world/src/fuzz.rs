@@ -15,6 +15,15 @@ pub struct Decoder {
     pub samples: fn() -> Vec<Vec<u8>>,
 }
 
+/// The decoders of this crate.
+pub const DECODERS: &[Decoder] = &[Decoder {
+    name: "resolved hosts",
+    decode: |input| {
+        crate::real::known_hosts::parse(str::from_utf8(input).ok()?).pop_first().map(drop)
+    },
+    samples: || vec![b"192.0.2.1 host1\n::1 host2\n".into()],
+}];
+
 /// Splits `input` into messages, each of which follows its one-byte length.
 pub fn split(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {

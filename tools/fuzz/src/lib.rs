@@ -11,6 +11,7 @@ pub struct Target {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
+    Target { name: "world", decoders: world::fuzz::DECODERS },
     Target { name: "wire", decoders: wire::fuzz::DECODERS },
     Target { name: "replica", decoders: replica::fuzz::DECODERS },
     Target { name: "lockservice", decoders: lockservice::fuzz::DECODERS },

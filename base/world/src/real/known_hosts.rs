@@ -138,10 +138,14 @@ fn ask_system(name: &str) -> Answer {
     if sockets.is_empty() { Err("it has no address".to_owned()) } else { Ok(sockets) }
 }
 
-/// Reads lines of the form `IP NAME`, and skips all others.
 fn load(file: &Path) -> BTreeMap<String, Vec<SocketAddr>> {
+    parse(&fs::read_to_string(file).unwrap_or_default())
+}
+
+/// Reads lines of the form `IP NAME`, and skips all others.
+pub(crate) fn parse(text: &str) -> BTreeMap<String, Vec<SocketAddr>> {
     let mut hosts: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
-    for line in fs::read_to_string(file).unwrap_or_default().lines() {
+    for line in text.lines() {
         if let Some((ip, name)) = line.split_once(' ')
             && let Ok(ip) = ip.parse()
         {
