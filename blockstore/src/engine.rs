@@ -246,6 +246,7 @@ impl Engine {
         let files = Files::open(world, &config.dir.join("extents")).map_err(unusable)?;
         digests::upgrade(&*index)?;
         let mut slots = index::slots(&*index)?;
+        files.check_present(slots.used_units())?;
         if dir.can_punch {
             slots.restore_spare(&files);
         } else {
@@ -556,7 +557,7 @@ impl Store for Engine {
     }
 
     fn probe(&self) {
-        if let Err(error) = self.core.dir.probe(&self.core.world) {
+        if let Err(error) = self.core.dir.probe(&self.core.world, &*self.core.index) {
             self.core.fail(&error);
         }
     }

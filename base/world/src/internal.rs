@@ -8,7 +8,7 @@ use std::{
 
 pub use macros::compile_once;
 
-pub use crate::real::known_hosts::keep_known_hosts_in;
+pub use crate::real::{known_hosts::keep_known_hosts_in, used_files::UsedFiles};
 
 /// A boxed future whose code is generated in the crate that creates it; see [`compile_once`].
 ///

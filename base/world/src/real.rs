@@ -21,4 +21,5 @@ pub(crate) mod resolve;
 pub(crate) mod rng;
 mod sharing;
 pub(crate) mod task;
+pub(crate) mod used_files;
 pub(crate) mod user;

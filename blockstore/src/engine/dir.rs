@@ -7,9 +7,9 @@ use std::{
 };
 
 use wire::Version;
-use world::{File, OpenMode, World};
+use world::{File, OpenMode, World, internal::UsedFiles};
 
-use super::{EngineConfig, foreign, probe};
+use super::{EngineConfig, foreign, index::Index, probe};
 use crate::bug::{self, Bug};
 use crate::{ids::ServerId, store::StoreError};
 
@@ -45,6 +45,8 @@ pub(crate) struct Dir {
     pub(crate) was_clean: bool,
     /// Whether the file system can punch holes.
     pub(crate) can_punch: bool,
+    /// The extent files, and the replicas of journals.
+    used_files: [Arc<UsedFiles>; 2],
     // Held for as long as the directory is used.
     lock: Arc<dyn File>,
 }
@@ -159,7 +161,8 @@ impl Dir {
         disk.sync_dir(path).map_err(|error| unusable(path, &error))?;
         let clean = path.join("clean");
         let was_clean = disk.exists(&clean) || !disk.exists(&path.join("index"));
-        Ok(Self { path: path.to_owned(), directory, was_clean, can_punch, lock })
+        let used_files = ["extents", "journals"].map(|name| UsedFiles::watch(path.join(name)));
+        Ok(Self { path: path.to_owned(), directory, was_clean, can_punch, used_files, lock })
     }
 
     /// Removes the clean-stop marker, because a crash can lose data from now on.
@@ -174,11 +177,15 @@ impl Dir {
 
     /// See [`crate::store::Store::probe`]. Writes to deleted files succeed, and are lost at the next
     /// start.
-    pub(crate) fn probe(&self, world: &World) -> Result<(), StoreError> {
+    pub(crate) fn probe(&self, world: &World, index: &dyn Index) -> Result<(), StoreError> {
         let synced = self.lock.write_all_at(b"\n", 0).and_then(|()| self.lock.sync());
         probe::unless_full(synced).map_err(|error| super::disk_error(&error))?;
         let mut paths = PERMANENT_ENTRIES.iter().map(|name| self.path.join(name));
-        paths.find(|path| !world.disk.exists(path)).map_or(Ok(()), |path| {
+        let deleted = paths
+            .find(|path| !world.disk.exists(path))
+            .or_else(|| self.used_files.iter().find_map(|files| files.find_deleted()))
+            .or_else(|| index.find_deleted());
+        deleted.map_or(Ok(()), |path| {
             Err(StoreError::Unusable(format!(
                 "{} is gone: another program has deleted it, or the disk was unmounted",
                 path.display()

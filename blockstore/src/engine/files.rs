@@ -1,7 +1,7 @@
 //! The extent files: reads, writes, preallocation and hole punching by slot.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
     path::{Path, PathBuf},
@@ -16,7 +16,7 @@ use super::{
     rows::{Slot, UNIT_SLOTS},
 };
 use crate::bug::{self, Bug};
-use crate::disk::BLOCK;
+use crate::{disk::BLOCK, store::StoreError};
 
 /// Units per extent file: 1 GiB.
 pub(super) const FILE_UNITS: u32 = 64;
@@ -69,9 +69,30 @@ impl Files {
         Ok(Self { world: world.clone(), dir: dir.to_owned(), handles, direct_reads })
     }
 
+    fn path(&self, number: u64) -> PathBuf {
+        self.dir.join(format!("{number:08}"))
+    }
+
+    /// Fails if the file of one of `units` is missing. The server would count as having its blocks.
+    pub(super) fn check_present(&self, units: impl Iterator<Item = u32>) -> Result<(), StoreError> {
+        for number in units.map(|unit| unit / FILE_UNITS).collect::<BTreeSet<_>>() {
+            let path = self.path(number.into());
+            // Opening also makes the probes watch the file.
+            let opened = self.world.disk.open(&path, OpenMode::Read);
+            if opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+                return Err(StoreError::Unusable(format!(
+                    "{} is gone; put it back, or create it as an empty file and let `plumeria \
+                     server scrub` copy its blocks from the other servers",
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
     fn file(&self, number: u64) -> io::Result<Handle<'_>> {
         self.handles.get_or_open(number, || {
-            let (disk, path) = (&self.world.disk, self.dir.join(format!("{number:08}")));
+            let (disk, path) = (&self.world.disk, self.path(number));
             match disk.open(&path, OpenMode::Write) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     let file = disk.open(&path, OpenMode::Create)?;

@@ -54,6 +54,12 @@ pub trait Index: Rows + Send + Sync {
     /// # Errors
     /// [`StoreError::Stopped`].
     fn write(&self, batch: Batch) -> Result<(), StoreError>;
+
+    /// A file of the index that another program has deleted. Blocks.
+    #[doc(hidden)]
+    fn find_deleted(&self) -> Option<std::path::PathBuf> {
+        None
+    }
 }
 
 /// Reads the allocation bitmaps.

@@ -4,6 +4,8 @@
 //! other members of the server's chains have the data.
 
 use std::{
+    collections::BTreeSet,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -105,6 +107,21 @@ impl Rocks {
         Ok(Self { db, disk: Arc::clone(disk), damaged })
     }
 
+    /// The name, or part of the name, of a file that the database needs and lacks.
+    fn missing_file(&self) -> Option<String> {
+        let tables = self.db.live_files().ok()?;
+        let paths = match self.disk.list(self.db.path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            listed => listed.ok()?,
+        };
+        let names: BTreeSet<&str> =
+            paths.iter().filter_map(|it| it.file_name()?.to_str()).collect();
+        let is_missing = |part: &&str| !names.iter().any(|name| name.contains(part));
+        let mut tables = tables.iter().map(|table| table.name.trim_start_matches('/'));
+        let missing = ["CURRENT", "MANIFEST-", ".log"].into_iter().find(is_missing);
+        missing.or_else(|| tables.find(|name| !names.contains(name))).map(str::to_owned)
+    }
+
     fn stop(&self, error: &rocksdb::Error) -> StoreError {
         if error.kind() == ErrorKind::Corruption
             && let Err(error) = self.disk.replace(&self.damaged, error.as_ref().as_bytes())
@@ -148,6 +165,12 @@ impl Index for Rocks {
             }
         }
         Ok(())
+    }
+
+    fn find_deleted(&self) -> Option<PathBuf> {
+        // RocksDB may replace a file during one search.
+        let name = self.missing_file()?;
+        (self.missing_file()? == name).then(|| self.db.path().join(name))
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {

@@ -68,6 +68,11 @@ impl Slots {
         }
     }
 
+    /// The units that have a taken slot, in order.
+    pub(super) fn used_units(&self) -> impl Iterator<Item = u32> {
+        (0..).zip(&self.units).filter(|(_, bits)| **bits != EMPTY).map(|(unit, _)| unit)
+    }
+
     /// Makes all free slots spare, for a disk that cannot punch holes.
     pub(super) fn assume_no_holes(&mut self) {
         while let Some(unit) = self.sparse.pop_first() {

@@ -17,7 +17,7 @@ use std::{
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
-use super::{descriptors, direct, private, sharing::Membership, user};
+use super::{descriptors, direct, private, sharing::Membership, used_files, user};
 use crate::disk::{
     Disk, File, FileKind, Metadata, OpenMode, Sharers, Space, read_whole, replace_by_rename,
     write_cached,
@@ -53,7 +53,9 @@ impl Disk for RealDisk {
                 options.write(true).create_new(true);
             }
         }
-        Ok(Arc::new(RealFile(options.open(path)?)))
+        let file = options.open(path)?;
+        used_files::add(path);
+        Ok(Arc::new(RealFile(file)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -69,11 +71,13 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        used_files::remove(path);
         fs::remove_file(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        used_files::remove(from);
+        fs::rename(from, to).inspect(|()| used_files::add(to))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -126,7 +130,7 @@ impl Disk for RealDisk {
         if fs::symlink_metadata(path)?.is_dir() {
             fs::remove_dir_all(path)
         } else {
-            fs::remove_file(path)
+            self.remove(path)
         }
     }
 

@@ -2,15 +2,52 @@
 
 use super::*;
 
+/// An engine with a block in an extent file, and with a table file in its index.
+fn used(world: &World, dir: &Path) -> Engine {
+    let engine = open(world, dir);
+    write(&engine, 0, &pattern(8 * BLOCK, 1), 1);
+    commit(&engine);
+    drop(engine);
+    reopened(world, dir)
+}
+
 #[test]
 fn probe_stops_an_engine_whose_files_were_deleted() {
+    for (folder, part) in [
+        ("", "journal.1"),
+        ("extents", "00000000"),
+        ("index", "CURRENT"),
+        ("index", "MANIFEST-"),
+        ("index", ".log"),
+        ("index", ".sst"),
+    ] {
+        on_runtime(|world, dir| {
+            let engine = used(world, dir);
+            engine.probe();
+            assert_eq!(engine.failure(), None);
+            for path in world.disk.list(&dir.join(folder)).unwrap() {
+                if path.file_name().unwrap().to_str().unwrap().contains(part) {
+                    std::fs::remove_file(path).unwrap();
+                }
+            }
+            engine.probe();
+            let failure = engine.failure().unwrap_or_else(|| panic!("{part} is not missed"));
+            assert!(failure.contains(part) && failure.contains("is gone"), "{failure}");
+        });
+    }
+}
+
+#[test]
+fn deleted_extent_file_is_not_replaced_unnoticed() {
     on_runtime(|world, dir| {
-        let engine = open(world, dir);
-        engine.probe();
-        assert_eq!(engine.failure(), None);
-        std::fs::remove_file(dir.join("journal.1")).unwrap();
-        engine.probe();
-        assert!(engine.failure().unwrap().contains("journal.1 is gone"));
+        drop(used(world, dir));
+        let file = dir.join("extents/00000000");
+        std::fs::remove_file(&file).unwrap();
+        let error = reopen(world, &settings(dir)).err().unwrap().to_string();
+        assert!(error.contains("create it as an empty file"), "{error}");
+        std::fs::write(&file, b"").unwrap();
+        let read = reopened(world, dir).read(VOLUME, 0, 4096);
+        assert!(matches!(read, Err(StoreError::Damaged { .. })));
     });
 }
 

@@ -87,6 +87,7 @@ impl Coordinator {
         let transport: Arc<dyn Transport> = mesh.clone();
         let cannot = || format!("coordinator {} cannot start", config.node);
         let peers = config.joining || nodes.len() > 1;
+        let disk = DiskWatch::start(world, &config.dir, &lock);
         let runtime = Runtime::open(world, me, &dir, peers).await.or_fail(Kind::Failed, cannot)?;
         let shards = shards_of(&config.client)?;
         let mut lock_hosts = Vec::new();
@@ -103,7 +104,6 @@ impl Coordinator {
         relay_to_block_servers(world, &map_host);
         let locks = serve_locks(world, me, config, &follower, &lock_hosts);
         let map = serve_map(world, config, &map_host, &lock_hosts[0]);
-        let disk = DiskWatch::start(world, &config.dir, &lock);
         let reporter =
             CoordinatorReporter::start(world, &runtime, &disk, &lock_hosts, &locks, &map_host);
         let server = super::enrollment::server(world, me, config, &follower, &locks[0])?;
@@ -157,14 +157,14 @@ impl Coordinator {
         let stopped = select_all(roles.iter_mut().map(|role| role.wait_for(stopped).boxed()));
         let superseded =
             super::generation::wait_until_superseded(&self.world, &self.mesh, &self.map_host);
-        let emptied = tokio::select! {
+        let disk_failure = tokio::select! {
             biased;
             failure = superseded => return failure,
-            reason = self.disk.wait_until_emptied() => Some(reason),
+            reason = self.disk.failure() => Some(reason),
             _ = stopped => None,
         };
         let groups = self.lock_hosts.iter().map(Host::status).chain([self.map_host.status()]);
-        let cause = groups.filter_map(|status| status.stopped).next().or(emptied);
+        let cause = groups.filter_map(|status| status.stopped).next().or(disk_failure);
         let cause = cause.as_deref().unwrap_or("see its log for the cause");
         Failure::new(Kind::Failed, format!("coordinator {} has stopped: {cause}", self.node))
     }

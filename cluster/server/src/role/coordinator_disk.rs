@@ -1,6 +1,7 @@
 //! Watches the disk of a running coordinator: its progress, its free space, and its files.
 
 use std::{
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
     time::Duration,
@@ -8,8 +9,8 @@ use std::{
 
 use metrics::{Snapshot, catalog};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use world::{File, Time, World, disk::Space};
+use tokio::sync::SetOnce;
+use world::{File, Time, World, disk::Space, internal::UsedFiles};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -20,18 +21,20 @@ pub(super) struct DiskWatch {
     /// The start of the probe in flight.
     probing_since: Mutex<Option<Time>>,
     space: Mutex<Option<Space>>,
-    emptied: Notify,
+    files: Arc<UsedFiles>,
+    failure: SetOnce<String>,
 }
 
 impl DiskWatch {
-    /// Probes `dir` through its `lock` file, until that is closed.
+    /// Probes `dir` through its `lock` file, until that is closed. Call this before the log is opened.
     pub(super) fn start(world: &World, dir: &Path, lock: &Arc<dyn File>) -> Arc<Self> {
         let watch = Arc::new(Self {
             world: world.clone(),
             dir: dir.to_owned(),
             probing_since: Mutex::default(),
             space: Mutex::default(),
-            emptied: Notify::new(),
+            files: UsedFiles::watch(dir.join(super::disk::COORDINATOR_STATE)),
+            failure: SetOnce::new(),
         });
         world.spawn("coordinator disk", watch.clone().run(Arc::downgrade(lock)));
         watch
@@ -50,19 +53,28 @@ impl DiskWatch {
         *self.probing_since.lock() = Some(clock.now());
         let space = disk.space(&self.dir).ok();
         *self.space.lock() = space;
-        // The Raft log reports the errors that matter.
-        let _ = lock.write_all_at(b"\n", 0).and_then(|()| lock.sync());
-        if !disk.exists(&self.dir.join(super::disk::COORDINATOR_STATE).join("lock")) {
-            self.emptied.notify_one();
+        let failure = match lock.write_all_at(b"\n", 0).and_then(|()| lock.sync()) {
+            // The log is preallocated, and may still have room.
+            Err(error)
+                if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
+                Some(format!("cannot write to {}: {error}", self.dir.display()))
+            }
+            _ => self
+                .files
+                .find_deleted()
+                .map(|path| format!("{} was deleted, or the disk was unmounted", path.display())),
+        };
+        if let Some(failure) = failure {
+            // The first cause stays.
+            let _ = self.failure.set(failure);
         }
         *self.probing_since.lock() = None;
     }
 
-    /// Completes with the reason when the files are gone. Votes that went into deleted files would
-    /// be forgotten at the next start.
-    pub(super) async fn wait_until_emptied(&self) -> String {
-        self.emptied.notified().await;
-        format!("its files in {} were deleted, or the disk was unmounted", self.dir.display())
+    /// Completes with the reason when the disk can no longer keep votes and entries.
+    pub(super) async fn failure(&self) -> String {
+        self.failure.wait().await.clone()
     }
 
     pub(super) fn collect_metrics(&self, into: &mut Snapshot) {
