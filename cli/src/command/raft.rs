@@ -32,6 +32,10 @@ pub(crate) async fn run(
     | Raft::Remove(RaftNode { group, .. })
     | Raft::Add(RaftAdd { node: RaftNode { group, .. }, .. })) = command;
     let client = Client::find(&group.cluster)?;
+    if let Raft::Remove(RaftNode { node, .. }) = command {
+        let check = server::internal::check_without_coordinator(world, &client, *node).await;
+        check.map_err(|failure| failure.context(format!("cannot remove coordinator {node}")))?;
+    }
     let admin = RaftAdmin::new(world, &client, timeout)?;
     match command {
         Raft::Status(_) => status(&admin, &client, group, output).await,

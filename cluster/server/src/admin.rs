@@ -7,6 +7,7 @@ pub mod observer;
 pub mod raft_admin;
 pub mod raft_groups;
 pub mod redundancy;
+pub(crate) mod remaining;
 pub mod replace_ca;
 pub mod rows;
 pub mod usage;

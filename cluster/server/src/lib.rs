@@ -26,3 +26,9 @@ pub mod repair;
 pub mod role;
 pub mod session;
 pub mod shell;
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::admin::remaining::check_without_coordinator;
+}

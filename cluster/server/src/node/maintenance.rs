@@ -11,7 +11,6 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use lockservice::message::Kind as SessionKind;
-use monitor::{DiskFault, Finding, PathFault};
 use nodes::NodeRecord;
 use wire::{NodeId, auth::Grant};
 use world::World;
@@ -19,7 +18,8 @@ use world::World;
 use super::removal::select;
 use crate::{
     admin::{
-        self, Connect, cluster_state::ClusterState, observer::Observer, raft_admin::RaftAdmin,
+        self, Connect, cluster_state::ClusterState, raft_admin::RaftAdmin,
+        remaining::check_without_node,
     },
     drain::describe_backlog,
 };
@@ -67,7 +67,6 @@ impl<'a> Target<'a> {
             return Err(Failure::usage(format!("{title} was removed")));
         }
         let (others, earlier) = self.check_majority().await.map_err(not_safe)?;
-        self.check_no_half_failure().await.map_err(not_safe)?;
         let handed_over = async {
             if let Some(id) = record.coordinator() {
                 let leaving: Vec<NodeId> = others.into_iter().chain([NodeId(id)]).collect();
@@ -95,7 +94,7 @@ impl<'a> Target<'a> {
         Ok(maintenance)
     }
 
-    /// Checks that the coordinators keep a majority without this machine and the others that are in
+    /// Checks that the coordinators keep a working majority without this machine and the others that are in
     /// maintenance. Returns the coordinators of those, and this machine's maintenance.
     async fn check_majority(&self) -> Outcome<(Vec<NodeId>, Option<Maintenance>)> {
         let Self { world, client, record, timeout, .. } = self;
@@ -117,35 +116,8 @@ impl<'a> Target<'a> {
                 others.first().map(|it| format!(", or end the maintenance of node {}", it.machine));
             Failure::new(Kind::Failed, reason + &hint.unwrap_or_default())
         })?;
+        check_without_node(world, client, record).await?;
         Ok((away.into_iter().map(NodeId).collect(), own.pop()))
-    }
-
-    /// A machine with a hung disk still counts as up, and this one may relay between two others.
-    async fn check_no_half_failure(&self) -> Outcome {
-        let conditions =
-            Observer::new(self.world, &self.client)?.observe(self.timeout).await.conditions;
-        let is_elsewhere = |address: &String| {
-            address
-                .parse::<world::Address>()
-                .is_ok_and(|it| !it.host().eq_ignore_ascii_case(&self.record.machine.host))
-        };
-        let mut others = conditions.machines.iter().filter(|it| it.node != self.record.node);
-        let faulty = others.find(|machine| {
-            conditions.findings.iter().any(|finding| match finding {
-                Finding::Disk { role, node, fault: DiskFault::Stalled(_), .. } => {
-                    machine.servers.contains(&(*role, *node))
-                }
-                Finding::Path { from, to, fault: PathFault::Relayed | PathFault::Stalled } => {
-                    *from == machine.name && to.iter().any(is_elsewhere)
-                }
-                _ => false,
-            })
-        });
-        faulty.map_or(Ok(()), |machine| {
-            let message =
-                format!("a disk or a link of {} has a fault; see `plumeria health`", machine.name);
-            Err(Failure::new(Kind::Failed, message))
-        })
     }
 
     /// Waits until the machine's worker has stopped, and checks that it has no mounts.

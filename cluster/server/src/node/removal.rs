@@ -10,7 +10,7 @@ use nodes::{Catalog, NodeRecord, TlsDir};
 use world::World;
 
 use crate::{
-    admin::{self, cluster_state::ClusterState, raft_admin},
+    admin::{self, cluster_state::ClusterState, raft_admin, remaining::check_without_node},
     drain::{self, Step},
 };
 
@@ -65,6 +65,7 @@ impl<'a> Target<'a> {
         }
         let check = state.check_removal(record).and_then(|()| state.check_copies(record));
         check.map_err(|reason| refusal(format!("cannot remove {title}: {reason}")))?;
+        self.check_remaining("remove").await?;
         drain::remove_block_servers(world, client, &record.block_servers(), *timeout, &on_step)
             .await?;
         if let Some(id) = record.coordinator() {
@@ -72,6 +73,7 @@ impl<'a> Target<'a> {
             let state = ClusterState::read(world, client, *timeout).await?;
             state.check_majority_without(id, true).map_err(refusal)?;
             if state.coordinators.contains_key(&id) {
+                self.check_remaining("remove").await?;
                 raft_admin::remove_coordinator(world, client, id, *timeout).await?;
                 on_step(Step::RemovedCoordinator(id));
             }
@@ -93,9 +95,15 @@ impl<'a> Target<'a> {
                     "cannot revoke {title}: {reason}; use `plumeria node remove`, or pass --force"
                 ))
             })?;
+            self.check_remaining("revoke").await?;
         }
         self.catalog.revoke(record.node).await?;
         Ok(())
+    }
+
+    async fn check_remaining(&self, verb: &str) -> Outcome {
+        let check = check_without_node(self.world, &self.client, &self.record).await;
+        check.map_err(|failure| failure.context(format!("cannot {verb} {}", self.title)))
     }
 }
 

@@ -172,7 +172,7 @@ fn check_coordinator_can_move(
     let members = members_file::load(world, &client).unwrap_or(client.coordinators);
     if members.len() == 2 && members.iter().any(|peer| peer.node == old.node) {
         return Err(Failure::usage(
-            "one of two coordinators cannot move unless both are told, because the other has no \
+            "one of two coordinators cannot move unless both get the new address, because the other has no \
              majority to record that: run `plumeria node set` with --coordinator on both machines",
         ));
     }

@@ -1,0 +1,87 @@
+//! Checks that the remaining servers work, before an operator takes others out of service.
+//!
+//! A server with a hung disk still counts as up, and one that leaves may relay between two others.
+
+use std::time::Duration;
+
+use client::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
+use futures_util::future::join_all;
+use metrics::catalog;
+use monitor::{Role, Server};
+use nodes::NodeRecord;
+use world::{Address, World};
+
+use super::observer::{LEADER_TIMEOUT, Observer};
+
+/// A server that is only busy passes the check within this time.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Fails if a running server that must do the work of coordinator `id` has a fault.
+pub async fn check_without_coordinator(world: &World, client: &Client, id: u64) -> Outcome {
+    check_without(world, client, &[(Role::Coordinator, id)]).await
+}
+
+/// The same for all servers of a node.
+pub(crate) async fn check_without_node(
+    world: &World,
+    client: &Client,
+    node: &NodeRecord,
+) -> Outcome {
+    let block_servers = node.block_servers().into_iter().map(|id| (Role::Block, id));
+    let servers = block_servers.chain(node.coordinator().map(|id| (Role::Coordinator, id)));
+    check_without(world, client, &Vec::from_iter(servers)).await
+}
+
+#[world::internal::compile_once]
+async fn check_without(world: &World, client: &Client, leaving: &[(Role, u64)]) -> Outcome {
+    let observer = Observer::new(world, client)?;
+    let servers = observer.observe(LEADER_TIMEOUT).await.state.servers;
+    let running = servers.iter().filter(|server| server.up);
+    let (leaving, mut remaining): (Vec<&Server>, Vec<&Server>) =
+        running.partition(|server| leaving.contains(&(server.role, server.node)));
+    remaining.retain(|server| leaving.iter().any(|it| it.role == server.role));
+    let leaving_hosts: Vec<_> = leaving.iter().map(|server| host(&server.address)).collect();
+    let deadline = world.clock.now() + BUSY_TIMEOUT;
+    let check = async |server: &Server| {
+        while let Some(fault) = find_fault(&observer, server, &leaving_hosts).await {
+            if world.clock.now() >= deadline {
+                let address = &server.address;
+                let message =
+                    format!("{server} ({address}) has a fault: {fault}; see `plumeria health`");
+                return Err(Failure::new(Kind::Failed, message));
+            }
+            world.clock.sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
+    };
+    let mut checks = Vec::new();
+    for server in remaining {
+        checks.push(check(server));
+    }
+    join_all(checks).await.into_iter().collect()
+}
+
+async fn find_fault(
+    observer: &Observer,
+    server: &Server,
+    leaving_hosts: &[Option<String>],
+) -> Option<String> {
+    let metrics = match observer.fetch_report(server.role, &server.address).await {
+        Ok(report) => report?.metrics,
+        Err(error) => return Some(error),
+    };
+    if metrics.numbers(&catalog::DISK_STALL).any(|(_, seconds)| seconds >= 1.0) {
+        return Some("its disk completes no write".to_owned());
+    }
+    let mut relayed = metrics.numbers(&catalog::PATH_RELAYED);
+    let (to, _) = relayed.find(|(to, _)| !leaving_hosts.contains(&host(to)))?;
+    Some(format!("it reaches {to} only through another server"))
+}
+
+fn host(address: &str) -> Option<String> {
+    Some(address.parse::<Address>().ok()?.host().to_ascii_lowercase())
+}
