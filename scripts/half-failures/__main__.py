@@ -14,7 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from faults import COMMANDS, DEFAULT_FAULTS, FAULTS, Fault
+from faults import COMMANDS, FAULTS, Fault
 from machines import CLIENTS, SERVERS, CheckFailed, Cluster, Problem, run, start, wait_until
 from writers import LARGE_BYTES, SMALL_BYTES, Writers
 
@@ -94,7 +94,7 @@ def run_in_namespaces(options: argparse.Namespace) -> None:
             overload(cluster, options.overload)
         else:
             print(f"{'fault':22} {'named':>7} {'large pause':>11} {'small pause':>11}")
-            for name in options.faults or DEFAULT_FAULTS:
+            for name in options.faults or FAULTS:
                 try_fault(cluster, name, options.hold)
         run('plumeria server scrub "$PLUMERIA_CLUSTER" 2>&1', "host1")
     except CheckFailed as error:

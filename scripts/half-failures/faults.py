@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from machines import ADDRESSES, CheckFailed, Cluster, mount_new_disk, run, wait_until
+from machines import ADDRESSES, THIRD_CLIENT, CheckFailed, Cluster, mount_new_disk, run, wait_until
 
 # A thousandth of 2 Gbit/s.
 SLOW_QUEUE = "tbf rate 2mbit burst 16kb latency 200ms"
@@ -111,6 +111,21 @@ def cut(one: str, other: str, both_ways: bool = True) -> Fault:
     return filtered(rules, f"{one}.* to {other}|{other}.* to {one}", "firewalls")
 
 
+def unplugged(client: str) -> Fault:
+    """Nobody else needs the locks of this client's mount, so it must keep its unsaved data."""
+
+    def cause() -> None:
+        run(f"mkdir -p {client}/mnt/own; ls client2/mnt; sync {client}/mnt/own client2/mnt")
+        run(f"echo unsaved > {client}/mnt/own/file; ls {client}/mnt/work")
+        run(f"ip link set {client} down")
+
+    def repair(*_: object) -> None:
+        run(f"ip link set {client} up; sync {client}/mnt/own/file")
+        run("grep unsaved client2/mnt/own/file")
+
+    return Fault(cause, code="mount_silent", summary=client, remedy="network", repair=repair)
+
+
 def loses_large_packets(machine: str) -> Fault:
     def limit_port(mtu: int, segments: int) -> None:
         # With segmentation offload, a packet of any size would pass the port.
@@ -176,16 +191,18 @@ FAULTS = {
     "slow-client-link": slow_link("client1", "host3"),
     "slow-server-port": slow_port("host3"),
     "slow-leader-port": slow_port("host1"),
+    "unplugged-client": unplugged(THIRD_CLIENT),
     "two-hung-disks": two_hung_disks(),
 }
-
-# The time until a leader with a slow port is excluded varies too much for a deadline.
-DEFAULT_FAULTS = [name for name in FAULTS if name != "slow-leader-port"]
 
 # Commands that must succeed on host1 during a fault.
 MAINTENANCE_IS_REFUSED = "plumeria node maintain host2 2>&1 | grep 'do not switch.*has a fault'"
 SNAPSHOT = 'for verb in create delete; do plumeria snapshot $verb "$PLUMERIA_CLUSTER" s 2>&1; done'
 COMMANDS = {
-    "hung-follower-disk": [MAINTENANCE_IS_REFUSED],
+    "hung-follower-disk": [
+        MAINTENANCE_IS_REFUSED,
+        "plumeria node revoke host2 2>&1 | grep 'cannot revoke.*has a fault'",
+        "plumeria raft remove \"$PLUMERIA_CLUSTER\" 2 2>&1 | grep 'cannot remove.*has a fault'",
+    ],
     "leader-link-one-way": [SNAPSHOT, MAINTENANCE_IS_REFUSED],
 }

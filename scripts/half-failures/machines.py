@@ -10,7 +10,10 @@ from pathlib import Path
 
 SERVERS = ("host1", "host2", "host3")
 CLIENTS = ("client1", "client2")
-ADDRESSES = {name: f"192.0.2.{n}" for n, name in enumerate(SERVERS + CLIENTS, start=1)}
+# This one has a mount, but no writers.
+THIRD_CLIENT = "client3"
+ALL_CLIENTS = (*CLIENTS, THIRD_CLIENT)
+ADDRESSES = {name: f"192.0.2.{n}" for n, name in enumerate(SERVERS + ALL_CLIENTS, start=1)}
 DEADLINE_SECONDS = 150
 
 Problem = dict[str, str]
@@ -68,7 +71,7 @@ def join_command(machine: str, roles: str) -> str:
 
 
 class Cluster:
-    """Three servers and two clients in the working directory, with default settings."""
+    """Three servers and three clients in the working directory, with default settings."""
 
     def __init__(self) -> None:
         self.services: dict[str, subprocess.Popen[str]] = {}
@@ -88,7 +91,7 @@ class Cluster:
                 command = join_command(machine, "coordinator,block,worker")
             run(f"{command} --disk {machine}/data 2>&1", machine)
             self.restart(machine)
-        for machine in CLIENTS:
+        for machine in ALL_CLIENTS:
             plug_in(machine)
             run(f"mkdir -p {machine}/system {machine}/mnt")
             run(f"{join_command(machine, 'mount')} 2>&1", machine)
@@ -122,7 +125,7 @@ class Cluster:
         """Frees the processes that wait for a disk or a mount, so that the namespaces can end."""
         disks = [Path(machine, disk) for machine in SERVERS for disk in ("system", "data")]
         commands = [f"fsfreeze --unfreeze {disk}" for disk in disks if disk.is_mount()]
-        commands += [f"umount -f -l -c -i {Path.cwd()}/{machine}/mnt" for machine in CLIENTS]
+        commands += [f"umount -f -l -c -i {Path.cwd()}/{machine}/mnt" for machine in ALL_CLIENTS]
         for command in commands:
             with contextlib.suppress(CheckFailed):
                 run(f"{command} 2>&1")

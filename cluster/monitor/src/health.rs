@@ -61,6 +61,8 @@ impl Health {
                  and mounts for \"recovery failed\"",
             ));
         }
+        let silent = cluster.sessions.iter().filter(|it| it.state == SessionState::Silent);
+        problems.extend(silent.filter(|it| it.role == Role::Mount).map(half_failures::silence));
         // A wait is a symptom, so its causes come first.
         problems.sort_by_key(|it| (std::cmp::Reverse(it.severity), it.code == "mount_waiting"));
         let summary = match &problems[..] {
@@ -85,18 +87,11 @@ impl Health {
     }
 }
 
-/// For example, `1 coordinator, 3 block servers, 2 workers, 2 mounts (1 silent)`. A silent mount is no
-/// problem: its session ends as soon as another client needs its locks.
+/// For example, `1 coordinator, 3 block servers, 2 workers, 2 mounts`.
 fn inventory(cluster: &ClusterState) -> String {
     let servers =
         |role: Role| format::count(cluster.servers_of(role).count() as u64, &role.to_string());
-    let clients = |sessions: &[&Session], noun: &str| {
-        let count = format::count(sessions.len() as u64, noun);
-        match sessions.iter().filter(|session| session.state == SessionState::Silent).count() {
-            0 => count,
-            silent => format!("{count} ({silent} silent)"),
-        }
-    };
+    let clients = |sessions: &[&Session], noun: &str| format::count(sessions.len() as u64, noun);
     let all = cluster.sessions.iter().filter(|session| session.role == Role::Mount);
     let (gateways, mounts): (Vec<_>, Vec<_>) =
         all.partition(|it| it.latest.report.as_ref().is_some_and(Report::is_of_s3_gateway));

@@ -4,6 +4,7 @@ use super::problem::{Problem, Verdict};
 use crate::{
     cluster::{ClusterState, Volume},
     conditions::Conditions,
+    finding::{DiskFault, Finding},
     report::Role,
 };
 
@@ -12,6 +13,11 @@ pub(super) const NO_LEADER_REMEDY: &str = "if this lasts more than a few seconds
 
 pub(super) fn problem(cluster: &ClusterState, conditions: &Conditions) -> Option<Problem> {
     let (code, summary, remedy) = match cluster.volume {
+        _ if needs_stalled_disk(cluster, conditions) => (
+            "no_majority",
+            "no majority: too few coordinators are up and can write to their disks".to_owned(),
+            "correct the other problems; the cluster then continues by itself".to_owned(),
+        ),
         None if cluster.is_leaderless => leaderless(cluster, conditions),
         None => (
             "map_suspended",
@@ -31,6 +37,18 @@ pub(super) fn problem(cluster: &ClusterState, conditions: &Conditions) -> Option
     Some(Problem { code, severity: Verdict::Unavailable, summary, remedy })
 }
 
+/// Whether the coordinators have a majority only with one whose disk hangs. They may still have a
+/// leader, but it commits nothing.
+fn needs_stalled_disk(cluster: &ClusterState, conditions: &Conditions) -> bool {
+    let is_stalled = |it: &&Finding| {
+        matches!(it, Finding::Disk { role: Role::Coordinator, fault: DiskFault::Stalled(_), .. })
+    };
+    let stalled = conditions.findings.iter().filter(is_stalled).count();
+    let majority = cluster.servers_of(Role::Coordinator).count() / 2 + 1;
+    let up = cluster.servers_of(Role::Coordinator).filter(|server| server.up).count();
+    (majority..majority + stalled).contains(&up)
+}
+
 fn leaderless(cluster: &ClusterState, conditions: &Conditions) -> (&'static str, String, String) {
     let all = cluster.servers_of(Role::Coordinator).count();
     let running = || cluster.servers_of(Role::Coordinator).filter(|server| server.up);
@@ -39,6 +57,7 @@ fn leaderless(cluster: &ClusterState, conditions: &Conditions) -> (&'static str,
     let with_state = up - empty;
     let lacks_disks = empty > 0 || !conditions.waiting_coordinators.is_empty();
     let recover = "if they are lost for good, see `plumeria recover --help`";
+    let moved = "if they have new addresses, see `plumeria node set --help`";
     if with_state * 2 > all {
         ("no_leader", "the coordinators have no leader".to_owned(), NO_LEADER_REMEDY.to_owned())
     } else if lacks_disks {
@@ -49,12 +68,12 @@ fn leaderless(cluster: &ClusterState, conditions: &Conditions) -> (&'static str,
         ("no_majority", summary, format!("{remedy}; {recover}"))
     } else if up == 0 {
         let remedy = format!(
-            "start the coordinators, or find the cause with `plumeria doctor {}`",
+            "start the coordinators, or find the cause with `plumeria doctor {}`; {moved}",
             conditions.cluster()
         );
         ("no_majority", "no coordinator answers".to_owned(), remedy)
     } else {
         let summary = format!("no majority: only {up} of {all} coordinators are up");
-        ("no_majority", summary, format!("start the other coordinators; {recover}"))
+        ("no_majority", summary, format!("start the other coordinators; {moved}; {recover}"))
     }
 }

@@ -82,6 +82,7 @@ impl Problem {
         "coordinator_disk_full",
         "path_broken",
         "mount_waiting",
+        "mount_silent",
     ];
 }
 

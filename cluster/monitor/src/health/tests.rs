@@ -149,13 +149,20 @@ fn empty_coordinators_are_no_network_problem() {
 }
 
 #[test]
-fn silent_mount_is_named_but_is_no_problem() {
-    let (mut cluster, latest) = (cluster(), Default::default());
-    let (role, state) = (Role::Mount, SessionState::Silent);
-    cluster.sessions.push(Session { id: 1, role, name: String::new(), state, latest });
-    let health = Health::of(&cluster);
-    assert_eq!(health.state, Verdict::Healthy);
-    assert!(health.summary.ends_with("1 mount (1 silent)"), "{health:?}");
+fn silent_mount_may_be_waiting() {
+    let (role, state, latest) = (Role::Mount, SessionState::Silent, Default::default());
+    let silent = Session { id: 1, role, name: String::new(), state, latest };
+    assert_eq!(judge(|it| it.sessions.push(silent)), (Verdict::Degraded, vec!["mount_silent"]));
+}
+
+#[test]
+fn coordinator_with_a_stalled_disk_is_no_part_of_a_majority() {
+    let (directory, fault) = (String::new(), crate::DiskFault::Stalled(9));
+    let findings = vec![Finding::Disk { role: Role::Coordinator, node: 3, directory, fault }];
+    let (mut cluster, conditions) = (cluster(), Conditions { findings, ..Conditions::default() });
+    assert_eq!(Health::with_conditions(&cluster, &conditions).state, Verdict::Degraded);
+    cluster.servers[1].up = false;
+    assert_eq!(Health::with_conditions(&cluster, &conditions).problems[0].code, "no_majority");
 }
 
 #[test]
