@@ -20,6 +20,7 @@ use server::{
     gateway,
     mounts::mountpoint,
     process::child,
+    shell::quoted,
 };
 use world::World;
 
@@ -55,7 +56,7 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
     arguments.extend(["--timeout".into(), humantime::format_duration(timeout).to_string().into()]);
     let pid = child::detach(&arguments, &run.join("dev.log"), timeout)?;
     print_summary(output, &root, &mountpoint, layout.coordinators, started_at.elapsed());
-    output.line(&format!("stop:            plumeria stop {}", dev.dir.display()));
+    output.line(&format!("stop:            plumeria stop {}", quoted(&dev.dir)));
     output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid, "dashboard": dashboard_url(&root), "s3": S3Login::read(&root)}));
     Ok(())
 }
@@ -153,7 +154,7 @@ fn print_summary(
     coordinators: u8,
     elapsed: Duration,
 ) {
-    let dir = root.display();
+    let dir = quoted(root);
     output.heading(&format!(
         "Plumeria is mounted on {} (ready in {})",
         mountpoint.display(),
@@ -177,6 +178,6 @@ fn print_summary(
     output.line(&format!("show status:     plumeria status {dir}"));
     output.line(&format!(
         "count words:     plumeria mr run wordcount {0}/INPUT {0}/OUTPUT",
-        mountpoint.display()
+        quoted(mountpoint)
     ));
 }

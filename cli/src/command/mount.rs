@@ -129,7 +129,8 @@ fn detach(plan: &Plan, timeout: Duration, output: Output) -> Outcome {
     let pid = child::detach(&arguments, &log, limit)?;
     let shown = plan.mountpoint.to_string_lossy();
     output.line(&format!(
-        "mounted on {shown} (process {pid}); unmount with: plumeria umount {shown}"
+        "mounted on {shown} (process {pid}); unmount with: plumeria umount {}",
+        server::shell::quoted(&plan.mountpoint)
     ));
     if log.parent() != plan.source.parent() {
         output.line(&format!("log: {}", log.display()));

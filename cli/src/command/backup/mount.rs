@@ -77,7 +77,8 @@ fn detach(
     let pid = child::detach(&arguments, &log, timeout.max(MIN_START_TIMEOUT))?;
     let shown = mountpoint.to_string_lossy();
     output.line(&format!("mounted {} on {shown} (process {pid})", title(backup)));
-    output.line(&format!("unmount with: plumeria umount {shown}\nlog: {}", log.display()));
+    let argument = server::shell::quoted(mountpoint);
+    output.line(&format!("unmount with: plumeria umount {argument}\nlog: {}", log.display()));
     let mut json = describe(backup);
     json["mountpoint"] = shown.as_ref().into();
     json["pid"] = pid.into();

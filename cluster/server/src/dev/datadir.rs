@@ -379,7 +379,7 @@ fn lock(world: &World, root: &Path) -> Outcome<Arc<dyn File>> {
         .open(&path, OpenMode::Create)
         .or_fail(Kind::Failed, || format!("cannot open {}", path.display()))?;
     file.lock().or_fail(Kind::Failed, || {
-        let dir = root.display();
+        let dir = crate::shell::quoted(root);
         format!("{dir} is in use by another process: stop it with `plumeria stop {dir}`")
     })?;
     Ok(file)
