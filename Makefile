@@ -12,6 +12,8 @@ need: # packages and toolchain; says how to get what it cannot install
 	@./scripts/need
 
 build: need ## build the fully optimized binary, with RocksDB from source
+	@./scripts/need --build-only python3
+	@./scripts/source-times "$(CARGO_TARGET_DIR)/tools/source-times.json"
 	cargo build --release --workspace --bin plumeria
 
 deb: build ## build a Debian package in the build cache, and print its path
@@ -25,6 +27,7 @@ manifests: demo-binary ## render the plain Kubernetes manifests from the Helm ch
 	@PLUMERIA_BIN="$(DEMO)" ./scripts/kubernetes/manifests --write
 
 demo-binary: need # a copy, because `make test` replaces the original with one that has the seeded bugs
+	@./scripts/need --build-only python3
 	./scripts/cargo build --profile ci --workspace --bin plumeria
 	@install -D "$(CARGO_TARGET_DIR)/ci/plumeria" "$(DEMO)/plumeria"
 
@@ -41,7 +44,7 @@ t: ## one test (T=name), one crate (P=fs) or one simulation (SIM=cluster SEED=7)
 check: ## everyday checks, without root: formatting, lints, and the tests that mount nothing
 	@./scripts/test-steps --check
 
-test: ## static checks, tests and short scenarios, as root; lists what it installs (STEPS="build mounted" selects; STEPS=--list)
+test: ## static checks, tests and short scenarios, as root; lists what it installs (STEPS="tidy mounted" selects; STEPS=--list)
 	@./scripts/test-steps $(STEPS)
 
 test-all: ## `make test` and the long scenarios, as in CI

@@ -63,7 +63,7 @@ class RocksDb(Checkout):
     def test_damaged_library_is_fetched_again(self):
         self.provide_library()
         library = Path(self.run_script("scripts/rocksdb").stdout.strip(), "librocksdb.a")
-        library.write_text("c")
+        library.write_text("coda\n")
         self.run_script("scripts/rocksdb")
         self.assertEqual(library.read_text(), "code\n")
 
@@ -79,6 +79,18 @@ class RocksDb(Checkout):
         self.assertEqual(result.stdout, "code\n")
 
 
+class SharedCache(Checkout):
+    def test_file_that_differs_from_the_last_build_looks_newer(self):
+        self.replace("cargo", "stat -c %Y lib.rs")
+        self.run_script("git", "init")
+        for content, is_newer in (("a", False), ("b", True), ("b", True)):
+            # Each stands for another checkout.
+            (self.root / "lib.rs").write_text(content)
+            os.utime(self.root / "lib.rs", (1, 1))
+            result = self.run_script("env", "ROCKSDB_COMPILE=1", "scripts/cargo")
+            self.assertEqual(int(result.stdout) > 1, is_newer)
+
+
 class Steps(Checkout):
     def run_steps(self, cases, *arguments):
         self.replace("unshare", 'exec "${@:2}"')
@@ -91,6 +103,10 @@ class Steps(Checkout):
         result, ran = self.run_steps("", "--long")
         self.assertEqual(result.returncode, 0)
         self.assertEqual(ran, set(self.run_script("scripts/test-steps", "--list").stdout.split()))
+
+    def test_selected_steps_use_current_programs(self):
+        self.assertEqual(self.run_steps("", "tidy")[1], {"xtask", "tidy"})
+        self.assertIn("build", self.run_steps("", "demo")[1])
 
     def test_failed_static_check_ends_the_run(self):
         result, ran = self.run_steps("fmt) false ;;")
@@ -114,6 +130,9 @@ class OneTest(Checkout):
         result = self.run_one(1, "--test=released::version_4", "--bug=keep-old-loads")
         self.assertEqual((result.returncode, result.stdout.count("test result")), (0, 1))
         self.assertRegex(result.stdout, "^keep-old-loads .*-p plumeria-cli .*--test mounted")
+
+    def test_whole_crate_includes_its_examples(self):
+        self.assertIn("--doc", self.run_one(1, "--package=raft").stdout)
 
     def test_running_nothing_is_an_error(self):
         self.assertEqual(self.run_one(0, "--package=fs/lib", "--test=absent").returncode, 2)

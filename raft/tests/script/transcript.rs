@@ -26,7 +26,7 @@ pub(crate) fn check<S: FnMut(&str) -> Vec<String>>(
         let expected = std::fs::read_to_string(&file).expect("cannot read a transcript");
         let actual = std::panic::catch_unwind(|| play(&expected, interpreter()));
         let actual = actual.unwrap_or_else(|_| panic!("{} panicked", file.display()));
-        if std::env::var_os("UPDATE").is_some() {
+        if std::env::var_os("UPDATE").is_some_and(|value| value == "1") {
             std::fs::write(&file, &actual).expect("cannot rewrite a transcript");
         } else if let Some(line) = first_difference(&expected, &actual) {
             mismatches.push(format!("{}:{line}", file.display()));
