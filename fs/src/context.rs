@@ -137,6 +137,8 @@ impl Context {
     /// Makes every call fail with `error` from now on, and drops the caches of the mount and the
     /// kernel. Only the first failure has an effect.
     pub(crate) fn fail(&self, error: Error) {
+        // The disk may report the end of the session before the lock service does.
+        let error = if error.is_session_lost() { Error::Expired } else { error };
         if error != Error::Expired {
             // A stopped mount cannot checkpoint, and recovery skips the journaled changes under a
             // released lock. The locks must therefore stay until the session is recovered.

@@ -1,7 +1,8 @@
-//! The locks that a silent mount could forfeit.
+//! The locks that a silent mount could forfeit, and the end of its session.
 
 use std::time::Duration;
 
+use blockstore::{Fence, VirtualDisk as _, testing::MemoryDisk};
 use lockservice::{Holder as _, Locks as _, Mode, Span};
 
 use crate::common::{ROOT, Volume, two_without_loans};
@@ -37,4 +38,23 @@ async fn open_file_is_forfeited_only_with_its_open_lock() {
     b.clerk.give_up(lock).await.unwrap();
     b.fs.getattr(file).await.unwrap();
     assert!(b.fs.forfeit(lock).await);
+}
+
+/// A mount that returns from an outage can learn of its end from the disk, in any background task.
+#[test]
+fn fenced_mount_can_reconnect() {
+    for seconds in (0..50).step_by(2) {
+        world::testing::simulate(|world| async move {
+            let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+            let mount = volume.mount().await;
+            mount.fs.fsync(mount.file(ROOT, "file", b"text").await).await.unwrap();
+            mount.clerk.give_up(Span::one(ROOT.lock())).await.unwrap();
+            world.clock.sleep(Duration::from_secs(seconds)).await;
+            volume.disk.open(Fence(99)).fence(Fence(mount.clerk.session().0)).await.unwrap();
+            world.clock.sleep(Duration::from_secs(60)).await;
+            volume.locks.kill(mount.clerk.session()).await.unwrap();
+            mount.fs.wait_until_failed().await;
+            assert_eq!(mount.fs.getattr(ROOT).await.err(), Some(fs::Error::Expired), "{seconds} s");
+        });
+    }
 }
