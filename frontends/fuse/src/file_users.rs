@@ -16,20 +16,28 @@ pub struct FileUsers {
 }
 
 impl FileUsers {
-    /// Whether `process` is one of them. `None` if it cannot be inspected. Ancestors that cannot be
-    /// inspected do not count, because to an ordinary user's daemon every process has one.
+    /// Whether `process` is one of them; `None` if that is unknown.
     #[must_use]
     pub fn includes(&self, process: Process) -> Option<bool> {
-        Some(self.has_open(process)? || lineage(process).skip(1).any(|it| self.is_opener(it)))
+        let ancestors: Vec<_> = lineage(process).skip(1).map(|it| self.has_open(it)).collect();
+        if self.has_open(process)? || ancestors.contains(&Some(true)) {
+            return Some(true);
+        }
+        // To an ordinary user's daemon, every process has an ancestor that it cannot inspect. So that
+        // one counts only if some file has no visible opener.
+        (!ancestors.contains(&None) || self.all_have_visible_openers()?).then_some(false)
+    }
+
+    fn all_have_visible_openers(&self) -> Option<bool> {
+        let descriptors = all_processes()?.into_iter().filter_map(|it| self.descriptors(it));
+        Some(self.files.is_subset(&descriptors.flatten().map(|(_, ino)| ino).collect()))
     }
 
     /// The files of the mount that they can change through a mapping, without opening another.
     /// `None` if none of the processes is visible.
     #[must_use]
     pub fn writable_files(&self) -> Option<BTreeSet<Ino>> {
-        let entries = read_dir("/proc").ok()?.flatten();
-        let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let all: Vec<_> = ids.map(|id| Process::new(Process::UNKNOWN.caller(), id)).collect();
+        let all = all_processes()?;
         let openers: Vec<_> = all.iter().copied().filter(|it| self.is_opener(*it)).collect();
         let mut files = BTreeSet::new();
         for user in all.into_iter().filter(|it| lineage(*it).any(|it| openers.contains(&it))) {
@@ -76,7 +84,32 @@ impl FileUsers {
     }
 }
 
+fn all_processes() -> Option<Vec<Process>> {
+    let entries = read_dir("/proc").ok()?.flatten();
+    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    Some(ids.map(|id| Process::new(Process::UNKNOWN.caller(), id)).collect())
+}
+
 /// `process` and its ancestors.
 fn lineage(process: Process) -> impl Iterator<Item = Process> {
     successors(Some(process), |it| it.parent()).take(MAX_ANCESTORS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the user ID belongs to a thread")]
+    fn hidden_ancestor_may_have_a_file_that_no_visible_process_has() {
+        let as_ordinary_user = std::thread::spawn(|| {
+            let _ = rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65534));
+            let users = FileUsers { connection: 0, files: [Ino(7)].into() };
+            let me = Process::new(Process::UNKNOWN.caller(), std::process::id());
+            assert_eq!(users.has_open(me), Some(false));
+            let has_hidden_ancestor = lineage(me).any(|it| users.has_open(it).is_none());
+            assert_eq!(users.includes(me).is_none(), has_hidden_ancestor);
+        });
+        as_ordinary_user.join().unwrap();
+    }
 }

@@ -74,8 +74,11 @@ impl LostLocks {
     /// Whether the caller of the running request may be a holder.
     pub(crate) async fn bars_caller(&self) -> bool {
         let Some(Call { process, .. }) = current_call() else { return false };
-        let locked = self.by_handle.lock().values().filter_map(|lock| lock.file).collect();
-        self.search(locked, move |users| users.includes(process)).await.unwrap_or(true)
+        let locked =
+            || self.by_handle.lock().values().filter_map(|lock| lock.file).collect::<BTreeSet<_>>();
+        let is_holder = self.search(locked(), move |users| users.includes(process)).await;
+        // The kernel may have reported the holder's close only during the search.
+        is_holder.unwrap_or_else(|| !locked().is_empty())
     }
 
     pub(crate) fn bars_mapped_write(&self, ino: Ino) -> bool {
