@@ -1,5 +1,7 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
+use std::time::Duration;
+
 use world::{Address, World};
 
 use crate::tls::{self, Route};
@@ -31,4 +33,11 @@ pub fn relay_to(world: &World, is_server: impl Fn(&Address) -> bool + Send + Syn
     if let Some(own) = tls::credentials(world) {
         own.paths().is_listed.get_or_init(|| Box::new(is_server));
     }
+}
+
+/// The pause before a call that has failed for `elapsed` tries all coordinators again. It grows, so
+/// that many waiting clients leave the coordinators the time for an election.
+#[must_use]
+pub fn pause_between_rounds(elapsed: Duration) -> Duration {
+    (elapsed / 8).clamp(Duration::from_millis(25), Duration::from_millis(500))
 }

@@ -180,6 +180,8 @@ async fn accept_all(
         .initial_connection_window_size(16 << 20)
         .max_frame_size(1 << 20)
         .max_concurrent_streams(4096)
+        // By default, twenty calls that time out at a busy server cost their connection.
+        .http2_max_pending_accept_reset_streams(Some(4096))
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(20)))
         .serve_with_incoming_shutdown(routes, incoming, stopped)

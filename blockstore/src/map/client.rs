@@ -26,8 +26,6 @@ use crate::{
     snapshot::{self, Catalog},
 };
 
-/// The pause after each round over all coordinators.
-const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// The initial timeout of one attempt. It doubles with each round, so that a slow leader eventually
 /// succeeds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
@@ -130,7 +128,7 @@ impl MapClient {
     {
         let mut last = MapError::Deadline;
         let mut next = *self.leader.borrow();
-        let mut timed_out = None;
+        let (mut timed_out, started) = (None, self.world.clock.now());
         for attempts in 1.. {
             let (now, peers) = (self.world.clock.now(), Arc::clone(&self.peers.borrow()));
             let index = position(&peers, next).unwrap_or(0);
@@ -168,7 +166,8 @@ impl MapClient {
             next = Some(peers[redirect.unwrap_or(index + 1) % peers.len()].0);
             if !follow && attempts % peers.len() == 0 {
                 self.refresh.notify_one();
-                let pause = self.world.clock.now() + ROUND_PAUSE;
+                let now = self.world.clock.now();
+                let pause = now + wire::internal::pause_between_rounds(now.since(started));
                 self.world.clock.sleep_until(pause.min(deadline)).await;
             }
             // The leader's reason to wait says more than a follower's redirect.

@@ -89,9 +89,6 @@ fn attempt_timeout(left: Duration) -> Duration {
     (left / 4).clamp(MIN_ATTEMPT_TIMEOUT, MAX_ATTEMPT_TIMEOUT)
 }
 
-/// The pause after every coordinator has been tried without success.
-const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-
 impl Router {
     /// Creates a router over `members`.
     ///
@@ -170,7 +167,7 @@ impl Router {
         F: Future<Output = Result<R, Error>>,
     {
         let mut next = *self.leader.borrow();
-        let mut tried = 0;
+        let (mut tried, started) = (0, self.world.clock.now());
         loop {
             let (now, members) = (self.world.clock.now(), self.members.current());
             let at = position(&members, next).unwrap_or(0);
@@ -196,7 +193,9 @@ impl Router {
             next = Some(members[hinted.unwrap_or((at + 1) % members.len())].0);
             if tried % members.len() == 0 {
                 self.members.request_refresh();
-                self.world.clock.sleep(RETRY_INTERVAL).await;
+                let now = self.world.clock.now();
+                let pause = wire::internal::pause_between_rounds(now.since(started));
+                self.world.clock.sleep_until(deadline.min(now + pause)).await;
             }
         }
     }
