@@ -2,7 +2,8 @@
 //!
 //! The leader ends the server's lease. The server stops serving and registers again, which proves that
 //! it no longer uses the lease. The leader then removes it from its chains, and delays the
-//! registration until the fault has ended. No chain is left with less than half of its copies.
+//! registration until the fault has ended. No chain is left with less than half of its copies,
+//! including those that are catching up.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,8 +17,12 @@ use super::{
 use crate::{
     bug::InternalBug,
     ids::{Incarnation, ServerId},
-    map::{Map, MapError, capacity::has_room, machine::Command},
-    protocol::link::{Registration, RestartState, Verdict},
+    map::{
+        Map, MapError,
+        capacity::has_room,
+        machine::{Command, Row},
+    },
+    protocol::link::{Registration, ReplicaState, RestartState, Verdict},
 };
 
 /// Each further exclusion of a process lasts at least twice as long, up to this many times.
@@ -190,7 +195,7 @@ impl Excluder<'_> {
     ) -> bool {
         let now = self.0.world.clock.now();
         if leader.lease_mut(server, incarnation, now + self.0.config.lease).revoked
-            || self.0.can_spare(leader, server) != Verdict::Accepted
+            || !self.can_continue_without(leader, server, cause)
         {
             return false;
         }
@@ -203,6 +208,23 @@ impl Excluder<'_> {
         self.0.end_lease(leader, (server, incarnation));
         tracing::warn!(%server, "taking the block server out of its chains, because {}", cause.explain());
         true
+    }
+
+    fn can_continue_without(&self, leader: &LeaderState, server: ServerId, cause: Cause) -> bool {
+        let verdict = self.0.can_spare(leader, server);
+        if verdict != Verdict::Pending || cause != Cause::Reported(Symptom::Stalled) {
+            return verdict == Verdict::Accepted;
+        }
+        // No backfill ends while a member's disk hangs. As after a crash, another member is the source.
+        let now = self.0.world.clock.now();
+        self.0.with_index(|map, index| {
+            index.rows(map, server).all(|row| {
+                let mut others = row.chain.iter().filter(|it| it.server != server);
+                others.any(|it| {
+                    it.state == ReplicaState::Serving && leader.is_running(map, it.server, now)
+                })
+            })
+        })
     }
 
     /// Delays the registration of an excluded server, unless it was restarted or a chain needs it.
@@ -264,7 +286,7 @@ impl MapServer {
     }
 
     /// Expires an incarnation that no longer uses its lease. Returns whether all of its chains have
-    /// enough members without the server.
+    /// enough copies without the server. Those that are catching up count.
     pub(super) async fn expire_and_check_chains(
         &self,
         server: ServerId,
@@ -276,8 +298,10 @@ impl MapServer {
         }
         Ok(self.with_index(|map, index| {
             let majority = usize::from(map.replication).div_ceil(2);
+            let is_up = |id: &&ServerId| map.servers.get(id).is_some_and(|it| it.up);
+            let copies = |row: &Row| row.chain.len() + row.spare.iter().filter(is_up).count();
             let mut rows = index.rows(map, server);
-            rows.all(|row| row.chain.len() >= majority && row.replica(server).is_none())
+            rows.all(|row| copies(row) >= majority && row.replica(server).is_none())
         }))
     }
 }
