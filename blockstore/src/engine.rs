@@ -246,7 +246,10 @@ impl Engine {
         let files = Files::open(world, &config.dir.join("extents")).map_err(unusable)?;
         digests::upgrade(&*index)?;
         let mut slots = index::slots(&*index)?;
-        files.check_present(slots.used_units())?;
+        if files.lacks_any(slots.used_units()) {
+            tracing::warn!(dir = ?config.dir, "an extent file is gone; a scrub repairs its blocks");
+            dir.require_scrub(world)?;
+        }
         if dir.can_punch {
             slots.restore_spare(&files);
         } else {

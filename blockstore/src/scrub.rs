@@ -9,7 +9,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -25,6 +25,7 @@ pub use self::status::{Command, DamagedBlock, Pass, Status};
 use crate::{
     disk::BLOCK,
     server::{Batch, Defect, Server},
+    store::SCRUB_REQUIRED,
 };
 
 /// A scheduled pass is not slower than this, in bytes per second, unless its limit is.
@@ -80,15 +81,20 @@ pub struct Scrubber {
     covered_failures: AtomicU64,
     /// The failed read repairs of earlier runs of the server that no pass has covered.
     inherited_failures: u64,
+    /// Whether the file [`SCRUB_REQUIRED`] exists.
+    is_required: AtomicBool,
 }
 
 impl Scrubber {
     /// Loads the stored status. Without a readable one, the first pass is due after one period.
     pub async fn new(world: &World, server: Arc<Server>, config: ScrubConfig) -> Arc<Self> {
         let (disk, file) = (Arc::clone(&world.disk), config.file.clone());
-        let stored = world.blocking(move || disk.read(&file)).await;
+        let read = move || (disk.read(&file), disk.exists(&file.with_file_name(SCRUB_REQUIRED)));
+        let (stored, is_required) = world.blocking(read).await;
         let stored = stored.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let Stored { status, unrepaired_reads } = stored.unwrap_or_default();
+        let Stored { mut status, unrepaired_reads } = stored.unwrap_or_default();
+        // An interrupted pass may have read blocks before they were lost.
+        status.running.take_if(|_| is_required);
         Arc::new(Self {
             world: world.clone(),
             config,
@@ -98,6 +104,7 @@ impl Scrubber {
             checked_bytes: Counter::default(),
             covered_failures: AtomicU64::new(0),
             inherited_failures: unrepaired_reads,
+            is_required: is_required.into(),
         })
     }
 
@@ -116,6 +123,7 @@ impl Scrubber {
         into.set(&catalog::SCRUB_BYTES, self.checked_bytes.get());
         let status = self.status.lock();
         into.set(&catalog::UNREPAIRED_READS, self.unrepaired_reads());
+        into.set(&catalog::SCRUB_REQUIRED, self.is_required.load(Relaxed).into());
         into.set(&catalog::SCRUB_LOST_BLOCKS, status.lost_blocks());
         if let Some(finished) = status.last.as_ref().and_then(|pass| pass.finished) {
             into.set_seconds(&catalog::SCRUB_FINISHED, finished as f64);
@@ -133,6 +141,13 @@ impl Scrubber {
     /// Runs the scheduled and the requested passes. Never returns.
     #[world::internal::compile_once]
     pub async fn run(self: Arc<Self>) {
+        if self.is_required.load(Relaxed) {
+            // A pass covers only the chains of which the server is a member.
+            while !self.server.has_caught_up() {
+                self.world.clock.sleep(RETRY_INTERVAL).await;
+            }
+            self.execute(Command::Start);
+        }
         loop {
             if self.status.lock().start_if_due(self.config.period, self.now()) {
                 self.save().await;
@@ -156,6 +171,8 @@ impl Scrubber {
         let (mut progressed, mut saved) = (clock.now(), clock.now());
         let mut verifier = None;
         let earlier_failures = (cursor == 0).then(|| self.failed_repairs());
+        let member =
+            (cursor == 0 && self.server.has_caught_up()).then(|| self.server.incarnation());
         while self.update(number, |pass| pass.cursor = cursor).is_some() {
             if clock.now().since(saved) > SAVE_INTERVAL {
                 self.save().await;
@@ -191,12 +208,24 @@ impl Scrubber {
             let Some(next) = group.hashes().last.checked_add(1) else { break };
             (cursor, verifier, progressed) = (next, None, clock.now());
         }
+        let mut is_complete = false;
         if let Some(pass) = self.status.lock().finish(number, self.now()) {
+            is_complete = pass.skipped_groups == 0;
             let (bytes, repaired, lost) = (pass.bytes, pass.repaired_blocks, pass.lost_blocks);
-            if let Some(failures) = earlier_failures.filter(|_| pass.skipped_groups == 0) {
+            if let Some(failures) = earlier_failures.filter(|_| is_complete) {
                 self.covered_failures.store(failures, Relaxed);
             }
             tracing::info!(server, pass = number, bytes, repaired, lost, "scrub finished");
+        }
+        if is_complete
+            && member == Some(self.server.incarnation())
+            && self.is_required.swap(false, Relaxed)
+        {
+            self.save().await;
+            let (disk, file) =
+                (Arc::clone(&self.world.disk), self.config.file.with_file_name(SCRUB_REQUIRED));
+            // After a failure, the next start scrubs again.
+            let _ = self.world.blocking(move || disk.remove(&file)).await;
         }
     }
 

@@ -238,6 +238,15 @@ impl Server {
         self.core.scrub_rate.subscribe()
     }
 
+    /// Whether the server has joined all chains that it waited for.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_lease()
+            && self.core.context.replicas.all().iter().all(|replica| {
+                let machine = replica.machine.lock();
+                machine.chain().is_none_or(|chain| chain.equal && !chain.spare.contains(&self.id()))
+            })
+    }
+
     /// See [`GroupVerifier::first`].
     pub(crate) fn verifier(&self, from: u64) -> Option<GroupVerifier> {
         GroupVerifier::first(&self.core.context, &self.core.members, from)

@@ -22,6 +22,10 @@ pub use crate::ids::hashes::{DigestLevel, HashRange};
 #[doc(hidden)]
 pub use crate::compat::store::*;
 
+/// An empty file in a server's directory. It exists from the loss of files or commits until a scrub has
+/// checked every block.
+pub(crate) const SCRUB_REQUIRED: &str = "scrub.required";
+
 /// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReadResult {

@@ -178,6 +178,8 @@ define! {
         "Block versions that the server listed for resyncs, backfills and scrubs.";
     JOURNAL_REPAIRS: Counter "plumeria_journal_repairs_total"
         "Times that a journal replica fetched missing batches from another replica.";
+    SCRUB_REQUIRED: Gauge "plumeria_scrub_required"
+        "1 if the server has lost files or synced writes, and no scrub has checked all its blocks since.";
     UNREPAIRED_READS: Gauge "plumeria_unrepaired_reads"
         "Reads since the last complete scrub that found damage which no other replica could repair.";
     SCRUB_BYTES: Counter "plumeria_scrub_bytes_total"

@@ -11,10 +11,13 @@ use world::{File, OpenMode, World, internal::UsedFiles};
 
 use super::{EngineConfig, foreign, index::Index, probe};
 use crate::bug::{self, Bug};
-use crate::{ids::ServerId, store::StoreError};
+use crate::{
+    ids::ServerId,
+    store::{SCRUB_REQUIRED, StoreError},
+};
 
 /// The names that a block server creates in its directory.
-const ENTRIES: [&str; 18] = [
+const ENTRIES: [&str; 19] = [
     "clean",
     "clean.new",
     "commits",
@@ -32,6 +35,7 @@ const ENTRIES: [&str; 18] = [
     "map.new",
     "members.json",
     "scrub",
+    SCRUB_REQUIRED,
     "scrub.new",
 ];
 
@@ -191,6 +195,15 @@ impl Dir {
                 path.display()
             )))
         })
+    }
+
+    /// Creates [`SCRUB_REQUIRED`] durably.
+    pub(super) fn require_scrub(&self, world: &World) -> Result<(), StoreError> {
+        let path = self.path.join(SCRUB_REQUIRED);
+        let created = world.disk.open(&path, OpenMode::Create);
+        created
+            .and_then(|_| world.disk.sync_dir(&self.path))
+            .map_err(|error| unusable(&path, &error))
     }
 
     /// Reads the record of the volume map.

@@ -16,7 +16,7 @@ use super::{
     rows::{Slot, UNIT_SLOTS},
 };
 use crate::bug::{self, Bug};
-use crate::{disk::BLOCK, store::StoreError};
+use crate::disk::BLOCK;
 
 /// Units per extent file: 1 GiB.
 pub(super) const FILE_UNITS: u32 = 64;
@@ -73,21 +73,15 @@ impl Files {
         self.dir.join(format!("{number:08}"))
     }
 
-    /// Fails if the file of one of `units` is missing. The server would count as having its blocks.
-    pub(super) fn check_present(&self, units: impl Iterator<Item = u32>) -> Result<(), StoreError> {
-        for number in units.map(|unit| unit / FILE_UNITS).collect::<BTreeSet<_>>() {
-            let path = self.path(number.into());
+    /// Whether the file of one of `units` is missing.
+    pub(super) fn lacks_any(&self, units: impl Iterator<Item = u32>) -> bool {
+        let numbers: BTreeSet<u32> = units.map(|unit| unit / FILE_UNITS).collect();
+        let is_missing = |number: &u32| {
             // Opening also makes the probes watch the file.
-            let opened = self.world.disk.open(&path, OpenMode::Read);
-            if opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-                return Err(StoreError::Unusable(format!(
-                    "{} is gone; put it back, or create it as an empty file and let `plumeria \
-                     server scrub` copy its blocks from the other servers",
-                    path.display()
-                )));
-            }
-        }
-        Ok(())
+            let opened = self.world.disk.open(&self.path((*number).into()), OpenMode::Read);
+            opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        };
+        numbers.into_iter().filter(is_missing).count() > 0
     }
 
     fn file(&self, number: u64) -> io::Result<Handle<'_>> {

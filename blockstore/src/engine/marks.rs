@@ -97,6 +97,8 @@ impl Marks {
                 dir = ?dir.path,
                 "the last synced writes are lost or damaged, and must come from other replicas"
             );
+            // A resync compares versions, and so misses a lost repair or a slot that was reused.
+            dir.require_scrub(world)?;
         }
         for (log, reached) in recovered {
             marks.set(log, reached);

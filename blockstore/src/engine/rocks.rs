@@ -107,7 +107,7 @@ impl Rocks {
         Ok(Self { db, disk: Arc::clone(disk), damaged })
     }
 
-    /// The name, or part of the name, of a file that the database needs and lacks.
+    /// The name or the pattern of a file that the database needs and lacks.
     fn missing_file(&self) -> Option<String> {
         let tables = self.db.live_files().ok()?;
         let paths = match self.disk.list(self.db.path()) {
@@ -116,9 +116,10 @@ impl Rocks {
         };
         let names: BTreeSet<&str> =
             paths.iter().filter_map(|it| it.file_name()?.to_str()).collect();
-        let is_missing = |part: &&str| !names.iter().any(|name| name.contains(part));
+        let is_missing =
+            |pattern: &&str| !names.iter().any(|it| it.contains(pattern.trim_matches('*')));
         let mut tables = tables.iter().map(|table| table.name.trim_start_matches('/'));
-        let missing = ["CURRENT", "MANIFEST-", ".log"].into_iter().find(is_missing);
+        let missing = ["CURRENT", "MANIFEST-*", "*.log"].into_iter().find(is_missing);
         missing.or_else(|| tables.find(|name| !names.contains(name))).map(str::to_owned)
     }
 

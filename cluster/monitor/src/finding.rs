@@ -178,6 +178,8 @@ pub enum DiskFault {
     Stalled(u64),
     /// Other programs have filled it, and the block server is out of its chains.
     Filled,
+    /// It has lost files or synced writes, and no scrub has followed.
+    Unverified,
     /// A coordinator has only this many bytes free.
     NearlyFull(u64),
 }

@@ -41,13 +41,11 @@ fn probe_stops_an_engine_whose_files_were_deleted() {
 fn deleted_extent_file_is_not_replaced_unnoticed() {
     on_runtime(|world, dir| {
         drop(used(world, dir));
-        let file = dir.join("extents/00000000");
-        std::fs::remove_file(&file).unwrap();
-        let error = reopen(world, &settings(dir)).err().unwrap().to_string();
-        assert!(error.contains("create it as an empty file"), "{error}");
-        std::fs::write(&file, b"").unwrap();
+        assert!(!dir.join("scrub.required").exists());
+        std::fs::remove_file(dir.join("extents/00000000")).unwrap();
         let read = reopened(world, dir).read(VOLUME, 0, 4096);
         assert!(matches!(read, Err(StoreError::Damaged { .. })));
+        assert!(dir.join("scrub.required").exists());
     });
 }
 

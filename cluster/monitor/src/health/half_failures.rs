@@ -36,6 +36,14 @@ pub(super) fn disk(
                 conditions.cluster()
             ),
         ),
+        DiskFault::Unverified => degraded(
+            "damage_unrepaired",
+            format!("{disk} has lost files or synced writes, so its copies may be damaged"),
+            format!(
+                "the server repairs them by itself; if this lasts, run `plumeria server scrub {}`",
+                conditions.cluster()
+            ),
+        ),
         DiskFault::NearlyFull(free) => degraded(
             "coordinator_disk_full",
             format!("{disk} has only {} free", format::bytes(free)),

@@ -70,8 +70,10 @@ fn disk(server: &Server, report: &Report, map: &MapStatus) -> Option<Finding> {
     let (directory, stall) = report.metrics.numbers(&catalog::DISK_STALL).next()?;
     let fault = if stall >= MAX_STALL_SECONDS {
         DiskFault::Stalled(stall as u64)
-    } else if server.role == Role::Block {
-        map.filled.contains(&ServerId(server.node)).then_some(DiskFault::Filled)?
+    } else if server.role == Role::Block && map.filled.contains(&ServerId(server.node)) {
+        DiskFault::Filled
+    } else if report.metrics.number(&catalog::SCRUB_REQUIRED, "") > Some(0.0) {
+        DiskFault::Unverified
     } else {
         let size = report.metrics.number(&catalog::COORDINATOR_DISK_SIZE, directory)?;
         let free = report.metrics.number(&catalog::COORDINATOR_DISK_FREE, directory)? as u64;
