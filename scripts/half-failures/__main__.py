@@ -44,7 +44,7 @@ def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
     writers = Writers()
     writers.wait_for_progress(3)
     began = time.monotonic()
-    fault.cause()
+    fault.cause(cluster)
     problem = await_problem(cluster, fault)
     named = time.monotonic() - began
     if fault.is_tolerated:

@@ -1,8 +1,9 @@
 """The table of faults. When one begins, host1 leads all Raft groups."""
 
+import dataclasses
 import re
+import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 
 from machines import ADDRESSES, THIRD_CLIENT, CheckFailed, Cluster, mount_new_disk, run, wait_until
@@ -12,9 +13,9 @@ SLOW_QUEUE = "tbf rate 2mbit burst 16kb latency 200ms"
 REPLACE_COMMAND = re.compile("`(plumeria disk replace .*?)`")
 
 
-@dataclass
+@dataclasses.dataclass
 class Fault:
-    cause: Callable[[], object]
+    cause: Callable[[Cluster], object]
     # The problem that `health` must report, and a pattern for its summary.
     code: str
     summary: str
@@ -33,7 +34,7 @@ def freeze(flag: str, *disks: str) -> None:
 
 def hung(machine: str, disk: str) -> Fault:
     return Fault(
-        lambda: freeze("--freeze", f"{machine}/{disk}"),
+        lambda _: freeze("--freeze", f"{machine}/{disk}"),
         code="disk_stalled",
         summary=f"{machine}/{disk}.* on {machine}",
         remedy="frozen",
@@ -41,9 +42,37 @@ def hung(machine: str, disk: str) -> Fault:
     )
 
 
+def hung_during_restart() -> Fault:
+    """The hung server is one of the two from which host2 must catch up."""
+
+    def cause(cluster: Cluster) -> None:
+        cluster.stop("host2")
+        run("plumeria raft remove $PLUMERIA_CLUSTER 3 2>&1 | grep 'no majority'", "host1")
+        freeze("--freeze", "host3/data")
+        cluster.restart("host2")
+
+    return dataclasses.replace(hung("host3", "data"), cause=cause)
+
+
+def deleted_extents(machine: str) -> Fault:
+    def cause(_: Cluster) -> None:
+        # Otherwise the server's own scrub could end before `health` looks.
+        run("plumeria server rates $PLUMERIA_CLUSTER --scrub 64kB/s", "host1")
+        run(f"rm {machine}/data/extents/*")
+
+    def repair(cluster: Cluster, _: str) -> None:
+        run("plumeria server rates $PLUMERIA_CLUSTER --scrub 1GB/s", "host1")
+        cluster.wait_until_healthy()
+        report = run("plumeria server scrub $PLUMERIA_CLUSTER --json", "host1")
+        if set(re.findall(r'"repaired_blocks": ?(\d+)', report)) != {"0"}:
+            raise CheckFailed(f"the healthy cluster had damaged copies: {report}")
+
+    return Fault(cause, code="damage_unrepaired", summary=machine, remedy="scrub", repair=repair)
+
+
 def two_hung_disks() -> Fault:
     return Fault(
-        lambda: freeze("--freeze", "host2/data", "host3/data"),
+        lambda _: freeze("--freeze", "host2/data", "host3/data"),
         code="mount_waiting",
         summary="client.* is waiting for (?!a lock holder)",
         remedy="correct the other problems",
@@ -55,7 +84,7 @@ def two_hung_disks() -> Fault:
 def filled(machine: str, disk: str, code: str) -> Fault:
     filler = f"{machine}/{disk}/lost+found/filler"
     return Fault(
-        lambda: run(f"fallocate -l 9G {filler} 2>&1 || cat /dev/zero 2>&1 >{filler}2 || true"),
+        lambda _: run(f"fallocate -l 9G {filler} 2>&1 || cat /dev/zero 2>&1 >{filler}2 || true"),
         code=code,
         summary=f"{machine}/{disk}",
         remedy="remove other programs' files",
@@ -71,7 +100,7 @@ def emptied(machine: str) -> Fault:
         run(REPLACE_COMMAND.findall(remedy)[0], machine)
 
     return Fault(
-        lambda: run(f"find {machine}/data -ignore_readdir_race -type f -delete"),
+        lambda _: run(f"find {machine}/data -ignore_readdir_race -type f -delete"),
         code="server_restarting",
         summary=f"on {machine} .*{machine}/data",
         remedy="mount an empty one",
@@ -81,7 +110,7 @@ def emptied(machine: str) -> Fault:
 
 def emptied_first_coordinator() -> Fault:
     return Fault(
-        lambda: run("find host1/system/node/coordinator -ignore_readdir_race -type f -delete"),
+        lambda _: run("find host1/system/node/coordinator -ignore_readdir_race -type f -delete"),
         code="disk_missing",
         summary="coordinator 1",
         remedy="disk replace",
@@ -92,7 +121,7 @@ def emptied_first_coordinator() -> Fault:
 def filtered(rules: dict[str, str], summary: str, remedy: str) -> Fault:
     """Each machine in `rules` drops the arriving packets that match its rule."""
 
-    def cause() -> None:
+    def cause(_: Cluster) -> None:
         for machine, rule in rules.items():
             chain = f"chain input {{ type filter hook input priority 0; {rule} drop; }}"
             run(f"nft 'table ip fault {{ {chain}; }}'", machine)
@@ -114,8 +143,10 @@ def cut(one: str, other: str, both_ways: bool = True) -> Fault:
 def unplugged(client: str) -> Fault:
     """Nobody else needs the locks of this client's mount, so it must keep its unsaved data."""
 
-    def cause() -> None:
+    def cause(_: Cluster) -> None:
         run(f"mkdir -p {client}/mnt/own; ls client2/mnt; sync {client}/mnt/own client2/mnt")
+        # The other mounts would need this one for their syncs while they use its loans.
+        time.sleep(5)
         run(f"echo unsaved > {client}/mnt/own/file; ls {client}/mnt/work")
         run(f"ip link set {client} down")
 
@@ -134,7 +165,7 @@ def loses_large_packets(machine: str) -> Fault:
         run(f"ip link set {machine} mtu {mtu}")
 
     return Fault(
-        lambda: limit_port(1300, 1),
+        lambda _: limit_port(1300, 1),
         code="path_broken",
         summary=f"{machine}.* loses large packets",
         remedy="the same MTU",
@@ -143,7 +174,7 @@ def loses_large_packets(machine: str) -> Fault:
 
 
 def slow_link(sender: str, receiver: str) -> Fault:
-    def cause() -> None:
+    def cause(_: Cluster) -> None:
         run("tc qdisc add dev eth0 root handle 1: htb", sender)
         run("tc class add dev eth0 parent 1: classid 1:1 htb rate 2mbit", sender)
         match = f"u32 match ip dst {ADDRESSES[receiver]}"
@@ -161,7 +192,7 @@ def slow_link(sender: str, receiver: str) -> Fault:
 
 
 def slow_port(machine: str) -> Fault:
-    def cause() -> None:
+    def cause(_: Cluster) -> None:
         run(f"tc qdisc add dev {machine} root {SLOW_QUEUE}")
         run(f"tc qdisc add dev eth0 root {SLOW_QUEUE}", machine)
 
@@ -176,11 +207,13 @@ def slow_port(machine: str) -> Fault:
 
 FAULTS = {
     "hung-data-disk": hung("host3", "data"),
+    "hung-during-restart": hung_during_restart(),
     "hung-leader-disk": hung("host1", "system"),
     "hung-follower-disk": hung("host3", "system"),
     "full-leader-disk": filled("host1", "system", code="coordinator_disk_full"),
     "filled-data-disk": filled("host3", "data", code="disk_full"),
     "emptied-data-disk": emptied("host3"),
+    "deleted-extents": deleted_extents("host3"),
     "emptied-leader-disk": emptied_first_coordinator(),
     "server-link": cut("host2", "host3"),
     "leader-link-one-way": cut("host1", "host3", both_ways=False),
@@ -199,6 +232,7 @@ FAULTS = {
 MAINTENANCE_IS_REFUSED = "plumeria node maintain host2 2>&1 | grep 'do not switch.*has a fault'"
 SNAPSHOT = 'for verb in create delete; do plumeria snapshot $verb "$PLUMERIA_CLUSTER" s 2>&1; done'
 COMMANDS = {
+    "full-leader-disk": [MAINTENANCE_IS_REFUSED],
     "hung-follower-disk": [
         MAINTENANCE_IS_REFUSED,
         "plumeria node revoke host2 2>&1 | grep 'cannot revoke.*has a fault'",

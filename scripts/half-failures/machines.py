@@ -98,11 +98,14 @@ class Cluster:
             mount = f"plumeria mount {machine}/system/node {machine}/mnt"
             run(f"{mount} --detach -o nofuseblk 2>&1", machine)
 
-    def restart(self, machine: str) -> None:
-        """Stands in for systemd. The log is on the system disk, and so shares its faults."""
-        if old := self.services.get(machine):
+    def stop(self, machine: str) -> None:
+        if old := self.services.pop(machine, None):
             old.terminate()
             old.wait(DEADLINE_SECONDS)
+
+    def restart(self, machine: str) -> None:
+        """Stands in for systemd. The log is on the system disk, and so shares its faults."""
+        self.stop(machine)
         command = f'exec plumeria run "$PLUMERIA_CLUSTER" >>{machine}/system/log 2>&1'
         self.services[machine] = start(command, machine)
 

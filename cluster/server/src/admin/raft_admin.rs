@@ -159,7 +159,19 @@ impl<'a> RaftAdmin<'a> {
         if let Err(failure) = self.move_leader(group, &[node], limit).await {
             tracing::debug!(error = %failure, "leadership transfer before a removal failed");
         }
-        let remove = |_: &Survey, _: &Status| Ok(Some(AdminCommand::Change(Change::Remove(node))));
+        let remove = |survey: &Survey, leader: &Status| {
+            // The group would commit nothing more until that majority is back.
+            let others = || leader.voters.iter().filter(|it| **it != node);
+            let (all, up) =
+                (others().count(), others().filter(|it| survey.has_replied(**it)).count());
+            if all > 0 && up * 2 <= all {
+                return Err(format!(
+                    "without coordinator {node}, {up} of {all} voters would be up, which is no \
+                     majority; start or remove those that are down first"
+                ));
+            }
+            Ok(Some(AdminCommand::Change(Change::Remove(node))))
+        };
         self.execute(group, self.deadline, remove).await
     }
 

@@ -10,11 +10,11 @@ use client::{
 };
 use futures_util::future::join_all;
 use metrics::catalog;
-use monitor::{Role, Server};
+use monitor::{DiskFault, Finding, Role, Server};
 use nodes::NodeRecord;
 use world::{Address, World};
 
-use super::observer::{LEADER_TIMEOUT, Observer};
+use super::observer::{LEADER_TIMEOUT, Observation, Observer};
 
 /// A server that is only busy passes the check within this time.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,20 +39,26 @@ pub(crate) async fn check_without_node(
 #[world::internal::compile_once]
 async fn check_without(world: &World, client: &Client, leaving: &[(Role, u64)]) -> Outcome {
     let observer = Observer::new(world, client)?;
-    let servers = observer.observe(LEADER_TIMEOUT).await.state.servers;
-    let running = servers.iter().filter(|server| server.up);
+    let Observation { state, conditions, .. } = observer.observe(LEADER_TIMEOUT).await;
+    let running = state.servers.iter().filter(|server| server.up);
     let (leaving, mut remaining): (Vec<&Server>, Vec<&Server>) =
         running.partition(|server| leaving.contains(&(server.role, server.node)));
     remaining.retain(|server| leaving.iter().any(|it| it.role == server.role));
     let leaving_hosts: Vec<_> = leaving.iter().map(|server| host(&server.address)).collect();
     let deadline = world.clock.now() + BUSY_TIMEOUT;
     let check = async |server: &Server| {
+        let refusal = |fault: &str| {
+            let address = &server.address;
+            let message =
+                format!("{server} ({address}) has a fault: {fault}; see `plumeria health`");
+            Err(Failure::new(Kind::Failed, message))
+        };
+        if let Some(fault) = conditions.findings.iter().find_map(|it| lasting_fault(it, server)) {
+            return refusal(fault);
+        }
         while let Some(fault) = find_fault(&observer, server, &leaving_hosts).await {
             if world.clock.now() >= deadline {
-                let address = &server.address;
-                let message =
-                    format!("{server} ({address}) has a fault: {fault}; see `plumeria health`");
-                return Err(Failure::new(Kind::Failed, message));
+                return refusal(&fault);
             }
             world.clock.sleep(RETRY_INTERVAL).await;
         }
@@ -65,6 +71,17 @@ async fn check_without(world: &World, client: &Client, leaving: &[(Role, u64)]) 
     join_all(checks).await.into_iter().collect()
 }
 
+fn lasting_fault(finding: &Finding, server: &Server) -> Option<&'static str> {
+    let Finding::Disk { role, node, fault, .. } = finding else { return None };
+    match fault {
+        _ if (*role, *node) != (server.role, server.node) => None,
+        DiskFault::NearlyFull(_) => Some("its disk is nearly full"),
+        DiskFault::Unverified => Some("its copies may be damaged"),
+        _ => None,
+    }
+}
+
+/// Asks the server itself, because `health` reports a stall only after some seconds.
 async fn find_fault(
     observer: &Observer,
     server: &Server,
