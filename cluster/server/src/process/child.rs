@@ -68,6 +68,8 @@ impl Progress {
 pub(super) struct Process {
     child: Child,
     progress: Arc<Mutex<Progress>>,
+    /// The failure that the process has reported after its start.
+    late_failure: Arc<Mutex<Option<String>>>,
     log: Option<PathBuf>,
 }
 
@@ -115,11 +117,28 @@ impl Process {
                 .or_fail(Kind::Failed, || format!("cannot write {}", pid_file.display()))?;
         }
         let progress = Arc::new(Mutex::new(Progress::Starting));
-        if let Some(stdout) = child.stdout.take() {
-            let progress = Arc::clone(&progress);
-            std::thread::spawn(move || read_reports(stdout, &progress));
+        let late_failure = Arc::default();
+        let stdout = child.stdout.take();
+        let process = Self { child, progress, late_failure, log: log.map(Path::to_owned) };
+        if let Some(stdout) = stdout {
+            let (progress, failure) = (process.progress.clone(), process.late_failure.clone());
+            std::thread::spawn(move || {
+                for line in read_reports(stdout, &progress).lines().map_while(Result::ok) {
+                    let report =
+                        line.split_once(' ').filter(|(code, _)| code.parse::<u8>().is_ok());
+                    *failure.lock() = report.map(|(_, message)| message.to_owned());
+                }
+            });
         }
-        Ok(Self { child, progress, log: log.map(Path::to_owned) })
+        Ok(process)
+    }
+
+    /// Why the process has failed, if it has reported that.
+    pub(super) fn failure(&self) -> Option<String> {
+        match self.progress() {
+            Progress::Failed(_, message) => Some(message),
+            _ => self.late_failure.lock().clone(),
+        }
     }
 
     pub(super) fn progress(&self) -> Progress {
@@ -179,16 +198,21 @@ pub(super) fn remove_pid_file(log: Option<&Path>) {
     }
 }
 
-/// Stores each report of a child, until its start has succeeded or failed.
-pub(super) fn read_reports(stdout: ChildStdout, progress: &Mutex<Progress>) {
-    for line in BufReader::new(stdout).lines().map_while(Result::ok).chain([String::new()]) {
+/// Stores each report of a child, until its start has succeeded or failed. Returns the rest.
+pub(super) fn read_reports(
+    stdout: ChildStdout,
+    progress: &Mutex<Progress>,
+) -> BufReader<ChildStdout> {
+    let mut reader = BufReader::new(stdout);
+    for line in (&mut reader).lines().map_while(Result::ok).chain([String::new()]) {
         let report = Progress::parse(&line);
         let is_final = !matches!(report, Progress::Waiting(_));
         *progress.lock() = report;
         if is_final {
-            return;
+            break;
         }
     }
+    reader
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ impl Successor {
         let progress = Arc::new(Mutex::new(Progress::Starting));
         let for_thread = Arc::clone(&progress);
         std::thread::spawn(move || {
-            stdout.into_iter().for_each(|stdout| read_reports(stdout, &for_thread));
+            stdout.into_iter().for_each(|stdout| drop(read_reports(stdout, &for_thread)));
             child.map(|mut child| child.wait())
         });
         Ok(Self { pid, pidfd, progress, is_detached: false })

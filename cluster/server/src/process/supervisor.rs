@@ -167,11 +167,7 @@ impl<Id> Service<Id> {
         if process.progress() == Progress::Ready && now.since(*since) >= STABLE_AFTER {
             (self.backoff, self.failures) = (MIN_BACKOFF, 0);
         }
-        let error = match process.progress() {
-            Progress::Failed(_, message) => Some(message),
-            _ => None,
-        };
-        Some(End::Exited(status, error))
+        Some(End::Exited(status, process.failure()))
     }
 
     fn state_after(&mut self, end: &End, now: Time) -> State {
