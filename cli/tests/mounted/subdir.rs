@@ -47,6 +47,8 @@ fn jobs_use_the_subdirectory() {
     let cluster = subdir_mount();
     sh(&cluster, "$P mr run wordcount mnt2/f mnt2/out");
     assert_eq!(sh(&cluster, "cat mnt/a/b/out/part-*"), "inside\t1");
+    sh(&cluster, "$P snapshot create data s");
+    fails_with(&cluster, "$P mr run wordcount mnt2/.snapshots/s/f mnt2/old", 2, "whole volume");
 }
 
 #[test]

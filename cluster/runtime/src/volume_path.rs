@@ -33,6 +33,12 @@ impl VolumePath {
         let Some(mount) = mount_table::containing(path)? else { return Ok(None) };
         let root = root_of(&mount, timeout)?;
         let rest = path.strip_prefix(&mount.mountpoint).unwrap_or(path);
+        if !root.is_empty() && !mount.is_partial && rest.starts_with(".snapshots") {
+            return Err(Failure::usage(format!(
+                "{} is in a snapshot of a mount with the option subdir: use a mount of the whole volume",
+                path.display()
+            )));
+        }
         let inside = format!("{root}/{}", fs::path::escape(rest.as_os_str().as_bytes()));
         let inside = format!("/{}", inside.trim_matches('/'));
         Ok(Some(Self { mount, root, inside }))
