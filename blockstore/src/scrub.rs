@@ -35,6 +35,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// A group that cannot be verified for this long is skipped. That outlasts a dead member's lease.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between the starts of two passes for [`SCRUB_REQUIRED`].
+const REQUIRED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The settings of a [`Scrubber`].
 #[derive(Clone, Debug)]
@@ -141,21 +143,25 @@ impl Scrubber {
     /// Runs the scheduled and the requested passes. Never returns.
     #[world::internal::compile_once]
     pub async fn run(self: Arc<Self>) {
-        if self.is_required.load(Relaxed) {
-            // A pass covers only the chains of which the server is a member.
-            while !self.server.has_caught_up() {
-                self.world.clock.sleep(RETRY_INTERVAL).await;
-            }
-            self.execute(Command::Start);
-        }
+        let mut next_required = Time::ZERO;
         loop {
-            if self.status.lock().start_if_due(self.config.period, self.now()) {
+            let (is_required, now) = (self.is_required.load(Relaxed), self.world.clock.now());
+            // A pass covers only the chains of which the server is a member.
+            if is_required && now >= next_required && self.server.has_caught_up() {
+                next_required = now + REQUIRED_RETRY_INTERVAL;
+                self.execute(Command::Start);
+            }
+            if !is_required && self.status.lock().start_if_due(self.config.period, self.now()) {
                 self.save().await;
             }
             let running =
                 self.status.lock().running.as_ref().map(|pass| (pass.number, pass.cursor));
             match running {
                 Some((number, cursor)) => self.run_pass(number, cursor).await,
+                None if is_required => {
+                    self.pause_until(now + RETRY_INTERVAL).await;
+                    continue;
+                }
                 None if self.pause_until(self.world.clock.now() + SAVE_INTERVAL).await => {}
                 None if self.unrepaired_reads() > 0 => {}
                 None => continue,

@@ -71,7 +71,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "A read has found damage that no other copy could repair"
+          summary: "A block server has damage that is not repaired"
           description: "`plumeria server scrub` repairs it or names the files."
       - alert: PlumeriaServerUnreachable
         expr: plumeria_health_problems{code="server_unreachable"} > 0

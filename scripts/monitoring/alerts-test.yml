@@ -35,7 +35,7 @@ tests:
         exp_alerts:
           - exp_labels: {"code": "damage_unrepaired", "severity": "critical"}
             exp_annotations:
-              summary: "A read has found damage that no other copy could repair"
+              summary: "A block server has damage that is not repaired"
               description: "`plumeria server scrub` repairs it or names the files."
   - interval: 1m
     input_series:

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use world::{OpenMode, World, buffer::concatenate};
 
 use super::{
@@ -52,6 +53,8 @@ pub(crate) struct Files {
     world: World,
     dir: PathBuf,
     handles: HandleCache,
+    /// The files that have existed in this run. An empty replacement would hide their loss.
+    seen: Mutex<BTreeSet<u64>>,
     /// A hash table of the first slots of direct reads, each plus one. Data that is read again goes
     /// through the page cache.
     direct_reads: Box<[AtomicU64]>,
@@ -66,7 +69,13 @@ impl Files {
         }
         let handles = HandleCache::new((world.disk.descriptor_limit() / 16).clamp(8, 1024));
         let direct_reads = (0..REMEMBERED_READS).map(|_| AtomicU64::new(0)).collect();
-        Ok(Self { world: world.clone(), dir: dir.to_owned(), handles, direct_reads })
+        Ok(Self {
+            world: world.clone(),
+            dir: dir.to_owned(),
+            handles,
+            seen: Mutex::default(),
+            direct_reads,
+        })
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -79,6 +88,7 @@ impl Files {
         let is_missing = |number: &u32| {
             // Opening also makes the probes watch the file.
             let opened = self.world.disk.open(&self.path((*number).into()), OpenMode::Read);
+            self.seen.lock().extend(opened.is_ok().then_some(u64::from(*number)));
             opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         };
         numbers.into_iter().filter(is_missing).count() > 0
@@ -87,14 +97,17 @@ impl Files {
     fn file(&self, number: u64) -> io::Result<Handle<'_>> {
         self.handles.get_or_open(number, || {
             let (disk, path) = (&self.world.disk, self.path(number));
-            match disk.open(&path, OpenMode::Write) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let is_new = !self.seen.lock().contains(&number);
+            let file = match disk.open(&path, OpenMode::Write) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound && is_new => {
                     let file = disk.open(&path, OpenMode::Create)?;
                     disk.sync_dir(&self.dir)?;
-                    Ok(file)
+                    file
                 }
-                opened => opened,
-            }
+                opened => opened?,
+            };
+            self.seen.lock().insert(number);
+            Ok(file)
         })
     }
 

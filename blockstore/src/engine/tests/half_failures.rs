@@ -59,3 +59,15 @@ fn index_that_cannot_be_written_is_not_given_up() {
         assert!(error.contains("keep the server's files") && !error.contains("empty"), "{error}");
     });
 }
+
+#[test]
+fn extent_file_that_was_seen_is_not_created_again() {
+    on_runtime(|world, dir| {
+        let file = dir.join("00000000");
+        std::fs::write(&file, b"").unwrap();
+        let files = Files::open(world, dir).unwrap();
+        assert!(!files.lacks_any([0].into_iter()));
+        std::fs::remove_file(&file).unwrap();
+        assert!(files.allocated(0).is_err() && !file.exists());
+    });
+}
