@@ -2,8 +2,8 @@
 //!
 //! The leader ends the server's lease. The server stops serving and registers again, which proves that
 //! it no longer uses the lease. The leader then removes it from its chains, and delays the
-//! registration until the fault has ended. No chain is left with less than half of its copies,
-//! including those that are catching up.
+//! registration until the fault has ended. No chain is left with less than half of its copies.
+//! For a hung disk, those that are catching up count.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -252,7 +252,8 @@ impl Excluder<'_> {
         };
         let mut delay = None;
         if let Some(Exclusion { incarnation, cause, .. }) = exclusion
-            && self.0.expire_and_check_chains(server, incarnation, deadline).await?
+            && let is_hung = cause == Cause::Reported(Symptom::Stalled)
+            && self.0.expire_and_check_chains(server, incarnation, is_hung, deadline).await?
         {
             delay = Some(cause);
         }
@@ -286,11 +287,12 @@ impl MapServer {
     }
 
     /// Expires an incarnation that no longer uses its lease. Returns whether all of its chains have
-    /// enough copies without the server. Those that are catching up count.
+    /// enough copies without the server. `counts_spares` includes those that are catching up.
     pub(super) async fn expire_and_check_chains(
         &self,
         server: ServerId,
         incarnation: Incarnation,
+        counts_spares: bool,
         deadline: Time,
     ) -> Result<bool, MapError> {
         if self.check(server, incarnation).is_ok() {
@@ -298,7 +300,8 @@ impl MapServer {
         }
         Ok(self.with_index(|map, index| {
             let majority = usize::from(map.replication).div_ceil(2);
-            let is_up = |id: &&ServerId| map.servers.get(id).is_some_and(|it| it.up);
+            let is_up =
+                |id: &&ServerId| counts_spares && map.servers.get(id).is_some_and(|it| it.up);
             let copies = |row: &Row| row.chain.len() + row.spare.iter().filter(is_up).count();
             let mut rows = index.rows(map, server);
             rows.all(|row| copies(row) >= majority && row.replica(server).is_none())

@@ -76,7 +76,7 @@ impl MapServer {
         let Some(incarnation) = incarnation.filter(|_| new.past == RestartState::Unbroken) else {
             return Ok(());
         };
-        if !self.expire_and_check_chains(id, incarnation, deadline).await? {
+        if !self.expire_and_check_chains(id, incarnation, false, deadline).await? {
             return Ok(());
         }
         Err(MapError::NotYet(format!(

@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Fails if a running server that must do the work of coordinator `id` has a fault.
 pub async fn check_without_coordinator(world: &World, client: &Client, id: u64) -> Outcome {
-    check_without(world, client, &[(Role::Coordinator, id)]).await
+    check_without(world, client, &[(Role::Coordinator, id)], LEADER_TIMEOUT).await
 }
 
 /// The same for all servers of a node.
@@ -30,16 +30,26 @@ pub(crate) async fn check_without_node(
     world: &World,
     client: &Client,
     node: &NodeRecord,
+    timeout: Duration,
 ) -> Outcome {
     let block_servers = node.block_servers().into_iter().map(|id| (Role::Block, id));
     let servers = block_servers.chain(node.coordinator().map(|id| (Role::Coordinator, id)));
-    check_without(world, client, &Vec::from_iter(servers)).await
+    check_without(world, client, &Vec::from_iter(servers), timeout).await
 }
 
 #[world::internal::compile_once]
-async fn check_without(world: &World, client: &Client, leaving: &[(Role, u64)]) -> Outcome {
+async fn check_without(
+    world: &World,
+    client: &Client,
+    leaving: &[(Role, u64)],
+    timeout: Duration,
+) -> Outcome {
     let observer = Observer::new(world, client)?;
-    let Observation { state, conditions, .. } = observer.observe(LEADER_TIMEOUT).await;
+    let Observation { state, conditions, contents, .. } = observer.observe(timeout).await;
+    // The faults of coordinators are known without a leader too.
+    let has_block_server = leaving.iter().any(|(role, _)| *role == Role::Block);
+    let mut broken_paths = if has_block_server { contents?.map.broken_paths } else { Vec::new() };
+    broken_paths.retain(|(to, _)| !leaving.contains(&(Role::Block, to.0)));
     let running = state.servers.iter().filter(|server| server.up);
     let (leaving, mut remaining): (Vec<&Server>, Vec<&Server>) =
         running.partition(|server| leaving.contains(&(server.role, server.node)));
@@ -55,6 +65,10 @@ async fn check_without(world: &World, client: &Client, leaving: &[(Role, u64)]) 
         };
         if let Some(fault) = conditions.findings.iter().find_map(|it| lasting_fault(it, server)) {
             return refusal(fault);
+        }
+        if server.role == Role::Block && broken_paths.iter().any(|(_, from)| from.0 == server.node)
+        {
+            return refusal("it cannot reach another block server");
         }
         while let Some(fault) = find_fault(&observer, server, &leaving_hosts).await {
             if world.clock.now() >= deadline {

@@ -116,7 +116,7 @@ impl<'a> Target<'a> {
                 others.first().map(|it| format!(", or end the maintenance of node {}", it.machine));
             Failure::new(Kind::Failed, reason + &hint.unwrap_or_default())
         })?;
-        check_without_node(world, client, record).await?;
+        check_without_node(world, client, record, *timeout).await?;
         Ok((away.into_iter().map(NodeId).collect(), own.pop()))
     }
 

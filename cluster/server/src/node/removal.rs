@@ -102,7 +102,7 @@ impl<'a> Target<'a> {
     }
 
     async fn check_remaining(&self, verb: &str) -> Outcome {
-        let check = check_without_node(self.world, &self.client, &self.record).await;
+        let check = check_without_node(self.world, &self.client, &self.record, self.timeout).await;
         check.map_err(|failure| failure.context(format!("cannot {verb} {}", self.title)))
     }
 }
