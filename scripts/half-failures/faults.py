@@ -213,7 +213,7 @@ FAULTS = {
     "full-leader-disk": filled("host1", "system", code="coordinator_disk_full"),
     "filled-data-disk": filled("host3", "data", code="disk_full"),
     "emptied-data-disk": emptied("host3"),
-    "deleted-extents": deleted_extents("host3"),
+    "deleted-extents": deleted_extents("host2"),
     "emptied-leader-disk": emptied_first_coordinator(),
     "server-link": cut("host2", "host3"),
     "leader-link-one-way": cut("host1", "host3", both_ways=False),
@@ -228,15 +228,20 @@ FAULTS = {
     "two-hung-disks": two_hung_disks(),
 }
 
+
+def refused(command: str, reason: str = "has a fault") -> str:
+    return f"! plumeria {command} >said 2>&1 && grep -E '{reason}' said || ! cat said"
+
+
 # Commands that must succeed on host1 during a fault.
-MAINTENANCE_IS_REFUSED = "plumeria node maintain host2 2>&1 | grep 'do not switch.*has a fault'"
 SNAPSHOT = 'for verb in create delete; do plumeria snapshot $verb "$PLUMERIA_CLUSTER" s 2>&1; done'
 COMMANDS = {
-    "full-leader-disk": [MAINTENANCE_IS_REFUSED],
+    "full-leader-disk": [refused("node maintain host2")],
     "hung-follower-disk": [
-        MAINTENANCE_IS_REFUSED,
-        "plumeria node revoke host2 2>&1 | grep 'cannot revoke.*has a fault'",
-        "plumeria raft remove \"$PLUMERIA_CLUSTER\" 2 2>&1 | grep 'cannot remove.*has a fault'",
+        refused("node maintain host2"),
+        refused("node revoke host2"),
+        refused('raft remove "$PLUMERIA_CLUSTER" 2'),
     ],
-    "leader-link-one-way": [SNAPSHOT, MAINTENANCE_IS_REFUSED],
+    # Until the command has found its own detour, host3 seems down to it.
+    "leader-link-one-way": [SNAPSHOT, refused("node maintain host2", "has a fault|no majority")],
 }
