@@ -7,7 +7,10 @@ use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -39,6 +42,8 @@ pub(super) struct Rocks {
     disk: Arc<dyn Disk>,
     /// The marker file of a corrupt index.
     damaged: PathBuf,
+    /// The highest number of a WAL file so far. Lower ones may only await reuse.
+    newest_log: AtomicU64,
 }
 
 /// A snapshot of the database.
@@ -104,7 +109,7 @@ impl Rocks {
         table.set_partition_filters(true);
         options.set_block_based_table_factory(&table);
         let db = DB::open(&options, path).map_err(|error| open_error(path, &error))?;
-        Ok(Self { db, disk: Arc::clone(disk), damaged })
+        Ok(Self { db, disk: Arc::clone(disk), damaged, newest_log: AtomicU64::new(0) })
     }
 
     /// The name or the pattern of a file that the database needs and lacks.
@@ -116,6 +121,12 @@ impl Rocks {
         };
         let names: BTreeSet<&str> =
             paths.iter().filter_map(|it| it.file_name()?.to_str()).collect();
+        let logs = names.iter().filter_map(|name| name.strip_suffix(".log")?.parse().ok());
+        let found = logs.max().unwrap_or(0);
+        let newest = self.newest_log.fetch_max(found, Ordering::Relaxed);
+        if found < newest {
+            return Some(format!("{newest:06}.log"));
+        }
         let is_missing =
             |pattern: &&str| !names.iter().any(|it| it.contains(pattern.trim_matches('*')));
         let mut tables = tables.iter().map(|table| table.name.trim_start_matches('/'));
@@ -185,5 +196,26 @@ impl Index for Rocks {
         let mut options = WriteOptions::default();
         options.set_sync(true);
         self.db.write_opt(rows, &options).map_err(|error| self.stop(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn recycled_log_does_not_stand_in_for_the_current_one() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), world::World::real().disk);
+        let rocks = Rocks::open(&disk, dir.path()).unwrap();
+        for key in 0..12 {
+            rocks.db.put([key], b"").unwrap();
+            rocks.db.flush().unwrap();
+            assert_eq!(rocks.find_deleted(), None);
+        }
+        let mut logs = disk.list(dir.path()).unwrap();
+        logs.retain(|path| path.extension().is_some_and(|it| it == "log"));
+        assert!(logs.len() > 1);
+        disk.remove(logs.last().unwrap()).unwrap();
+        assert_eq!(rocks.find_deleted(), logs.pop());
     }
 }
