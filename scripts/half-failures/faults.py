@@ -233,15 +233,19 @@ def refused(command: str, reason: str = "has a fault") -> str:
     return f"! plumeria {command} >said 2>&1 && grep -E '{reason}' said || ! cat said"
 
 
+def maintenance_refused(reason: str = "has a fault") -> str:
+    return refused("node maintain host2", f"do not switch.*({reason})")
+
+
 # Commands that must succeed on host1 during a fault.
 SNAPSHOT = 'for verb in create delete; do plumeria snapshot $verb "$PLUMERIA_CLUSTER" s 2>&1; done'
 COMMANDS = {
-    "full-leader-disk": [refused("node maintain host2")],
+    "full-leader-disk": [maintenance_refused()],
     "hung-follower-disk": [
-        refused("node maintain host2"),
+        maintenance_refused(),
         refused("node revoke host2"),
         refused('raft remove "$PLUMERIA_CLUSTER" 2'),
     ],
     # Until the command has found its own detour, host3 seems down to it.
-    "leader-link-one-way": [SNAPSHOT, refused("node maintain host2", "has a fault|no majority")],
+    "leader-link-one-way": [SNAPSHOT, maintenance_refused("has a fault|no majority")],
 }
