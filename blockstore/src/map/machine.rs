@@ -176,6 +176,9 @@ pub struct Map {
     pub(crate) catalog: Arc<Catalog>,
     /// The losses that an operator has accepted and not acknowledged.
     pub(crate) losses: BTreeMap<Fence, JournalLoss>,
+    /// The version at the last accepted loss or disaster recovery, or zero. Coordinators of version 6
+    /// do not record it, so no command may depend on it.
+    pub(crate) last_loss: u64,
     pub(crate) settings: Settings,
 }
 
@@ -250,6 +253,7 @@ impl Map {
             }
             Command::AcceptLoss(loss) => {
                 self.losses.entry(loss.session).or_insert(loss);
+                self.last_loss = self.version;
                 Ok(self.version)
             }
             Command::AcknowledgeLoss(session) => {

@@ -108,6 +108,8 @@ pub struct MapStatus {
     pub fixed_weights: Vec<ServerId>,
     /// What weighing by size would do, until the cluster does that.
     pub reweighting: Option<Reweighting>,
+    /// See [`crate::internal::last_loss`].
+    pub(crate) last_loss: u64,
 }
 
 impl MapStatus {

@@ -167,7 +167,7 @@ impl Plan {
     #[must_use]
     pub fn to_map(&self, first_version: u64, first_session: u64, random: u128) -> Map {
         let mut map = self.map.clone();
-        map.version = first_version;
+        (map.version, map.last_loss) = (first_version, first_version);
         for row in &mut map.rows {
             let version = ChainVersion(first_version);
             (row.version, row.intact, row.changed) = (version, version, first_version);

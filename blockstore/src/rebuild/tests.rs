@@ -160,6 +160,7 @@ fn new_map_accepts_old_stamps_and_fences_old_sessions() {
     let plan = try_plan(&[report(2, NEW, &[(1, 8)]), report(3, NEW, &[(1, 8)])]).unwrap();
     assert_eq!((plan.highest_version, plan.replication), (STAMP.version, 2));
     let map = plan.to_map(1000, 500, 9);
+    assert_eq!(map.last_loss, 1000);
     assert_eq!(map.check_stamp(STAMP), Ok(()));
     assert!(map.is_formatted());
     assert!(map.fences.contains(Fence(499)) && !map.fences.contains(Fence(500)));

@@ -66,6 +66,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         removed: map.removed.iter().map(|id| id.0).collect(),
         catalog: (map.catalog.revision() > 0).then(|| map.catalog.to_message()),
         losses: map.losses.values().map(loss::loss).collect(),
+        last_loss: map.last_loss,
         settings: (map.settings != Settings::default()).then(|| settings::settings(&map.settings)),
     })
 }
@@ -141,6 +142,7 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
         removed: x.removed.into_iter().map(ServerId).collect(),
         catalog: super::from_catalog(x.catalog.unwrap_or_default())?,
         losses: x.losses.into_iter().map(|x| (Fence(x.session), loss::from_loss(x))).collect(),
+        last_loss: x.last_loss,
         settings: settings::from_settings(x.settings.unwrap_or_default()),
     })
 }

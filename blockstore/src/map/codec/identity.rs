@@ -90,6 +90,7 @@ pub(crate) fn status(x: MapStatus) -> pb::MapStatus {
         failures: x.failures.iter().map(machines::failure).collect(),
         stamp: x.stamp.map(stamp),
         formatted: x.formatted,
+        last_loss: x.last_loss,
         absent: x.absent.iter().map(|id| id.0).collect(),
         refusals: x.refusals.into_iter().map(refusal).collect(),
         slow: x.slow.iter().map(|id| id.0).collect(),
@@ -123,6 +124,7 @@ pub(crate) fn from_status(x: pb::MapStatus) -> MapStatus {
         failures: x.failures.iter().map(machines::from_failure).collect(),
         stamp: x.stamp.map(from_stamp),
         formatted: x.formatted,
+        last_loss: x.last_loss,
         absent: x.absent.into_iter().map(ServerId).collect(),
         slow: x.slow.into_iter().map(ServerId).collect(),
         broken_paths: x

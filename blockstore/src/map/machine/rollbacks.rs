@@ -67,6 +67,7 @@ impl Map {
                 }
                 for replica in row.chain.iter_mut().filter(|replica| replica.server == *id) {
                     replica.state = replica.state.max(ReplicaState::Stale);
+                    self.last_loss = self.version;
                 }
                 row.changed = self.version;
             }

@@ -194,6 +194,7 @@ impl MapServer {
             waiting,
             rolled_back,
             journal_losses,
+            last_loss: map.last_loss,
             stamp: map.stamp(),
             formatted: map.is_formatted(),
             absent: map.absent().collect(),

@@ -112,7 +112,9 @@ async fn consent_needs_a_waiting_server() {
     let consent = || it.map.configure(Setting::AcceptRollback(vec![ServerId(1)]), Time::NEVER);
     assert_waits(&consent().await, "is not running on an old image");
     assert_waits(&it.register(it.image, RestartState::Clean).await, "current copy");
+    assert_eq!(it.map.status(Time::NEVER).await.unwrap().last_loss, 0);
     consent().await.unwrap();
+    assert!(it.map.status(Time::NEVER).await.unwrap().last_loss > 0);
     assert_eq!(it.register(it.image, RestartState::Clean).await, Ok(()));
 }
 
