@@ -12,7 +12,8 @@ use blockstore::{
 
 use crate::{
     connect::Connector,
-    error::{Context as _, Error, map_error},
+    error::{Context as _, Error},
+    history::History,
     restore_mark, volume,
     volume_ref::VolumeRef,
 };
@@ -133,19 +134,13 @@ impl Connector {
         compared.or_failed("cannot compare the snapshots")
     }
 
-    /// A text that identifies `snapshot` among those of all clusters. It changes with a disaster
-    /// recovery, which may have changed the snapshot's content.
+    /// A text that identifies `snapshot` among those of all clusters. It changes with an accepted loss
+    /// or a disaster recovery, which may have changed the snapshot's content.
     ///
     /// # Errors
     /// If no coordinator answers.
     pub async fn snapshot_identity(&self, snapshot: &Snapshot) -> Result<String, Error> {
-        let deadline = self.world.clock.now() + self.config.timeout;
-        let status = self.cluster.map.status(deadline).await.map_err(map_error)?;
-        let map = status.stamp.map_or(0, |stamp| stamp.map);
-        // Coordinators that were restored from a copy can assign a snapshot's number again.
-        let (handle, session, created) =
-            (snapshot.handle.0, snapshot.session().0, snapshot.created);
-        Ok(format!("{map:032x}-{handle:016x}-{session}-{created}"))
+        Ok(History::read(self).await?.identify(snapshot))
     }
 
     /// Opens the volume's disk for reading, without a session.

@@ -2,10 +2,16 @@
 
 use world::World;
 
+pub use crate::history::History;
 use crate::{
     config::{Client, Peer},
     coordinators::members_file,
 };
+
+/// The parts of a restore that a backup repository needs.
+pub mod restore {
+    pub use crate::restore::internal::*;
+}
 
 /// Gives those of the stored coordinators that are in `moved` their new addresses. Returns whether
 /// that changed any.

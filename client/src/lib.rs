@@ -31,6 +31,7 @@ mod fences;
 mod files;
 mod follow;
 mod handover;
+mod history;
 mod hooks;
 pub mod identity;
 #[doc(hidden)]

@@ -4,6 +4,8 @@
 //! one can find out in which blocks the volume differs from that backup.
 
 mod credit;
+mod earlier;
+pub(crate) mod internal;
 mod start;
 mod survey;
 
@@ -11,19 +13,23 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use blockstore::{
     BLOCK, CHUNK, Durability, Offset, PAGE, VirtualDisk as _,
-    snapshot::{Command, Snapshot},
+    snapshot::{Command, MAX_SNAPSHOTS, Snapshot},
 };
 use bytes::Bytes;
-use fs::freeze::Freeze;
+use fs::{freeze::Freeze, internal::RestoreEvidence};
 use lockservice::Pin;
 use parking_lot::Mutex;
 
 pub use self::start::{RestoreRequest, RestoreStart};
-use self::{credit::Credit, survey::Restored};
+use self::{
+    credit::Credit,
+    earlier::{Restored, finished_name, pending_name},
+};
 use crate::{
     changes::changed_blocks,
     connect::Connector,
     error::{Context as _, Error},
+    history::History,
     restore_mark,
     snapshots::{NOT_STOPPED, SnapshotSession, fs_error},
     volume_ref::VolumeRef,
@@ -40,9 +46,11 @@ pub struct Restore {
     session: SnapshotSession,
     writer_lock: Pin,
     label: String,
-    /// The snapshots of earlier restores, oldest first.
+    history: History,
+    evidence: RestoreEvidence,
+    /// The snapshots of the earlier restores that this one replaces. The last is the volume's origin.
     earlier: Vec<Restored>,
-    /// The differences from the newest of those, if they are known already.
+    /// The differences from the last of those, if they are known already.
     listed: Mutex<Option<Vec<Range<u64>>>>,
     saved: Option<Snapshot>,
     resume_at: u64,
@@ -56,10 +64,12 @@ impl Restore {
         &self.connector.volume
     }
 
-    /// The label and the snapshot of the last restore whose blocks were all written.
+    /// The label and the snapshot of the last restore whose blocks were all written, unless the
+    /// cluster may have lost data since.
     #[must_use]
     pub fn previous(&self) -> Option<(&str, &Snapshot)> {
-        self.earlier.last().map(|it| (it.label.as_str(), &it.snapshot))
+        let last = self.earlier.last().filter(|it| it.record.is_from(self.history))?;
+        Some((&last.record.label, &last.snapshot))
     }
 
     /// The snapshot that keeps the content which this restore overwrites, if there was any.
@@ -82,7 +92,7 @@ impl Restore {
     #[world::internal::compile_once]
     pub async fn differences(&self, base: Option<&Snapshot>) -> Result<Vec<Range<u64>>, Error> {
         let (volume, from) = (self.volume(), base.map(|it| it.handle));
-        let is_previous = from == self.previous().map(|(_, snapshot)| snapshot.handle);
+        let is_previous = from == self.earlier.last().map(|it| it.snapshot.handle);
         let listed = self.listed.lock().take().filter(|_| is_previous);
         let mut ranges = match listed {
             Some(ranges) => ranges,
@@ -145,7 +155,12 @@ impl Restore {
     pub async fn save_progress(&self, offset: u64) -> Result<(), Error> {
         let disk = &*self.session.disk;
         disk.flush().await.or_failed(CANNOT_WRITE)?;
-        restore_mark::write_record(disk, &self.label, Some(offset.max(self.resume_at))).await
+        restore_mark::write_record(
+            disk,
+            (&self.label, &self.evidence),
+            Some(offset.max(self.resume_at)),
+        )
+        .await
     }
 
     /// Makes the volume usable, and returns the snapshot of its content. Deletes those of earlier
@@ -160,7 +175,9 @@ impl Restore {
         if is_file_system {
             fs::restore::seal(&world, &*disk).await.or_failed(CANNOT_WRITE)?;
         }
+        self.choose_label().await?;
         self.save_progress(u64::MAX).await?;
+        self.history.confirm(&self.connector).await?;
         let stop = async {
             let mut freeze = Freeze::prepare(&world, &*clerk).await?;
             freeze.stop_writers().await.map(|()| freeze)
@@ -170,14 +187,14 @@ impl Restore {
 
         // Clients may change the volume as soon as the mark is gone. Should the last snapshot fail,
         // the next restore compares the volume with this one.
-        let pending = self.replace_snapshot(&freeze, survey::pending_name(&self.label)).await?;
+        let pending = self.replace_snapshot(&freeze, pending_name(&self.label)).await?;
         world.fault_point("restore: written").await;
-        restore_mark::write_record(&*disk, &self.label, None).await?;
+        restore_mark::write_record(&*disk, (&self.label, &self.evidence), None).await?;
         if is_file_system {
             fs::restore::finish(&*disk).await.or_failed(CANNOT_WRITE)?;
         }
         world.fault_point("restore: unmarked").await;
-        let snapshot = self.replace_snapshot(&freeze, survey::finished_name(&self.label)).await?;
+        let snapshot = self.replace_snapshot(&freeze, finished_name(&self.label)).await?;
         freeze.release().await.map_err(fs_error)?;
 
         let earlier: Vec<u32> = self.earlier.iter().map(|it| it.snapshot.id).collect();
@@ -185,6 +202,21 @@ impl Restore {
             self.connector.change_catalog(Command::Delete { id }).await?;
         }
         Ok(snapshot)
+    }
+
+    /// Numbers the label if a snapshot that must stay has one of its names.
+    async fn choose_label(&mut self) -> Result<(), Error> {
+        let (catalog, volume) = (self.connector.catalog().await?, self.volume().handle);
+        let is_replaced = |id| self.earlier.iter().any(|it| it.snapshot.id == id);
+        let is_free = |label: &String| {
+            let names = [pending_name(label), finished_name(label)];
+            names.iter().filter_map(|name| catalog.find(volume, name)).all(|it| is_replaced(it.id))
+        };
+        let numbered = (2..=MAX_SNAPSHOTS).map(|number| format!("{:.26}v{number}", self.label));
+        if let Some(label) = std::iter::once(self.label.clone()).chain(numbered).find(is_free) {
+            self.label = label;
+        }
+        Ok(())
     }
 
     /// Takes the snapshot `name`, in place of that of an earlier restore of the same label.

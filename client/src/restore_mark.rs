@@ -2,28 +2,55 @@
 //! the mark in its superblock. A raw volume has only the record.
 
 use blockstore::{Durability, PAGE, VirtualDisk};
-use fs::layout::{geometry::RESTORE_RECORD, restore_record::RestoreRecord};
+use fs::{
+    internal::RestoreEvidence,
+    layout::{geometry::RESTORE_RECORD, restore_record::RestoreRecord},
+};
 
 use crate::{
     error::{Context as _, Error},
+    history::History,
     volume_ref::VolumeRef,
 };
 
-/// Returns `None` if the volume was never restored, or the record is lost.
-pub(crate) async fn read_record(disk: &dyn VirtualDisk) -> Result<Option<RestoreRecord>, Error> {
-    match disk.read(RESTORE_RECORD, PAGE).await {
-        Err(blockstore::Error::Damaged { .. }) => Ok(None),
-        page => Ok(RestoreRecord::decode(&page.or_unreachable("cannot read the volume")?)),
+/// What a volume or a snapshot has recorded about its last restore.
+#[derive(Clone, Debug)]
+pub struct Record {
+    /// Identifies the backup.
+    pub label: String,
+    /// See [`RestoreRecord::done_below`].
+    pub done_below: Option<u64>,
+    /// `None` if release 0.3.0 has made the restore.
+    pub evidence: Option<RestoreEvidence>,
+}
+
+impl Record {
+    /// Whether the cluster is known to have lost nothing since the restore began.
+    #[must_use]
+    pub fn is_from(&self, history: History) -> bool {
+        let of = |it: &RestoreEvidence| History { map: it.map, last_loss: it.last_loss };
+        self.evidence.as_ref().map(of) == Some(history)
     }
+}
+
+/// Returns `None` if the volume was never restored, or the record is lost.
+pub(crate) async fn read_record(disk: &dyn VirtualDisk) -> Result<Option<Record>, Error> {
+    let page = match disk.read(RESTORE_RECORD, PAGE).await {
+        Err(blockstore::Error::Damaged { .. }) => return Ok(None),
+        page => page.or_unreachable("cannot read the volume")?,
+    };
+    let (record, evidence) = (RestoreRecord::decode(&page), RestoreEvidence::decode(&page));
+    Ok(record.map(|it| Record { label: it.label, done_below: it.done_below, evidence }))
 }
 
 /// Writes durably. `done_below` is `None` for a finished restore.
 pub(crate) async fn write_record(
     disk: &dyn VirtualDisk,
-    label: &str,
+    (label, evidence): (&str, &RestoreEvidence),
     done_below: Option<u64>,
 ) -> Result<(), Error> {
-    let page = RestoreRecord::new(label, done_below).encode();
+    let mut page = RestoreRecord::new(label, done_below).encode();
+    evidence.encode_into(&mut page);
     let written = disk.write(RESTORE_RECORD, vec![page.into()], Durability::Now).await;
     written.or_failed("cannot record the state of the restore")
 }

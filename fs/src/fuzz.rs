@@ -18,6 +18,7 @@ use crate::{
         quota::{LedgerEntry, LedgerPage, Limits, QuotaId, QuotaRecord, Usage},
         receipt::Receipt,
         record::{Change, Lsn, Record},
+        restore_evidence::RestoreEvidence,
         restore_record::RestoreRecord,
         superblock::{self, Superblock},
         text::TextPage,
@@ -57,6 +58,15 @@ pub const DECODERS: &[Decoder] = &[
         name: "restore record",
         decode: |input| RestoreRecord::decode(input).map(drop),
         samples: || vec![RestoreRecord::new("0123abcd", Some(7)).encode()[..32].into()],
+    },
+    Decoder {
+        name: "restore evidence",
+        decode: |input| RestoreEvidence::decode(input).map(drop),
+        samples: || {
+            let mut page = vec![0; 104];
+            RestoreEvidence { note: vec![1; 6], ..Default::default() }.encode_into(&mut page);
+            vec![page]
+        },
     },
     Decoder {
         name: "quota attribute",

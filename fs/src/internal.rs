@@ -3,6 +3,7 @@
 use blockstore::VirtualDisk;
 use world::World;
 
+pub use crate::layout::restore_evidence::RestoreEvidence;
 use crate::{dirty_segments, error::Error};
 
 /// Makes the orphan sweeper discard the free extents of all dirty segments.

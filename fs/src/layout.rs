@@ -24,6 +24,7 @@ pub mod journal_header;
 pub mod quota;
 pub(crate) mod receipt;
 pub mod record;
+pub(crate) mod restore_evidence;
 pub mod restore_record;
 mod snapshot_inodes;
 pub mod superblock;

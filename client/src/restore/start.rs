@@ -5,17 +5,19 @@ use std::{sync::Arc, time::Duration};
 use blockstore::snapshot::{Command, MAIN_VOLUME, Snapshot, VolumeCommand, published_name};
 use fs::{
     freeze::Freeze,
+    internal::RestoreEvidence,
     layout::{features::LOCK_SUPERBLOCK, restore_record::is_valid_label},
     restore::WriterWatch,
 };
 use lockservice::{Locks as _, Mode, Pin, Span};
 use parking_lot::Mutex;
 
-use super::{CANNOT_WRITE, Restore, credit::Credit, survey::Survey};
+use super::{CANNOT_WRITE, Restore, credit::Credit, earlier::Earlier, survey::Survey};
 use crate::{
     access::LOCK_RAW_WRITER,
     connect::Connector,
     error::{Context as _, Error},
+    history::History,
     restore_mark,
     snapshot_names::unused_name,
     snapshots::{NOT_STOPPED, SnapshotSession, fs_error},
@@ -32,6 +34,9 @@ pub struct RestoreRequest {
     size: Option<u64>,
     label: String,
     overwrite: bool,
+    pub(super) note: Vec<u8>,
+    /// The volume is not taken to hold the backup already.
+    pub(super) is_forced: bool,
 }
 
 impl RestoreRequest {
@@ -39,7 +44,8 @@ impl RestoreRequest {
     /// `label` identifies the backup, with up to 32 ASCII letters and digits.
     #[must_use]
     pub fn new(volume: &str, size: Option<u64>, label: &str) -> Self {
-        Self { volume: volume.to_owned(), size, label: label.to_owned(), overwrite: false }
+        let (volume, label) = (volume.to_owned(), label.to_owned());
+        Self { volume, size, label, overwrite: false, note: Vec::new(), is_forced: false }
     }
 
     /// Sets whether content that no restore has written may be replaced. A snapshot keeps it.
@@ -64,7 +70,8 @@ enum Prepared {
 }
 
 impl Connector {
-    /// Begins a restore, and creates its volume if there is none. Workers of the volume are evicted.
+    /// Begins a restore, and creates its volume if there is none. Workers of the volume are evicted,
+    /// unless it holds the backup already.
     ///
     /// # Errors
     /// [`Error::Refused`] if the volume is in use, is of another kind or size, or has data that would
@@ -77,11 +84,18 @@ impl Connector {
         self.require_operator()?;
         let mut connector = self.clone().with_volume(self.find_or_create(request).await?);
         connector.config.session.owner = format!("restore for {}", self.config.session.owner);
+        let history = History::read(&connector).await?;
+        let evidence = RestoreEvidence {
+            map: history.map,
+            last_loss: history.last_loss,
+            revision: connector.catalog().await?.revision(),
+            note: request.note.clone(),
+        };
         let (clerk, disk) = connector.open_tool().await?;
         let mut session = SnapshotSession::attach(connector.clone(), clerk, disk);
         let mut starter =
-            Starter { connector: &connector, session: &mut session, has_written: false };
-        let prepared = starter.run(request).await;
+            Starter { connector: &connector, session: &mut session, history, has_written: false };
+        let prepared = starter.run(request, &evidence).await;
         let has_written = starter.has_written;
         match prepared {
             Ok(Prepared::Marked { writer_lock, survey, saved, resume_at }) => {
@@ -90,7 +104,9 @@ impl Connector {
                     session,
                     writer_lock,
                     label: request.label.clone(),
-                    earlier: survey.earlier,
+                    history,
+                    evidence,
+                    earlier: survey.earlier.snapshots,
                     listed: Mutex::new(survey.differences),
                     saved,
                     resume_at,
@@ -139,12 +155,17 @@ impl Connector {
 struct Starter<'a> {
     connector: &'a Connector,
     session: &'a mut SnapshotSession,
+    history: History,
     has_written: bool,
 }
 
 impl Starter<'_> {
-    async fn run(&mut self, request: &RestoreRequest) -> Result<Prepared, Error> {
-        let (connector, overwrite) = (self.connector, request.overwrite);
+    async fn run(
+        &mut self,
+        request: &RestoreRequest,
+        evidence: &RestoreEvidence,
+    ) -> Result<Prepared, Error> {
+        let (connector, history, overwrite) = (self.connector, self.history, request.overwrite);
         let (clerk, disk) = (Arc::clone(&self.session.clerk), Arc::clone(&self.session.disk));
         let (world, volume) = (&connector.world, &connector.volume);
         // The locks of an interrupted restore are free once its lease has ended.
@@ -160,14 +181,19 @@ impl Starter<'_> {
         let is_quiet = || watch.as_ref().is_some_and(WriterWatch::is_quiet);
         let mut early = None;
         if is_quiet() {
-            let survey = Survey::take(connector, &disk, overwrite).await;
+            let survey = Survey::take(connector, &disk, history, overwrite).await;
             if is_quiet() {
                 let survey = survey?;
-                if let Some(current) = decide(volume, &survey, request)? {
+                if let Some(current) = decide(volume, &survey, history, request)? {
                     return Ok(Prepared::UpToDate(current));
                 }
                 early = Some(survey);
             }
+        }
+        if early.is_none()
+            && let Some(current) = self.find_current_beside_clients(request).await?
+        {
+            return Ok(Prepared::UpToDate(current));
         }
 
         let exclude = async {
@@ -180,16 +206,39 @@ impl Starter<'_> {
         let superblock_lock = excluded.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
         let survey = match early.filter(|_| is_quiet()) {
             Some(survey) => survey,
-            None => Survey::take(connector, &disk, overwrite).await?,
+            None => Survey::take(connector, &disk, history, overwrite).await?,
         };
-        if let Some(current) = decide(volume, &survey, request)? {
+        if let Some(current) = decide(volume, &survey, history, request)? {
             return Ok(Prepared::UpToDate(current));
         }
         let saved = self.take_snapshots(&freeze, &survey).await?;
-        let resume_at = self.mark(&request.label, &survey).await?;
+        let resume_at = self.mark((&request.label, evidence), &survey).await?;
         drop(superblock_lock);
         freeze.release().await.map_err(fs_error)?;
         Ok(Prepared::Marked { writer_lock, survey, saved, resume_at })
+    }
+
+    /// The snapshot of the backup, if the volume equals it once its clients have written back. They
+    /// are not evicted for that.
+    async fn find_current_beside_clients(
+        &self,
+        request: &RestoreRequest,
+    ) -> Result<Option<Snapshot>, Error> {
+        let (connector, SnapshotSession { clerk, disk, .. }) = (self.connector, &*self.session);
+        if request.is_forced
+            || Earlier::read_from(connector, disk).await?.completed(&request.label).is_none()
+        {
+            return Ok(None);
+        }
+        let write_back = async {
+            let mut freeze = Freeze::prepare(&connector.world, &**clerk).await?;
+            freeze.stop_writers().await?;
+            freeze.release().await
+        };
+        let written = connector.world.until(self.session.pause_deadline(), write_back).await;
+        written.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
+        let survey = Survey::take(connector, disk, self.history, request.overwrite).await?;
+        Ok(survey.current(&request.label, self.history).cloned())
     }
 
     /// Takes the lock that keeps out other restores and the writer of a raw volume. Does not wait in
@@ -238,15 +287,19 @@ impl Starter<'_> {
     }
 
     /// Marks the volume as being restored. Returns the offset at which the restore continues.
-    async fn mark(&mut self, label: &str, survey: &Survey) -> Result<u64, Error> {
+    async fn mark(
+        &mut self,
+        (label, evidence): (&str, &RestoreEvidence),
+        survey: &Survey,
+    ) -> Result<u64, Error> {
         let (connector, disk) = (self.connector, Arc::clone(&self.session.disk));
-        let last = restore_mark::read_record(&*disk)
-            .await?
-            .filter(|it| survey.is_unfinished && it.label == label);
+        let last = survey.earlier.record.as_ref();
+        let last =
+            last.filter(|it| survey.is_unfinished && it.label == label && it.is_from(self.history));
         let resume_at = last.and_then(|last| last.done_below).unwrap_or(0);
         self.has_written = true;
         // The record comes first, so that the mark is never found with the progress of an older one.
-        restore_mark::write_record(&*disk, label, Some(resume_at)).await?;
+        restore_mark::write_record(&*disk, (label, evidence), Some(resume_at)).await?;
         if connector.volume.size.is_none() {
             fs::restore::begin(&*disk).await.or_failed(CANNOT_WRITE)?;
             connector
@@ -262,6 +315,7 @@ impl Starter<'_> {
 fn decide(
     volume: &VolumeRef,
     survey: &Survey,
+    history: History,
     request: &RestoreRequest,
 ) -> Result<Option<Snapshot>, Error> {
     match &survey.loss {
@@ -269,6 +323,6 @@ fn decide(
             "volume {} {loss}: restore into a new volume, or add --overwrite",
             volume.name
         ))),
-        _ => Ok(survey.current(&request.label).cloned()),
+        _ => Ok(survey.current(&request.label, history).filter(|_| !request.is_forced).cloned()),
     }
 }

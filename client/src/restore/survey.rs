@@ -2,35 +2,18 @@
 
 use std::{ops::Range, sync::Arc};
 
-use blockstore::{client::Client, snapshot::Snapshot};
+use blockstore::{VirtualDisk, client::Client, snapshot::Snapshot};
 use fs::{diff::Change, layout::inode::FileType};
 
-use crate::{changes::changed_blocks, connect::Connector, error::Error, restore_mark};
-
-const PREFIX: &str = "restore-";
-const PENDING_SUFFIX: &str = ".pending";
-
-/// The name of the snapshot with which the restore of `label` ends.
-pub(super) fn finished_name(label: &str) -> String {
-    format!("{PREFIX}{label}")
-}
-
-/// The name of the snapshot that has all blocks of `label`, and still has the mark.
-pub(super) fn pending_name(label: &str) -> String {
-    format!("{PREFIX}{label}{PENDING_SUFFIX}")
-}
-
-/// A snapshot that a restore has taken.
-pub(super) struct Restored {
-    pub(super) label: String,
-    pub(super) snapshot: Snapshot,
-}
+use super::earlier::Earlier;
+use crate::{
+    changes::changed_blocks, connect::Connector, error::Error, history::History, restore_mark,
+};
 
 /// The state of a volume before a restore.
 #[derive(Default)]
 pub(super) struct Survey {
-    /// Oldest first.
-    pub(super) earlier: Vec<Restored>,
+    pub(super) earlier: Earlier,
     /// An earlier restore was interrupted. All changes since the last snapshot are its own.
     pub(super) is_unfinished: bool,
     /// The blocks that differ from the last of `earlier`, or from zeros. Not listed while unfinished.
@@ -44,13 +27,19 @@ impl Survey {
     pub(super) async fn take(
         connector: &Connector,
         disk: &Arc<Client>,
+        history: History,
         overwrite: bool,
     ) -> Result<Self, Error> {
-        let (volume, earlier) = (&connector.volume, find_restored(connector, disk).await?);
+        let (volume, earlier) = (&connector.volume, Earlier::read_from(connector, disk).await?);
         if restore_mark::is_set(volume, &**disk).await? {
-            return Ok(Self { earlier, is_unfinished: true, ..Self::default() });
+            // A rollback can bring the mark back, on a volume that was used since.
+            let is_stale =
+                |it: &restore_mark::Record| it.evidence.is_some() && !it.is_from(history);
+            let loss = earlier.record.as_ref().is_some_and(is_stale);
+            let loss = loss.then(|| "may have lost data during a restore".to_owned());
+            return Ok(Self { earlier, is_unfinished: true, differences: None, loss });
         }
-        let base = earlier.last().map(|it| &it.snapshot);
+        let base = earlier.snapshots.last().map(|it| &it.snapshot);
         let changed = changed_blocks(disk, volume, base.map(|it| it.handle), volume.handle).await?;
         let loss = match base {
             _ if changed.is_empty() => None,
@@ -62,27 +51,45 @@ impl Survey {
             Some(base) if volume.size.is_some() || overwrite => {
                 Some(format!("was changed after snapshot {}", base.name))
             }
-            Some(base) => describe_change(disk, base, &changed).await?,
+            Some(base) => describe_change(disk, base, &**disk, &changed).await?,
         };
         Ok(Self { earlier, is_unfinished: false, differences: Some(changed), loss })
     }
 
     /// The snapshot of `label`, if the volume has that content and nothing is left to do.
-    pub(super) fn current(&self, label: &str) -> Option<&Snapshot> {
-        let [only] = &self.earlier[..] else { return None };
-        let is_unchanged = !self.is_unfinished && self.loss.is_none();
-        (is_unchanged && only.snapshot.name == finished_name(label)).then_some(&only.snapshot)
+    pub(super) fn current(&self, label: &str, history: History) -> Option<&Snapshot> {
+        let last = self.earlier.completed(label).filter(|it| it.record.is_from(history))?;
+        (!self.is_unfinished && self.loss.is_none()).then_some(&last.snapshot)
     }
+}
+
+/// Whether the snapshot `later` of the connector's volume has the files of `base`.
+///
+/// # Errors
+/// If the cluster is unreachable, or a snapshot was deleted.
+#[world::internal::compile_once]
+pub async fn has_same_files(
+    connector: &Connector,
+    base: &Snapshot,
+    later: &Snapshot,
+) -> Result<bool, Error> {
+    let (volume, disk) = (&connector.volume, connector.open_reader().await?);
+    let changed = changed_blocks(&disk, volume, Some(base.handle), later.handle).await?;
+    if changed.is_empty() || volume.size.is_some() {
+        return Ok(changed.is_empty());
+    }
+    Ok(describe_change(&disk, base, &*disk.view_snapshot(later.handle), &changed).await?.is_none())
 }
 
 /// The cluster itself changes blocks, as when it frees orphans, so only the files count.
 async fn describe_change(
     disk: &Arc<Client>,
     base: &Snapshot,
+    later: &dyn VirtualDisk,
     changed: &[Range<u64>],
 ) -> Result<Option<String>, Error> {
     let (before, name) = (disk.view_snapshot(base.handle), &base.name);
-    match fs::diff::compare(&*before, &**disk, changed).await {
+    match fs::diff::compare(&*before, later, changed).await {
         Ok(changes) => {
             let is_file = |it: &&Change| it.file_type != FileType::Directory;
             let example = changes.iter().find(is_file).or(changes.first());
@@ -96,21 +103,4 @@ async fn describe_change(
             source: error.into(),
         }),
     }
-}
-
-/// The snapshots of earlier restores. A user's snapshot may have a similar name, but not the record.
-async fn find_restored(connector: &Connector, disk: &Arc<Client>) -> Result<Vec<Restored>, Error> {
-    let (catalog, mut found) = (connector.catalog().await?, Vec::new());
-    for snapshot in catalog.snapshots(connector.volume.handle) {
-        let Some(label) = snapshot.name.strip_prefix(PREFIX) else { continue };
-        let label = label.strip_suffix(PENDING_SUFFIX).unwrap_or(label);
-        if snapshot.is_complete
-            && let Some(record) =
-                restore_mark::read_record(&*disk.view_snapshot(snapshot.handle)).await?
-            && record.label == label
-        {
-            found.push(Restored { label: record.label, snapshot: snapshot.clone() });
-        }
-    }
-    Ok(found)
 }
