@@ -27,6 +27,13 @@ impl BlockSet {
         blocks.collect()
     }
 
+    /// As [`Self::touched_by`], for many ranges that are ascending and disjoint.
+    pub(crate) fn of_sorted(chunk: u64, ranges: &[Range<u64>]) -> Self {
+        let first = ranges.partition_point(|range| range.end <= chunk * CHUNK);
+        let within = ranges[first..].iter().take_while(|range| range.start / CHUNK <= chunk);
+        Self::touched_by(chunk, within.cloned())
+    }
+
     pub(crate) fn contains(&self, block: u16) -> bool {
         match self {
             Self::Empty => false,

@@ -14,4 +14,21 @@ world::seeded_bugs! {
             Test("repository_outlasts_faults")
         ),
     }
+    internal {
+        PacksUnchecked(
+            "packs-unchecked",
+            "a backup does not check that the packs which it needs exist",
+            Test("backups_outlast_disasters")
+        ),
+        StoredBlocksTrusted(
+            "stored-blocks-trusted",
+            "a restore takes every block that the volume stores for the right one",
+            Test("backups_outlast_disasters")
+        ),
+        ForkUnnoticed(
+            "fork-unnoticed",
+            "a volume continues its lineage although that has gone on without it",
+            Test("backups_outlast_disasters")
+        ),
+    }
 }

@@ -1,8 +1,10 @@
-//! Makes a backup: chooses what it builds on, copies the changed chunks, and writes the manifest.
+//! Makes a backup: chooses what it builds on, copies the changed chunks, writes the manifest, and
+//! repairs the earlier backups.
 
 mod copy;
 mod encode;
 mod plan;
+mod repair;
 mod source;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -14,13 +16,18 @@ use self::{copy::Copier, plan::Plan};
 use crate::{
     error::{Error, Result},
     format::{
+        ancestry::Point,
         manifest::{Manifest, Origin, SnapshotInfo, Summary},
         names::{BackupId, Kind, ManifestName, random},
     },
+    lineage::Descent,
     lock::{Lock, Purpose},
     meter::Meter,
-    repository::{Backup, Repository},
+    repository::{Backup, Listing, Repository},
 };
+
+/// Limit on [`Summary::earlier`].
+const MAX_EARLIER_IDS: usize = 256;
 
 /// A backup that has its lock. The caller must [close](Self::close) it.
 pub struct BackupSession {
@@ -28,6 +35,10 @@ pub struct BackupSession {
     lock: Lock,
     volume: Origin,
     sequence: u64,
+    /// The backup may use nothing of the finished ones.
+    is_full: bool,
+    /// The backups that were finished when this one got its lock.
+    pub(crate) listing: Listing,
     /// The earlier backups that this one could build on, newest first.
     candidates: Vec<Backup>,
     /// What an interrupted backup has copied.
@@ -50,6 +61,8 @@ pub struct Created {
     pub read_bytes: u64,
     /// The size of all that was written to the repository.
     pub sent_bytes: u64,
+    /// The earlier backups in which damaged parts were replaced.
+    pub repaired: Vec<BackupId>,
 }
 
 impl Repository {
@@ -72,11 +85,13 @@ impl Repository {
             lock: Lock::acquire(self, purpose, wait).await?,
             volume,
             sequence: 1,
+            is_full,
+            listing: Listing::default(),
             candidates: Vec::new(),
             checkpoint: None,
             old_checkpoints: Vec::new(),
         };
-        match session.survey(is_full).await {
+        match session.survey().await {
             Ok(()) => Ok(session),
             Err(error) => {
                 session.close().await;
@@ -87,10 +102,11 @@ impl Repository {
 }
 
 impl BackupSession {
-    async fn survey(&mut self, is_full: bool) -> Result<()> {
+    async fn survey(&mut self) -> Result<()> {
         let (repository, volume) = (&self.repository, &self.volume);
         let is_own = |backup: &Backup| backup.summary.volume.identity == volume.identity;
-        let backups = repository.list().await?.backups;
+        self.listing = repository.list().await?;
+        let backups = &self.listing.backups;
         self.sequence = backups.last().map_or(1, |it| it.summary.sequence.saturating_add(1));
         let finished = backups.iter().rfind(|it| is_own(it)).map_or(0, |it| it.summary.sequence);
 
@@ -101,18 +117,23 @@ impl BackupSession {
         self.old_checkpoints =
             names.filter(|name| checkpoints.iter().any(|it| it.id == name.id)).collect();
         let is_usable =
-            |it: &Backup| it.summary.sequence > finished && (it.summary.is_full || !is_full);
+            |it: &Backup| it.summary.sequence > finished && (it.summary.is_full || !self.is_full);
         self.checkpoint = checkpoints.pop().filter(is_usable);
+        self.is_full |= self.checkpoint.as_ref().is_some_and(|it| it.summary.is_full);
 
-        if !is_full && !self.checkpoint.as_ref().is_some_and(|it| it.summary.is_full) {
-            // A volume of the same name is likely to be the one that this one was restored from. A
-            // full backup ends the list, since it may have been made because of damage before it.
-            let is_related = |it: &Backup| is_own(it) || it.summary.volume.name == volume.name;
-            self.candidates = backups.into_iter().rev().filter(is_related).collect();
-            let last = self.candidates.iter().position(|it| it.summary.is_full);
-            self.candidates.truncate(last.map_or(usize::MAX, |position| position + 1));
-        }
+        // A full backup ends the list, since it may have been made because of damage before it.
+        self.candidates = self.related().rev().cloned().collect();
+        let last = self.candidates.iter().position(|it| it.summary.is_full);
+        self.candidates.truncate(last.map_or(usize::MAX, |position| position + 1));
         Ok(())
+    }
+
+    /// A volume of the same name is likely to be the one that this one was restored from.
+    fn related(&self) -> impl DoubleEndedIterator<Item = &Backup> {
+        self.listing.backups.iter().filter(|it| {
+            let volume = &it.summary.volume;
+            volume.identity == self.volume.identity || volume.name == self.volume.name
+        })
     }
 
     /// The backup to build on, and whether its snapshot exists.
@@ -131,7 +152,8 @@ impl BackupSession {
         earlier.map(|backup| backup.summary.snapshot.name.as_str()).collect()
     }
 
-    /// Those of the snapshots for which `exists` holds that this backup will be compared with.
+    /// Those of the snapshots for which `exists` holds that this backup will be compared with. A
+    /// full one needs its predecessor's to repair that, and in case it fails.
     pub fn needed_snapshots(&self, exists: impl Fn(&SnapshotInfo) -> bool) -> Vec<SnapshotInfo> {
         let base = self.base(&exists).map(|(backup, _)| backup);
         let snapshots = base.into_iter().chain(&self.checkpoint).map(|it| &it.summary.snapshot);
@@ -150,28 +172,58 @@ impl BackupSession {
         snapshot: SnapshotInfo,
         meter: &Meter,
     ) -> Result<Created> {
+        self.run(source, self.summary(snapshot), meter).await
+    }
+
+    /// As [`Self::copy`], and records the backup's ancestry. `step` is the snapshot's number.
+    #[world::internal::compile_once]
+    pub(crate) async fn copy_with_descent(
+        &self,
+        source: Arc<dyn Source>,
+        (snapshot, step): (SnapshotInfo, u32),
+        descent: Descent,
+        meter: &Meter,
+    ) -> Result<Created> {
+        let (lineage, sequence) = (self.repository.world.rng().next_u64(), self.sequence);
+        let point = Point { lineage, step, time: snapshot.created, sequence };
+        let ancestry = Some(descent.place(point, &self.listing.backups));
+        self.run(source, Summary { ancestry, ..self.summary(snapshot) }, meter).await
+    }
+
+    fn summary(&self, snapshot: SnapshotInfo) -> Summary {
+        let Listing { backups, unreadable } = &self.listing;
+        let ids = unreadable.iter().chain(backups.iter().rev().map(|backup| &backup.id));
+        Summary {
+            repository: Some(self.repository.id().to_owned()),
+            earlier: ids.take(MAX_EARLIER_IDS).map(BackupId::to_string).collect(),
+            ..Summary::new(self.sequence, self.volume.clone(), snapshot)
+        }
+    }
+
+    async fn run(
+        &self,
+        source: Arc<dyn Source>,
+        mut summary: Summary,
+        meter: &Meter,
+    ) -> Result<Created> {
         let (repository, rng) = (&self.repository, self.repository.world.rng());
         let chosen = self.base(|snapshot| source.has_snapshot(snapshot));
-        let base = self.load(chosen.map(|(backup, _)| backup)).await?;
-        let is_incremental = base.is_some() && chosen.is_some_and(|(_, exists)| exists);
+        let with_snapshot = chosen.filter(|(_, exists)| *exists).map(|(backup, _)| backup);
+        let base = self.load(chosen.filter(|_| !self.is_full).map(|(backup, _)| backup)).await?;
+        let is_incremental = base.is_some() && with_snapshot.is_some();
         let checkpoint = self.load(self.checkpoint.as_ref()).await?;
         let is_resumed = checkpoint.is_some();
-        let summary = Summary {
-            sequence: self.sequence,
-            volume: self.volume.clone(),
-            snapshot,
-            is_full: base.is_none() && checkpoint.as_ref().is_none_or(|it| it.summary.is_full),
-            size_bytes: 0,
-            added_bytes: checkpoint.as_ref().map_or(0, |it| it.summary.added_bytes),
-        };
+        summary.is_full = base.is_none() && checkpoint.as_ref().is_none_or(|it| it.summary.is_full);
+        summary.added_bytes = checkpoint.as_ref().map_or(0, |it| it.summary.added_bytes);
         let plan = Plan::new(&*source, &summary.snapshot, base, is_incremental, checkpoint).await?;
 
         // The ID of the interrupted backup is kept, so that its checkpoints stay in order.
         let first = || ManifestName::first(Kind::Checkpoint, BackupId(random(rng)), rng);
         let name = self.checkpoint.as_ref().map_or_else(first, |it| it.object.name.next(rng));
-        let old = self.old_checkpoints.clone();
-        let mut copier = Copier::new(repository, &self.lock, source, meter, summary, name, old);
+        let (old, reader) = (self.old_checkpoints.clone(), Arc::clone(&source));
+        let mut copier = Copier::new(repository, &self.lock, reader, meter, summary, name, old);
         let table = copier.run(plan).await?;
+        source.confirm().await?;
 
         let mut summary = copier.summary();
         summary.size_bytes = table.chunks.iter().map(|it| u64::from(it.pages) * PAGE).sum();
@@ -180,13 +232,23 @@ impl BackupSession {
         if let Err(error) = copier.delete_checkpoints().await {
             tracing::warn!(%error, "cannot delete a checkpoint; the next prune does");
         }
-        Ok(Created {
+        let mut created = Created {
             backup: Backup { id: name.id, summary, object },
             is_incremental,
             is_resumed,
             read_bytes: copier.read_bytes,
             sent_bytes: copier.sent_bytes(),
-        })
+            repaired: Vec::new(),
+        };
+        let suspects_damage = self.is_full || copier.has_met_damage;
+        drop(copier);
+        if suspects_damage
+            && let Err(error) =
+                repair::run(self, &*source, with_snapshot, &mut created, meter).await
+        {
+            tracing::warn!(%error, "the new backup is complete, but earlier ones were not repaired");
+        }
+        Ok(created)
     }
 
     async fn load(&self, backup: Option<&Backup>) -> Result<Option<Manifest>> {

@@ -1,5 +1,6 @@
 //! The objects of a repository, as `docs/internals/backup-format.md` describes them. No I/O.
 
+pub(crate) mod ancestry;
 pub(crate) mod block;
 pub(crate) mod config;
 mod cursor;

@@ -6,12 +6,13 @@ use world::fuzz::Decoder;
 use crate::{
     format::{
         address,
+        ancestry::{Ancestry, Point, RestoreNote},
         block::{self, BLOCK_BYTES},
         config::{Config, with_checksum},
         index::{Entry, Frame, Index, Location},
         key::Key,
         manifest::{Chunk, Manifest, Origin, SnapshotInfo, Summary, Table},
-        names::{ManifestName, PackId, PendingMarker},
+        names::{CheckMarker, DamageMarker, ManifestName, PackId, PendingMarker},
     },
     lock::LockName,
 };
@@ -37,6 +38,14 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| serde_json::from_slice::<Summary>(input).ok().map(drop),
         samples: || serde_json::to_vec(&sample_summary()).into_iter().collect(),
     },
+    Decoder {
+        name: "restore note",
+        decode: |input| RestoreNote::decode(input).map(drop),
+        samples: || {
+            let ancestry = sample_summary().ancestry();
+            vec![RestoreNote { backup: ID.to_owned(), ancestry, is_whole: true }.encode()]
+        },
+    },
     Decoder { name: "chunk table", decode: table, samples: || vec![sample_table().encode()] },
     Decoder {
         name: "chunk index",
@@ -59,7 +68,8 @@ fn name(input: &[u8]) -> Option<()> {
     let name = str::from_utf8(input).ok()?;
     let is_object = PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
     let is_empty_object = LockName::parse(name).is_some() || PendingMarker::parse(name).is_some();
-    (is_object || is_empty_object).then_some(())
+    let is_result = DamageMarker::parse(name).is_some() || CheckMarker::parse(name).is_some();
+    (is_object || is_empty_object || is_result).then_some(())
 }
 
 fn table(input: &[u8]) -> Option<()> {
@@ -78,13 +88,15 @@ fn check_index(chunk: u64, index: &Index) {
     assert_eq!(last.is_some(), index.page_count() > 0);
 }
 
-fn names() -> [String; 5] {
+fn names() -> [String; 7] {
     [
         format!("backups/{ID}.1.{ID}{ID}"),
         PLACE.pack.to_string(),
         format!("pending/backups-{ID}.1.{ID}{ID}.1700000000"),
         format!("locks/{ID}{ID}.1700000000"),
         format!("locks/{ID}{ID}.1700000000.backup-{ID}.{ID}.42"),
+        DamageMarker(PLACE.pack).to_string(),
+        CheckMarker { time: 1_700_000_000, next: 7 }.to_string(),
     ]
 }
 
@@ -97,14 +109,13 @@ fn sample_manifest() -> Option<Manifest> {
 }
 
 fn sample_summary() -> Summary {
-    Summary {
-        sequence: 1,
-        volume: Origin::new("main".into(), "a".into(), Some(512)),
-        snapshot: SnapshotInfo::new("monday".into(), "b".into(), 1_700_000_000),
-        is_full: true,
-        size_bytes: 4096,
-        added_bytes: 100,
-    }
+    let volume = Origin::new("main".into(), "a".into(), Some(512));
+    let snapshot = SnapshotInfo::new("monday".into(), "b".into(), 1_700_000_000);
+    let mut summary = Summary::new(1, volume, snapshot);
+    let parent = summary.ancestry();
+    summary.ancestry = Some(Ancestry::begin(Point { lineage: 7, ..parent.point }, Some(&parent)));
+    summary.earlier.push(ID.to_owned());
+    summary
 }
 
 fn sample_table() -> Table {

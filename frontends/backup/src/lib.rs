@@ -11,13 +11,14 @@
 //! | `repository` | The key check, and the list of manifests |
 //! | `lock` | Keeps prunes and backups apart, and confirms their manifests |
 //! | `pack_writer`, `pack_reader` | Frames in packs |
-//! | `create` | Makes a backup |
-//! | `image`, `disk`, `restore` | Read one backup |
-//! | `scan`, `verify`, `retention`, `prune` | Work on all backups |
+//! | `create` | Makes a backup, and repairs earlier ones |
+//! | `image`, `disk`, `compare`, `restore` | Read one backup |
+//! | `scan`, `lineage`, `verify`, `retention`, `prune` | Work on all backups |
 
 mod block_set;
 pub mod bug;
 mod cache;
+mod compare;
 mod create;
 mod damage;
 mod disk;
@@ -26,7 +27,10 @@ mod format;
 #[doc(hidden)]
 pub mod fuzz;
 mod image;
+#[doc(hidden)]
+pub mod internal;
 mod key_file;
+mod lineage;
 mod lock;
 mod meter;
 mod pack_reader;

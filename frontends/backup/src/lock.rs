@@ -148,8 +148,10 @@ impl Lock {
         }
         checked?;
         store.delete(&marker).await?;
+        let is_listed = self.repository.manifest_objects(object.name.kind).await?.contains(&object);
         // A prune that has seen the marker may delete the manifest.
-        self.check().await.map(|()| object)
+        self.check().await?;
+        if is_listed { Ok(object) } else { Err(self.repository.has_lost(object.name)) }
     }
 
     pub(crate) async fn release(self) {

@@ -32,6 +32,10 @@ impl Fetched {
     pub(crate) fn open(&self, key: &Key, at: Location, content: Content) -> Option<Vec<u8>> {
         key.cipher(at.pack).open(at.offset as usize, content, self.0.get(&at)?)
     }
+
+    pub(crate) fn index(&self, key: &Key, chunk: u64, at: Location) -> Option<Index> {
+        Index::decompress(&self.open(key, at, Content::Index { chunk })?)
+    }
 }
 
 /// Blocks, one after another.
@@ -55,7 +59,15 @@ async fn fetch_run(repository: &Repository, run: &[Location]) -> Result<Vec<(Loc
     let start = u64::from(run[0].offset);
     let end = run.iter().map(|frame| frame.end()).max().unwrap_or(start);
     let bytes = repository.store.get_range(&run[0].pack.to_string(), start..end).await?;
-    let bytes = bytes.unwrap_or_default();
+    let Some(bytes) = bytes else { return Ok(Vec::new()) };
+    if bytes.is_empty() && run.len() > 1 {
+        // One bad sector fails a whole request.
+        let mut frames = Vec::new();
+        for frame in run.chunks(1) {
+            frames.extend(Box::pin(fetch_run(repository, frame)).await?);
+        }
+        return Ok(frames);
+    }
     let part = |frame: &Location| {
         let range: Range<usize> =
             (u64::from(frame.offset) - start) as usize..(frame.end() - start) as usize;
@@ -69,9 +81,7 @@ pub(crate) async fn read_index(
     chunk: u64,
     at: Location,
 ) -> Result<Option<Index>> {
-    let fetched = fetch(repository, vec![at]).await?;
-    let plain = fetched.open(&repository.key, at, Content::Index { chunk });
-    Ok(plain.and_then(|plain| Index::decompress(&plain)))
+    Ok(fetch(repository, vec![at]).await?.index(&repository.key, chunk, at))
 }
 
 /// Reads blocks of one chunk. A block without an entry is zeros.

@@ -14,6 +14,7 @@ use crate::{
     },
     meter::Meter,
     repository::Repository,
+    scan::Packs,
     task::{self, Running},
 };
 
@@ -57,8 +58,8 @@ pub(crate) struct PackWriter {
     idle_buffers: Vec<Vec<u8>>,
     /// The size of all frames so far.
     pub(crate) written_bytes: u64,
-    /// The packs whose uploads have begun since the caller last cleared this.
-    pub(crate) written_packs: Vec<PackId>,
+    /// The packs whose uploads have begun since the caller last cleared this, each as one frame.
+    pub(crate) written_packs: Vec<Location>,
 }
 
 impl PackWriter {
@@ -105,6 +106,20 @@ impl PackWriter {
         self.wait_for_uploads(0).await
     }
 
+    /// Flushes, and checks that the repository has [`Self::written_packs`]. Returns the listing, if
+    /// there are any.
+    pub(crate) async fn flush_and_list(&mut self) -> Result<Option<Packs>> {
+        self.flush().await?;
+        if self.written_packs.is_empty() {
+            return Ok(None);
+        }
+        let packs = Packs::list(&self.repository, drop).await?;
+        match self.written_packs.iter().find(|whole| packs.holding(**whole).is_none()) {
+            Some(lost) => Err(self.repository.has_lost(lost.pack)),
+            None => Ok(Some(packs)),
+        }
+    }
+
     /// Waits for the uploads in flight, whatever their outcome.
     pub(crate) async fn settle(&mut self) {
         while self.wait_for_uploads(0).await.is_err() {}
@@ -115,11 +130,12 @@ impl PackWriter {
             return Ok(());
         };
         self.wait_for_uploads(MAX_CONCURRENT_UPLOADS - 1).await?;
+        let length = (buffer.len() - start) as u32;
         let (store, buffer) = (self.repository.store.clone(), Bytes::from(buffer));
         let upload =
             async move { store.put(&id.to_string(), buffer.slice(start..)).await.map(|()| buffer) };
         self.uploads.push_back(task::spawn(&self.repository.world, upload));
-        self.written_packs.push(id);
+        self.written_packs.push(Location { pack: id, offset: 0, length });
         Ok(())
     }
 

@@ -4,6 +4,7 @@
 //! prune may be killed, or stall until it loses its lock, at any point.
 
 mod mark;
+mod plan;
 mod repack;
 mod revisions;
 mod unfinished;
@@ -12,13 +13,16 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use self::mark::mark;
+use self::plan::Plan;
 use crate::{
     error::{Error, Result},
-    format::names::{BackupId, Kind, ManifestName, PENDING, PackId, PendingMarker},
+    format::{
+        manifest::Summary,
+        names::{BackupId, Kind, ManifestName, PENDING, PackId, PendingMarker},
+    },
     lock::{Lock, Purpose},
     meter::Meter,
-    repository::{Backup, Listing, Repository, current},
+    repository::{Backup, Repository},
     retention::Retention,
     scan::Packs,
     store::TEMPORARY_SUFFIX,
@@ -40,6 +44,14 @@ pub struct PruneRequest {
     pub remove: Vec<BackupId>,
     /// Changes nothing.
     pub is_dry_run: bool,
+    /// Also frees what unfinished backups have sent, to the repository or to `volume`.
+    pub removes_unfinished: bool,
+}
+
+impl PruneRequest {
+    fn covers(&self, summary: &Summary) -> bool {
+        self.volume.as_ref().is_none_or(|name| *name == summary.volume.name)
+    }
 }
 
 /// What a prune has done, or would do.
@@ -54,6 +66,8 @@ pub struct Pruned {
     pub freed_bytes: u64,
     /// The data that was copied out of packs that were mostly unused.
     pub repacked_bytes: u64,
+    /// Those of `kept` that need a pack which is missing or known to be damaged.
+    pub damaged: Vec<BackupId>,
 }
 
 /// How a pass of a prune has ended.
@@ -79,14 +93,34 @@ impl Repository {
         let lock = Lock::acquire(self, Purpose::Prune, wait).await?;
         Ok(PruneSession { repository: self.clone(), lock })
     }
+
+    /// What a prune would do now. Takes no lock, and writes nothing.
+    ///
+    /// # Errors
+    /// As for [`PruneSession::prune`].
+    #[world::internal::compile_once]
+    pub async fn plan_prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
+        let mut packs = Packs::list(self, drop).await?;
+        let Plan { kept, removed, damaged, pinned, .. } =
+            Plan::new(self, request, &mut packs, meter).await?;
+        let mut pruned = Pruned { kept, removed, damaged, ..Pruned::default() };
+        let sparse = repack::select(&packs, &pinned, MAX_REPACKED_BYTES);
+        for pack in packs.listed.iter().filter(|it| it.used == 0 || sparse.contains(&it.id)) {
+            if !pinned.contains(&pack.id) {
+                pruned.freed_bytes += u64::from(pack.size - pack.used);
+                pruned.repacked_bytes += u64::from(pack.used);
+            }
+        }
+        Ok(pruned)
+    }
 }
 
 impl PruneSession {
     /// Prunes. The future may be dropped at any time.
     ///
     /// # Errors
-    /// [`Error::Damaged`], before any change, if a backup that would remain lacks a pack or has a
-    /// damaged manifest or index. Otherwise, if the storage fails or the lock was lost.
+    /// [`Error::Damaged`], before any change, if a backup that would remain has a damaged manifest
+    /// or index, and so may need any pack. Otherwise, if the storage fails or the lock was lost.
     #[world::internal::compile_once]
     pub async fn prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
         let pruned = self.run_passes(request, meter).await;
@@ -98,6 +132,9 @@ impl PruneSession {
     }
 
     async fn run_passes(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
+        if request.is_dry_run {
+            return self.repository.plan_prune(request, meter).await;
+        }
         let mut pruned = Pruned::default();
         let first = self.pass(request, MAX_REPACKED_BYTES, &mut pruned, meter).await?;
         if !matches!(first, Repacking::Failed(_)) {
@@ -130,36 +167,18 @@ impl PruneSession {
         let repository = &self.repository;
         let mut temporary = Vec::new();
         let mut packs = Packs::list(repository, |name| temporary.push(name)).await?;
-        if !request.is_dry_run {
-            revisions::settle(repository, &self.lock, &packs, meter).await?;
-        }
-        let folder = repository.folder(Kind::Backup).await?;
-        let (kept, removed) =
-            select(repository.summaries(current(&folder.confirmed)).await?, request)?;
-        let unfinished = unfinished::to_keep(repository, &folder, &kept, &packs, meter).await?;
-        let kept_ids: BTreeSet<BackupId> = kept.iter().map(|backup| backup.id).collect();
-        let mut manifests = folder.confirmed;
-        manifests.retain(|object| kept_ids.contains(&object.name.id));
-        mark(repository, &manifests, &mut packs, meter).await?;
-
-        let pinned: BTreeSet<PackId> = unfinished.values().flatten().copied().collect();
+        revisions::settle(repository, &self.lock, &packs, meter).await?;
+        let Plan { kept, removed, damaged, manifests, unfinished, pinned } =
+            Plan::new(repository, request, &mut packs, meter).await?;
         let sparse = repack::select(&packs, &pinned, limit);
-        pruned.kept = kept;
+        (pruned.kept, pruned.damaged) = (kept, damaged);
         pruned.removed.extend(removed);
-        if request.is_dry_run {
-            let is_freed = |id| !pinned.contains(&id);
-            for pack in packs.0.iter().filter(|it| it.used == 0 || sparse.contains(&it.id)) {
-                pruned.freed_bytes +=
-                    u64::from(pack.size - pack.used) * u64::from(is_freed(pack.id));
-                pruned.repacked_bytes += u64::from(pack.used);
-            }
-            return Ok(Repacking::NotNeeded);
-        }
 
-        let marked = manifests.iter().map(|it| it.name).chain(unfinished.into_keys()).collect();
+        let marked = manifests.iter().map(|it| it.name).chain(unfinished).collect();
         self.delete_manifests(&marked, &pruned.removed, temporary).await?;
         // Before anything is written, because the storage may be full.
         pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
+        repository.delete_markers(packs.suspects.difference(&pinned).copied().collect()).await;
         if sparse.is_empty() {
             return Ok(Repacking::NotNeeded);
         }
@@ -228,7 +247,8 @@ impl PruneSession {
     /// Deletes the packs that nothing uses, and returns their size.
     async fn sweep(&self, packs: &mut Packs, pinned: &BTreeSet<PackId>) -> Result<u64> {
         self.lock.check().await?;
-        let unused = packs.0.extract_if(.., |pack| pack.used == 0 && !pinned.contains(&pack.id));
+        let unused =
+            packs.listed.extract_if(.., |pack| pack.used == 0 && !pinned.contains(&pack.id));
         let unused: Vec<_> = unused.collect();
         for some in unused.chunks(1000) {
             self.delete_all(some.iter().map(|pack| pack.id.to_string()).collect()).await?;
@@ -241,30 +261,4 @@ impl PruneSession {
         let deletes: Vec<_> = names.iter().map(|name| store.delete(name)).collect();
         stream::iter(deletes).buffer_unordered(MAX_CONCURRENT_DELETES).try_collect().await
     }
-}
-
-/// The backups that remain, and those that are removed.
-fn select(listing: Listing, request: &PruneRequest) -> Result<(Vec<Backup>, Vec<BackupId>)> {
-    let Listing { backups, unreadable } = listing;
-    if let Some(id) = unreadable.iter().find(|id| !request.remove.contains(id)) {
-        return Err(Error::Damaged(format!(
-            "the manifest of backup {id} is damaged, so nothing was pruned: put a good copy of it \
-             back, or add --remove {id}"
-        )));
-    }
-    // Backups that are removed by their IDs do not count for the retention.
-    let (named, backups): (Vec<_>, Vec<_>) =
-        backups.into_iter().partition(|backup| request.remove.contains(&backup.id));
-    let is_kept =
-        request.retention.keeps(&backups.iter().map(|it| &it.summary).collect::<Vec<_>>());
-    let (mut kept, mut removed) = (Vec::new(), unreadable);
-    removed.extend(named.iter().map(|backup| backup.id));
-    for (backup, is_kept) in backups.into_iter().zip(is_kept) {
-        if is_kept || request.volume.as_ref().is_some_and(|it| *it != backup.summary.volume.name) {
-            kept.push(backup);
-        } else {
-            removed.push(backup.id);
-        }
-    }
-    Ok((kept, removed))
 }

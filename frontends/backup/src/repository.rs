@@ -12,9 +12,10 @@ use crate::{
     error::{Error, Result},
     format::{
         config::{Config, Unusable, VERSION},
+        hex,
         key::Key,
         manifest::{Manifest, SUMMARY_BYTES, Summary, open_summary},
-        names::{BackupId, CONFIG, Kind, LOCKS, ManifestName, random},
+        names::{BackupId, CHECKS, CONFIG, DAMAGED, Kind, LOCKS, ManifestName, random},
     },
     key_file,
     store::{Place, Store},
@@ -60,7 +61,7 @@ pub struct Backup {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Listing {
-    /// Oldest first.
+    /// In the order in which they were made.
     pub backups: Vec<Backup>,
     /// The backups whose summaries are damaged.
     pub unreadable: Vec<BackupId>,
@@ -91,15 +92,28 @@ impl Repository {
             0 => key_file::read_or_create(world, key_file)?,
             _ => (key_file::read_key(world, key_file)?, false),
         };
-        let config = Config::new(random(world.rng()), &key);
-        let repository = Self::new(world, store, key, &config);
-        if found_backups > 0 && repository.list().await?.backups.is_empty() {
-            return Err(Error::WrongKey(repository.to_string()));
+        let mut config = Config::new(random(world.rng()), &key);
+        let mut repository = Self::new(world, store, key, &config);
+        if found_backups > 0 {
+            let backups = repository.list().await?.backups;
+            if backups.is_empty() {
+                return Err(Error::WrongKey(repository.to_string()));
+            }
+            // The clusters know the repository by its ID.
+            let mut ids =
+                backups.iter().filter_map(|it| hex::decode(it.summary.repository.as_ref()?));
+            if let Some(id) = ids.next_back() {
+                config = Config::new(id, &repository.key);
+                repository.id = config.id.as_str().into();
+            }
         }
         if let Some(directory) = place.directory() {
             // A full disk has no space for a directory, and `prune` must still get its lock.
-            create_directories(world, &directory.join(LOCKS))
-                .map_err(|error| Error::Storage(format!("cannot create {repository}: {error}")))?;
+            for folder in [LOCKS, DAMAGED, CHECKS] {
+                create_directories(world, &directory.join(folder)).map_err(|error| {
+                    Error::Storage(format!("cannot create {repository}: {error}"))
+                })?;
+            }
         }
         repository.store.put(CONFIG, config.encode().into()).await?;
         Ok(Initialized { repository, is_key_new, found_backups })
@@ -234,6 +248,30 @@ impl Repository {
             "{object} in {self} is missing or damaged: `plumeria backup verify --data` shows what \
              is affected"
         ))
+    }
+
+    /// The error for an object that is missing just after it was written.
+    pub(crate) fn has_lost(&self, object: impl fmt::Display) -> Error {
+        Error::Storage(format!(
+            "{self} has not kept {object}: check that its disk stays mounted, or that the server \
+             lists new objects at once, and run this command again"
+        ))
+    }
+
+    /// Those of `backups` whose tables can be read, and the IDs of the others.
+    pub(crate) async fn split_loadable(
+        &self,
+        backups: Vec<Backup>,
+    ) -> Result<(Vec<Backup>, Vec<BackupId>)> {
+        let (mut loadable, mut damaged) = (Vec::new(), Vec::new());
+        for backup in backups {
+            match self.load(backup.object).await {
+                Ok(_) => loadable.push(backup),
+                Err(Error::Damaged(_)) => damaged.push(backup.id),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((loadable, damaged))
     }
 
     fn keeps_changing(&self, name: ManifestName) -> Error {

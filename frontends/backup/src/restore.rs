@@ -188,9 +188,7 @@ impl Restorer {
             Err(Error::Damaged(_)) if self.accepts_loss => (Arc::default(), true),
             index => (index?, false),
         };
-        let first = self.differences.partition_point(|range| range.end <= chunk * CHUNK);
-        let ranges = self.differences[first..].iter().take_while(|it| it.start / CHUNK <= chunk);
-        let mut unknown = BlockSet::touched_by(chunk, ranges.cloned());
+        let mut unknown = BlockSet::of_sorted(chunk, &self.differences);
         let mut old = Arc::default();
         if let Some(base) = &self.base {
             match base.index(chunk).await {

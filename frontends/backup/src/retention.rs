@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use time::OffsetDateTime;
 
-use crate::format::manifest::Summary;
+use crate::{
+    format::{ancestry::Ancestry, manifest::Summary},
+    lineage::heads,
+};
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
@@ -31,18 +34,42 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Whether each of `backups`, which are listed oldest first, is kept. Without a rule, all are.
+    /// Whether each of `backups`, which are listed in the order of their sequence numbers, is kept.
+    /// Without a rule, all are. Only a later state of the same volume displaces a backup.
     pub(crate) fn keeps(&self, backups: &[&Summary]) -> Vec<bool> {
-        let limits = [self.last, self.hourly, self.daily, self.weekly, self.monthly, self.yearly];
         let mut is_kept = vec![*self == Self::default(); backups.len()];
-        let mut filled: BTreeMap<&str, [BTreeSet<i64>; 6]> = BTreeMap::new();
-        for (position, backup) in backups.iter().enumerate().rev() {
-            let rules = filled.entry(&backup.volume.identity).or_default().iter_mut().zip(limits);
-            for ((filled, limit), period) in rules.zip(periods(position, backup.snapshot.created)) {
-                is_kept[position] |= filled.len() < limit as usize && filled.insert(period);
+        let mut volumes: BTreeMap<(&str, &str), Vec<usize>> = BTreeMap::new();
+        for (position, Summary { volume, .. }) in backups.iter().enumerate() {
+            volumes.entry((&volume.identity, &volume.name)).or_default().push(position);
+        }
+        for positions in volumes.values() {
+            let all: Vec<Ancestry> = positions.iter().map(|it| backups[*it].ancestry()).collect();
+            for head in heads(&all) {
+                let chain = all[head].ancestors(&all);
+                let times: Vec<i64> = chain.iter().map(|it| all[*it].point.time).collect();
+                for (member, keeps) in chain.into_iter().zip(self.keeps_of_chain(&times)) {
+                    is_kept[positions[member]] |= keeps;
+                }
+            }
+            // Only a clock orders the backups without an ancestry, and it may have gone back.
+            if let Some(last) = positions.last().filter(|it| backups[**it].ancestry.is_none()) {
+                is_kept[*last] = true;
             }
         }
         is_kept
+    }
+
+    /// `times` are those of successive states of a volume, the newest first.
+    fn keeps_of_chain(&self, times: &[i64]) -> Vec<bool> {
+        let limits = [self.last, self.hourly, self.daily, self.weekly, self.monthly, self.yearly];
+        let mut filled: [BTreeSet<i64>; 6] = Default::default();
+        let keeps = |(position, time): (usize, &i64)| {
+            let rules = filled.iter_mut().zip(limits).zip(periods(position, *time));
+            rules.fold(false, |is_kept, ((filled, limit), period)| {
+                is_kept | (filled.len() < limit as usize && filled.insert(period))
+            })
+        };
+        times.iter().enumerate().map(keeps).collect()
     }
 }
 
@@ -63,15 +90,11 @@ mod tests {
     const START: i64 = 1_896_048_000;
 
     fn kept(retention: Retention, backups: &[(&str, i64)]) -> Vec<usize> {
-        let summary = |(volume, hours): &(&str, i64)| Summary {
-            sequence: 0,
-            volume: Origin::new("main".into(), volume.to_string(), None),
-            snapshot: SnapshotInfo::new(String::new(), String::new(), START + hours * HOUR),
-            is_full: false,
-            size_bytes: 0,
-            added_bytes: 0,
+        let summary = |(sequence, (volume, hours)): (u64, &(&str, i64))| {
+            let snapshot = SnapshotInfo::new(String::new(), String::new(), START + hours * HOUR);
+            Summary::new(sequence, Origin::new("main".into(), volume.to_string(), None), snapshot)
         };
-        let summaries: Vec<_> = backups.iter().map(summary).collect();
+        let summaries: Vec<_> = (0..).zip(backups).map(summary).collect();
         let is_kept = retention.keeps(&summaries.iter().collect::<Vec<_>>());
         (0..backups.len()).filter(|position| is_kept[*position]).collect()
     }
@@ -99,6 +122,6 @@ mod tests {
     #[test]
     fn newest_backup_is_kept_although_the_clock_went_back() {
         let backups = [("a", 1_000_000), ("a", 0)];
-        assert_eq!(kept(Retention { daily: 1, ..Retention::default() }, &backups), [1]);
+        assert_eq!(kept(Retention { daily: 1, ..Retention::default() }, &backups), [0, 1]);
     }
 }

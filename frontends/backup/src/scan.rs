@@ -6,15 +6,16 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::{
-    StreamExt as _,
+    StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
 
 use crate::{
-    error::Result,
+    error::{Error, Result},
     format::{
-        index::{Index, Location},
-        names::{PACKS, PackId},
+        index::{Entry, Index, Location},
+        manifest::Table,
+        names::{DAMAGED, DamageMarker, PACKS, PackId},
     },
     pack_reader,
     repository::{ManifestObject, Repository},
@@ -23,7 +24,9 @@ use crate::{
 };
 
 const MAX_WINDOW_INDEXES: usize = if cfg!(test) { 4 } else { 500_000 };
-const MAX_CONCURRENT_INDEXES: usize = 16;
+/// The indexes that are fetched together. Those of one backup are adjacent, and share a request.
+const BATCH_INDEXES: usize = 32;
+const MAX_CONCURRENT_BATCHES: usize = 4;
 
 /// The distinct indexes of a range of chunks.
 pub(crate) struct Window {
@@ -42,6 +45,12 @@ pub(crate) struct Scanned {
 }
 
 impl Window {
+    /// All indexes of one table.
+    pub(crate) fn of(table: &Table) -> Self {
+        let indexes = table.chunks.iter().filter_map(|chunk| Some((chunk.number, chunk.index?)));
+        Self { indexes: indexes.collect(), next: None }
+    }
+
     /// The window that begins with the chunk `start`.
     pub(crate) async fn read(
         repository: &Repository,
@@ -76,14 +85,23 @@ impl Window {
     /// Reads the indexes in the order of their chunks.
     pub(crate) fn scan(self, repository: &Repository) -> BoxStream<'static, Result<Scanned>> {
         let (repository, mut previous) = (Arc::new(repository.clone()), None);
-        let read = move |(chunk, location)| {
-            let (is_first, shared) = (previous.replace(chunk) != Some(chunk), repository.clone());
+        let fetch = move |batch: Vec<(u64, Location)>| {
+            let shared = Arc::clone(&repository);
             task::spawn(&repository.world, async move {
-                let index = pack_reader::read_index(&shared, chunk, location).await?;
-                Ok(Scanned { chunk, location, index, is_first })
+                let locations = batch.iter().map(|(_, location)| *location).collect();
+                let fetched = pack_reader::fetch(&shared, locations).await?;
+                let open = move |(chunk, at)| (chunk, at, fetched.index(&shared.key, chunk, at));
+                Ok(stream::iter(batch).map(open).map(Ok::<_, Error>))
             })
         };
-        stream::iter(self.indexes).map(read).buffered(MAX_CONCURRENT_INDEXES).boxed()
+        let batches = stream::iter(self.indexes).chunks(BATCH_INDEXES).map(fetch);
+        let describe = move |(chunk, location, index)| Scanned {
+            chunk,
+            location,
+            index,
+            is_first: previous.replace(chunk) != Some(chunk),
+        };
+        batches.buffered(MAX_CONCURRENT_BATCHES).try_flatten().map_ok(describe).boxed()
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -100,8 +118,13 @@ pub(crate) struct Pack {
     pub(crate) used: u32,
 }
 
-/// The packs of a repository, sorted by ID.
-pub(crate) struct Packs(pub(crate) Vec<Pack>);
+/// The packs of a repository.
+pub(crate) struct Packs {
+    /// Sorted by ID.
+    pub(crate) listed: Vec<Pack>,
+    /// The packs that have a [`DamageMarker`]. They need not exist.
+    pub(crate) suspects: BTreeSet<PackId>,
+}
 
 impl Packs {
     /// Passes the names of all other objects in their folder to `other`.
@@ -120,12 +143,30 @@ impl Packs {
         repository.store.for_each(PACKS, visit).await?;
         packs.sort_unstable_by_key(|pack| pack.id);
         packs.dedup_by_key(|pack| pack.id);
-        Ok(Self(packs))
+        let markers = repository.store.list(DAMAGED).await?;
+        let markers = markers.iter().filter_map(|object| DamageMarker::parse(&object.name));
+        Ok(Self { listed: packs, suspects: markers.map(|marker| marker.0).collect() })
     }
 
     /// The position of the pack, if it exists and is long enough for the frame.
     pub(crate) fn holding(&self, frame: Location) -> Option<usize> {
-        let position = self.0.binary_search_by_key(&frame.pack, |pack| pack.id).ok()?;
-        (frame.end() <= self.0[position].size.into()).then_some(position)
+        let position = self.listed.binary_search_by_key(&frame.pack, |pack| pack.id).ok()?;
+        (frame.end() <= self.listed[position].size.into()).then_some(position)
+    }
+
+    /// Whether the frame exists, in a pack without known damage.
+    pub(crate) fn has_sound(&self, frame: Location) -> bool {
+        self.holding(frame).is_some() && !self.suspects.contains(&frame.pack)
+    }
+
+    /// Whether all frames of a block are [sound](Self::has_sound).
+    pub(crate) fn has_sound_block(&self, entry: &Entry) -> bool {
+        entry.frames.iter().all(|frame| self.has_sound(frame.location))
+    }
+
+    /// Whether the index and all its frames are [sound](Self::has_sound).
+    pub(crate) fn has_sound_chunk(&self, scanned: &Scanned) -> bool {
+        let is_sound = |index: &Index| index.frames().all(|frame| self.has_sound(frame.location));
+        self.has_sound(scanned.location) && scanned.index.as_ref().is_some_and(is_sound)
     }
 }

@@ -84,12 +84,16 @@ pub struct Object {
 pub trait Backend: Send + Sync {
     /// Stores an object atomically and durably.
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), String>;
-    /// Reads an object, or as much of `range` as it has. Returns `None` if it does not exist.
+    /// Reads an object, or as much of `range` as it has intact. Returns `None` if it does not exist.
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, String>;
     /// Deletes an object durably, if it exists.
     async fn delete(&self, name: &str) -> Result<(), String>;
     /// Lists every object that exists in `folder` for the whole time of the listing.
     fn list(&self, folder: &'static str) -> BoxStream<'static, Result<Object, String>>;
+    /// Whether a write is known to have failed for lack of space.
+    fn has_been_full(&self) -> bool {
+        false
+    }
 }
 
 /// A backend with deadlines, whose errors name the repository.
@@ -138,6 +142,10 @@ impl Store {
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         self.call("delete", name, 0, || self.backend.delete(name)).await
+    }
+
+    pub(crate) fn has_been_full(&self) -> bool {
+        self.backend.has_been_full()
     }
 
     pub(crate) async fn list(&self, folder: &'static str) -> Result<Vec<Object>> {

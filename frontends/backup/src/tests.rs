@@ -2,7 +2,10 @@
 
 mod content;
 mod damage;
+mod directory;
 mod faults;
+mod lineage;
+mod repair;
 mod storage;
 mod volume;
 
@@ -18,9 +21,10 @@ use self::{
 };
 use crate::{
     Backup, Created, Key, Meter, Origin, Place, PruneRequest, Pruned, Repository, Retention,
-    TargetState,
+    TargetState, Verified,
     error::Result,
     format::{config::Config, names::CONFIG},
+    internal::{self, Descent},
     store::Store,
 };
 
@@ -79,6 +83,27 @@ impl Site {
         let created = session.copy(self.volume.clone(), snapshot, meter).await;
         session.close().await;
         created
+    }
+
+    /// A backup with an ancestry, of a snapshot with the number `step` from `time`.
+    async fn create_after(&self, descent: Descent, step: u32, time: i64) -> Backup {
+        let session = self.repository.begin_backup(origin(), false, Duration::ZERO).await.unwrap();
+        let (snapshot, meter) = ((self.volume.snapshot(time), step), Meter::default());
+        let created =
+            internal::copy(&session, self.volume.clone(), snapshot, descent, &meter).await;
+        session.close().await;
+        created.unwrap().backup
+    }
+
+    async fn verify(&self, reads_data: bool) -> Verified {
+        self.repository.verify(None, reads_data, &Meter::default()).await.unwrap()
+    }
+
+    async fn is_whole(&self, backup: &Backup) -> bool {
+        let expected = self.volume.content_of(&backup.summary.snapshot);
+        let current = self.repository.list().await.unwrap();
+        let current = current.find(&backup.id.to_string()).unwrap();
+        self.restore(current).await.is_ok_and(|pages| pages == *expected)
     }
 
     async fn prune(&self, request: &PruneRequest) -> Result<Pruned> {

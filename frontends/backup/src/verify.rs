@@ -1,25 +1,23 @@
 //! Checks that backups are complete and authentic. What several backups share is read once.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod checker;
+mod rotation;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use std::{collections::BTreeSet, time::Duration};
 
+use bytes::Bytes;
+
+pub(crate) use self::checker::{Checker, Depth};
+use self::rotation::{Rotation, Share};
 use crate::{
-    block_set::BlockSet,
     damage::Damage,
     error::{Error, Result},
-    format::{
-        index::{Entry, Index, Location},
-        names::{BackupId, Kind, PackId},
-    },
-    meter::{Meter, Step},
-    pack_reader::{self, BATCH_BLOCKS},
-    repository::{Backup, ManifestObject, Repository, current},
-    scan::{Packs, Scanned, Window},
-    task,
+    format::names::{BackupId, DamageMarker, Kind, PackId},
+    meter::Meter,
+    repository::{Backup, Repository, current},
+    scan::Packs,
 };
 
-const MAX_CONCURRENT_BATCHES: usize = 16;
 /// How often the check starts again because a prune has changed the backups.
 const MAX_ATTEMPTS: usize = 3;
 
@@ -35,6 +33,8 @@ pub struct Verified {
     pub damaged_objects: Vec<String>,
     /// The size of the data that was read, without manifests and indexes.
     pub read_bytes: u64,
+    /// There are packs, but no backup is finished or begun: the manifests may be lost.
+    pub lacks_manifests: bool,
 }
 
 /// The result for one backup.
@@ -51,26 +51,22 @@ impl Verified {
     /// Whether nothing is damaged.
     #[must_use]
     pub fn is_intact(&self) -> bool {
-        self.unreadable.is_empty() && self.damaged_objects.is_empty()
+        self.unreadable.is_empty() && self.damaged_objects.is_empty() && !self.lacks_manifests
     }
 }
 
-struct Checker<'a> {
-    repository: &'a Repository,
-    meter: &'a Meter,
-    reads_data: bool,
-    packs: Packs,
-    /// Whether each entry that was seen in the current chunk is intact.
-    seen: BTreeMap<(u16, Entry), bool>,
-    /// The unreadable blocks of each index that has any.
-    damaged: BTreeMap<Location, BlockSet>,
-    damaged_packs: BTreeSet<PackId>,
-    read_bytes: u64,
+/// The result of one attempt.
+struct Attempt {
+    verified: Verified,
+    damaged: BTreeSet<PackId>,
+    /// The packs that were marked as damaged before.
+    suspects: BTreeSet<PackId>,
 }
 
 impl Repository {
     /// Checks the manifests and indexes of all backups or `only` one, and that their packs exist.
-    /// With `reads_data`, also reads every frame that they use. Takes no lock.
+    /// Reads what they use of the packs that were damaged before, or with `reads_data` of all packs.
+    /// Marks the damaged ones for the next backup, if it may write. Takes no lock.
     ///
     /// # Errors
     /// If the storage fails, or prunes keep changing the backups. Damage is no error.
@@ -81,16 +77,41 @@ impl Repository {
         reads_data: bool,
         meter: &Meter,
     ) -> Result<Verified> {
+        self.verify_share(only, if reads_data { Share::ALL } else { Share::NONE }, meter).await
+    }
+
+    /// As [`Self::verify`] for all backups, and reads the next share of the data. The share grows with
+    /// the time since the last call, so that all data is read in each `period`.
+    ///
+    /// # Errors
+    /// As for [`Self::verify`], and if the repository cannot record how far it was read.
+    #[world::internal::compile_once]
+    pub async fn verify_in_turns(&self, period: Duration, meter: &Meter) -> Result<Verified> {
+        let rotation = Rotation::begin(self, period).await?;
+        let verified = self.verify_share(None, rotation.share, meter).await?;
+        match rotation.finish(self).await {
+            Err(error) if verified.is_intact() => Err(error),
+            _ => Ok(verified),
+        }
+    }
+
+    async fn verify_share(
+        &self,
+        only: Option<BackupId>,
+        share: Share,
+        meter: &Meter,
+    ) -> Result<Verified> {
         for _ in 0..MAX_ATTEMPTS {
-            let verified = match self.verify_once(only, reads_data, meter).await {
+            let attempt = match self.verify_once(only, share, meter).await {
                 Err(Error::Removed(_)) if only.is_none() => continue,
-                verified => verified?,
+                attempt => attempt?,
             };
             // A prune deletes a pack only after all manifests that use it.
             let objects = current(&self.manifest_objects(Kind::Backup).await?);
             let is_current = |it: &Checked| objects.contains(&it.backup.object);
-            if verified.is_intact() || verified.backups.iter().all(is_current) {
-                return Ok(verified);
+            if attempt.verified.is_intact() || attempt.verified.backups.iter().all(is_current) {
+                self.update_markers(&attempt, only.is_none()).await;
+                return Ok(attempt.verified);
             }
         }
         Err(Error::Storage(format!("a prune keeps changing {self}; verify it afterwards")))
@@ -99,137 +120,53 @@ impl Repository {
     async fn verify_once(
         &self,
         only: Option<BackupId>,
-        reads_data: bool,
+        share: Share,
         meter: &Meter,
-    ) -> Result<Verified> {
-        let (listing, mut backups) = (self.list().await?, Vec::new());
+    ) -> Result<Attempt> {
+        let mut listing = self.list().await?;
         let is_selected = |id: &BackupId| only.is_none_or(|only| only == *id);
-        let mut unreadable: Vec<_> = listing.unreadable.into_iter().filter(is_selected).collect();
-        for backup in listing.backups.into_iter().filter(|it| is_selected(&it.id)) {
-            match self.load(backup.object).await {
-                Ok(_) => backups.push(backup),
-                Err(Error::Damaged(_)) => unreadable.push(backup.id),
-                Err(error) => return Err(error),
-            }
-        }
-        if let Some(id) = only.filter(|_| backups.is_empty() && unreadable.is_empty()) {
+        listing.backups.retain(|it| is_selected(&it.id));
+        listing.unreadable.retain(is_selected);
+        let (backups, mut unreadable) = self.split_loadable(listing.backups).await?;
+        unreadable.extend(listing.unreadable);
+        let is_empty = backups.is_empty() && unreadable.is_empty();
+        if let Some(id) = only.filter(|_| is_empty) {
             return Err(Error::Removed(id.to_string()));
         }
-        let mut checker = Checker {
-            repository: self,
-            meter,
-            reads_data,
-            packs: Packs::list(self, drop).await?,
-            seen: BTreeMap::new(),
-            damaged: BTreeMap::new(),
-            damaged_packs: BTreeSet::new(),
-            read_bytes: 0,
-        };
-        let manifests: Vec<ManifestObject> = backups.iter().map(|backup| backup.object).collect();
-        checker.check_all(&manifests).await?;
-        let mut checked = Vec::new();
-        for backup in backups {
-            checked.push(checker.result_of(backup).await?);
-        }
-        let damaged_objects = checker.damaged_packs.iter().map(PackId::to_string).collect();
-        Ok(Verified {
-            backups: checked,
-            unreadable,
-            damaged_objects,
-            read_bytes: checker.read_bytes,
-        })
+        let packs = Packs::list(self, drop).await?;
+        let lacks_manifests = is_empty
+            && !packs.listed.is_empty()
+            && self.store.list(Kind::Checkpoint.folder()).await?.is_empty();
+        let mut checker = Checker::new(self, &packs, Depth::Data(share), meter);
+        let backups = checker.check(backups).await?;
+        let (damaged, read_bytes) = (checker.damaged_packs, checker.read_bytes);
+        let damaged_objects = damaged.iter().map(PackId::to_string).collect();
+        let verified =
+            Verified { backups, unreadable, damaged_objects, read_bytes, lacks_manifests };
+        Ok(Attempt { verified, damaged, suspects: packs.suspects })
     }
-}
 
-impl Checker<'_> {
-    async fn check_all(&mut self, manifests: &[ManifestObject]) -> Result<()> {
-        let mut next = Some(0);
-        while let Some(start) = next {
-            let window = Window::read(self.repository, manifests, start).await?;
-            next = window.next;
-            self.meter.progress.begin(Step::Scan, window.len());
-            let mut indexes = window.scan(self.repository);
-            while let Some(Scanned { chunk, location, index, is_first }) =
-                indexes.try_next().await?
+    /// Only a check of all backups shows that a marked pack is no longer a problem.
+    async fn update_markers(&self, attempt: &Attempt, is_of_all: bool) {
+        for pack in attempt.damaged.difference(&attempt.suspects) {
+            if let Err(error) = self.store.put(&DamageMarker(*pack).to_string(), Bytes::new()).await
             {
-                if is_first {
-                    self.seen.clear();
-                }
-                let damaged = match index {
-                    Some(index) => self.check_index(chunk, index).await?,
-                    None => {
-                        self.damaged_packs.insert(location.pack);
-                        BlockSet::Full
-                    }
-                };
-                if damaged != BlockSet::Empty {
-                    self.damaged.insert(location, damaged);
-                }
-                self.meter.progress.advance(1);
+                let remedy = "the next backup replaces altered data only with --full";
+                return tracing::warn!(%error, "cannot record the damage; {remedy}");
             }
         }
-        Ok(())
+        if is_of_all && attempt.verified.unreadable.is_empty() {
+            self.delete_markers(attempt.suspects.difference(&attempt.damaged).copied().collect())
+                .await;
+        }
     }
 
-    /// Returns the blocks that cannot be read.
-    async fn check_index(&mut self, chunk: u64, index: Index) -> Result<BlockSet> {
-        let (mut damaged, mut unread) = (Vec::new(), Vec::new());
-        for key in index.0 {
-            if let Some(is_intact) = self.seen.get(&key) {
-                damaged.extend((!is_intact).then_some(key.0));
-                continue;
-            }
-            let locations = key.1.frames.iter().map(|frame| frame.location);
-            let missing = locations.filter(|it| self.packs.holding(*it).is_none());
-            let missing: Vec<PackId> = missing.map(|location| location.pack).collect();
-            if missing.is_empty() {
-                unread.push(key);
-            } else {
-                damaged.push(key.0);
-                self.damaged_packs.extend(missing);
+    /// A marker that stays only makes backups and checks do more work.
+    pub(crate) async fn delete_markers(&self, packs: Vec<PackId>) {
+        for pack in packs {
+            if let Err(error) = self.store.delete(&DamageMarker(pack).to_string()).await {
+                return tracing::info!(%error, "cannot delete the marker of an intact pack");
             }
         }
-        if self.reads_data {
-            let failed = self.read(chunk, &unread).await?;
-            for key in unread {
-                let is_intact = !failed.contains(&key.0);
-                self.seen.insert(key, is_intact);
-            }
-            damaged.extend(failed);
-        }
-        Ok(damaged.into_iter().collect())
-    }
-
-    async fn read(&mut self, chunk: u64, entries: &[(u16, Entry)]) -> Result<BTreeSet<u16>> {
-        let mut batches = Vec::new();
-        for batch in entries.chunks(BATCH_BLOCKS) {
-            let frames = batch.iter().flat_map(|(_, entry)| &entry.frames);
-            let bytes: u64 = frames.map(|frame| u64::from(frame.location.length)).sum();
-            self.read_bytes += bytes;
-            let blocks: Vec<_> =
-                batch.iter().map(|(block, it)| (*block, Some(it.clone()))).collect();
-            let (repository, meter) = (self.repository.clone(), self.meter.clone());
-            batches.push(async move {
-                meter.throttle(&repository.world, bytes).await;
-                Ok(pack_reader::read_blocks(&repository, chunk, blocks).await?.damaged)
-            });
-        }
-        let world = self.repository.world.clone();
-        let reads = stream::iter(batches).map(move |batch| task::spawn(&world, batch));
-        let failed = reads.buffer_unordered(MAX_CONCURRENT_BATCHES).boxed().try_concat().await?;
-        self.damaged_packs.extend(failed.iter().map(|(_, pack)| *pack));
-        Ok(failed.into_iter().map(|(block, _)| block).collect())
-    }
-
-    async fn result_of(&self, backup: Backup) -> Result<Checked> {
-        let mut damage = Damage::default();
-        if !self.damaged.is_empty() {
-            for chunk in self.repository.load(backup.object).await?.table.chunks {
-                if let Some(blocks) = chunk.index.and_then(|at| self.damaged.get(&at)) {
-                    damage.add(chunk.number, blocks);
-                }
-            }
-        }
-        Ok(Checked { backup, damage })
     }
 }

@@ -1,26 +1,29 @@
 //! The pipeline of a backup. Tasks read and compress batches of blocks, and one consumer appends them
 //! to packs in order, builds the indexes, and writes checkpoints.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use blockstore::BLOCK;
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use world::Time;
 
 use super::{
     encode::{Encoded, encode},
     plan::{Job, Plan, Update},
-    source::Source,
+    source::{Source, read_blocks},
 };
 use crate::{
     block_set::BlockSet,
+    bug::InternalBug,
     error::{Error, Result},
     format::{
-        address,
-        block::{BLOCK_BYTES, Encoder},
-        index::{Entry, Frame, Index, Location},
-        key::Content,
+        block::Encoder,
+        index::{Index, Location},
         manifest::{Chunk, Manifest, SnapshotInfo, Summary, Table},
         names::ManifestName,
     },
@@ -29,6 +32,7 @@ use crate::{
     pack_reader::{self, BATCH_BLOCKS},
     pack_writer::PackWriter,
     repository::{ManifestObject, Repository},
+    scan::{Packs, Window},
     task,
 };
 
@@ -39,6 +43,8 @@ const MIN_CHECKPOINT_BYTES: u64 = if cfg!(test) { 96 << 10 } else { 4 << 20 };
 const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 /// A checkpoint also follows after this time.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(120);
+/// How often the parts that the repository lacks are sent again.
+const MAX_RESENDS: usize = 2;
 
 /// What the tasks of one update share.
 struct Reader {
@@ -47,6 +53,8 @@ struct Reader {
     snapshot: SnapshotInfo,
     /// The snapshot that the earlier indexes equal.
     earlier: Option<SnapshotInfo>,
+    /// If set, only the sound parts of the earlier indexes are used.
+    packs: Option<Packs>,
 }
 
 /// A job with the earlier index of its chunk.
@@ -55,6 +63,8 @@ struct Opened {
     index: Index,
     /// Where `index` is stored, if it is.
     location: Option<Location>,
+    /// The earlier index could not be read.
+    is_damaged: bool,
 }
 
 /// Some blocks of a job. A job has at least one batch.
@@ -86,6 +96,8 @@ pub(super) struct Copier<'a> {
     last_checkpoint: (Time, u64),
     manifest_bytes: u64,
     pub(super) read_bytes: u64,
+    /// Earlier backups are likely to be damaged.
+    pub(super) has_met_damage: bool,
 }
 
 impl<'a> Copier<'a> {
@@ -111,28 +123,74 @@ impl<'a> Copier<'a> {
             last_checkpoint: (repository.world.clock.now(), 0),
             manifest_bytes: 0,
             read_bytes: 0,
+            has_met_damage: false,
         }
     }
 
-    /// Returns the table of the snapshot. All of its packs are durable.
+    /// Returns the table of the snapshot. A listing has shown all of its packs.
     pub(super) async fn run(&mut self, plan: Plan) -> Result<Table> {
-        self.meter.progress.begin(Step::Copy, plan.bytes());
+        let table = self.copy_and_check(plan).await;
+        // A checkpoint that cannot grow only keeps the storage full, perhaps with deleted data.
+        if table.is_err() && self.manifest_bytes == 0 && self.repository.store.has_been_full() {
+            self.delete_checkpoints().await?;
+        }
+        table
+    }
+
+    async fn copy_and_check(&mut self, plan: Plan) -> Result<Table> {
+        self.meter.progress.begin(Step::Copy, plan.resume.bytes() + plan.rest.bytes());
         let Plan { done, resume, rest } = plan;
         self.done = done;
         // A checkpoint during this part would lack chunks of the one that it replaces.
-        self.update(resume, false).await?;
-        let base = self.update(rest, true).await?;
+        self.update(resume, None, false).await?;
+        let mut table = self.complete(rest, None).await?;
+        for resends in 0..=MAX_RESENDS {
+            let packs = Packs::list(self.repository, drop).await?;
+            let damaged = self.find_damage(&table, &packs).await?;
+            self.has_met_damage |= !damaged.is_empty() || !packs.suspects.is_empty();
+            if damaged.is_empty() || InternalBug::PacksUnchecked.is_enabled() {
+                return Ok(table);
+            }
+            if resends < MAX_RESENDS {
+                tracing::warn!("the repository lacks data, or has damaged data; sending it again");
+                let snapshot = &self.summary.snapshot;
+                let update = Update::of_chunks(&*self.source, snapshot, table, &damaged).await?;
+                self.meter.progress.begin(Step::Copy, update.bytes());
+                table = self.complete(update, Some(packs)).await?;
+            }
+        }
+        Err(self.repository.has_lost("the new packs"))
+    }
+
+    /// The chunks of `table` that need a pack which is missing, too short or known to be damaged.
+    async fn find_damage(&self, table: &Table, packs: &Packs) -> Result<BTreeSet<u64>> {
+        let (window, mut damaged) = (Window::of(table), BTreeSet::new());
+        self.meter.progress.begin(Step::Scan, window.len());
+        let mut indexes = window.scan(self.repository);
+        while let Some(scanned) = indexes.try_next().await? {
+            damaged.extend((!packs.has_sound_chunk(&scanned)).then_some(scanned.chunk));
+            self.meter.progress.advance(1);
+        }
+        Ok(damaged)
+    }
+
+    /// Runs `update`, and returns its table with all chunks that are done. Their packs are durable.
+    async fn complete(&mut self, update: Update, packs: Option<Packs>) -> Result<Table> {
+        let mut chunks = self.update(update, packs, true).await?.chunks;
         self.writer.flush().await?;
-        let done = std::mem::take(&mut self.done);
-        let mut chunks = base.chunks;
-        chunks.retain(|chunk| !done.contains_key(&chunk.number));
-        chunks.extend(done.into_values().filter(|chunk| chunk.index.is_some()));
+        chunks.retain(|chunk| !self.done.contains_key(&chunk.number));
+        chunks.extend(self.done.values().filter(|chunk| chunk.index.is_some()));
         chunks.sort_unstable_by_key(|chunk| chunk.number);
         Ok(Table { chunks, partial: None })
     }
 
     /// Runs the jobs of `update`, and gives its table back.
-    async fn update(&mut self, update: Update, writes_checkpoints: bool) -> Result<Table> {
+    async fn update(
+        &mut self,
+        update: Update,
+        packs: Option<Packs>,
+        writes_checkpoints: bool,
+    ) -> Result<Table> {
         let Update { table, snapshot: earlier, jobs } = update;
         let world = self.repository.world.clone();
         let reader = Arc::new(Reader {
@@ -140,6 +198,7 @@ impl<'a> Copier<'a> {
             source: Arc::clone(&self.source),
             snapshot: self.summary.snapshot.clone(),
             earlier,
+            packs,
         });
         let open = |job: Job| {
             let partial = table.partial.as_ref().filter(|(chunk, _)| *chunk == job.chunk);
@@ -178,19 +237,7 @@ impl<'a> Copier<'a> {
         encoded: Vec<Encoded>,
     ) -> Result<()> {
         for (block, encoded) in blocks.iter().zip(encoded) {
-            match encoded {
-                Encoded::Unchanged => {}
-                Encoded::Zeros => drop(building.index.0.remove(block)),
-                Encoded::Changed { fingerprint, kept: mut frames, new } => {
-                    if let Some((pages, bytes)) = new {
-                        let address = address(building.chunk, *block);
-                        let content = Content::Pages { address, pages };
-                        let location = self.writer.append(content, &bytes).await?;
-                        frames.push(Frame { location, stored: pages, used: pages });
-                    }
-                    building.index.0.insert(*block, Entry { fingerprint, frames });
-                }
-            }
+            encoded.store(&mut self.writer, (building.chunk, *block), &mut building.index).await?;
         }
         self.read_bytes += blocks.len() as u64 * BLOCK;
         self.meter.progress.advance(blocks.len() as u64 * BLOCK);
@@ -199,6 +246,7 @@ impl<'a> Copier<'a> {
 
     async fn finish(&mut self, building: &Building, opened: &Opened) -> Result<()> {
         let Building { chunk: number, index } = building;
+        self.has_met_damage |= opened.is_damaged;
         let location = match opened.location {
             _ if index.0.is_empty() => None,
             Some(location) if *index == opened.index => Some(location),
@@ -285,25 +333,30 @@ impl Reader {
     ) -> Result<Opened> {
         let is_dropped = job.read == BlockSet::Empty && job.cleared == BlockSet::Full;
         let Some(at) = location.filter(|_| partial.is_none() && !is_dropped) else {
-            return Ok(Opened { job, index: partial.unwrap_or_default(), location: None });
+            let index = partial.unwrap_or_default();
+            return Ok(Opened { job, index, location: None, is_damaged: false });
         };
-        if let Some(index) = pack_reader::read_index(&self.repository, job.chunk, at).await? {
-            return Ok(Opened { job, index, location });
-        }
-        let error = self.repository.damage(at.pack);
-        tracing::warn!(%error, "an earlier index is unusable; copying its chunk again");
-        Ok(Opened { job: Job::read_all(job.chunk), index: Index::default(), location: None })
+        let Some(mut index) = pack_reader::read_index(&self.repository, job.chunk, at).await?
+        else {
+            let job = if job.cleared == BlockSet::Full { job } else { Job::read_all(job.chunk) };
+            return Ok(Opened { job, index: Index::default(), location: None, is_damaged: true });
+        };
+        let Some(packs) = &self.packs else {
+            return Ok(Opened { job, index, location, is_damaged: false });
+        };
+        index.0.retain(|_, entry| packs.has_sound_block(entry));
+        Ok(Opened { job, index, location: None, is_damaged: false })
     }
 
     async fn encode(self: Arc<Self>, batch: Batch) -> Result<(Batch, Vec<Encoded>)> {
         let (chunk, index) = (batch.opened.job.chunk, &batch.opened.index);
-        let current = self.read(&self.snapshot, chunk, &batch.blocks).await?;
+        let current = read_blocks(&*self.source, &self.snapshot, chunk, &batch.blocks).await?;
         let mut before = BTreeMap::new();
         if let Some(earlier) = &self.earlier {
             let mut known = batch.blocks.clone();
             known.retain(|block| index.0.contains_key(block));
             // Without the earlier content, the whole block is sent.
-            before = self.read(earlier, chunk, &known).await.unwrap_or_default();
+            before = read_blocks(&*self.source, earlier, chunk, &known).await.unwrap_or_default();
         }
         let key = Arc::clone(&self.repository.key);
         let work = move || {
@@ -316,32 +369,5 @@ impl Reader {
             (batch, encoded)
         };
         Ok(self.repository.world.blocking(work).await)
-    }
-
-    /// Reads ascending blocks, with one request for each run of adjacent ones.
-    async fn read(
-        &self,
-        snapshot: &SnapshotInfo,
-        chunk: u64,
-        blocks: &[u16],
-    ) -> Result<BTreeMap<u16, Bytes>> {
-        let mut reads = Vec::new();
-        for run in blocks.chunk_by(|one, next| one + 1 == *next) {
-            reads.push(self.source.read(
-                snapshot,
-                address(chunk, run[0]),
-                run.len() as u64 * BLOCK,
-            ));
-        }
-        let mut parts = Vec::new();
-        for mut run in try_join_all(reads).await? {
-            while run.len() >= BLOCK_BYTES {
-                parts.push(run.split_to(BLOCK_BYTES));
-            }
-        }
-        if parts.len() != blocks.len() {
-            return Err(Error::Volume("a read of the snapshot was too short".into()));
-        }
-        Ok(blocks.iter().copied().zip(parts).collect())
     }
 }

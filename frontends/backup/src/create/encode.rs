@@ -1,9 +1,14 @@
-//! Decides which pages of a block are sent, and compresses them. No I/O.
+//! Decides which pages of a block are sent, compresses them, and adds them to a pack.
 
-use crate::format::{
-    block::{Encoder, differing_pages, nonzero_pages},
-    index::{Entry, Frame},
-    key::{Fingerprint, Key},
+use crate::{
+    error::Result,
+    format::{
+        address,
+        block::{Encoder, differing_pages, nonzero_pages},
+        index::{Entry, Frame, Index},
+        key::{Content, Fingerprint, Key},
+    },
+    pack_writer::PackWriter,
 };
 
 /// Limit on the frames of a block, so that reading it needs few requests.
@@ -20,6 +25,30 @@ pub(super) enum Encoded {
         /// The mask and the compressed bytes of the other pages, if there are any.
         new: Option<(u16, Vec<u8>)>,
     },
+}
+
+impl Encoded {
+    /// Appends the new pages of a block to a pack, and updates its entry in `index`.
+    pub(super) async fn store(
+        self,
+        writer: &mut PackWriter,
+        (chunk, block): (u64, u16),
+        index: &mut Index,
+    ) -> Result<()> {
+        match self {
+            Self::Unchanged => {}
+            Self::Zeros => drop(index.0.remove(&block)),
+            Self::Changed { fingerprint, kept: mut frames, new } => {
+                if let Some((pages, bytes)) = new {
+                    let content = Content::Pages { address: address(chunk, block), pages };
+                    let location = writer.append(content, &bytes).await?;
+                    frames.push(Frame { location, stored: pages, used: pages });
+                }
+                index.0.insert(block, Entry { fingerprint, frames });
+            }
+        }
+        Ok(())
+    }
 }
 
 /// `entry` is what the repository has for the block, and `before` may be the content of that.

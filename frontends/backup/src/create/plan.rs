@@ -4,7 +4,7 @@
 //! copied, and then all others from the base. If the snapshot of a table is gone, every stored block
 //! is read, and its fingerprint decides whether it is sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blockstore::{BLOCK, changes::ChangedChunk};
 use futures_util::TryStreamExt as _;
@@ -49,6 +49,24 @@ pub(super) struct Update {
     pub(super) jobs: Vec<Job>,
 }
 
+impl Update {
+    /// Reads all that `snapshot` stores in `chunks` again.
+    pub(super) async fn of_chunks(
+        source: &dyn Source,
+        snapshot: &SnapshotInfo,
+        table: Table,
+        chunks: &BTreeSet<u64>,
+    ) -> Result<Self> {
+        let jobs = jobs(source, None, snapshot, &table, |chunk| chunks.contains(&chunk)).await?;
+        Ok(Self { table, snapshot: None, jobs })
+    }
+
+    /// The size of the blocks to read.
+    pub(super) fn bytes(&self) -> u64 {
+        self.jobs.iter().map(|job| job.read.count() * BLOCK).sum()
+    }
+}
+
 pub(super) struct Plan {
     /// The chunks that need no work, beyond the unchanged ones of the base.
     pub(super) done: BTreeMap<u64, Chunk>,
@@ -86,11 +104,6 @@ impl Plan {
         let is_wanted = |chunk| resume.table.find(chunk).is_none() && Some(chunk) != partial;
         let jobs = jobs(source, since.as_ref(), snapshot, &table, is_wanted).await?;
         Ok(Self { done, resume, rest: Update { table, snapshot: since, jobs } })
-    }
-
-    /// The size of the blocks to read.
-    pub(super) fn bytes(&self) -> u64 {
-        self.resume.jobs.iter().chain(&self.rest.jobs).map(|job| job.read.count() * BLOCK).sum()
     }
 }
 

@@ -1,9 +1,14 @@
 //! The manifest of a backup or a checkpoint: a summary, and a table with the index of each chunk.
 
+use std::collections::BTreeMap;
+
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MAX_CHUNKS, compress,
+    MAX_CHUNKS,
+    ancestry::{Ancestry, Point},
+    compress,
     cursor::Cursor,
     index::{Index, Location},
     key::{Content, Key, TAG_BYTES},
@@ -21,7 +26,7 @@ const SUMMARY_OFFSET: usize = 4;
 pub struct Origin {
     /// The volume's name.
     pub name: String,
-    /// Differs between any two volumes, also of different clusters.
+    /// Differs between any two volumes, unless one is in a copy or an old image of the other's cluster.
     pub identity: String,
     /// The size of a raw disk; `None` for a file system.
     pub raw_bytes: Option<u64>,
@@ -59,8 +64,7 @@ impl SnapshotInfo {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Summary {
-    /// Greater than that of every backup that was finished when this one began. It orders the
-    /// backups, because clocks can be wrong.
+    /// Greater than that of every backup that was finished when this one began.
     pub sequence: u64,
     /// The volume.
     pub volume: Origin,
@@ -72,6 +76,44 @@ pub struct Summary {
     pub size_bytes: u64,
     /// The size of the packs that the backup wrote.
     pub added_bytes: u64,
+    /// Release 0.3.0 writes none of the following.
+    #[serde(default)]
+    pub(crate) ancestry: Option<Ancestry>,
+    /// The ID of the repository.
+    #[serde(default)]
+    pub(crate) repository: Option<String>,
+    /// The IDs of some backups that were finished when this one began.
+    #[serde(default)]
+    pub(crate) earlier: Vec<String>,
+}
+
+impl Summary {
+    /// The summary of a backup that has copied nothing yet.
+    pub(crate) const fn new(sequence: u64, volume: Origin, snapshot: SnapshotInfo) -> Self {
+        Self {
+            sequence,
+            volume,
+            snapshot,
+            is_full: false,
+            size_bytes: 0,
+            added_bytes: 0,
+            ancestry: None,
+            repository: None,
+            earlier: Vec::new(),
+        }
+    }
+
+    /// The backups without a recorded ancestry form one lineage for each volume, ordered by time.
+    pub(crate) fn ancestry(&self) -> Ancestry {
+        self.ancestry.clone().unwrap_or_else(|| {
+            let Origin { identity, name, .. } = &self.volume;
+            let hash = digest(&SHA256, format!("{identity} {name}").as_bytes());
+            let lineage = u64::from_be_bytes(std::array::from_fn(|index| hash.as_ref()[index]));
+            let (time, sequence) = (self.snapshot.created, self.sequence);
+            let point = Point { lineage, step: 0, time, sequence };
+            Ancestry { point, first: None, forks: Vec::new(), is_copy: false }
+        })
+    }
 }
 
 /// A row of the table.
@@ -101,6 +143,17 @@ impl Table {
 
     pub(crate) fn index_of(&self, number: u64) -> Option<Location> {
         self.find(number)?.index
+    }
+
+    /// Gives each index that is a key of `places` its new place. Returns whether there was any.
+    pub(crate) fn replace_indexes(&mut self, places: &BTreeMap<Location, Location>) -> bool {
+        let mut has_changed = false;
+        for chunk in &mut self.chunks {
+            if let Some(new) = chunk.index.and_then(|old| places.get(&old)) {
+                (chunk.index, has_changed) = (Some(*new), true);
+            }
+        }
+        has_changed
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

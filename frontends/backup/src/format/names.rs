@@ -1,4 +1,4 @@
-//! The names of packs and manifests. Each has 128 random bits, so no name is used twice.
+//! The names of objects. That of a pack or a manifest has 128 random bits, so it is not used twice.
 
 use std::fmt;
 
@@ -10,6 +10,8 @@ pub(crate) const CONFIG: &str = "config";
 pub(crate) const PACKS: &str = "packs";
 pub(crate) const LOCKS: &str = "locks";
 pub(crate) const PENDING: &str = "pending";
+pub(crate) const DAMAGED: &str = "damaged";
+pub(crate) const CHECKS: &str = "checks";
 
 pub(crate) fn random<const N: usize>(rng: &dyn Rng) -> [u8; N] {
     let mut bytes = [0; N];
@@ -130,5 +132,45 @@ impl PendingMarker {
 impl fmt::Display for PendingMarker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PENDING}/{}.{}", self.manifest.to_string().replace('/', "-"), self.time)
+    }
+}
+
+/// The name of an empty object which says that a check has found a pack missing or damaged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct DamageMarker(pub(crate) PackId);
+
+impl DamageMarker {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        Some(Self(PackId(hex::decode(name.strip_prefix(DAMAGED)?.strip_prefix('/')?)?)))
+    }
+}
+
+impl fmt::Display for DamageMarker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{DAMAGED}/{}", hex::encode(&self.0.0))
+    }
+}
+
+/// The name of an empty object which says where the rotating check of the data has stopped.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct CheckMarker {
+    /// Seconds since 1970.
+    pub(crate) time: i64,
+    /// The first four bytes of the ID of the next pack.
+    pub(crate) next: u32,
+}
+
+impl CheckMarker {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (next, time) = name.strip_prefix(CHECKS)?.strip_prefix('/')?.split_once('.')?;
+        let parsed =
+            Self { time: time.parse().ok()?, next: u32::from_be_bytes(hex::decode(next)?) };
+        (parsed.to_string() == name).then_some(parsed)
+    }
+}
+
+impl fmt::Display for CheckMarker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{CHECKS}/{:08x}.{}", self.next, self.time)
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 
 use super::revisions;
@@ -13,7 +14,7 @@ use crate::{
         address,
         index::{Index, Location},
         key::Content,
-        names::PackId,
+        names::{DamageMarker, PackId},
     },
     lock::Lock,
     meter::{Meter, Step},
@@ -30,7 +31,7 @@ const BATCH_FRAMES: usize = 128;
 /// exceed `limit`.
 pub(super) fn select(packs: &Packs, pinned: &BTreeSet<PackId>, limit: u64) -> BTreeSet<PackId> {
     let mut sparse: Vec<_> =
-        packs.0.iter().filter(|it| (1..it.size / 2).contains(&it.used)).collect();
+        packs.listed.iter().filter(|it| (1..it.size / 2).contains(&it.used)).collect();
     sparse.retain(|pack| !pinned.contains(&pack.id));
     sparse.sort_by_key(|pack| u64::from(pack.used) * 1000 / u64::from(pack.size));
     let mut total = 0_u64;
@@ -53,7 +54,8 @@ pub(super) async fn run(
     meter: &Meter,
 ) -> Result<u64> {
     let writer = PackWriter::new(repository, meter);
-    let mut mover = Mover { repository, meter, writer, packs, sparse, moved: BTreeMap::new() };
+    let (moved, damaged) = (BTreeMap::new(), BTreeSet::new());
+    let mut mover = Mover { repository, meter, writer, packs, sparse, moved, damaged };
     let mut next = Some(0);
     while let Some(start) = next {
         let window = Window::read(repository, &manifests, start).await?;
@@ -83,6 +85,8 @@ struct Mover<'a> {
     sparse: &'a BTreeSet<PackId>,
     /// The new places of the frames of the current chunk.
     moved: BTreeMap<Location, Location>,
+    /// The packs in which a frame has turned out to be damaged.
+    damaged: BTreeSet<PackId>,
 }
 
 impl Mover<'_> {
@@ -94,14 +98,15 @@ impl Mover<'_> {
             if is_first {
                 self.moved.clear();
             }
-            let mut index = index.ok_or_else(|| self.repository.damage(location.pack))?;
+            // Only a revision that has been replaced can have an unreadable index here.
+            let Some(mut index) = index else { continue };
             if self.move_frames(chunk, &mut index).await? || self.sparse.contains(&location.pack) {
                 replaced.insert(location, self.writer.append_index(chunk, &index).await?);
                 self.release(location);
             }
             self.meter.progress.advance(1);
         }
-        self.writer.flush().await.map(|()| replaced)
+        self.writer.flush_and_list().await.map(|_| replaced)
     }
 
     /// Returns whether `index` has changed.
@@ -120,8 +125,15 @@ impl Mover<'_> {
             let locations = batch.iter().map(|(at, _)| *at).collect();
             let fetched = pack_reader::fetch(self.repository, locations).await?;
             for (at, content) in batch {
-                let plain = fetched.open(&self.repository.key, *at, *content);
-                let plain = plain.ok_or_else(|| self.repository.damage(at.pack))?;
+                let Some(plain) = fetched.open(&self.repository.key, *at, *content) else {
+                    // The frame stays, and so does its pack.
+                    if self.damaged.insert(at.pack) {
+                        tracing::warn!(error = %self.repository.damage(at.pack), "cannot empty a pack");
+                        let marker = DamageMarker(at.pack).to_string();
+                        self.repository.store.put(&marker, Bytes::new()).await?;
+                    }
+                    continue;
+                };
                 let new = self.writer.append(*content, &plain).await?;
                 self.moved.insert(*at, new);
                 self.release(*at);
@@ -138,7 +150,7 @@ impl Mover<'_> {
 
     fn release(&mut self, frame: Location) {
         if let Some(position) = self.packs.holding(frame) {
-            let pack = &mut self.packs.0[position];
+            let pack = &mut self.packs.listed[position];
             pack.used = pack.used.saturating_sub(frame.length);
         }
     }
@@ -146,7 +158,7 @@ impl Mover<'_> {
     /// Deletes the packs that no manifest uses yet. They may be what has filled the storage.
     async fn discard_new_packs(&mut self) {
         self.writer.settle().await;
-        for pack in &self.writer.written_packs {
+        for Location { pack, .. } in &self.writer.written_packs {
             if self.repository.store.delete(&pack.to_string()).await.is_err() {
                 return;
             }
@@ -161,13 +173,8 @@ async fn revise(
     object: ManifestObject,
     indexes: &BTreeMap<Location, Location>,
 ) -> Result<ManifestObject> {
-    let (mut manifest, mut has_changed) = (repository.load(object).await?, false);
-    for chunk in &mut manifest.table.chunks {
-        if let Some(new) = chunk.index.and_then(|old| indexes.get(&old)) {
-            (chunk.index, has_changed) = (Some(*new), true);
-        }
-    }
-    if !has_changed {
+    let mut manifest = repository.load(object).await?;
+    if !manifest.table.replace_indexes(indexes) {
         return Ok(object);
     }
     revisions::replace(repository, lock, manifest, &[object]).await

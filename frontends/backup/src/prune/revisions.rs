@@ -3,7 +3,7 @@
 //! A prune deletes a revision only after it has stored a greater one itself, and has found its lock
 //! intact afterwards. It never relies on the revision of another prune, which a third may yet delete.
 
-use super::mark::visit_frames;
+use super::mark::packs_if_complete;
 use crate::{
     error::{Error, Result},
     format::{manifest::Manifest, names::Kind},
@@ -29,8 +29,8 @@ pub(super) async fn replace(
     Ok(new)
 }
 
-/// Replaces the revisions of each backup that an interrupted prune has left with several. If the
-/// storage is full, they stay.
+/// Replaces the revisions of each backup that a repair or an interrupted prune has left with
+/// several. If the storage is full, they stay.
 pub(super) async fn settle(
     repository: &Repository,
     lock: &Lock,
@@ -42,7 +42,7 @@ pub(super) async fn settle(
     let groups = objects.chunk_by(|one, next| one.name.id == next.name.id);
     let groups: Vec<Vec<ManifestObject>> = groups.map(<[_]>::to_vec).collect();
     for revisions in groups {
-        let Some(manifest) = greatest_intact(repository, &revisions, packs, meter).await? else {
+        let Some(manifest) = best_revision(repository, &revisions, packs, meter).await? else {
             continue;
         };
         match replace(repository, lock, manifest, &revisions).await {
@@ -54,8 +54,9 @@ pub(super) async fn settle(
     Ok(())
 }
 
-/// Returns `None` for a single revision, and if all are damaged.
-async fn greatest_intact(
+/// The greatest revision that has all its packs, or else the greatest that can be read. Returns
+/// `None` for a single revision.
+async fn best_revision(
     repository: &Repository,
     revisions: &[ManifestObject],
     packs: &Packs,
@@ -65,11 +66,14 @@ async fn greatest_intact(
         return Ok(None);
     }
     for object in revisions.iter().rev() {
-        let exists = |frame| packs.holding(frame).is_some();
-        match visit_frames(repository, &[*object], meter, exists).await {
-            Ok(()) => return repository.load(*object).await.map(Some),
+        if packs_if_complete(repository, *object, packs, meter).await?.is_some() {
+            return repository.load(*object).await.map(Some);
+        }
+    }
+    for object in revisions.iter().rev() {
+        match repository.load(*object).await {
             Err(Error::Damaged(_)) => {}
-            Err(error) => return Err(error),
+            loaded => return loaded.map(Some),
         }
     }
     Ok(None)

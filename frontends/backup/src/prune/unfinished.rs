@@ -5,13 +5,10 @@ use std::{
     time::Duration,
 };
 
-use super::mark::visit_frames;
+use super::{PruneRequest, mark::packs_if_complete};
 use crate::{
-    error::{Error, Result},
-    format::{
-        index::Location,
-        names::{Kind, ManifestName, PackId},
-    },
+    error::Result,
+    format::names::{Kind, ManifestName, PackId},
     meter::Meter,
     repository::{Backup, Folder, Repository},
     scan::Packs,
@@ -29,6 +26,7 @@ pub(super) fn has_expired(repository: &Repository, time: i64) -> bool {
 /// backups, of which `kept` remain.
 pub(super) async fn to_keep(
     repository: &Repository,
+    request: &PruneRequest,
     folder: &Folder,
     kept: &[Backup],
     packs: &Packs,
@@ -40,7 +38,8 @@ pub(super) async fn to_keep(
             it.summary.volume.identity == summary.volume.identity
                 && it.summary.sequence >= summary.sequence
         });
-        if !is_finished && !has_expired(repository, summary.snapshot.created) {
+        let is_removed = request.removes_unfinished && request.covers(&summary);
+        if !is_finished && !is_removed && !has_expired(repository, summary.snapshot.created) {
             candidates.push(object);
         }
     }
@@ -53,16 +52,8 @@ pub(super) async fn to_keep(
     }
     let mut intact = BTreeMap::new();
     for object in candidates {
-        let mut used = BTreeSet::new();
-        let visit = |frame: Location| {
-            used.insert(frame.pack);
-            packs.holding(frame).is_some()
-        };
-        match visit_frames(repository, &[object], meter, visit).await {
-            Ok(()) => intact.extend([(object.name, used)]),
-            Err(Error::Damaged(_) | Error::Removed(_)) => {}
-            Err(error) => return Err(error),
-        }
+        let used = packs_if_complete(repository, object, packs, meter).await?;
+        intact.extend(used.map(|used| (object.name, used)));
     }
     Ok(intact)
 }

@@ -1,9 +1,16 @@
 //! A repository in a directory. Each object is a file.
+//!
+//! The directory's disk may be unmounted or fail at any time. So a file counts as missing or as
+//! unreadable, and a folder is created, only while the object `config` is still there.
 
 use std::{
     io::{self, ErrorKind},
     ops::Range,
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use async_trait::async_trait;
@@ -15,7 +22,10 @@ use futures_util::{
 use world::{Disk, File, OpenMode, World, buffer::ALIGNMENT};
 
 use super::{Backend, Object};
-use crate::{error::Result, format::names::PACKS};
+use crate::{
+    error::Result,
+    format::names::{CONFIG, ManifestName, PACKS, PackId},
+};
 
 /// Ends the name of a file until it is complete.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".new";
@@ -25,37 +35,94 @@ const MIN_DIRECT_WRITE_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub(super) struct Directory {
     world: World,
-    root: PathBuf,
+    root: Arc<Root>,
+}
+
+struct Root {
+    path: PathBuf,
+    /// The object `config` has been read or written.
+    is_repository: AtomicBool,
+    has_been_full: AtomicBool,
+}
+
+impl Root {
+    fn require_present(&self, disk: &dyn Disk) -> io::Result<()> {
+        if !self.is_repository.load(Relaxed) {
+            return Ok(());
+        }
+        read(disk, &self.path.join(CONFIG), 0..1).map(drop).map_err(|error| {
+            io::Error::other(format!(
+                "the repository is gone ({error}); check that its disk is mounted"
+            ))
+        })
+    }
+
+    fn unless_missing<T>(&self, disk: &dyn Disk, result: io::Result<T>) -> io::Result<Option<T>> {
+        match result {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.require_present(disk).map(|()| None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// As [`Self::unless_missing`], and a pack or manifest that cannot be read is empty.
+    fn unless_unreadable<T: Default>(
+        &self,
+        disk: &dyn Disk,
+        name: &str,
+        result: io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let has_data = || PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
+        match result {
+            Err(error) if is_fault_of_file(&error) && has_data() => {
+                self.require_present(disk)?;
+                tracing::warn!(name, %error, "a file of the repository is unreadable; it counts as damaged");
+                Ok(Some(T::default()))
+            }
+            result => self.unless_missing(disk, result),
+        }
+    }
+}
+
+/// Whether `error` is about one file, and not about the process or the whole file system.
+fn is_fault_of_file(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let faults = [Errno::IO, Errno::UCLEAN, Errno::BADMSG, Errno::ACCESS, Errno::ISDIR];
+    Errno::from_io_error(error).is_some_and(|errno| faults.contains(&errno))
 }
 
 impl Directory {
     pub(super) fn new(world: &World, root: &Path) -> Self {
-        let root = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
-        Self { world: world.clone(), root }
+        let path = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
+        let root = Root { path, is_repository: false.into(), has_been_full: false.into() };
+        Self { world: world.clone(), root: Arc::new(root) }
     }
 
     async fn run<T: Send + 'static>(
         &self,
         name: &str,
-        work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&dyn Disk, &Root, &str) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let (disk, path) = (self.world.disk.clone(), self.root.join(name));
-        self.world.blocking(move || work(&*disk, &path)).await.map_err(|error| match error.kind() {
+        let (disk, root, name) = (self.world.disk.clone(), Arc::clone(&self.root), name.to_owned());
+        let result = self.world.blocking(move || work(&*disk, &root, &name)).await;
+        result.map_err(|error| match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                format!("{error}; free some space there")
+                self.root.has_been_full.store(true, Relaxed);
+                format!("{error}; free some space there, or run `plumeria backup prune`")
             }
             _ => error.to_string(),
         })
     }
 
     async fn list_one(self, folder: String) -> Result<Vec<Object>, String> {
-        let prefix = folder.clone();
-        let list = move |disk: &dyn Disk, path: &Path| {
-            let mut objects = Vec::new();
-            for file in unless_missing(disk.list(path))?.unwrap_or_default() {
+        let list = |disk: &dyn Disk, root: &Root, folder: &str| {
+            let (files, mut objects) = (disk.list(&root.path.join(folder)), Vec::new());
+            for file in root.unless_missing(disk, files)?.unwrap_or_default() {
                 let Some(name) = file.file_name().and_then(|name| name.to_str()) else { continue };
-                if let Some(size) = unless_missing(size_of(disk, &file))? {
-                    objects.push(Object { name: format!("{prefix}/{name}"), size });
+                let name = format!("{folder}/{name}");
+                if let Some(size) = root.unless_unreadable(disk, &name, size_of(disk, &file))? {
+                    objects.push(Object { name, size });
                 }
             }
             Ok(objects)
@@ -67,21 +134,36 @@ impl Directory {
 #[async_trait]
 impl Backend for Directory {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
-        let folders = name.split('/').count();
-        self.run(name, move |disk, path| write(disk, path, folders, &bytes)).await
+        let put = move |disk: &dyn Disk, root: &Root, name: &str| {
+            root.require_present(disk)?;
+            write(disk, &root.path.join(name), name.split('/').count(), &bytes)?;
+            root.is_repository.fetch_or(name == CONFIG, Relaxed);
+            Ok(())
+        };
+        self.run(name, put).await
     }
 
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, String> {
-        let range = range.unwrap_or(0..u64::MAX);
-        self.run(name, move |disk, path| unless_missing(read(disk, path, range))).await
+        let get = move |disk: &dyn Disk, root: &Root, name: &str| {
+            let bytes = read(disk, &root.path.join(name), range.unwrap_or(0..u64::MAX));
+            root.is_repository.fetch_or(name == CONFIG && bytes.is_ok(), Relaxed);
+            root.unless_unreadable(disk, name, bytes)
+        };
+        self.run(name, get).await
     }
 
     async fn delete(&self, name: &str) -> Result<(), String> {
-        let delete = |disk: &dyn Disk, path: &Path| {
-            unless_missing(disk.remove(path))?;
-            unless_missing(path.parent().map_or(Ok(()), |folder| disk.sync_dir(folder))).map(drop)
+        let delete = |disk: &dyn Disk, root: &Root, name: &str| {
+            let path = root.path.join(name);
+            root.unless_missing(disk, disk.remove(&path))?;
+            let synced = path.parent().map_or(Ok(()), |folder| disk.sync_dir(folder));
+            root.unless_missing(disk, synced).map(drop)
         };
         self.run(name, delete).await
+    }
+
+    fn has_been_full(&self) -> bool {
+        self.root.has_been_full.load(Relaxed)
     }
 
     fn list(&self, folder: &'static str) -> BoxStream<'static, Result<Object, String>> {
@@ -141,12 +223,5 @@ fn size_of(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
             disk.open(path, OpenMode::Read)?.size()
         }
         found => found.map(|found| found.size),
-    }
-}
-
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }

@@ -1,19 +1,21 @@
 //! Damage is found and never read as data, and a wrong key is no damage.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use blockstore::BLOCK;
 use bytes::Bytes;
-use world::testing::simulate;
+use world::{
+    World,
+    testing::{FakeClock, simulate},
+};
 
 use super::{KEY, Site, keep_last, open};
-use crate::{Error, Meter, PruneRequest, TargetState, Verified, format::config::with_checksum};
+use crate::{
+    Error, Meter, PruneRequest, TargetState, format::config::with_checksum,
+    internal::unreadable_that_may_be_newest,
+};
 
-async fn verify(site: &Site, reads_data: bool) -> Verified {
-    site.repository.verify(None, reads_data, &Meter::default()).await.unwrap()
-}
-
-fn flip(bytes: &Bytes, at: usize) -> Bytes {
+pub(super) fn flip(bytes: &Bytes, at: usize) -> Bytes {
     let mut bytes = bytes.to_vec();
     bytes[at] ^= 1;
     bytes.into()
@@ -37,7 +39,7 @@ fn verify_names_exactly_the_backups_that_cannot_be_restored() {
                 let site = start.copy().await;
                 site.storage.objects.lock().remove(name);
                 site.storage.objects.lock().extend(changed.map(|it| (name.clone(), it)));
-                let verified = verify(&site, needs_data).await;
+                let verified = site.verify(needs_data).await;
                 assert!(!verified.is_intact(), "{name}");
                 assert_eq!(verified.damaged_objects, Vec::from_iter(is_pack.then(|| name.clone())));
                 for backup in &backups {
@@ -66,7 +68,7 @@ fn objects_cannot_stand_in_for_each_other() {
         full.retain(|_, bytes| bytes.len() as u64 > BLOCK);
         let swapped = full.keys().cloned().zip(full.values().rev().cloned());
         site.storage.objects.lock().extend(swapped);
-        let verified = verify(&site, true).await;
+        let verified = site.verify(true).await;
         assert_eq!(verified.backups[0].damage.ranges, std::slice::from_ref(&(0..2 * BLOCK)));
     });
 }
@@ -85,7 +87,7 @@ fn restore_that_accepts_loss_keeps_all_intact_blocks() {
             (TargetState { accepts_loss: true, ..Default::default() }, Meter::default());
         let lost =
             site.repository.restore(&backup, state, target.clone(), &meter).await.unwrap().lost;
-        assert_eq!((lost.bytes, &lost), (BLOCK, &verify(&site, false).await.backups[0].damage));
+        assert_eq!((lost.bytes, &lost), (BLOCK, &site.verify(false).await.backups[0].damage));
         let mut expected = (*site.volume.content_of(&backup.summary.snapshot)).clone();
         expected.retain(|at, _| !lost.ranges[0].contains(at));
         assert!(*target.pages.lock() == expected);
@@ -93,7 +95,78 @@ fn restore_that_accepts_loss_keeps_all_intact_blocks() {
 }
 
 #[test]
-fn damage_stops_a_prune_until_a_full_backup_replaces_it() {
+fn prune_keeps_the_whole_backup_before_a_damaged_one() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 15).await;
+        site.history(2).await;
+        let (whole, old_packs) =
+            (site.assert_intact().await.remove(1), site.storage.names("packs"));
+        site.volume.write(1 << 30, 16);
+        let last = site.create().await.unwrap().backup;
+        let is_new =
+            |name: &String, it: &Bytes| !old_packs.contains(name) && it.len() as u64 > BLOCK;
+        let mut objects = site.storage.objects.lock().clone().into_iter();
+        let (name, bytes) = objects.find(|(name, bytes)| is_new(name, bytes)).unwrap();
+        site.storage.objects.lock().insert(name.clone(), bytes.slice(..10));
+
+        let pruned = site.prune(&keep_last(1)).await.unwrap();
+        assert_eq!((pruned.removed.len(), pruned.damaged), (1, vec![last.id]));
+        assert!(site.is_whole(&whole).await);
+        assert!(site.storage.objects.lock().insert(name, bytes).is_some());
+        assert_eq!(site.assert_intact().await.len(), 2);
+    });
+}
+
+#[test]
+fn data_without_manifests_is_damage_and_stays() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 16).await;
+        site.history(2).await;
+        site.storage.objects.lock().retain(|name, _| !name.starts_with("backups"));
+        assert!(!site.verify(true).await.is_intact());
+        assert_eq!(site.prune(&PruneRequest::default()).await.unwrap().freed_bytes, 0);
+        site.prune(&PruneRequest { removes_unfinished: true, ..Default::default() }).await.unwrap();
+        assert_eq!(site.storage.names(""), ["config"]);
+    });
+}
+
+#[test]
+fn turns_read_every_pack_once_in_each_period() {
+    simulate(|world| async move {
+        let (site, day) = (Site::new(&world, 17).await, Duration::from_secs(24 * 3600));
+        site.volume.write(0, 64 * 16);
+        site.create().await.unwrap();
+        let (all, meter) = (site.verify(true).await.read_bytes, Meter::default());
+        let mut shares = Vec::new();
+        // The timer misses two days.
+        for days in [0, 1, 4, 5, 6, 7] {
+            let clock = FakeClock::manual(world.clock.now() + day * days);
+            let later = World { clock, ..world.clone() };
+            let repository = open(&later, &site.storage, KEY).await.unwrap();
+            shares.push(repository.verify_in_turns(day * 8, &meter).await.unwrap().read_bytes);
+        }
+        assert_eq!(shares.iter().sum::<u64>(), all);
+        assert!(shares.iter().all(|share| *share < all * 2 / 3), "{shares:?}");
+        assert_eq!(site.storage.names("checks").len(), 1);
+    });
+}
+
+#[test]
+fn unreadable_backup_blocks_the_choice_only_if_it_may_be_the_newest() {
+    simulate(|world| async move {
+        let start = Site::new(&world, 18).await;
+        start.history(2).await;
+        for (backup, is_last) in start.assert_intact().await.iter().zip([false, true]) {
+            let site = start.copy().await;
+            site.storage.objects.lock().insert(backup.object.name.to_string(), Bytes::new());
+            let listing = site.repository.list().await.unwrap();
+            assert_eq!(unreadable_that_may_be_newest(&listing), is_last.then_some(backup.id));
+        }
+    });
+}
+
+#[test]
+fn lost_index_stops_a_prune_until_a_backup_replaces_it() {
     simulate(|world| async move {
         let site = Site::new(&world, 11).await;
         site.volume.write(1 << 30, 16);
@@ -101,11 +174,11 @@ fn damage_stops_a_prune_until_a_full_backup_replaces_it() {
         site.storage
             .objects
             .lock()
-            .retain(|name, it| !name.starts_with("packs") || it.len() < 4096);
+            .retain(|name, it| !name.starts_with("packs") || it.len() > 4096);
         let before = site.storage.names("");
         assert!(matches!(site.prune(&keep_last(1)).await, Err(Error::Damaged(_))));
         assert_eq!(site.storage.names(""), before);
-        site.create_with(true, &Meter::default()).await.unwrap();
+        site.create().await.unwrap();
         site.prune(&keep_last(1)).await.unwrap();
         let id = site.assert_intact().await[0].id;
 

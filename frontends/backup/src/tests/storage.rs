@@ -21,6 +21,8 @@ pub(super) enum Mode {
     Broken,
     /// Requests wait, and take effect when the mode changes.
     Stalled,
+    /// The next write succeeds without an effect.
+    LosesWrite,
 }
 
 #[derive(Clone, Default)]
@@ -31,6 +33,7 @@ pub(super) struct Storage {
     fault: Arc<Mutex<Option<(usize, Mode)>>>,
     /// Limit on the size of all objects.
     pub(super) capacity: Arc<Mutex<Option<u64>>>,
+    pub(super) requests: Arc<Mutex<usize>>,
 }
 
 impl Storage {
@@ -57,6 +60,7 @@ impl Storage {
     }
 
     async fn admit(&self) -> Result<(), String> {
+        *self.requests.lock() += 1;
         let begun = self.fault.lock().take_if(|(left, _)| {
             *left = left.wrapping_sub(1);
             *left == usize::MAX
@@ -65,7 +69,7 @@ impl Storage {
             self.mode.send_replace(mode);
         }
         let mode = *self.mode.subscribe().wait_for(|mode| *mode != Mode::Stalled).await.unwrap();
-        if mode == Mode::Working { Ok(()) } else { Err("cut off".to_owned()) }
+        if mode == Mode::Broken { Err("cut off".to_owned()) } else { Ok(()) }
     }
 }
 
@@ -73,6 +77,10 @@ impl Storage {
 impl Backend for Storage {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
         self.admit().await?;
+        if *self.mode.borrow() == Mode::LosesWrite {
+            self.mode.send_replace(Mode::Working);
+            return Ok(());
+        }
         let capacity = self.capacity.lock().unwrap_or(u64::MAX);
         if !bytes.is_empty() && self.size() + bytes.len() as u64 > capacity {
             return Err("full".to_owned());

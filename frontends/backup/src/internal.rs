@@ -1,0 +1,55 @@
+//! Items for Plumeria's own crates. They are no part of the API.
+
+use std::sync::Arc;
+
+use crate::{
+    Backup, BackupId, BackupSession, Created, Listing, Meter, Repository, SnapshotInfo, Source,
+    Summary, error::Result, format::names::Kind,
+};
+pub use crate::{
+    compare::{Candidate, differences},
+    format::ancestry::{Ancestry, Point, RestoreNote},
+    lineage::{Descent, Newest, newest},
+};
+
+/// The place of a backup among the others.
+#[must_use]
+pub fn ancestry(summary: &Summary) -> Ancestry {
+    summary.ancestry()
+}
+
+/// The backups that were finished when `session` got its lock.
+#[must_use]
+pub fn earlier_backups(session: &BackupSession) -> &[Backup] {
+    &session.listing.backups
+}
+
+/// As [`BackupSession::copy`], and records the backup's ancestry. `step` is the snapshot's number.
+///
+/// # Errors
+/// As for that.
+pub async fn copy(
+    session: &BackupSession,
+    source: Arc<dyn Source>,
+    (snapshot, step): (SnapshotInfo, u32),
+    descent: Descent,
+    meter: &Meter,
+) -> Result<Created> {
+    session.copy_with_descent(source, (snapshot, step), descent, meter).await
+}
+
+/// An unreadable backup that no readable one is known to follow.
+#[must_use]
+pub fn unreadable_that_may_be_newest(listing: &Listing) -> Option<BackupId> {
+    let is_followed =
+        |id: String| listing.backups.iter().any(|it| it.summary.earlier.contains(&id));
+    listing.unreadable.iter().copied().find(|id| !is_followed(id.to_string()))
+}
+
+/// The checkpoints of the backups that are running, or were interrupted.
+///
+/// # Errors
+/// If the storage fails.
+pub async fn unfinished_backups(repository: &Repository) -> Result<Vec<Backup>> {
+    Ok(repository.list_kind(Kind::Checkpoint).await?.backups)
+}
