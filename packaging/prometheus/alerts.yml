@@ -214,12 +214,40 @@ groups:
           summary: "Volume {{ $labels.volume }} has had no good backup for more than a day"
           description: "See the log of the backup. `plumeria backup create --max-age` sets another limit."
       - alert: PlumeriaNoBackup
-        expr: plumeria_volume_used_bytes unless plumeria_backup_age_seconds
+        expr: plumeria_volume_used_bytes unless plumeria_backup_age_seconds unless plumeria_standby_age_seconds
         for: 26h
         labels: {severity: warning}
         annotations:
           summary: "No backup of volume {{ $labels.volume }} has reached the cluster"
           description: "See the log of its backup, or set one up. If the volume needs none, silence this alert."
+      - alert: PlumeriaBackupDamaged
+        expr: plumeria_health_problems{code="backup_damaged"} > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "A backup repository is damaged"
+          description: "`plumeria health` names the repository and the remedy."
+      - alert: PlumeriaBackupUpkeepFailed
+        expr: plumeria_health_problems{code="backup_upkeep_failed"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A prune or a check of a backup repository has failed"
+          description: "`plumeria health` names the repository and the remedy."
+      - alert: PlumeriaStandbyOverdue
+        expr: plumeria_health_problems{code="standby_overdue"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data of a standby is older than its --max-age"
+          description: "`plumeria health` names the volume and the remedy."
+      - alert: PlumeriaStandbyTooOld
+        expr: plumeria_standby_age_seconds > 50 * 3600 unless plumeria_standby_max_age_seconds
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data of standby volume {{ $labels.volume }} is more than two days old"
+          description: "See the log of its restores. `plumeria backup restore --max-age` sets another limit."
       - alert: PlumeriaQuotaFilling
         expr: plumeria_quota_used_bytes > 0.9 * plumeria_quota_max_bytes or plumeria_quota_used_inodes > 0.9 * plumeria_quota_max_inodes
         for: 15m

@@ -231,9 +231,61 @@ tests:
             exp_annotations:
               summary: "Volume main has had no good backup for more than a day"
               description: "See the log of the backup. `plumeria backup create --max-age` sets another limit."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="backup_damaged"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaBackupDamaged}
+      - eval_time: 90m
+        alertname: PlumeriaBackupDamaged
+        exp_alerts:
+          - exp_labels: {"code": "backup_damaged", "severity": "critical"}
+            exp_annotations:
+              summary: "A backup repository is damaged"
+              description: "`plumeria health` names the repository and the remedy."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="backup_upkeep_failed"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaBackupUpkeepFailed}
+      - eval_time: 90m
+        alertname: PlumeriaBackupUpkeepFailed
+        exp_alerts:
+          - exp_labels: {"code": "backup_upkeep_failed", "severity": "warning"}
+            exp_annotations:
+              summary: "A prune or a check of a backup repository has failed"
+              description: "`plumeria health` names the repository and the remedy."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="standby_overdue"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaStandbyOverdue}
+      - eval_time: 90m
+        alertname: PlumeriaStandbyOverdue
+        exp_alerts:
+          - exp_labels: {"code": "standby_overdue", "severity": "warning"}
+            exp_annotations:
+              summary: "The data of a standby is older than its --max-age"
+              description: "`plumeria health` names the volume and the remedy."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_standby_age_seconds{volume="main"}', values: 179400+60x130}
+      - {series: 'plumeria_standby_age_seconds{volume="weekly"}', values: 179400+60x130}
+      - {series: 'plumeria_standby_max_age_seconds{volume="weekly"}', values: 700000x130}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaStandbyTooOld}
+      - eval_time: 90m
+        alertname: PlumeriaStandbyTooOld
+        exp_alerts:
+          - exp_labels: {"volume": "main", "severity": "warning"}
+            exp_annotations:
+              summary: "The data of standby volume main is more than two days old"
+              description: "See the log of its restores. `plumeria backup restore --max-age` sets another limit."
   - interval: 4m
     input_series:
       - {series: 'plumeria_volume_used_bytes{volume="main"}', values: 100x420}
+      - {series: 'plumeria_volume_used_bytes{volume="standby"}', values: 100x420}
+      - {series: 'plumeria_standby_age_seconds{volume="standby"}', values: 60x420}
       - {series: 'plumeria_volume_used_bytes{volume="saved"}', values: 100x420}
       - {series: 'plumeria_backup_age_seconds{volume="saved"}', values: 60x420}
     alert_rule_test:

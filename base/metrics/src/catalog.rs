@@ -228,6 +228,10 @@ define! {
         "The age of the volume's last good backup, in the repository where that is oldest.";
     BACKUP_MAX_AGE: Gauge "plumeria_backup_max_age_seconds" {volume}
         "The limit on that age, if the backups have one.";
+    STANDBY_AGE: Gauge "plumeria_standby_age_seconds" {volume}
+        "The age of the backup that a standby volume holds.";
+    STANDBY_MAX_AGE: Gauge "plumeria_standby_max_age_seconds" {volume}
+        "The limit on that age, if the restores have one.";
     QUOTA_USED_BYTES: Gauge "plumeria_quota_used_bytes" {directory}
         "The sum of the sizes of the files under the quota.";
     QUOTA_MAX_BYTES: Gauge "plumeria_quota_max_bytes" {directory}

@@ -17,16 +17,18 @@ pub(crate) enum BackupCommand {
     /// Copy a snapshot of a volume to a repository.
     ///
     /// After the first backup, only what has changed is read and sent. For that, the backup's
-    /// snapshot stays until the next one. An interrupted backup is continued.
+    /// snapshot stays until the next one. An interrupted backup is continued. What the repository has
+    /// lost, or what `verify` has found damaged, is sent again, and repairs earlier backups too.
     Create(Create),
-    /// List the backups of a repository, oldest first.
+    /// List the backups of a repository, in the order in which they were made.
     Ls(List),
     /// Mount a backup read-only. Needs no cluster.
     Mount(Mount),
     /// Recreate a volume from a backup, in any cluster.
     ///
-    /// Repeated on a volume that has not changed since, it writes only the difference, while read
-    /// replicas keep serving. The volume cannot be used until the restore has finished. To restore
+    /// It reads what the volume holds, and writes only the difference, while read replicas keep
+    /// serving. A volume that holds a backup accepts only a later one of the same data, unless you
+    /// pass --backup and --overwrite. The volume cannot be used until the restore has finished. To restore
     /// main of a `plumeria dev` cluster, stop it first.
     Restore(Restore),
     /// Check that backups are complete, and name the files that are damaged. Exits with 4 if any are.
@@ -34,8 +36,8 @@ pub(crate) enum BackupCommand {
     /// Remove old backups, and free the space that no other backup uses.
     ///
     /// A backup stays if any --keep rule keeps it. The rule of a period keeps the newest backup of
-    /// each of the latest N periods that have one, in UTC and for each volume. Without a rule, all
-    /// backups stay.
+    /// each of the latest N periods that have one, in UTC. Only a later, undamaged backup of the
+    /// same lineage displaces another. Without a rule, all backups stay.
     Prune(Prune),
 }
 
@@ -76,7 +78,7 @@ pub(crate) struct Create {
     /// Back up this snapshot, instead of taking one.
     #[arg(long, value_name = "NAME", value_parser = parse_snapshot_name)]
     pub(crate) snapshot: Option<String>,
-    /// Send everything again, for example because earlier backups are damaged.
+    /// Send everything again, and use nothing of the earlier backups.
     #[arg(long)]
     pub(crate) full: bool,
     /// From now on, count the cluster as degraded if the last backup of this volume in this
@@ -142,6 +144,14 @@ pub(crate) struct Restore {
     /// Write zeros where the backup is damaged, list what is affected, and exit with 4.
     #[arg(long)]
     pub(crate) accept_data_loss: bool,
+    /// Do not read what the last restore has written. Faster, but blocks that have rotted since stay
+    /// unreadable.
+    #[arg(long, conflicts_with = "overwrite")]
+    pub(crate) quick: bool,
+    /// From now on, count the cluster as degraded if the backup that this volume holds is older than
+    /// this. 0s ends that.
+    #[arg(long, value_name = "D", value_parser = humantime::parse_duration)]
+    pub(crate) max_age: Option<Duration>,
     #[command(flatten)]
     pub(crate) rate: Rate,
 }
@@ -156,9 +166,19 @@ pub(crate) struct Verify {
     /// Also read and authenticate all data.
     #[arg(long)]
     pub(crate) data: bool,
+    /// Also read the next share of the data, so that regular runs read all of it in this time.
+    #[arg(long, value_name = "D", value_parser = humantime::parse_duration)]
+    #[arg(conflicts_with_all = ["data", "backup"])]
+    pub(crate) data_every: Option<Duration>,
     /// Also check the file system in the newest backup of each volume, as `plumeria fsck` does.
     #[arg(long)]
     pub(crate) fsck: bool,
+    /// Record the result in this cluster, for `plumeria health`.
+    #[arg(long, value_name = "CLUSTER", conflicts_with = "backup")]
+    pub(crate) report: Option<PathBuf>,
+    /// The volume for which --report records the result [default: main].
+    #[arg(long, value_name = "NAME", value_parser = parse_volume_name, requires = "report")]
+    pub(crate) volume: Option<String>,
     #[command(flatten)]
     pub(crate) rate: Rate,
 }
@@ -191,9 +211,15 @@ pub(crate) struct Prune {
     /// Remove this backup, whatever the rules say. May be repeated.
     #[arg(long, value_name = "ID")]
     pub(crate) remove: Vec<String>,
+    /// Also free what interrupted backups have sent. They then start again.
+    #[arg(long)]
+    pub(crate) unfinished: bool,
     /// Show what would be removed, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Record the result in this cluster, for `plumeria health`: for --volume, or else for main.
+    #[arg(long, value_name = "CLUSTER", conflicts_with = "dry_run")]
+    pub(crate) report: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) rate: Rate,
     #[command(flatten)]

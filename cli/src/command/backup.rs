@@ -3,23 +3,24 @@
 mod damage;
 mod mount;
 mod progress;
+mod prune;
+mod report;
 mod repository;
 mod transfer;
 mod verify;
 
 use std::time::Duration;
 
-use backup::{Backup, Initialized, PruneRequest, Pruned, Repository};
+use backup::{Backup, Initialized, Repository, internal};
 use client::{failure::Outcome, format_time};
-use runtime::signals::Shutdown;
 use serde_json::json;
-use server::backups::{cluster_of, failure, until_signal};
+use server::backups::{cluster_of, failure};
 use world::World;
 
-use self::repository::{describe, list, open, place};
+use self::repository::{describe, lineage, list, open, place};
 use crate::{
-    args::backup::{self as args, BackupCommand, List, Prune},
-    output::{self, Output, count},
+    args::backup::{self as args, BackupCommand, List},
+    output::{self, Output},
 };
 
 pub(crate) async fn run(
@@ -35,7 +36,7 @@ pub(crate) async fn run(
         BackupCommand::Mount(it) => Box::pin(mount::run(world, it, timeout, output)).await,
         BackupCommand::Restore(it) => Box::pin(transfer::restore(world, it, timeout, output)).await,
         BackupCommand::Verify(it) => Box::pin(verify::run(world, it, timeout, output)).await,
-        BackupCommand::Prune(it) => prune(world, it, timeout, output).await,
+        BackupCommand::Prune(it) => Box::pin(prune::run(world, it, timeout, output)).await,
     }
 }
 
@@ -72,11 +73,15 @@ async fn init(
 }
 
 async fn ls(world: &World, request: &List, timeout: Duration, output: Output) -> Outcome {
-    let listing = list(&open(world, &request.repository, timeout).await?).await?;
+    let repository = open(world, &request.repository, timeout).await?;
+    let listing = list(&repository).await?;
+    let checkpoints = internal::unfinished_backups(&repository).await.map_err(failure)?;
     let is_selected =
         |it: &&Backup| request.volume.as_ref().is_none_or(|name| *name == it.summary.volume.name);
     let backups: Vec<&Backup> = listing.backups.iter().filter(is_selected).collect();
+    let unfinished: Vec<&Backup> = checkpoints.iter().filter(is_selected).collect();
     output.json(&json!({
+        "unfinished": unfinished.iter().map(|backup| describe(backup)).collect::<Vec<_>>(),
         "backups": backups.iter().map(|backup| describe(backup)).collect::<Vec<_>>(),
         "unreadable": listing.unreadable.iter().map(ToString::to_string).collect::<Vec<_>>(),
     }));
@@ -89,58 +94,18 @@ async fn ls(world: &World, request: &List, timeout: Duration, output: Output) ->
             if summary.volume.raw_bytes.is_some() { "raw" } else { "files" }.to_owned(),
             output::bytes(summary.size_bytes),
             output::bytes(summary.added_bytes),
+            lineage(summary).chars().take(8).collect(),
         ]
     };
-    let header = ["backup", "volume", "cluster", "taken", "kind", "size", "added"];
+    let header = ["backup", "volume", "cluster", "taken", "kind", "size", "added", "lineage"];
     output.table(&header, backups.into_iter().map(row).collect());
-    Ok(())
-}
-
-async fn prune(world: &World, prune: &Prune, timeout: Duration, output: Output) -> Outcome {
-    let repository = open(world, &prune.repository, timeout).await?;
-    let mut request = PruneRequest::default();
-    request.retention.last = prune.keep_last.unwrap_or(0);
-    request.retention.hourly = prune.keep_hourly.unwrap_or(0);
-    request.retention.daily = prune.keep_daily.unwrap_or(0);
-    request.retention.weekly = prune.keep_weekly.unwrap_or(0);
-    request.retention.monthly = prune.keep_monthly.unwrap_or(0);
-    request.retention.yearly = prune.keep_yearly.unwrap_or(0);
-    request.volume = prune.volume.clone();
-    request.is_dry_run = prune.dry_run;
-    if !prune.remove.is_empty() {
-        let listing = repository.list().await.map_err(failure)?;
-        for prefix in &prune.remove {
-            request.remove.push(listing.find_id(prefix).map_err(failure)?);
-        }
+    for Backup { summary, .. } in unfinished {
+        output.line(&format!(
+            "an unfinished backup of volume {} has sent {}: `backup create` continues it, and `backup \
+             prune --unfinished` frees that",
+            summary.volume.name,
+            output::bytes(summary.added_bytes)
+        ));
     }
-    let session = repository.begin_prune(prune.wait.wait).await.map_err(failure)?;
-    let work = async {
-        let meter = progress::meter(world, &prune.rate, output);
-        let prune = async { session.prune(&request, &meter).await.map_err(failure) };
-        until_signal(&mut Shutdown::listen()?, prune).await
-    };
-    let pruned = work.await;
-    session.close().await;
-    print_pruned(&pruned?, prune.dry_run, output);
     Ok(())
-}
-
-fn print_pruned(pruned: &Pruned, is_dry_run: bool, output: Output) {
-    let Pruned { kept, removed, freed_bytes, repacked_bytes, .. } = pruned;
-    output.json(&json!({
-        "kept": kept.iter().map(|backup| backup.id.to_string()).collect::<Vec<_>>(),
-        "removed": removed.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "freed_bytes": freed_bytes,
-        "repacked_bytes": repacked_bytes,
-        "dry_run": is_dry_run,
-    }));
-    let [remove, keep, free] = match is_dry_run {
-        true => ["would remove", "would keep", "free"],
-        false => ["removed", "kept", "freed"],
-    };
-    for id in removed {
-        output.line(&format!("{remove} backup {id}"));
-    }
-    let (kept, freed) = (count(kept.len() as u64, "backup"), output::bytes(*freed_bytes));
-    output.line(&format!("{keep} {kept}, and {free} {freed}"));
 }

@@ -30,6 +30,8 @@ pub struct Conditions {
     pub reweighting_helps: bool,
     /// The last good backup of each volume that has ever had one attempted.
     pub backups: BTreeMap<String, BackupAge>,
+    /// The backup that each volume holds which follows a repository.
+    pub standbys: BTreeMap<String, BackupAge>,
     /// All other faults.
     pub findings: Vec<Finding>,
 }
@@ -150,10 +152,15 @@ impl Conditions {
         if cluster.is_leaderless {
             return;
         }
-        for (volume, age) in &self.backups {
-            into.set_labeled(&catalog::BACKUP_AGE, volume, age.seconds);
-            if let Some(limit) = age.max_seconds {
-                into.set_labeled(&catalog::BACKUP_MAX_AGE, volume, limit);
+        for (ages, age_metric, limit_metric) in [
+            (&self.backups, &catalog::BACKUP_AGE, &catalog::BACKUP_MAX_AGE),
+            (&self.standbys, &catalog::STANDBY_AGE, &catalog::STANDBY_MAX_AGE),
+        ] {
+            for (volume, age) in ages {
+                into.set_labeled(age_metric, volume, age.seconds);
+                if let Some(limit) = age.max_seconds {
+                    into.set_labeled(limit_metric, volume, limit);
+                }
             }
         }
         for (state, is_accepted) in [("blocked", false), ("accepted", true)] {

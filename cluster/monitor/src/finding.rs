@@ -127,6 +127,17 @@ pub enum Finding {
         /// The age of the backup, or of the first attempt if none has finished.
         age_seconds: u64,
     },
+    /// A repository or a standby needs attention.
+    Backups {
+        /// The name of the volume.
+        volume: String,
+        /// The repository's path or URL.
+        repository: String,
+        /// The name of its record in the registry.
+        repository_id: String,
+        /// What is wrong.
+        fault: BackupFault,
+    },
     /// An S3 gateway runs, but cannot serve.
     GatewayFailed {
         /// The host and the URL.
@@ -206,4 +217,18 @@ pub enum Lag {
     NoLeader,
     /// It has not applied this many entries that were committed some seconds ago.
     Entries(u64),
+}
+
+/// What is wrong with the backups of a volume, besides their age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BackupFault {
+    /// This number of backups in the repository are damaged.
+    Damaged(u64),
+    /// The last prune has failed, or has not ended.
+    PruneFailed,
+    /// So has the last check.
+    CheckFailed,
+    /// The volume is a standby, and its data is this many seconds old, which is more than allowed.
+    StandbyOverdue(u64),
 }

@@ -1,5 +1,6 @@
 //! The verdict on a cluster, and its problems with their remedies.
 
+mod backups;
 mod copies;
 mod findings;
 mod half_failures;

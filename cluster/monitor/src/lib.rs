@@ -31,7 +31,7 @@ pub use cluster::{
 };
 pub use conditions::{BackupAge, Conditions, JournalLoss, Machine, MissingDisk};
 pub use dashboard::{Access, Dashboard, Identity};
-pub use finding::{DiskFault, Finding, Lag, PathFault};
+pub use finding::{BackupFault, DiskFault, Finding, Lag, PathFault};
 pub use health::{Health, Problem, Verdict};
 pub use http::HttpServer;
 pub use load::Load;

@@ -2,8 +2,11 @@
 
 pub mod check;
 pub mod create;
+mod descent;
+mod held;
+pub(crate) mod internal;
 pub mod mount;
-mod record;
+pub(crate) mod record;
 pub mod restore;
 mod source;
 
@@ -41,11 +44,16 @@ pub async fn until_signal<T>(
     shutdown: &mut Shutdown,
     work: impl Future<Output = Outcome<T>>,
 ) -> Outcome<T> {
+    until(shutdown.requested(), work).await
+}
+
+async fn until<T>(
+    stop: impl Future<Output = ()>,
+    work: impl Future<Output = Outcome<T>>,
+) -> Outcome<T> {
     tokio::select! {
         biased;
-        () = shutdown.requested() => {
-            Err(Failure::new(Kind::Interrupted, "interrupted; the same command continues"))
-        }
+        () = stop => Err(Failure::new(Kind::Interrupted, "interrupted; the same command continues")),
         result = Box::pin(work) => result,
     }
 }

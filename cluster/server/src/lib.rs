@@ -31,4 +31,9 @@ pub mod shell;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::admin::remaining::check_without_coordinator;
+
+    /// Backups and restores without signals, and the cluster's records of them.
+    pub mod backups {
+        pub use crate::backups::internal::*;
+    }
 }

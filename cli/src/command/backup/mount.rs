@@ -49,11 +49,15 @@ pub(super) async fn run(
 
 fn select<'a>(listing: &'a Listing, request: &Mount) -> Outcome<&'a Backup> {
     let has_files = |backup: &&Backup| backup.summary.volume.raw_bytes.is_none();
-    match (&request.backup, &request.volume, listing.backups.iter().rfind(has_files)) {
-        (Some(prefix), ..) => listing.find(prefix).map_err(failure),
-        (None, None, Some(backup)) => Ok(backup),
-        (None, name, _) => newest(listing, name.as_deref()),
+    if let Some(prefix) = &request.backup {
+        return listing.find(prefix).map_err(failure);
     }
+    let last = listing.backups.iter().rfind(has_files).map(|it| it.summary.volume.name.as_str());
+    let newest = newest(listing, request.volume.as_deref().or(last))?;
+    for rival in newest.rivals {
+        tracing::warn!("{} is of another volume that was in use at the same time", title(rival));
+    }
+    Ok(newest.backup)
 }
 
 /// Starts the same command in the background and returns when the mount is ready.

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use backup::{Backup, Listing, Place, Repository};
+use backup::{
+    Backup, Listing, Place, Repository, Summary,
+    internal::{self, Newest},
+};
 use client::{
     failure::{Failure, Outcome},
     format_time,
@@ -40,15 +43,20 @@ pub(super) async fn list(repository: &Repository) -> Outcome<Listing> {
     Ok(listing)
 }
 
-/// The newest backup, of the volume `name` if that is given.
-pub(super) fn newest<'a>(listing: &'a Listing, name: Option<&str>) -> Outcome<&'a Backup> {
-    let is_selected = |it: &&Backup| name.is_none_or(|name| name == it.summary.volume.name);
-    listing.backups.iter().rfind(is_selected).ok_or_else(|| {
-        Failure::usage(match name {
-            Some(name) => format!("there is no backup of volume {name}: see `plumeria backup ls`"),
-            None => "there is no backup yet: `plumeria backup create` makes one".to_owned(),
-        })
-    })
+/// The backup with the newest data, of the volume `name` if that is given.
+pub(super) fn newest<'a>(listing: &'a Listing, name: Option<&str>) -> Outcome<Newest<'a>> {
+    let name = name.or(listing.backups.last().map(|it| it.summary.volume.name.as_str()));
+    let is_selected = |it: &&Backup| name == Some(&it.summary.volume.name);
+    internal::newest(&listing.backups.iter().filter(is_selected).collect::<Vec<_>>()).ok_or_else(
+        || {
+            Failure::usage(match name {
+                Some(name) => {
+                    format!("there is no backup of volume {name}: see `plumeria backup ls`")
+                }
+                None => "there is no backup yet: `plumeria backup create` makes one".to_owned(),
+            })
+        },
+    )
 }
 
 /// The backup in the format of `--json`.
@@ -57,12 +65,17 @@ pub(super) fn describe(Backup { id, summary, .. }: &Backup) -> Value {
         "id": id.to_string(),
         "volume": summary.volume.name,
         "cluster": cluster_of(summary),
+        "lineage": lineage(summary),
         "snapshot": summary.snapshot.name,
         "created": format_time(summary.snapshot.created),
         "raw_bytes": summary.volume.raw_bytes,
         "size_bytes": summary.size_bytes,
         "added_bytes": summary.added_bytes,
     })
+}
+
+pub(super) fn lineage(summary: &Summary) -> String {
+    format!("{:016x}", internal::ancestry(summary).point.lineage)
 }
 
 /// The backup in a sentence.

@@ -1,17 +1,19 @@
 //! `plumeria backup create` and `restore`, which move data between a cluster and a repository.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use backup::{Backup, Created, Listing};
+use backup::{Backup, Created, Listing, internal};
 use blockstore::snapshot::MAIN_VOLUME;
 use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
+    mount_table,
 };
 use monitor::format::time_span;
 use server::{
     backups::{self, failure, restore::Restored},
     dev::embedded::Embedded,
+    internal::backups::Recorder,
     session::snapshots::Target,
 };
 use world::World;
@@ -35,6 +37,14 @@ pub(super) async fn create(
 ) -> Outcome {
     let (client, begun) = (find_client(&request.target)?, world.clock.now());
     let place = place(&request.repository, timeout);
+    if place.directory().is_some_and(|path| is_inside(&client, path)) {
+        return Err(Failure::usage(
+            "the repository is inside the volume, and would be lost with it: choose another place",
+        ));
+    }
+    if is_inside(&client, &request.repository.key_file) {
+        tracing::warn!("the key file is inside the volume: nothing can be restored without a copy");
+    }
     let mut options = backups::create::Options::default();
     options.snapshot = request.snapshot.clone();
     options.is_full = request.full;
@@ -57,12 +67,14 @@ pub(super) async fn create(
     let meter = meter(world, &request.rate, output);
     let created = backups::create::create(&target, &place, &repository, &options, &meter).await;
     drop(meter);
-    let Created { backup, is_incremental, is_resumed, read_bytes, sent_bytes, .. } = created?;
+    let Created { backup, is_incremental, is_resumed, read_bytes, sent_bytes, repaired, .. } =
+        created?;
     let mut json = describe(&backup);
     json["incremental"] = is_incremental.into();
     json["resumed"] = is_resumed.into();
     json["read_bytes"] = read_bytes.into();
     json["sent_bytes"] = sent_bytes.into();
+    json["repaired"] = repaired.iter().map(ToString::to_string).collect();
     output.json(&json);
     if is_resumed {
         output.line("continued an interrupted backup");
@@ -75,7 +87,17 @@ pub(super) async fn create(
         bytes(sent_bytes),
         time_span(world.clock.now().since(begun).as_secs()),
     ));
+    for id in repaired {
+        output.line(&format!("replaced damaged data in backup {id}"));
+    }
     Ok(())
+}
+
+/// Whether `path` lies in a mount of the volume of `client`.
+fn is_inside(client: &Client, path: &Path) -> bool {
+    let mount = path.canonicalize().ok().and_then(|path| mount_table::containing(&path).ok()?);
+    let mounted = mount.and_then(|mount| Client::find(mount.mountpoint).ok());
+    mounted.is_some_and(|it| it.cluster == client.cluster && it.volume() == client.volume())
 }
 
 pub(super) async fn restore(
@@ -89,13 +111,30 @@ pub(super) async fn restore(
     let listing = list(&repository).await?;
     let backup = select(&listing, request)?;
     let restore = async |_| {
-        let client = Client::find(&request.cluster)?.on_volume(Some(MAIN_VOLUME));
-        let target = Target::open(world, client, timeout).await?;
+        let client = Client::find(&request.cluster)?;
+        let main =
+            Target::open(world, client.clone().on_volume(Some(MAIN_VOLUME)), timeout).await?;
         let mut what = backups::restore::Request::new(backup, volume);
         what.overwrite = request.overwrite;
         what.accepts_loss = request.accept_data_loss;
+        what.is_named = request.backup.is_some();
+        what.is_quick = request.quick;
         let meter = meter(world, &request.rate, output);
-        backups::restore::restore(&target.connector, &repository, &listing, &what, &meter).await
+        let restored =
+            backups::restore::restore(&main.connector, &repository, &listing, &what, &meter)
+                .await?;
+        let is_standby = request.max_age.is_some() || (restored.is_repeated && !request.overwrite);
+        if is_standby && restored.written.lost.bytes == 0 {
+            let record = async {
+                let target = Target::open(world, client.on_volume(Some(volume)), timeout).await?;
+                let recorder = Recorder::new(&target, &place(&request.repository, timeout));
+                let time = internal::ancestry(&backup.summary).point.time;
+                recorder.record_standby(repository.id(), time, request.max_age).await
+            };
+            let step = "the restore is finished, but the age of its backup is not recorded";
+            record.await.map_err(|failure: Failure| failure.context(step))?;
+        }
+        Ok(restored)
     };
     let Restored { snapshot, saved, is_incremental, written, .. } =
         Embedded::run_unmounted(world, &request.cluster, restore).await?;
@@ -130,17 +169,17 @@ fn select<'a>(listing: &'a Listing, request: &Restore) -> Outcome<&'a Backup> {
         return listing.find(prefix).map_err(failure);
     }
     // The damaged one may be the newest, and a standby must not silently go back in time.
-    if let Some(id) = listing.unreadable.first() {
+    if let Some(id) = internal::unreadable_that_may_be_newest(listing) {
         let remedy =
             format!("name a backup with --backup, or `plumeria backup prune --remove {id}`");
         return Err(Failure::new(Kind::Damage, format!("backup {id} is unreadable: {remedy}")));
     }
     let names: BTreeSet<&str> = listing.backups.iter().map(|it| &*it.summary.volume.name).collect();
     if request.source_volume.is_some() || names.len() <= 1 {
-        return newest(listing, request.source_volume.as_deref());
+        return Ok(newest(listing, request.source_volume.as_deref())?.backup);
     }
     if names.contains(&*request.volume) {
-        return newest(listing, Some(&request.volume));
+        return Ok(newest(listing, Some(&request.volume))?.backup);
     }
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
     Err(Failure::usage(format!(

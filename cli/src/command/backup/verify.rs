@@ -5,12 +5,16 @@ use std::time::Duration;
 use backup::{Backup, Checked, Repository, Verified};
 use client::failure::Outcome;
 use serde_json::{Value, json};
-use server::backups::{check, failure};
+use server::{
+    backups::{check, failure},
+    internal::backups::Chore,
+};
 use world::World;
 
 use super::{
     damage::{Damaged, damage_found},
     progress::meter,
+    report::Report,
     repository::{describe, open, title},
 };
 use crate::{
@@ -25,22 +29,51 @@ pub(super) async fn run(
     output: Output,
 ) -> Outcome {
     let repository = open(world, &request.repository, timeout).await?;
+    let (cluster, volume) = (request.report.as_deref(), request.volume.as_deref());
+    let report = Report { world, cluster, volume, place: &request.repository, timeout };
+    let work = verify(world, &repository, request, output);
+    match report.run(&repository, Chore::Verify, work, |damaged| *damaged).await? {
+        0 => Ok(()),
+        damaged => {
+            let message = format!(
+                "found damage in {}. Put good copies of the objects back, or run `plumeria backup \
+                 create`, which sends again what the volume still has. `plumeria backup prune \
+                 --remove ID` gives up a backup that stays damaged",
+                count(damaged, "backup")
+            );
+            Err(damage_found(&message, output))
+        }
+    }
+}
+
+/// Prints the result, and returns the number of damaged backups.
+async fn verify(
+    world: &World,
+    repository: &Repository,
+    request: &Verify,
+    output: Output,
+) -> Outcome<u64> {
     let mut only = None;
     if let Some(prefix) = &request.backup {
         only = Some(repository.list().await.and_then(|it| it.find_id(prefix)).map_err(failure)?);
     }
     let meter = meter(world, &request.rate, output);
-    let verified = repository.verify(only, request.data, &meter).await.map_err(failure)?;
+    let verified = match request.data_every {
+        Some(period) => repository.verify_in_turns(period, &meter).await,
+        None => repository.verify(only, request.data, &meter).await,
+    };
+    let verified = verified.map_err(failure)?;
     drop(meter);
     let (mut entries, mut damaged_backups) = (Vec::new(), verified.unreadable.len() as u64);
+    damaged_backups += u64::from(verified.lacks_manifests);
     for (position, Checked { backup, damage, .. }) in verified.backups.iter().enumerate() {
         let (volume, later) = (&backup.summary.volume, &verified.backups[position + 1..]);
         let is_newest = later.iter().all(|it| it.backup.summary.volume.identity != volume.identity);
-        let damaged = Damaged::trace(&repository, backup, damage).await?;
+        let damaged = Damaged::trace(repository, backup, damage).await?;
         damaged.print(output);
         let mut findings = None;
         if request.fsck && is_newest && damage.bytes == 0 && volume.raw_bytes.is_none() {
-            findings = Some(fsck(&repository, backup, output).await?);
+            findings = Some(fsck(repository, backup, output).await?);
         }
         let is_intact = damage.bytes == 0 && findings.as_ref().is_none_or(Vec::is_empty);
         damaged_backups += u64::from(!is_intact);
@@ -52,16 +85,8 @@ pub(super) async fn run(
             entries.push(entry);
         }
     }
-    print_summary(&verified, &entries, damaged_backups == 0, request.data, output);
-    if damaged_backups == 0 {
-        return Ok(());
-    }
-    let message = format!(
-        "found damage in {}. Later backups may share it: put good copies of the objects back, or \
-         run `plumeria backup create --full`",
-        count(damaged_backups, "backup")
-    );
-    Err(damage_found(&message, output))
+    print_summary(&verified, &entries, damaged_backups == 0, request, output);
+    Ok(damaged_backups)
 }
 
 /// Prints and returns the damage of the file system in `backup`.
@@ -84,17 +109,25 @@ fn print_summary(
     verified: &Verified,
     entries: &[Value],
     is_intact: bool,
-    has_read_data: bool,
+    request: &Verify,
     output: Output,
 ) {
-    let Verified { backups, unreadable, damaged_objects, read_bytes, .. } = verified;
+    let Verified { backups, unreadable, damaged_objects, read_bytes, lacks_manifests, .. } =
+        verified;
     output.json(&json!({
         "intact": is_intact,
         "backups": entries,
         "unreadable": unreadable.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "damaged_objects": damaged_objects,
+        "lacks_manifests": lacks_manifests,
         "read_bytes": read_bytes,
     }));
+    if *lacks_manifests {
+        output.line(
+            "the repository has data, but no backup: its folder backups is lost, or the first backup \
+             has not finished",
+        );
+    }
     for id in unreadable {
         output.line(&format!("backup {id}: its manifest is damaged"));
     }
@@ -103,9 +136,15 @@ fn print_summary(
     }
     if is_intact {
         let checked = count(backups.len() as u64, "backup");
-        output.line(&match has_read_data {
-            true => format!("no damage in {checked}; read {}", bytes(*read_bytes)),
-            false => format!("nothing is missing from {checked}; --data also reads the data"),
+        let read = bytes(*read_bytes);
+        output.line(&match request {
+            Verify { data: true, .. } => format!("no damage in {checked}; read {read}"),
+            Verify { data_every: Some(_), .. } => {
+                format!(
+                    "nothing is missing from {checked}, and this run's share of {read} is intact"
+                )
+            }
+            _ => format!("nothing is missing from {checked}; --data also reads the data"),
         });
     }
 }

@@ -1,6 +1,7 @@
 //! The problem and the remedy for each [`Finding`].
 
 use super::{
+    backups::Backups,
     half_failures,
     outage::NO_LEADER_REMEDY,
     problem::{Problem, Verdict, degraded},
@@ -163,21 +164,12 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
         Finding::ScheduleStopped { volume, period, failure } => {
             stopped_schedule(volume, period, failure.as_deref(), cluster)
         }
-        Finding::BackupOverdue { volume, repository, repository_id, age_seconds } => degraded(
-            "backup_overdue",
-            format!(
-                "volume {volume} has had no good backup in {repository} for {}",
-                format::time_span(*age_seconds)
-            ),
-            format!(
-                "see the log of the backup's unit, or run `plumeria backup create {cluster} {} \
-                 --volume {}` where PLUMERIA_BACKUP_KEY_FILE is set; if the repository is no longer \
-                 used, run `plumeria registry delete {cluster} {}`",
-                format::shell_word(repository),
-                format::shell_word(volume),
-                format::shell_word(&format!("/backups/{volume}/{repository_id}"))
-            ),
-        ),
+        Finding::BackupOverdue { volume, repository, repository_id, age_seconds } => {
+            Backups { cluster, volume, repository, repository_id }.overdue(*age_seconds)
+        }
+        Finding::Backups { volume, repository, repository_id, fault } => {
+            Backups { cluster, volume, repository, repository_id }.problem(*fault)
+        }
         Finding::GatewayFailed { name, reason } => degraded(
             "mount_failed",
             format!("the S3 gateway {name} cannot serve: {reason}"),

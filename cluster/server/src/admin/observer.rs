@@ -177,6 +177,7 @@ impl Observer {
         match &contents {
             Ok(contents) => {
                 conditions.backups = backups::ages(&contents.backups);
+                conditions.standbys = backups::standby_ages(&contents.backups);
                 conditions.findings = self.findings(&state, &survey, contents, &conditions).await;
             }
             Err(_) => {

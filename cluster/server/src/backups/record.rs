@@ -1,87 +1,195 @@
-//! The registry's records of a volume's backups, from which their age is monitored.
+//! The registry's records of a volume's backups, from which they are monitored.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use backup::Place;
 use client::failure::Outcome;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
+use super::descent::LastBackup;
 use crate::session::{backup_source::BackupSource, snapshots::Target};
 
 /// A record has at most 1 KiB.
-const MAX_NAME_CHARS: usize = 120;
+const MAX_NAME_BYTES: usize = 200;
 /// The record of a repository that could not be opened, so that its ID is unknown.
 const UNOPENED: &str = "0";
 
-/// Keeps the record of one volume in one repository.
-pub(super) struct Recorder<'a> {
+/// The record of one volume in one repository. Times are in seconds since 1970.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// The repository's URL or path.
+    pub(crate) repository: String,
+    /// The first attempt to make a backup.
+    pub(crate) since: Option<i64>,
+    /// The snapshot of the last good backup.
+    pub(crate) good: Option<i64>,
+    pub(crate) max_age: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last: Option<LastBackup>,
+    /// The number of damaged backups that the last check has found.
+    pub(crate) damaged: u64,
+    /// The chores whose last runs have not succeeded.
+    pub(crate) unfinished: BTreeMap<Chore, Unfinished>,
+    /// Set while the volume follows the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) standby: Option<Standby>,
+}
+
+/// A command that looks after a repository.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Chore {
+    /// `backup prune`.
+    Prune,
+    /// `backup verify`.
+    Verify,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Unfinished {
+    /// The first run after the last successful one. A killed run reports nothing else.
+    pub(crate) since: i64,
+    pub(crate) has_failed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Standby {
+    /// The snapshot of the backup that the volume holds.
+    pub(crate) time: i64,
+    pub(crate) max_age: Option<u64>,
+}
+
+/// Keeps the records of one volume for one place.
+pub struct Recorder<'a> {
     target: &'a Target<'a>,
     source: BackupSource<'a>,
     /// The repository's URL or path.
     name: String,
-    max_age: Option<Duration>,
+}
+
+/// A limit stays until it is changed, and zero ends it.
+fn limit(new: Option<Duration>, old: Option<u64>) -> Option<u64> {
+    new.map(|age| age.as_secs()).or(old).filter(|seconds| *seconds > 0)
 }
 
 impl<'a> Recorder<'a> {
-    pub(super) fn new(target: &'a Target<'a>, name: &str, max_age: Option<Duration>) -> Self {
-        let name = name.chars().take(MAX_NAME_CHARS).collect();
-        Self { target, source: BackupSource::new(target), name, max_age }
+    /// For the volume of `target`.
+    #[must_use]
+    pub fn new(target: &'a Target<'a>, place: &Place) -> Self {
+        let mut name = place.absolute_name().replace(char::is_control, "?");
+        name.truncate(name.floor_char_boundary(MAX_NAME_BYTES));
+        Self { target, source: BackupSource::new(target), name }
     }
 
     /// Starts the age of a repository that cannot be opened, unless it has one. A mistyped command
     /// without a limit on the age leaves no record beside those of working backups.
-    pub(super) async fn record_unopened(&self) -> Outcome {
-        let records = self.source.records().await?;
-        let is_known = records.iter().any(|(id, it)| id != UNOPENED && self.has_name(it));
-        if is_known || (self.max_age.is_none() && !records.is_empty()) {
+    pub(super) async fn record_unopened(&self, max_age: Option<Duration>) -> Outcome {
+        let mut records = self.records().await?;
+        records.retain(|_, record| record.since.is_some());
+        let is_known = records.iter().any(|(id, it)| id != UNOPENED && it.repository == self.name);
+        if is_known || (max_age.is_none() && !records.is_empty()) {
             return Ok(());
         }
-        self.update(UNOPENED, records.get(UNOPENED), |good| good).await
+        self.update(UNOPENED, |record| self.start_age(record, max_age)).await
     }
 
     /// Starts the age of the repository `id`, unless it has one. Continues that of the attempts that
-    /// could not open it, whose path may have been wrong.
-    pub(super) async fn record_start(&self, id: &str) -> Outcome {
-        let records = self.source.records().await?;
-        let own = records.get(id);
-        let unopened = records.get(UNOPENED).filter(|it| own.is_none() || self.has_name(it));
-        if let Some(unopened) = unopened {
-            if own.is_none() {
-                self.source.set_record(id, unopened).await?;
+    /// could not open it, whose path may have been wrong. Returns the volume's last backup there.
+    pub(super) async fn record_start(
+        &self,
+        id: &str,
+        max_age: Option<Duration>,
+    ) -> Outcome<Option<LastBackup>> {
+        let records = self.records().await?;
+        let own = records.get(id).filter(|it| it.since.is_some());
+        let unopened =
+            records.get(UNOPENED).filter(|it| own.is_none() || it.repository == self.name);
+        let start = |record: &mut Record| {
+            if let Some(unopened) = unopened.filter(|_| own.is_none()) {
+                (record.since, record.max_age) = (unopened.since, unopened.max_age);
             }
+            self.start_age(record, max_age);
+        };
+        self.update(id, start).await?;
+        if unopened.is_some() {
             self.source.delete_record(UNOPENED).await?;
         }
-        self.update(id, own.or(unopened), |good| good).await
+        Ok(own.and_then(|own| own.last.clone().or(own.good.map(LastBackup::At))))
+    }
+
+    fn start_age(&self, record: &mut Record, max_age: Option<Duration>) {
+        record.since.get_or_insert(self.now());
+        record.max_age = limit(max_age, record.max_age);
     }
 
     /// Records a finished backup of a snapshot that was taken at `time`. One that the user has
     /// chosen may be old, and does not make the last good backup older.
-    pub(super) async fn record_success(&self, id: &str, time: i64, is_chosen: bool) -> Outcome {
-        let records = self.source.records().await?;
-        self.update(id, records.get(id), |good| good.filter(|_| is_chosen).max(Some(time))).await
-    }
-
-    fn has_name(&self, record: &Value) -> bool {
-        record["repository"].as_str() == Some(&self.name)
-    }
-
-    /// `good` maps the time of the last good backup to the new one.
-    async fn update(
+    pub(super) async fn record_success(
         &self,
         id: &str,
-        old: Option<&Value>,
-        good: impl FnOnce(Option<i64>) -> Option<i64>,
+        (time, is_chosen): (i64, bool),
+        last: Option<LastBackup>,
     ) -> Outcome {
-        let old = old.cloned().unwrap_or_default();
-        let max_age = self.max_age.map(|age| age.as_secs()).or(old["max_age"].as_u64());
-        let new = json!({
-            "repository": self.name,
-            "since": old["since"].as_i64().unwrap_or(self.target.world.clock.wall().seconds),
-            "good": good(old["good"].as_i64()),
-            "max_age": max_age.filter(|seconds| *seconds > 0),
-        });
+        let finish = |record: &mut Record| {
+            record.good = record.good.filter(|_| is_chosen).max(Some(time));
+            if last.is_some() {
+                // A volume with changes of its own is no standby.
+                (record.last, record.standby) = (last, None);
+            }
+        };
+        self.update(id, finish).await
+    }
+
+    /// Records that the volume holds a backup of `time` from the repository `id`.
+    pub async fn record_standby(&self, id: &str, time: i64, max_age: Option<Duration>) -> Outcome {
+        let follow = |record: &mut Record| {
+            let max_age = limit(max_age, record.standby.and_then(|it| it.max_age));
+            record.standby = Some(Standby { time, max_age });
+        };
+        self.update(id, follow).await
+    }
+
+    /// Records that `chore` begins on the repository `id`.
+    pub async fn record_chore_start(&self, id: &str, chore: Chore) -> Outcome {
+        let begun = Unfinished { since: self.now(), has_failed: false };
+        self.update(id, |record| _ = record.unfinished.entry(chore).or_insert(begun)).await
+    }
+
+    /// Records that `chore` has failed.
+    pub async fn record_chore_failure(&self, id: &str, chore: Chore) -> Outcome {
+        let failed = Unfinished { since: self.now(), has_failed: true };
+        self.update(id, |it| it.unfinished.entry(chore).or_insert(failed).has_failed = true).await
+    }
+
+    /// Records that `chore` has ended, and has found this number of damaged backups. Only a check
+    /// shows that earlier damage is gone.
+    pub async fn record_chore_end(&self, id: &str, chore: Chore, damaged: u64) -> Outcome {
+        let end = |record: &mut Record| {
+            record.unfinished.remove(&chore);
+            if chore == Chore::Verify || record.damaged == 0 {
+                record.damaged = damaged;
+            }
+        };
+        self.update(id, end).await
+    }
+
+    fn now(&self) -> i64 {
+        self.target.world.clock.wall().seconds
+    }
+
+    async fn records(&self) -> Outcome<BTreeMap<String, Record>> {
+        let parse = |(id, value)| (id, serde_json::from_value(value).unwrap_or_default());
+        Ok(self.source.records().await?.into_iter().map(parse).collect())
+    }
+
+    async fn update(&self, id: &str, change: impl FnOnce(&mut Record)) -> Outcome {
+        let old = self.records().await?.remove(id).unwrap_or_default();
+        let mut new = Record { repository: self.name.clone(), ..old.clone() };
+        change(&mut new);
         if new == old {
             return Ok(());
         }
-        self.source.set_record(id, &new).await
+        self.source.set_record(id, &serde_json::json!(new)).await
     }
 }

@@ -1,6 +1,6 @@
 //! The snapshots of a volume, as a backup reads them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use backup::{Error, SnapshotInfo, Source};
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use client::{
     Connector,
     failure::{Failure, Kind, Outcome},
+    internal::History,
 };
 use futures_util::{
     StreamExt as _,
@@ -22,55 +23,55 @@ use futures_util::{
 use super::volume_error;
 
 /// How a repository names `snapshot`.
-pub(super) async fn describe(connector: &Connector, snapshot: &Snapshot) -> Outcome<SnapshotInfo> {
-    let identity = connector.snapshot_identity(snapshot).await?;
-    Ok(SnapshotInfo::new(snapshot.name.clone(), identity, snapshot.created))
+pub(super) fn describe(history: History, snapshot: &Snapshot) -> SnapshotInfo {
+    SnapshotInfo::new(snapshot.name.clone(), history.identify(snapshot), snapshot.created)
 }
 
-/// The complete snapshots of the connector's volume whose names are `wanted`, by their identities.
-pub(super) async fn by_identity(
-    connector: &Connector,
-    wanted: impl Fn(&str) -> bool,
-) -> Outcome<BTreeMap<String, Snapshot>> {
-    let (catalog, mut found) = (connector.catalog().await?, BTreeMap::new());
-    for snapshot in catalog.snapshots(connector.volume().handle) {
-        if snapshot.is_complete && wanted(&snapshot.name) {
-            found.insert(connector.snapshot_identity(snapshot).await?, snapshot.clone());
-        }
-    }
-    Ok(found)
+/// The one of `snapshots` that `info` names, if the cluster has lost nothing since.
+pub(super) fn find<'a>(
+    snapshots: &'a [Snapshot],
+    history: History,
+    info: &SnapshotInfo,
+) -> Option<&'a Snapshot> {
+    let found = snapshots.iter().find(|it| it.is_complete && it.name == info.name)?;
+    (describe(history, found) == *info).then_some(found)
 }
 
 /// The snapshots that one backup uses.
 pub(super) struct Snapshots {
     connector: Connector,
-    /// By identity.
-    open: BTreeMap<String, (Snapshot, Arc<dyn VirtualDisk>)>,
+    history: History,
+    open: Vec<(Snapshot, Arc<dyn VirtualDisk>)>,
 }
 
 impl Snapshots {
     pub(super) async fn open(
         connector: &Connector,
-        snapshots: BTreeMap<String, Snapshot>,
+        history: History,
+        snapshots: Vec<Snapshot>,
     ) -> Outcome<Self> {
-        let mut open = BTreeMap::new();
-        for (identity, snapshot) in snapshots {
+        let mut open = Vec::new();
+        for snapshot in snapshots {
             let disk = connector.open_snapshot_disk(&snapshot).await?;
-            open.insert(identity, (snapshot, disk));
+            open.push((snapshot, disk));
         }
-        Ok(Self { connector: connector.clone(), open })
+        Ok(Self { connector: connector.clone(), history, open })
     }
 
     fn find(&self, info: &SnapshotInfo) -> Result<&(Snapshot, Arc<dyn VirtualDisk>), Error> {
         let missing = || Error::Volume(format!("there is no snapshot {}", info.name).into());
-        self.open.get(&info.identity).ok_or_else(missing)
+        self.open.iter().find(|(it, _)| describe(self.history, it) == *info).ok_or_else(missing)
     }
 }
 
 #[async_trait]
 impl Source for Snapshots {
     fn has_snapshot(&self, snapshot: &SnapshotInfo) -> bool {
-        self.open.contains_key(&snapshot.identity)
+        self.find(snapshot).is_ok()
+    }
+
+    async fn confirm(&self) -> Result<(), Error> {
+        self.history.confirm(&self.connector).await.map_err(volume_error)
     }
 
     async fn changes(

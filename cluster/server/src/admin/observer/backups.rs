@@ -1,21 +1,24 @@
-//! Reads the age of each volume's last good backup from the registry.
+//! Reads the state of each volume's backups from the registry.
 
 use std::collections::BTreeMap;
 
 use client::VolumeRef;
 use futures_util::future::try_join_all;
-use monitor::{BackupAge, Finding};
+use monitor::{BackupAge, BackupFault, Finding};
 use nodes::{Catalog, Error};
-use serde_json::Value;
+
+use crate::backups::record::{self, Chore};
+
+/// How long a prune or a check may go without an end, unless backups may be older than that.
+const MAX_CHORE_SECONDS: u64 = 26 * 3600;
 
 /// The record of one volume in one repository.
 pub(super) struct Record {
     volume: String,
     repository_id: String,
-    repository: String,
-    /// The age of the snapshot of the last finished backup, or else of the first attempt.
-    age_seconds: u64,
-    max_age_seconds: Option<u64>,
+    content: record::Record,
+    /// When it was read, in seconds since 1970.
+    now: i64,
 }
 
 /// Reads the records of those `volumes` that have any. `now` is in seconds since 1970.
@@ -36,36 +39,81 @@ pub(super) async fn read(
 
 async fn read_volume(catalog: &Catalog, volume: String, now: i64) -> Result<Vec<Record>, Error> {
     let records = catalog.backup_records(&volume).await?;
-    Ok(records.into_iter().filter_map(|(id, record)| parse(&volume, id, &record, now)).collect())
+    let parse = |(repository_id, value)| {
+        let content = serde_json::from_value(value).ok()?;
+        Some(Record { volume: volume.clone(), repository_id, content, now })
+    };
+    Ok(records.into_iter().filter_map(parse).collect())
 }
 
-fn parse(volume: &str, repository_id: String, record: &Value, now: i64) -> Option<Record> {
-    let time = record["good"].as_i64().or_else(|| record["since"].as_i64())?;
-    Some(Record {
-        volume: volume.to_owned(),
-        repository_id,
-        repository: record["repository"].as_str()?.to_owned(),
-        age_seconds: now.saturating_sub(time).max(0).unsigned_abs(),
-        max_age_seconds: record["max_age"].as_u64(),
-    })
+/// An age and its limit, in seconds.
+type Age = (u64, Option<u64>);
+
+impl Record {
+    fn since(&self, time: i64) -> u64 {
+        self.now.saturating_sub(time).max(0).unsigned_abs()
+    }
+
+    /// The age of the snapshot of the last finished backup, or else of the first attempt.
+    fn backup_age(&self) -> Option<Age> {
+        Some((self.since(self.content.good.or(self.content.since)?), self.content.max_age))
+    }
+
+    fn standby_age(&self) -> Option<Age> {
+        self.content.standby.map(|it| (self.since(it.time), it.max_age))
+    }
+
+    /// Without a limit, nothing is overdue: a backup may have been made once, by hand.
+    fn findings(&self) -> Vec<Finding> {
+        let overdue = |age: Option<Age>| age.filter(|(age, max)| max.is_some_and(|max| *age > max));
+        let (volume, repository, repository_id) =
+            (&self.volume, &self.content.repository, &self.repository_id);
+        let max_chore = self.content.max_age.unwrap_or(0).max(MAX_CHORE_SECONDS);
+        let chores = self.content.unfinished.iter();
+        let failed = chores.filter(|(_, it)| it.has_failed || self.since(it.since) > max_chore);
+        let failed = failed.map(|(chore, _)| match chore {
+            Chore::Prune => BackupFault::PruneFailed,
+            Chore::Verify => BackupFault::CheckFailed,
+        });
+        let damaged = Some(self.content.damaged).filter(|it| *it > 0).map(BackupFault::Damaged);
+        let standby = overdue(self.standby_age()).map(|(age, _)| BackupFault::StandbyOverdue(age));
+        let describe = |fault| Finding::Backups {
+            volume: volume.clone(),
+            repository: repository.clone(),
+            repository_id: repository_id.clone(),
+            fault,
+        };
+        let backup = overdue(self.backup_age()).map(|(age_seconds, _)| Finding::BackupOverdue {
+            volume: volume.clone(),
+            repository: repository.clone(),
+            repository_id: repository_id.clone(),
+            age_seconds,
+        });
+        backup
+            .into_iter()
+            .chain(damaged.into_iter().chain(failed).chain(standby).map(describe))
+            .collect()
+    }
 }
 
 /// For each volume, the figures of the repository with its oldest backup.
 pub(super) fn ages(records: &[Record]) -> BTreeMap<String, BackupAge> {
-    let mut sorted: Vec<&Record> = records.iter().collect();
-    sorted.sort_by_key(|record| record.age_seconds);
-    let age = |it: &Record| (it.volume.clone(), BackupAge::new(it.age_seconds, it.max_age_seconds));
-    sorted.into_iter().map(age).collect()
+    oldest(records, Record::backup_age)
 }
 
-/// A backup without a limit on its age is never overdue: it may have been made once, by hand.
+/// The same for the backups that standbys hold.
+pub(super) fn standby_ages(records: &[Record]) -> BTreeMap<String, BackupAge> {
+    oldest(records, Record::standby_age)
+}
+
+fn oldest(records: &[Record], age: fn(&Record) -> Option<Age>) -> BTreeMap<String, BackupAge> {
+    let mut ages: Vec<_> = records.iter().filter_map(|it| Some((age(it)?, &it.volume))).collect();
+    ages.sort_unstable();
+    ages.into_iter()
+        .map(|((age, max), volume)| (volume.clone(), BackupAge::new(age, max)))
+        .collect()
+}
+
 pub(super) fn findings(records: &[Record]) -> Vec<Finding> {
-    let is_overdue = |it: &&Record| it.max_age_seconds.is_some_and(|limit| it.age_seconds > limit);
-    let finding = |record: &Record| Finding::BackupOverdue {
-        volume: record.volume.clone(),
-        repository: record.repository.clone(),
-        repository_id: record.repository_id.clone(),
-        age_seconds: record.age_seconds,
-    };
-    records.iter().filter(is_overdue).map(finding).collect()
+    records.iter().flat_map(Record::findings).collect()
 }

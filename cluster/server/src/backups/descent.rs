@@ -1,0 +1,109 @@
+//! Finds the backup that a snapshot has grown from.
+//!
+//! All evidence is in the cluster, so it returns to an old image together with the data: the
+//! snapshots of backups, the record of the last one, and the volume's record of its last restore.
+//! None counts after an accepted loss, which may have mixed older data in.
+
+use backup::{
+    Backup, Origin,
+    internal::{Descent, Point, ancestry},
+};
+use blockstore::snapshot::Snapshot;
+use client::{
+    Connector,
+    failure::Outcome,
+    internal::{
+        History,
+        restore::{self, Earlier, Record},
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::{held::note_of, source};
+
+/// The last backup that a volume has made in a repository.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LastBackup {
+    /// Its state, with the identity of the volume and the cluster's history at that time.
+    Known {
+        /// The state.
+        point: Point,
+        /// The identity.
+        volume: String,
+        /// The history.
+        history: String,
+    },
+    /// Release 0.3.0 has recorded only the time of its snapshot.
+    At(i64),
+}
+
+/// What is known when a backup begins.
+pub(super) struct Evidence<'a> {
+    pub(super) connector: &'a Connector,
+    pub(super) history: History,
+    pub(super) volume: &'a Origin,
+    pub(super) backups: &'a [Backup],
+    /// The volume's snapshots.
+    pub(super) snapshots: &'a [Snapshot],
+    pub(super) last: Option<&'a LastBackup>,
+}
+
+impl Evidence<'_> {
+    pub(super) async fn descent_of(&self, snapshot: &Snapshot) -> Outcome<Descent> {
+        let earlier = Earlier::read(self.connector).await?;
+        let revision = |record: &Record| {
+            let taken = earlier.snapshots.iter().find(|it| it.record.label == record.label);
+            let recorded = record.evidence.as_ref().map(|it| it.revision);
+            recorded.or(taken.map(|it| it.snapshot.id)).unwrap_or(0)
+        };
+        // The backups of the volume between the restores before and after the snapshot.
+        let before = restore::record_of(self.connector, snapshot).await?;
+        let start = before.as_ref().map_or(0, revision);
+        let end = earlier.record.as_ref().map(revision).filter(|it| *it >= snapshot.id);
+        let is_between =
+            |step: u32| (start == 0 || step > start) && end.is_none_or(|end| step <= end);
+        if let Some((_, point)) = self.own_points().filter(|(step, _)| is_between(*step)).max() {
+            return Ok(Descent::Own(point));
+        }
+        let is_valid = |it: &Record| match it.evidence {
+            Some(_) => it.is_from(self.history),
+            None => self.history.is_first(),
+        };
+        let Some(record) = before.filter(is_valid) else { return Ok(Descent::Unknown) };
+        let Some(note) = note_of(&record, self.backups) else { return Ok(Descent::Unknown) };
+        let base = earlier.snapshots.iter().rfind(|it| it.record.label == record.label);
+        Ok(match base {
+            // A backup of what is left must not make the whole ones expire.
+            _ if !note.is_whole => Descent::Unknown,
+            Some(base)
+                if restore::has_same_files(self.connector, &base.snapshot, snapshot).await? =>
+            {
+                Descent::Unchanged(note.ancestry)
+            }
+            _ => Descent::Restored(note.ancestry),
+        })
+    }
+
+    /// The states that this volume has backed up, each with the number of its snapshot.
+    fn own_points(&self) -> impl Iterator<Item = (u32, Point)> {
+        let recorded = match self.last {
+            Some(LastBackup::Known { point, volume, history })
+                if *volume == self.volume.identity && *history == self.history.to_string() =>
+            {
+                Some((point.step, *point))
+            }
+            _ => None,
+        };
+        let own =
+            self.backups.iter().filter(|it| it.summary.volume.identity == self.volume.identity);
+        let proven = own.filter_map(|Backup { summary, .. }| {
+            let point = Some(ancestry(summary)).filter(|it| !it.is_copy)?.point;
+            let is_recorded =
+                self.history.is_first() && self.last == Some(&LastBackup::At(point.time));
+            let snapshot = source::find(self.snapshots, self.history, &summary.snapshot);
+            Some((snapshot.map(|it| it.id).or(is_recorded.then_some(point.step))?, point))
+        });
+        proven.chain(recorded)
+    }
+}

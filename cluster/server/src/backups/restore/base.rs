@@ -1,0 +1,106 @@
+//! Finds out what a volume holds already, so that a restore writes only the rest.
+
+use std::sync::Arc;
+
+use backup::{
+    Backup, BackupId, Error, Listing, Meter, Repository, TargetState,
+    internal::{Candidate, differences},
+};
+use blockstore::{BLOCK, Offset, VirtualDisk, changes::Granularity};
+use client::{
+    Connector,
+    failure::Outcome,
+    internal::{
+        History,
+        restore::{self, Earlier, Restored},
+    },
+    restore::Restore,
+};
+use fs::layout::geometry::is_data_page;
+
+use crate::backups::{failure, held::note_of};
+
+/// The snapshot of the last restore, and the backup that it is known to equal.
+pub(super) struct Base {
+    pub(super) restored: Restored,
+    pub(super) backup: Backup,
+}
+
+impl Base {
+    /// Returns `None` unless that restore was whole, and the cluster has accepted no loss since.
+    pub(super) async fn find(
+        volume: &Connector,
+        (repository, listing): (&Repository, &Listing),
+        earlier: &Earlier,
+    ) -> Outcome<Option<Self>> {
+        let history = History::read(volume).await?;
+        let find = || {
+            earlier.record.as_ref().filter(|live| live.done_below.is_none())?;
+            let restored = earlier.snapshots.last().filter(|it| it.record.done_below.is_none())?;
+            let note = note_of(&restored.record, &listing.backups)?;
+            let backup =
+                listing.backups.iter().find(|it| Some(it.id) == BackupId::parse(&note.backup))?;
+            let is_trusted = note.is_whole && restored.record.is_from(history);
+            is_trusted.then(|| Self { restored: restored.clone(), backup: backup.clone() })
+        };
+        let Some(base) = find() else { return Ok(None) };
+        match repository.open_disk(&base.backup).await {
+            Err(Error::Damaged(_) | Error::Removed(_)) => Ok(None),
+            opened => opened.map(|_| Some(base)).map_err(failure),
+        }
+    }
+
+    /// Reads the snapshot, and returns whether it still equals the backup.
+    pub(super) async fn is_intact(
+        &self,
+        volume: &Connector,
+        repository: &Repository,
+        meter: &Meter,
+    ) -> Outcome<bool> {
+        let snapshot = &self.restored.snapshot;
+        let disk: Arc<dyn VirtualDisk> = volume.open_snapshot_disk(snapshot).await?;
+        let listed = match volume.list_changes(None, snapshot, Granularity::Block).await {
+            Ok(changes) => changes.into_sorted().await?,
+            // The superblock is lost. If the cluster has failed instead, so does the next step.
+            Err(_) => return Ok(false),
+        };
+        let stored =
+            listed.iter().filter(|it| it.is_stored).map(|it| it.offset..it.end()).collect();
+        let is_converted: fn(u64) -> bool = match volume.volume().size {
+            Some(_) => |_| false,
+            None => |offset| !is_data_page(Offset(offset)),
+        };
+        let candidate = Candidate { disk, stored, is_converted };
+        match differences(repository, &self.backup, candidate, meter).await {
+            Err(Error::Removed(_)) => Ok(false),
+            found => Ok(found.map_err(failure)?.is_empty()),
+        }
+    }
+}
+
+/// What the volume of `restore` holds. Without a `base`, its blocks are compared with `backup`.
+pub(super) async fn survey(
+    restore: &Restore,
+    base: Option<Base>,
+    (repository, backup): (&Repository, &Backup),
+    meter: &Meter,
+) -> Outcome<TargetState> {
+    let mut state = TargetState::default();
+    let previous = restore.previous().map(|(_, snapshot)| snapshot.id);
+    if let Some(base) = base.filter(|it| previous == Some(it.restored.snapshot.id)) {
+        state.differences = restore.differences(Some(&base.restored.snapshot)).await?;
+        state.base = Some(base.backup);
+        return Ok(state);
+    }
+    state.differences = restore.differences(None).await?;
+    // A new file system has only the block with the mark.
+    let empty_end = if restore.volume().size.is_some() { 0 } else { BLOCK };
+    if state.differences.last().is_some_and(|last| last.end > empty_end) {
+        let (disk, stored) = (restore::disk(restore), std::mem::take(&mut state.differences));
+        let candidate = Candidate { disk, stored, is_converted: |_| false };
+        state.differences =
+            differences(repository, backup, candidate, meter).await.map_err(failure)?;
+        state.base = Some(backup.clone());
+    }
+    Ok(state)
+}

@@ -1,0 +1,169 @@
+//! The steps of a restore, from the operator's request to the last snapshot.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use backup::{Error, Listing, Meter, Repository, Target};
+use blockstore::Offset;
+use bytes::Bytes;
+use client::{
+    Connector, VolumeRef,
+    failure::{Failure, Kind, Outcome},
+    internal::restore::{self as internal, Earlier},
+    restore::{Restore, RestoreRequest, RestoreStart},
+};
+use futures_util::future::BoxFuture;
+use tokio::sync::RwLock;
+
+use super::{
+    Request, Restored,
+    base::{self, Base},
+};
+use crate::backups::{
+    failure,
+    held::{self, PARTIAL, note_for, note_of},
+    until, volume_error,
+};
+
+/// A restore that tasks share. Taking it back waits for those that are being cancelled.
+struct Shared(RwLock<Option<Box<Restore>>>);
+
+fn ended() -> Error {
+    Error::Volume("the restore has ended".into())
+}
+
+#[async_trait]
+impl Target for Shared {
+    async fn write(&self, offset: u64, pages: Bytes) -> Result<(), Error> {
+        let restore = self.0.read().await;
+        let restore = restore.as_ref().ok_or_else(ended)?;
+        restore.write(Offset(offset), pages).await.map_err(volume_error)
+    }
+
+    async fn discard(&self, offset: u64, length: u64) -> Result<(), Error> {
+        let restore = self.0.read().await;
+        let restore = restore.as_ref().ok_or_else(ended)?;
+        restore.discard(Offset(offset), length).await.map_err(volume_error)
+    }
+
+    /// The next restore relies on what it reads, and not on a record.
+    async fn save_progress(&self, _: u64) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// As [`super::restore`], and ends early when `stop` does.
+#[world::internal::compile_once]
+pub async fn run(
+    connector: &Connector,
+    source: (&Repository, &Listing),
+    request: &Request<'_>,
+    meter: &Meter,
+    stop: BoxFuture<'_, ()>,
+) -> Outcome<Restored> {
+    let (Request { backup, volume, overwrite, .. }, (repository, listing)) = (request, source);
+    let mut stop = stop;
+    let (earlier, base) = until(&mut stop, prepare(connector, source, request, meter)).await?;
+    let label = match base.as_ref().filter(|it| it.backup.id == backup.id) {
+        Some(same) => same.restored.record.label.clone(),
+        None => backup.id.to_string(),
+    };
+    let begin = RestoreRequest::new(volume, backup.summary.volume.raw_bytes, &label);
+    let note = note_for(backup, true).encode();
+    let begin = internal::with_note(begin.overwrite(*overwrite), note, base.is_none());
+    let (previous, written) = (earlier.snapshots.last(), backup::Restored::default());
+    let is_repeated = previous.is_some();
+    let restore = match connector.begin_restore(&begin).await? {
+        RestoreStart::Started(restore) => restore,
+        RestoreStart::UpToDate(snapshot) => {
+            let snapshot = snapshot.name;
+            return Ok(Restored {
+                snapshot,
+                saved: None,
+                is_incremental: true,
+                is_repeated,
+                written,
+            });
+        }
+    };
+    let saved = restore.saved().map(|snapshot| snapshot.name.clone());
+    let way_back = saved.clone().or(previous.map(|it| it.snapshot.name.clone()));
+    let shared = Arc::new(Shared(RwLock::new(Some(restore))));
+    let write = async {
+        let mut state = {
+            let restore = shared.0.read().await;
+            let restore = restore.as_ref().ok_or_else(|| failure(ended()))?;
+            base::survey(restore, base, (repository, backup), meter).await?
+        };
+        state.accepts_loss = request.accepts_loss;
+        let has_base = state.base.is_some();
+        let written =
+            repository.restore(backup, state, shared.clone(), meter).await.map_err(failure)?;
+        Ok((
+            has_base && (is_repeated || written.written_bytes < backup.summary.size_bytes),
+            written,
+        ))
+    };
+    let written = until(stop, write).await;
+
+    let taken = shared.0.write().await.take();
+    let mut restore = taken.ok_or_else(|| failure(ended()))?;
+    let finish = async {
+        let (is_incremental, written) = written?;
+        let note = note_for(backup, written.lost.bytes == 0);
+        if !note.is_whole {
+            internal::relabel(&mut restore, format!("{}{PARTIAL}", backup.id), note.encode());
+        }
+        // Only a whole copy of the same or a later state replaces an earlier restore.
+        let kept = internal::keep_snapshots(&mut restore, |it| {
+            let old = note_of(&it.record, &listing.backups);
+            !(note.is_whole
+                && old.is_some_and(|old| note.ancestry.descends_from(old.ancestry.point)))
+        });
+        let is_previous = |id| previous.is_some_and(|it| it.snapshot.id == id);
+        let saved = saved.or(kept.into_iter().find(|it| is_previous(it.id)).map(|it| it.name));
+        let snapshot = restore.finish().await?.name;
+        Ok(Restored { snapshot, saved, is_incremental, is_repeated, written })
+    };
+    let result: Outcome<Restored> = finish.await;
+    restore.close().await;
+    result.map_err(|failure| unfinished(&failure, volume, way_back.as_deref()))
+}
+
+/// The steps that leave the volume usable.
+async fn prepare(
+    connector: &Connector,
+    source: (&Repository, &Listing),
+    request: &Request<'_>,
+    meter: &Meter,
+) -> Outcome<(Earlier, Option<Base>)> {
+    let (repository, listing) = source;
+    // A damaged manifest must not leave the volume half restored.
+    repository.open_disk(request.backup).await.map_err(failure)?;
+    let Ok(volume) = VolumeRef::find(&*connector.catalog().await?, request.volume) else {
+        return held::check(request, None, listing).map(|()| (Earlier::default(), None));
+    };
+    let volume = connector.clone().with_volume(volume);
+    let earlier = Earlier::read(&volume).await?;
+    held::check(request, held::held(&earlier, &listing.backups).as_ref(), listing)?;
+    let base = if request.overwrite { None } else { Base::find(&volume, source, &earlier).await? };
+    let Some(base) = base else { return Ok((earlier, None)) };
+    if request.is_quick || base.is_intact(&volume, repository, meter).await? {
+        return Ok((earlier, Some(base)));
+    }
+    let snapshot = &base.restored.snapshot.name;
+    tracing::warn!("snapshot {snapshot} or its backup is damaged; comparing all of the volume");
+    Ok((earlier, None))
+}
+
+/// Adds what the user can do with a half-restored volume.
+fn unfinished(failure: &Failure, volume: &str, snapshot: Option<&str>) -> Failure {
+    let mut message = format!("{failure:#}. Volume {volume} is unusable until a restore finishes");
+    if let Some(snapshot) = snapshot {
+        message += &format!(", or until `plumeria snapshot revert` returns it to {snapshot}");
+    }
+    if failure.kind == Kind::Damage {
+        message += ". --accept-data-loss restores all that is intact";
+    }
+    Failure::new(failure.kind, message)
+}
