@@ -24,6 +24,10 @@ pub(super) const INTERRUPTED_RESTORES: &str = "restores killed";
 pub(super) const CONTINUED_BACKUPS: &str = "backups continued from a checkpoint";
 pub(super) const REPACKING_PRUNES: &str = "prunes that repacked";
 pub(super) const LOST_REPOSITORY_LOCKS: &str = "repository locks lost";
+pub(super) const REPAIRED_BACKUPS: &str = "repaired backups";
+pub(super) const ROTTEN_VOLUMES: &str = "files that rotted in all copies";
+pub(super) const ACCEPTED_ROLLBACKS: &str = "accepted rollbacks of all servers";
+pub(super) const CLUSTER_ROLLBACKS: &str = "rollbacks of the whole cluster";
 pub(super) const MAINTENANCES: &str = "servers switched off for maintenance";
 pub(super) const WEIGHT_CHANGES: &str = "weights or disk sizes changed";
 pub(super) const RATE_CHANGES: &str = "rates of repair and scrub changed";
@@ -73,6 +77,10 @@ pub const EVENTS: &[&str] = &[
     CONTINUED_BACKUPS,
     REPACKING_PRUNES,
     LOST_REPOSITORY_LOCKS,
+    REPAIRED_BACKUPS,
+    ROTTEN_VOLUMES,
+    ACCEPTED_ROLLBACKS,
+    CLUSTER_ROLLBACKS,
     MAINTENANCES,
     WEIGHT_CHANGES,
     RATE_CHANGES,

@@ -2,6 +2,7 @@
 
 mod backups;
 mod clients;
+mod drill;
 mod finish;
 mod half_failure;
 mod nemesis;
@@ -310,6 +311,9 @@ impl Schedule {
         }
         self.heal()?;
         self.finish()?;
+        if self.features.has_backups {
+            drill::run(self)?;
+        }
         if self.is_too_quiet() {
             let kinds = self.all_faults().len();
             return Err(Error::Tame { seed: self.seed, events: self.steps, kinds });

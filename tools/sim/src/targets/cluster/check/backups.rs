@@ -7,3 +7,4 @@ pub(in crate::targets::cluster) const INTACT: &str = "R4 a listed backup equals 
 pub(in crate::targets::cluster) const RETAINED: &str = "R5 only the retention removes a backup";
 pub(in crate::targets::cluster) const USABLE: &str = "R6 no failed command blocks a repository";
 pub(in crate::targets::cluster) const SYNCED: &str = "F1 what was synced after a restore survives";
+pub(in crate::targets::cluster) const DESCENT: &str = "R7 a standby follows only its own data";

@@ -21,7 +21,7 @@ use fs::{Caller, path};
 use parking_lot::Mutex;
 use world::World;
 
-use self::image::Image;
+pub(super) use self::image::Image;
 use super::Schedule;
 use crate::{
     runtime::{executor::MachineId, rng::Rng},

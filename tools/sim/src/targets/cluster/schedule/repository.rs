@@ -184,8 +184,8 @@ impl Site {
         let listed = || verified.backups.iter().map(|checked| &checked.backup);
         let is_lost = |backup: &&Backup| {
             let is_newer = |it: &&Backup| {
-                it.summary.volume == backup.summary.volume
-                    && it.summary.sequence >= backup.summary.sequence
+                let order = |it: &Backup| (it.summary.snapshot.created, it.summary.sequence);
+                it.summary.volume == backup.summary.volume && order(it) >= order(backup)
             };
             listed().all(|it| it.id != backup.id)
                 && listed().filter(is_newer).count() < self.keep_last as usize

@@ -6,6 +6,8 @@ use std::{
     sync::Arc,
 };
 
+use async_trait::async_trait;
+use backup::{Backup, Meter, Repository, Target, TargetState};
 use blockstore::{
     BLOCK, Durability, Fence, Offset, PAGE, SECTOR, VirtualDisk, changes::Granularity,
     snapshot::Snapshot, testing::MemoryDisk,
@@ -16,6 +18,7 @@ use fs::layout::{
     geometry::Block,
     version::{Version, read_header, write_header},
 };
+use parking_lot::Mutex;
 
 /// A restore sees the grants of an image raised by this much, as if they came from an older cluster.
 const FOREIGN_GRANTS: u64 = 1 << 62;
@@ -24,11 +27,29 @@ const CACHE_TOKEN: u64 = PAGE;
 
 /// The pages of a volume that are not zeros, by offset.
 #[derive(Clone, Default)]
-pub(super) struct Image(BTreeMap<u64, Bytes>);
+pub(in crate::targets::cluster::schedule) struct Image(BTreeMap<u64, Bytes>);
 
 impl Image {
+    /// Reads all of `backup`.
+    pub(in crate::targets::cluster::schedule) async fn of_backup(
+        repository: &Repository,
+        backup: &Backup,
+    ) -> Result<Self, backup::Error> {
+        let target = Arc::new(Collector::default());
+        repository
+            .restore(backup, TargetState::default(), target.clone(), &Meter::default())
+            .await?;
+        Ok(target.0.lock().clone())
+    }
+
+    fn add(&mut self, offset: u64, bytes: &Bytes) {
+        let pages = (offset..).step_by(PAGE as usize).zip(bytes.chunks(PAGE as usize));
+        let stored = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0));
+        self.0.extend(stored.map(|(at, page)| (at, bytes.slice_ref(page))));
+    }
+
     /// Turns an image of `from` into one of `to`.
-    pub(super) async fn update(
+    pub(in crate::targets::cluster::schedule) async fn update(
         &mut self,
         volume: &Connector,
         from: Option<&Snapshot>,
@@ -42,10 +63,7 @@ impl Image {
                 continue;
             }
             let read = disk.read(Offset(range.offset), range.length).await;
-            let bytes = read.map_err(|error| Error::Refused(error.to_string()))?;
-            let pages = (range.offset..).step_by(PAGE as usize).zip(bytes.chunks(PAGE as usize));
-            let stored = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0));
-            self.0.extend(stored.map(|(at, page)| (at, bytes.slice_ref(page))));
+            self.add(range.offset, &read.map_err(|error| Error::Refused(error.to_string()))?);
         }
         Ok(())
     }
@@ -90,12 +108,12 @@ impl Image {
     }
 
     /// Describes a page that differs.
-    pub(super) fn difference(&self, other: &Self) -> Option<String> {
+    pub(in crate::targets::cluster::schedule) fn difference(&self, other: &Self) -> Option<String> {
         self.differing_pages(other).next().map(|at| format!("the page at {at:#x} differs"))
     }
 
     /// This image without what a restore may change.
-    pub(super) fn normalized(&self) -> Self {
+    pub(in crate::targets::cluster::schedule) fn normalized(&self) -> Self {
         let mut image = self.with_versions(|_| Version::ZERO);
         image.0.remove(&CACHE_TOKEN);
         image
@@ -126,5 +144,26 @@ impl Image {
             written.expect("a disk in memory accepts every page");
         }
         disk
+    }
+}
+
+/// An empty volume in memory.
+#[derive(Default)]
+struct Collector(Mutex<Image>);
+
+#[async_trait]
+impl Target for Collector {
+    async fn write(&self, offset: u64, pages: Bytes) -> Result<(), backup::Error> {
+        self.0.lock().add(offset, &pages);
+        Ok(())
+    }
+
+    async fn discard(&self, offset: u64, length: u64) -> Result<(), backup::Error> {
+        self.0.lock().0.retain(|at, _| !(offset..offset + length).contains(at));
+        Ok(())
+    }
+
+    async fn save_progress(&self, _: u64) -> Result<(), backup::Error> {
+        Ok(())
     }
 }

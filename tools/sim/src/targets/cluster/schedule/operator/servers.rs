@@ -307,7 +307,11 @@ impl Schedule {
     }
 
     /// Restarts a server, on `disk` if there is one. Returns the disk that it had before.
-    pub(super) fn boot(&mut self, id: NodeAddr, disk: Option<SimDisk>) -> SimDisk {
+    pub(in crate::targets::cluster::schedule) fn boot(
+        &mut self,
+        id: NodeAddr,
+        disk: Option<SimDisk>,
+    ) -> SimDisk {
         self.log(|| format!("server {id} boots; on another disk: {}", disk.is_some()));
         self.cancel_restart(id);
         self.servers.kill(id, None);
