@@ -1,5 +1,6 @@
 //! The `backup` commands on a directory. `scripts/backups` covers S3 and random trees.
 
+mod disasters;
 mod memory;
 
 use std::{fs, path::Path};
@@ -55,6 +56,7 @@ fn damage_is_named_by_path_and_a_wrong_key_is_none() {
         fails 4 'lacks the object config' $P backup ls repo
         fails 2 'wrong key' $P backup init repo --key-file other-key
         $P backup init repo; $P backup verify repo --data --fsck
+        fails 2 'no backup of volume typo' $P backup prune repo --volume typo
 
         pack=$(ls -S repo/packs/*/* | head -1)
         printf damage | dd of=$pack bs=1 seek=2000000 conv=notrunc status=none
@@ -82,6 +84,8 @@ fn killed_backup_is_continued_and_keeps_a_prune_out() {
         $P backup create data repo --rate 4MiB/s & running=$!
         await_checkpoint; kill -STOP $running
         fails 1 'in use by a backup' $P backup prune repo --keep-last 1 --wait 0s
+        $P backup prune repo --keep-last 1 --wait 0s --dry-run
+        $P backup ls repo | grep 'an unfinished backup of volume main'
         kill -KILL $running; wait $running || true
         $P backup prune repo --keep-last 1 --wait 0s
         echo later >mnt/later
@@ -125,6 +129,8 @@ fn backup_that_never_opens_its_repository_becomes_overdue() {
         is_current() { $P health data >said || true; ! grep 'no good backup' said; }
         fails 2 'no backup repository' $P backup create data mistyped --max-age 1s
         await_overdue mistyped
+        $P backup init mnt/inside
+        fails 2 'inside the volume' $P backup create data mnt/inside
         $P backup create data repo --max-age 1h; is_current
 
         # The working backup of the volume does not hide another one.

@@ -275,6 +275,24 @@ const DATA: &[Row<Processes>] = &[
         problems: &[("backup_overdue", &[Run("backup create", 0), Run("registry delete", 0)])],
     },
     Row {
+        cause: |it| {
+            let verify = "plumeria backup verify repo --report client.toml";
+            sh(it, "plumeria backup prune repo --keep-last 1 && rm repo/packs/*/*");
+            sh(it, &format!("! {verify}"));
+        },
+        problems: &[("backup_damaged", &[Run("backup create", 0), Run("backup verify", 0)])],
+    },
+    Row {
+        cause: |it| sh(it, "! plumeria backup prune repo --remove x --report client.toml"),
+        problems: &[("backup_upkeep_failed", &[Run("backup prune", 0)])],
+    },
+    Row {
+        cause: |it| {
+            sh(it, "plumeria backup restore repo client.toml --volume standby --max-age 1s")
+        },
+        problems: &[("standby_overdue", &[Run("backup restore", 0), Run("registry delete", 0)])],
+    },
+    Row {
         cause: delete_the_volume_of_a_silent_mount,
         problems: &[(
             "mount_failed",
