@@ -66,7 +66,13 @@ pub enum RestoreStart {
 /// What [`Starter::run`] has found and done.
 enum Prepared {
     UpToDate(Snapshot),
-    Marked { writer_lock: Pin, survey: Survey, saved: Option<Snapshot>, resume_at: u64 },
+    Marked {
+        writer_lock: Pin,
+        survey: Box<Survey>,
+        saved: Option<Snapshot>,
+        evidence: RestoreEvidence,
+        resume_at: u64,
+    },
 }
 
 impl Connector {
@@ -85,20 +91,14 @@ impl Connector {
         let mut connector = self.clone().with_volume(self.find_or_create(request).await?);
         connector.config.session.owner = format!("restore for {}", self.config.session.owner);
         let history = History::read(&connector).await?;
-        let evidence = RestoreEvidence {
-            map: history.map,
-            last_loss: history.last_loss,
-            revision: connector.catalog().await?.revision(),
-            note: request.note.clone(),
-        };
         let (clerk, disk) = connector.open_tool().await?;
         let mut session = SnapshotSession::attach(connector.clone(), clerk, disk);
         let mut starter =
             Starter { connector: &connector, session: &mut session, history, has_written: false };
-        let prepared = starter.run(request, &evidence).await;
+        let prepared = starter.run(request).await;
         let has_written = starter.has_written;
         match prepared {
-            Ok(Prepared::Marked { writer_lock, survey, saved, resume_at }) => {
+            Ok(Prepared::Marked { writer_lock, survey, saved, evidence, resume_at }) => {
                 Ok(RestoreStart::Started(Box::new(Restore {
                     connector,
                     session,
@@ -160,11 +160,7 @@ struct Starter<'a> {
 }
 
 impl Starter<'_> {
-    async fn run(
-        &mut self,
-        request: &RestoreRequest,
-        evidence: &RestoreEvidence,
-    ) -> Result<Prepared, Error> {
+    async fn run(&mut self, request: &RestoreRequest) -> Result<Prepared, Error> {
         let (connector, history, overwrite) = (self.connector, self.history, request.overwrite);
         let (clerk, disk) = (Arc::clone(&self.session.clerk), Arc::clone(&self.session.disk));
         let (world, volume) = (&connector.world, &connector.volume);
@@ -212,10 +208,17 @@ impl Starter<'_> {
             return Ok(Prepared::UpToDate(current));
         }
         let saved = self.take_snapshots(&freeze, &survey).await?;
-        let resume_at = self.mark((&request.label, evidence), &survey).await?;
+        let evidence = RestoreEvidence {
+            map: history.map,
+            last_loss: history.last_loss,
+            // Covers all snapshots of the earlier content.
+            revision: connector.catalog().await?.revision(),
+            note: request.note.clone(),
+        };
+        let resume_at = self.mark((&request.label, &evidence), &survey).await?;
         drop(superblock_lock);
         freeze.release().await.map_err(fs_error)?;
-        Ok(Prepared::Marked { writer_lock, survey, saved, resume_at })
+        Ok(Prepared::Marked { writer_lock, survey: Box::new(survey), saved, evidence, resume_at })
     }
 
     /// The snapshot of the backup, if the volume equals it once its clients have written back. They

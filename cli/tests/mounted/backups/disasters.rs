@@ -77,6 +77,9 @@ fn drill_of_damage_failover_and_the_way_back() {
         $P backup restore repo data --volume main
         up data mnt; diff -r expected mnt; grep lost mnt/.snapshots/$saved/late
         echo saturday | tee expected/ledger >mnt/ledger; $P backup create data repo
+        # An archive of the abandoned files is no ancestor of the new ones.
+        archived=$(backup data repo --snapshot $saved)
+        $P backup prune repo --keep-last 1 --json | field kept | grep $archived
         $P backup restore repo standby --volume files --source-volume main; holds standby files expected
         $P stop standby; $P backup restore repo standby --volume main --overwrite
         up standby other; diff -r expected other; $P fsck standby --data"#,

@@ -6,7 +6,7 @@
 
 use backup::{
     Backup, Origin,
-    internal::{Descent, Point, ancestry},
+    internal::{Descent, Point, RestoreNote, ancestry},
 };
 use blockstore::snapshot::Snapshot;
 use client::{
@@ -38,6 +38,21 @@ pub enum LastBackup {
     At(i64),
 }
 
+impl LastBackup {
+    /// Whether both have the same volume and history, and this one is of a later snapshot.
+    pub(super) fn is_later_than(&self, other: &Self) -> bool {
+        let place = |it: &Self| match it {
+            Self::Known { point, volume, history } => {
+                Some(([volume.clone(), history.clone()], point.step))
+            }
+            Self::At(_) => None,
+        };
+        place(self)
+            .zip(place(other))
+            .is_some_and(|(own, other)| own.0 == other.0 && own.1 > other.1)
+    }
+}
+
 /// What is known when a backup begins.
 pub(super) struct Evidence<'a> {
     pub(super) connector: &'a Connector,
@@ -63,26 +78,38 @@ impl Evidence<'_> {
         let end = earlier.record.as_ref().map(revision).filter(|it| *it >= snapshot.id);
         let is_between =
             |step: u32| (start == 0 || step > start) && end.is_none_or(|end| step <= end);
-        if let Some((_, point)) = self.own_points().filter(|(step, _)| is_between(*step)).max() {
+        let own = self.own_points().filter(|(step, _)| is_between(*step)).max().map(|it| it.1);
+        // Release 0.3.0 has not recorded that a backup was only a copy.
+        if let Some(point) = own.filter(|point| point.step > 0) {
             return Ok(Descent::Own(point));
         }
+        Ok(match (self.restored_origin(snapshot, before, &earlier).await?, own) {
+            (copy @ Descent::Unchanged(_), _) => copy,
+            (origin, own) => own.map_or(origin, Descent::Own),
+        })
+    }
+
+    /// What the `record` in `snapshot` says about its origin.
+    async fn restored_origin(
+        &self,
+        snapshot: &Snapshot,
+        record: Option<Record>,
+        earlier: &Earlier,
+    ) -> Outcome<Descent> {
         let is_valid = |it: &Record| match it.evidence {
             Some(_) => it.is_from(self.history),
             None => self.history.is_first(),
         };
-        let Some(record) = before.filter(is_valid) else { return Ok(Descent::Unknown) };
-        let Some(note) = note_of(&record, self.backups) else { return Ok(Descent::Unknown) };
-        let base = earlier.snapshots.iter().rfind(|it| it.record.label == record.label);
-        Ok(match base {
-            // A backup of what is left must not make the whole ones expire.
-            _ if !note.is_whole => Descent::Unknown,
-            Some(base)
-                if restore::has_same_files(self.connector, &base.snapshot, snapshot).await? =>
-            {
-                Descent::Unchanged(note.ancestry)
-            }
-            _ => Descent::Restored(note.ancestry),
-        })
+        let Some(record) = record.filter(is_valid) else { return Ok(Descent::Unknown) };
+        // A backup of what a lossy restore has left must not make the whole ones expire.
+        let note = note_of(&record, self.backups).filter(|note| note.is_whole);
+        let Some(RestoreNote { ancestry, .. }) = note else { return Ok(Descent::Unknown) };
+        if let Some(base) = earlier.snapshots.iter().rfind(|it| it.record.label == record.label)
+            && restore::has_same_files(self.connector, &base.snapshot, snapshot).await?
+        {
+            return Ok(Descent::Unchanged(ancestry));
+        }
+        Ok(Descent::Restored(ancestry))
     }
 
     /// The states that this volume has backed up, each with the number of its snapshot.

@@ -132,7 +132,7 @@ impl<'a> Copier<'a> {
         let table = self.copy_and_check(plan).await;
         // A checkpoint that cannot grow only keeps the storage full, perhaps with deleted data.
         if table.is_err() && self.manifest_bytes == 0 && self.repository.store.has_been_full() {
-            self.delete_checkpoints().await?;
+            let _ = self.delete_checkpoints().await;
         }
         table
     }
@@ -344,7 +344,10 @@ impl Reader {
         let Some(packs) = &self.packs else {
             return Ok(Opened { job, index, location, is_damaged: false });
         };
-        index.0.retain(|_, entry| packs.has_sound_block(entry));
+        // The index equals the snapshot, so only its damaged blocks are read.
+        let damaged = index.0.extract_if(.., |_, entry| !packs.has_sound_block(entry));
+        let read = damaged.map(|(block, _)| block).collect();
+        let job = Job { chunk: job.chunk, read, cleared: BlockSet::Empty };
         Ok(Opened { job, index, location: None, is_damaged: false })
     }
 

@@ -94,9 +94,12 @@ impl<S: Site> Run<'_, S> {
         }
         let new = internal::ancestry(&created.backup.summary);
         let is_behind = |it: &_| internal::ancestry(it).descends_from(new.point);
-        let is_latest = !new.is_copy && !backups.iter().any(|it| is_behind(&it.summary));
         let (volume, history) = (volume.identity.clone(), history.to_string());
-        Ok((created, is_latest.then_some(LastBackup::Known { point: new.point, volume, history })))
+        let last = LastBackup::Known { point: new.point, volume, history };
+        let is_latest = !new.is_copy
+            && !backups.iter().any(|it| is_behind(&it.summary))
+            && !self.last.as_ref().is_some_and(|old| old.is_later_than(&last));
+        Ok((created, is_latest.then_some(last)))
     }
 
     /// The snapshot to back up. Before it takes one, deletes those that failed backups have left.
