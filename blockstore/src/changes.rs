@@ -78,7 +78,8 @@ impl ChangedChunk {
 pub struct Comparison {
     /// The handle of the first view. `None` stands for a volume of zeros.
     pub from: Option<Volume>,
-    /// The handle of the second view. If that is a volume's current content, nobody may write to it.
+    /// The handle of the second view. If that is a volume's current content, nobody may write to it,
+    /// unless `from` is `None`. The result may then lack the changes that overlap the listing.
     pub to: Volume,
     /// The unit of the result.
     pub granularity: Granularity,

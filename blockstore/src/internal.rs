@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use crate::{protocol::identity::MapStatus, server::Server};
+use crate::{
+    changes::{ChangedRange, ListError},
+    client::Client,
+    protocol::identity::MapStatus,
+    server::Server,
+};
 
 /// For how long `server` has been waiting for a small sync of its disk.
 #[must_use]
@@ -15,4 +20,13 @@ pub fn disk_stall(server: &Server) -> Duration {
 #[must_use]
 pub const fn last_loss(status: &MapStatus) -> u64 {
     status.last_loss
+}
+
+/// The ascending ranges of blocks that the view of `client` stores in the chunk with this number. They
+/// include every write that was acknowledged before the call. The view may be written meanwhile.
+///
+/// # Errors
+/// As for [`crate::client::ChangeList::next`].
+pub async fn stored_blocks(client: &Client, chunk: u64) -> Result<Vec<ChangedRange>, ListError> {
+    client.stored_blocks(chunk).await
 }

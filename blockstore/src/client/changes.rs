@@ -10,8 +10,10 @@ use futures_util::future::try_join_all;
 use super::{Client, ClientCore, detach::DetachOnDrop, group_state::GroupState};
 use crate::{
     bug::InternalBug,
-    changes::{ChangePage, ChangedChunk, Comparison, Granularity, ListChanges, ListError},
-    ids::hashes::HashRange,
+    changes::{
+        ChangePage, ChangedChunk, ChangedRange, Comparison, Granularity, ListChanges, ListError,
+    },
+    ids::{chunk_hash, hashes::HashRange},
     protocol::{
         bulk::Malformed,
         codec,
@@ -44,6 +46,16 @@ impl Client {
         let hashes = table.all.iter().rev().map(|state| table.bits.hashes(state.group));
         let remaining = hashes.map(|(first, last)| HashRange { first, last }).collect();
         ChangeList { client: Arc::clone(self), comparison, remaining, received: Vec::new() }
+    }
+
+    /// See [`crate::internal::stored_blocks`].
+    pub(crate) async fn stored_blocks(&self, chunk: u64) -> Result<Vec<ChangedRange>, ListError> {
+        let view = self.core.config.volume;
+        let hashes = HashRange { first: chunk_hash(view, chunk), last: u64::MAX };
+        let comparison = Comparison::new(None, view, Granularity::Block);
+        let page = self.core.list_page(comparison, hashes).await?;
+        let found = page.chunks.into_iter().find(|it| it.number == chunk);
+        Ok(found.map(|it| it.ranges).unwrap_or_default())
     }
 }
 

@@ -6,7 +6,7 @@ use super::{context::Context, replica::ChainReplica};
 use crate::{
     bug::InternalBug,
     changes::{ChangePage, Comparison, ListChanges},
-    ids::Volume,
+    ids::{Target, Volume},
     protocol::message::Refusal,
     store::{HashRange, changes::Views},
 };
@@ -15,6 +15,7 @@ use crate::{
 pub(super) async fn list(context: &Context, request: ListChanges) -> Result<ChangePage, Refusal> {
     let replica = context.replicas.get(request.group)?;
     replica.check(request.chain, request.first_hash)?;
+    let purges = replica.machine.lock().purges();
     let views = find_views(&replica, &request)?;
     let hashes = HashRange { first: request.first_hash, ..replica.hashes };
     let store = Arc::clone(&context.store);
@@ -25,6 +26,12 @@ pub(super) async fn list(context: &Context, request: ListChanges) -> Result<Chan
     // membership has ended.
     if !InternalBug::ListDeletedSnapshot.is_enabled() {
         find_views(&replica, &request)?;
+    }
+    // A block that was overwritten and purged during the listing may be missing from it.
+    let Comparison { from, to, .. } = request.comparison;
+    let may_be_written = from.is_none() && !matches!(to.target(), Target::Snapshot(_));
+    if may_be_written && replica.machine.lock().purges() != purges {
+        return Err(Refusal::NotReady);
     }
     Ok(page)
 }

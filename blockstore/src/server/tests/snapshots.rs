@@ -7,6 +7,7 @@ use world::Time;
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
+    changes::ChangedRange,
     disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, BlockVersion, Volume},
     protocol::message::{Change, Discard, Freshness, Reply, Request},
@@ -131,6 +132,34 @@ async fn read_is_repeated_after_a_purge() {
     };
     let (found, ()) = tokio::join!(read(&cluster, 2, VOLUME), overwrite);
     assert!(found == pattern(BLOCK, 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listing_of_the_current_content_is_repeated_after_a_purge() {
+    let cluster = Cluster::start().await;
+    let client = cluster.client().await;
+    // Only a version after the first epoch is looked at twice.
+    let first = take(&cluster).await.id;
+    change(&cluster, Command::Delete { id: first }).await;
+    cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
+    let second = take(&cluster).await.id;
+    change(&cluster, Command::Delete { id: second }).await;
+    let gate = Arc::new(std::sync::Barrier::new(2));
+    let pass_gate = async || {
+        let gate = Arc::clone(&gate);
+        tokio::task::spawn_blocking(move || gate.wait()).await.unwrap();
+    };
+    let (head, old) =
+        (cluster.store(cluster.member(0, 0)), BlockId::containing(VOLUME.in_epoch(1), 0));
+    head.pause_next_read(Arc::clone(&gate));
+    let overwrite = async {
+        pass_gate().await;
+        cluster.write(2, 0, &pattern(BLOCK, 2), true).await;
+        wait_until(|| head.version(old).unwrap() == BlockVersion::default()).await;
+        pass_gate().await;
+    };
+    let (stored, ()) = tokio::join!(client.stored_blocks(0), overwrite);
+    assert_eq!(stored.unwrap(), [ChangedRange::new(0, BLOCK, true)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
