@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use world::World;
 
-use crate::credit::Credit;
+use crate::{allocation::BlockIndex, credit::Credit};
 
 /// The largest device: 1 EiB. NBD clients keep offsets in signed 64-bit integers.
 pub const MAX_SIZE: u64 = 1 << 60;
@@ -33,6 +33,8 @@ pub struct Device {
     pub(crate) name: String,
     pub(crate) size: u64,
     pub(crate) access: Access,
+    /// Without an index, clients cannot ask for holes.
+    pub(crate) index: Option<Arc<dyn BlockIndex>>,
     disk: Arc<dyn VirtualDisk>,
     credit: Mutex<Credit>,
     /// Held shared by changes. Held exclusively to change part of a sector, and to renew the grant.
@@ -56,6 +58,7 @@ impl Device {
             name: name.to_owned(),
             size,
             access,
+            index: None,
             disk,
             credit: Mutex::default(),
             changes: RwLock::new(()),

@@ -12,12 +12,22 @@ pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "NBD option",
         decode: option,
-        samples: || vec![encode_option(7, b"\0\0\0\x01a\0\x01\0\x03"), encode_option(3, b"")],
+        samples: || {
+            vec![
+                encode_option(7, b"\0\0\0\x01a\0\x01\0\x03"),
+                encode_option(3, b""),
+                encode_option(8, b""),
+                encode_option(9, &encode_queries("", &["base:"])),
+                encode_option(10, &encode_queries("a", &["qemu:other", "base:allocation"])),
+            ]
+        },
     },
     Decoder {
         name: "NBD request",
         decode: |input| Request::decode(input)?.validate(1 << 30, true).ok(),
-        samples: || [0, 1, 3, 4, 6].map(|command| encode_request((command, 1), 512, 4096)).into(),
+        samples: || {
+            [0, 1, 3, 4, 6, 7].map(|command| encode_request((command, 1), 512, 4096)).into()
+        },
     },
 ];
 
@@ -30,6 +40,15 @@ fn option(input: &[u8]) -> Option<()> {
 pub(crate) fn encode_option(number: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&OPTION_MAGIC.to_be_bytes()[..], &number.to_be_bytes(), &length, payload].concat()
+}
+
+/// The payload of an option that lists or selects metadata contexts.
+pub(crate) fn encode_queries(export: &str, queries: &[&str]) -> Vec<u8> {
+    let string = |text: &str| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat();
+    let mut payload = string(export);
+    payload.extend((queries.len() as u32).to_be_bytes());
+    payload.extend(queries.iter().flat_map(|query| string(query)));
+    payload
 }
 
 /// A request header as a client sends it. Its cookie is its offset.

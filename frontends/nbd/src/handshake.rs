@@ -9,16 +9,20 @@ use world::Stream;
 use crate::{
     device::{Access, Device},
     protocol::{
-        FIXED_NEWSTYLE, HandshakeOption, NO_ZEROES, OPTION_HEADER_BYTES, OptionReply,
-        decode_option_header, export_description, export_info, greeting,
+        Extensions, FIXED_NEWSTYLE, HandshakeOption, NO_ZEROES, OPTION_HEADER_BYTES, OptionReply,
+        SELECT_META_CONTEXT, allocation_context, decode_option_header, export_description,
+        export_info, greeting,
     },
 };
 
 /// Zeros after the reply to [`HandshakeOption::ExportName`], unless the client declines them.
 const PADDING: [u8; 124] = [0; 124];
 
-/// Returns whether the client selected the export, so that requests follow.
-pub(crate) async fn negotiate(stream: &mut dyn Stream, device: &Device) -> io::Result<bool> {
+/// Returns `None` unless the client selects the export, so that requests follow.
+pub(crate) async fn negotiate(
+    stream: &mut dyn Stream,
+    device: &Device,
+) -> io::Result<Option<Extensions>> {
     stream.write_all(&greeting()).await?;
     let flags = stream.read_u32().await?;
     if flags & !u32::from(FIXED_NEWSTYLE | NO_ZEROES) != 0 {
@@ -27,16 +31,19 @@ pub(crate) async fn negotiate(stream: &mut dyn Stream, device: &Device) -> io::R
     let padding = if flags & u32::from(NO_ZEROES) == 0 { &PADDING[..] } else { &[] };
     let description = export_description(device.size, device.access == Access::ReadWrite);
     let is_known = |name: &[u8]| name.is_empty() || name == device.name.as_bytes();
+    let mut extensions = Extensions::default();
     loop {
         let (number, payload) = read_option(stream).await?;
         let reply = |kind: OptionReply, payload: &[u8]| kind.encode(number, payload);
         let ack = reply(OptionReply::Ack, &[]);
         let option = HandshakeOption::decode(number, &payload);
+        // Even a selection that fails replaces the previous one.
+        extensions.block_status &= number != SELECT_META_CONTEXT;
         let (bytes, is_selected) = match option {
             Some(HandshakeOption::ExportName(name)) if is_known(name) => {
                 ([&description, padding].concat(), Some(true))
             }
-            Some(HandshakeOption::ExportName(_)) => return Ok(false),
+            Some(HandshakeOption::ExportName(_)) => return Ok(None),
             Some(HandshakeOption::Abort) => (ack, Some(false)),
             Some(HandshakeOption::List) => {
                 let name = device.name.as_bytes();
@@ -49,7 +56,28 @@ pub(crate) async fn negotiate(stream: &mut dyn Stream, device: &Device) -> io::R
                 let is_go = matches!(option, Some(HandshakeOption::Go(_)));
                 ([info, ack].concat(), is_go.then_some(true))
             }
-            Some(HandshakeOption::Info(_) | HandshakeOption::Go(_)) => {
+            Some(HandshakeOption::StructuredReplies) => {
+                extensions.structured_replies = true;
+                (ack, None)
+            }
+            Some(HandshakeOption::MetaContext { selects: true, .. })
+                if !extensions.structured_replies =>
+            {
+                (reply(OptionReply::Invalid, b"negotiate structured replies first"), None)
+            }
+            Some(HandshakeOption::MetaContext { export, selects, matches_allocation })
+                if is_known(export) =>
+            {
+                let is_found = matches_allocation && device.index.is_some();
+                extensions.block_status |= is_found && selects;
+                let context = reply(OptionReply::MetaContext, &allocation_context(selects));
+                (if is_found { [context, ack].concat() } else { ack }, None)
+            }
+            Some(
+                HandshakeOption::Info(_)
+                | HandshakeOption::Go(_)
+                | HandshakeOption::MetaContext { .. },
+            ) => {
                 let message = format!("this server exports only {}", device.name);
                 (reply(OptionReply::UnknownExport, message.as_bytes()), None)
             }
@@ -58,7 +86,7 @@ pub(crate) async fn negotiate(stream: &mut dyn Stream, device: &Device) -> io::R
         };
         stream.write_all(&bytes).await?;
         if let Some(is_selected) = is_selected {
-            return Ok(is_selected);
+            return Ok(is_selected.then_some(extensions));
         }
     }
 }

@@ -1,17 +1,20 @@
 //! Serves a virtual disk over the Network Block Device protocol.
 //!
-//! The server speaks the fixed newstyle handshake and simple replies, with flush, FUA, trim and
-//! write-zeroes. All connections share one [`Device`], so a flush on one covers the writes of all.
+//! The server speaks the fixed newstyle handshake with simple and structured replies, flush, FUA,
+//! trim, write-zeroes and block status. All connections share one [`Device`], so a flush on one
+//! covers the writes of all.
 //! The crate knows nothing of locks: its caller makes sure that a volume has one writer.
 //!
 //! | Module | Role |
 //! |---|---|
 //! | `protocol` | Encodes and decodes messages; no I/O |
 //! | `credit` | Accounts for the space grant; no I/O |
+//! | `allocation` | Finds the holes in a range |
 //! | `device` | Byte-addressed reads and writes on a virtual disk |
 //! | `handshake` | The negotiation at the start of a connection |
 //! | `server` | Accepts connections and runs their requests |
 
+mod allocation;
 mod credit;
 mod device;
 #[doc(hidden)]
@@ -24,3 +27,18 @@ mod tests;
 
 pub use device::{Access, Device, MAX_SIZE};
 pub use server::serve;
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    use std::sync::Arc;
+
+    use crate::Device;
+
+    /// Makes `device` report its holes. `blocks` is a client of the view that the device serves.
+    #[must_use]
+    pub fn report_holes(mut device: Device, blocks: Arc<blockstore::client::Client>) -> Device {
+        device.index = Some(blocks);
+        device
+    }
+}

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{Durability, Error};
+use blockstore::{BLOCK, Durability, Error};
 use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, stream};
 use tokio::{
@@ -16,9 +16,13 @@ use tokio::{
 use world::{Listener, Stream};
 
 use crate::{
+    allocation,
     device::{Access, Device},
     handshake::negotiate,
-    protocol::{Command, Errno, MAX_PAYLOAD, REQUEST_BYTES, Request},
+    protocol::{
+        Command, EXTENT_BYTES, Errno, Extensions, MAX_PAYLOAD, REQUEST_BYTES, Request,
+        encode_extents,
+    },
 };
 
 /// Further connections wait in the listener's queue.
@@ -67,9 +71,10 @@ impl Server<'_> {
     /// Serves one client. A request that has started always runs to its end, because a cancelled
     /// write could still reach the disk after a later one.
     pub(crate) async fn connection(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
-        if !self.with_timeout(negotiate(&mut *stream, self.device)).await? {
+        let Some(extensions) = self.with_timeout(negotiate(&mut *stream, self.device)).await?
+        else {
             return Ok(());
-        }
+        };
         let (reader, writer) = tokio::io::split(stream);
         let (writer, is_broken) = (&Mutex::new(writer), &AtomicBool::new(false));
         let failure = &parking_lot::Mutex::new(None);
@@ -81,11 +86,11 @@ impl Server<'_> {
         });
         let run = |received| async move {
             let Received { request, data, buffer } = received;
-            let result = self.execute(&request, data).await;
+            let result = self.execute(&request, extensions, data).await;
             let mut writer = writer.lock().await;
             // After a partial reply, the client cannot find the start of the next one.
             if !is_broken.load(Ordering::Relaxed)
-                && let Err(error) = self.reply(&mut *writer, &request, result).await
+                && let Err(error) = self.reply(&mut *writer, &request, extensions, result).await
             {
                 is_broken.store(true, Ordering::Relaxed);
                 *failure.lock() = Some(error);
@@ -112,6 +117,7 @@ impl Server<'_> {
             Command::Read | Command::Write | Command::WriteZeroes => {
                 request.length.min(MAX_PAYLOAD)
             }
+            Command::BlockStatus => (request.length / BLOCK as u32 + 2) * EXTENT_BYTES,
             _ => 0,
         };
         let buffer = buffers.acquire_many(buffered).await.map_err(io::Error::other)?;
@@ -124,10 +130,25 @@ impl Server<'_> {
     }
 
     /// Returns the data of the reply.
-    async fn execute(&self, request: &Request, data: Bytes) -> Result<Bytes, Errno> {
+    async fn execute(
+        &self,
+        request: &Request,
+        extensions: Extensions,
+        data: Bytes,
+    ) -> Result<Bytes, Errno> {
         let device = self.device;
         request.validate(device.size, device.access == Access::ReadWrite)?;
         let (offset, length) = (request.offset, u64::from(request.length));
+        let failed = |error: Error| {
+            tracing::warn!(%error, command = ?request.command, offset, length, "NBD request failed");
+            if error == Error::NoSpace { Errno::NoSpace } else { Errno::Io }
+        };
+        if request.command == Command::BlockStatus {
+            let index = device.index.as_deref().filter(|_| extensions.block_status);
+            let (index, range) = (index.ok_or(Errno::Invalid)?, offset..offset + length);
+            let extents = allocation::extents(index, range, request.max_extents()).await;
+            return Ok(encode_extents(&extents.map_err(failed)?));
+        }
         let run = async {
             match request.command {
                 Command::Read => return device.read(offset, length).await,
@@ -142,26 +163,24 @@ impl Server<'_> {
                 Command::WriteZeroes => {
                     device.zero(offset, length, !request.forbids_holes()).await?;
                 }
-                Command::Flush | Command::Disconnect | Command::Unknown => {}
+                Command::Flush | Command::BlockStatus | Command::Disconnect | Command::Unknown => {}
             }
             if request.command == Command::Flush || request.is_durable() {
                 device.flush().await?;
             }
             Ok(Bytes::new())
         };
-        run.await.map_err(|error| {
-            tracing::warn!(%error, command = ?request.command, offset, length, "NBD request failed");
-            if error == Error::NoSpace { Errno::NoSpace } else { Errno::Io }
-        })
+        run.await.map_err(failed)
     }
 
     async fn reply(
         &self,
         writer: &mut (impl AsyncWrite + Unpin),
         request: &Request,
+        extensions: Extensions,
         result: Result<Bytes, Errno>,
     ) -> io::Result<()> {
-        let header = request.reply(result.as_ref().err().copied());
+        let header = request.reply(extensions, result.as_ref().map(Bytes::len).map_err(|it| *it));
         let mut message = Bytes::from(header).chain(result.unwrap_or_default());
         self.with_timeout(writer.write_all_buf(&mut message)).await
     }

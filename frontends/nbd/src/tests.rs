@@ -1,6 +1,8 @@
 //! Tests of the server with a raw client, on a disk that can lose power. The tests of the command
 //! use real NBD clients.
 
+mod block_status;
+
 use blockstore::{Fence, testing::MemoryDisk};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use world::World;
