@@ -5,7 +5,8 @@ use blockstore::Fence;
 use fs::layout::geometry::{LOCK_INODES, LOCK_OPENS, LOCK_VOLUME};
 use lockservice::{Name, SessionId, Table, server::ReadOnlyLocks};
 
-/// The lock that the writer of a raw volume holds exclusively, and so does the restore of any volume.
+/// The lock that keeps out the writers of a raw volume while it is held exclusively, as in the restore
+/// of any volume. An export that pauses for snapshots holds it shared, and so does a snapshot.
 pub const LOCK_RAW_WRITER: Name = Name::new(7, 0, 0);
 
 /// The locks that a read-only mount needs. Writers take journals, space segments and inode segments

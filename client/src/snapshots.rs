@@ -29,7 +29,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time for cleaning up after a failure.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) const NOT_STOPPED: &str = "a mount has not written its changes back in time: `plumeria status` \
+pub(crate) const NOT_STOPPED: &str = "a writer has not written its changes back in time: `plumeria status` \
     shows which one is unresponsive";
 
 /// Who wants a [`SnapshotSession`].
@@ -41,7 +41,7 @@ pub(crate) enum Requester {
 }
 
 /// A session for one snapshot, revert or deletion. Mounts wait until it is [closed](Self::close).
-/// The writer of a raw disk does not, so the caller must hold that writer's lock.
+/// For a raw disk the caller must hold [`crate::LOCK_RAW_WRITER`]: shared suffices for a snapshot.
 pub struct SnapshotSession {
     connector: Connector,
     pub(crate) clerk: Arc<Clerk>,
@@ -200,9 +200,12 @@ impl SnapshotSession {
             let remedy = "choose another name, or delete it first";
             return Err(Error::Refused(format!("snapshot {name} exists; {remedy}")));
         }
-        let (world, deadline) = (self.connector.world.clone(), self.pause_deadline());
+        // A raw disk has one writer, so the wait for the lease of a dead one stops nobody.
+        let lease = self.connector.volume.size.map_or(Duration::ZERO, |_| self.clerk.lease());
+        let (world, deadline) = (self.connector.world.clone(), self.pause_deadline() + lease);
         let stopped = world.until(deadline, freeze.stop_writers()).await;
         stopped.or_unreachable(NOT_STOPPED)?.map_err(fs_error)?;
+        let deadline = deadline.min(self.pause_deadline());
         let take = async {
             self.require_not_restoring().await?;
             self.take(freeze, name, period).await

@@ -9,7 +9,8 @@ pub(crate) enum SnapshotCommand {
     /// Take a snapshot, with every change that any mount has completed.
     ///
     /// Writers wait while the mounts write their changes back. Each mount then shows the snapshot
-    /// in the hidden directory .snapshots at its root. A raw volume must have no writable export.
+    /// in the hidden directory .snapshots at its root. The export of a raw volume pauses, and the
+    /// snapshot has the disk as a power cut would leave it.
     Create(Named),
     /// List the snapshots, with the space that deleting each would free.
     Ls(List),

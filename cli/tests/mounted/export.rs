@@ -1,8 +1,10 @@
 //! `plumeria volume export`, with the NBD clients of QEMU and libnbd.
 
+mod snapshots;
+
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
     os::unix::{fs::PermissionsExt as _, net::UnixStream},
     path::Path,
     process::{Command, Output, Stdio},
@@ -16,7 +18,7 @@ use crate::harness::{Cluster, Frozen, assert_rejected, describe, program};
 
 const MIB: usize = 1 << 20;
 
-/// A running export of the volume `disk`.
+/// A running export, by default of the volume `disk`.
 struct Export {
     process: Process,
     uri: String,
@@ -24,8 +26,12 @@ struct Export {
 
 impl Export {
     fn start(cluster: &Cluster, flags: &[&str]) -> Self {
+        Self::of_volume(cluster, "disk", flags)
+    }
+
+    fn of_volume(cluster: &Cluster, volume: &str, flags: &[&str]) -> Self {
         let mut command = Command::new(program());
-        command.args(["volume", "export", &cluster.text("data"), "disk", "--json"]).args(flags);
+        command.args(["volume", "export", &cluster.text("data"), volume, "--json"]).args(flags);
         command.current_dir(cluster.path("")).stdout(Stdio::piped());
         let mut export =
             Self { process: Process::spawn(&mut command).unwrap(), uri: String::new() };
@@ -74,10 +80,47 @@ fn connect(socket: &Path) -> UnixStream {
     stream
 }
 
+/// A connection with one request in flight, which never flushes.
+struct Connection(UnixStream);
+
+impl Connection {
+    fn open(cluster: &Cluster, socket: &str) -> Self {
+        Self(connect(&cluster.path(socket)))
+    }
+
+    fn call(&mut self, command: u8, offset: u64, length: usize, data: &[u8]) -> io::Result<()> {
+        let start = [&b"\x25\x60\x95\x13\0\0\0"[..], &[command], &[0; 8]].concat();
+        let length = (length as u32).to_be_bytes();
+        self.0.write_all(&[&start[..], &offset.to_be_bytes(), &length, data].concat())?;
+        let mut reply = [0; 16];
+        self.0.read_exact(&mut reply)?;
+        if reply[7] == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(reply[7].into())) }
+    }
+
+    fn read(&mut self, offset: u64, length: usize) -> Vec<u8> {
+        self.call(0, offset, length, &[]).unwrap();
+        let mut data = vec![0; length];
+        self.0.read_exact(&mut data).unwrap();
+        data
+    }
+
+    fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.call(1, offset, data.len(), data)
+    }
+
+    fn trim(&mut self, offset: u64, length: usize) {
+        self.call(4, offset, length, &[]).unwrap();
+    }
+}
+
 fn cluster_with_disk(flags: &[&str]) -> Cluster {
+    cluster_with_disk_of("8MiB", flags)
+}
+
+fn cluster_with_disk_of(size: &str, flags: &[&str]) -> Cluster {
     let cluster = Cluster::new();
     cluster.start(flags);
-    cluster.run(&["volume", "create", &cluster.text("data"), "disk", "--size", "8MiB"]);
+    cluster.run(&["volume", "create", &cluster.text("data"), "disk", "--size", size]);
     cluster
 }
 
@@ -137,12 +180,9 @@ fn snapshot_keeps_its_contents() {
     let take = ["snapshot", "create", &cluster.text("data"), "old", "--volume", "disk"];
     let writer = Export::start(&cluster, &[]);
     assert!(writer.io(&["write -P 1 0 8k"]).status.success());
-    assert_rejected(&take, 1, "has a writer");
-    writer.stop();
     cluster.run(&take);
     assert_rejected(&take, 1, "exists");
 
-    let writer = Export::start(&cluster, &[]);
     assert!(writer.io(&["write -P 2 0 4k", "discard 4k 4k"]).status.success());
     let old = Export::start(&cluster, &["--snapshot", "old", "--listen", "unix:old.sock"]);
     assert!(old.contents()[..8192] == [1; 8192]);

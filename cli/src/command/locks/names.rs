@@ -75,7 +75,7 @@ impl Names {
             (geometry::LOCK_JOURNALS, _) if segment > 0 => "(snapshots)".to_owned(),
             (fs::layout::quota::LOCK_QUOTAS, _) => "(a directory quota)".to_owned(),
             (geometry::LOCK_JOURNALS, _) => format!("(journal {index})"),
-            _ if first == LOCK_RAW_WRITER => "(export of a raw volume)".to_owned(),
+            (kind, _) if kind == LOCK_RAW_WRITER.kind() => "(export of a raw volume)".to_owned(),
             _ => "(the whole volume)".to_owned(),
         }
     }

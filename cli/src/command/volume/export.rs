@@ -1,8 +1,12 @@
 //! `plumeria volume export`: serves a raw volume over NBD.
 
-use std::{os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+use std::{os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration};
 
-use blockstore::{Fence, client::ClientConfig};
+use blockstore::{
+    Fence, VirtualDisk,
+    client::{Client as BlockClient, ClientConfig},
+    ids::Volume,
+};
 use client::{
     OutagePolicy, VolumeRef,
     config::Client,
@@ -14,7 +18,10 @@ use nbd::{Access, Device};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use runtime::{parent, session, signals::Shutdown};
 use rustix::{fs::Mode, process::umask};
-use server::session::writer_lock::WriterLock;
+use server::{
+    internal::{lock_for_export, pause_for_snapshots},
+    session::writer_lock::WriterLock,
+};
 use world::{Address, Listener, World};
 
 use crate::{
@@ -35,8 +42,6 @@ pub(super) async fn run(
 ) -> Outcome {
     let client = Client::find(&request.cluster)?.on_volume(Some(&request.name));
     let connector = session::tool_connector(world, &client, "export", timeout).await?;
-    let policy = OutagePolicy::default();
-    let connector = connector.with_outage_policy(Some(policy));
     let volume = connector.volume();
     let size = volume.size.filter(|size| *size <= nbd::MAX_SIZE).ok_or_else(|| {
         let message = format!("volume {} is a file system, not a raw disk: mount it", volume.name);
@@ -47,22 +52,20 @@ pub(super) async fn run(
     if let Some(name) = &request.snapshot {
         let catalog = connector.catalog().await?;
         let snapshot = client::find_snapshot(&catalog, volume.handle, name)?;
-        let disk = connector.open_snapshot_disk(snapshot).await?;
-        let device = Device::new(world, disk, (&volume.name, size), Access::ReadOnly);
-        return export.serve(&device, None).await;
+        return export.serve(&export.open(snapshot.handle, None).await?, None).await;
     }
     connector.require_not_restoring().await?;
     if request.read_only {
-        return export.serve(&export.open(Fence::default(), Access::ReadOnly).await?, None).await;
+        return export.serve(&export.open(volume.handle, None).await?, None).await;
     }
-    let lock = WriterLock::acquire(world, &client, &connector, timeout).await?;
+    let lock = lock_for_export(world, &client, &connector, timeout).await?;
     // A restore may have begun, and died, while the lock was awaited.
     if let Err(error) = connector.require_not_restoring().await {
         lock.release(world, timeout).await;
         return Err(error.into());
     }
-    lock.clerk.outlast_outages(policy.retention);
-    let device = export.open(Fence(lock.clerk.session().0), Access::ReadWrite).await?;
+    lock.clerk.outlast_outages(OutagePolicy::default().retention);
+    let device = export.open(volume.handle, Some(&lock)).await?;
     let served = export.serve(&device, Some(&lock)).await;
     // After a failed flush the lock stays, so that the session is fenced before the next writer.
     let cannot_flush = || "cannot flush the volume; unflushed writes may be lost".to_owned();
@@ -90,14 +93,22 @@ struct Exporter<'a> {
 }
 
 impl Exporter<'_> {
-    async fn open(&self, fence: Fence, access: Access) -> Outcome<Device> {
+    /// Opens `view`, which is the volume or one of its snapshots. Without a lock it is read-only.
+    async fn open(&self, view: Volume, lock: Option<&WriterLock>) -> Outcome<Device> {
         let Self { world, services, volume, .. } = self;
-        let config = ClientConfig { volume: volume.handle, ..ClientConfig::new(fence) };
+        let fence = lock.map_or_else(Fence::default, |lock| Fence(lock.clerk.session().0));
+        let config = ClientConfig { volume: view, ..ClientConfig::new(fence) };
         let opened_by = world.clock.now() + config.deadline;
         let config = ClientConfig { deadline: OutagePolicy::DEFAULT_TIMEOUT, ..config };
         let open = client::open_volume(world, &services.map, &services.block_servers, config);
-        let disk = world.until(opened_by, open).await;
-        let disk = disk.or_fail(Kind::Unreachable, || "cannot open the volume".into())??;
+        let blocks = world.until(opened_by, open).await;
+        let blocks: Arc<BlockClient> =
+            blocks.or_fail(Kind::Unreachable, || "cannot open the volume".into())??;
+        let disk: Arc<dyn VirtualDisk> = blocks.clone();
+        let (disk, access) = match lock {
+            Some(lock) => (pause_for_snapshots(world, lock, disk), Access::ReadWrite),
+            None => (disk, Access::ReadOnly),
+        };
         Ok(Device::new(world, disk, (&volume.name, self.size), access))
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{join_from_standard_input, machines::Machines};
-use crate::harness::assert_rejected;
+use crate::{harness::assert_rejected, shell::sh};
 
 #[test]
 fn backup_node_backs_up_and_changes_nothing() {
@@ -46,4 +46,26 @@ fn backup_node_backs_up_and_changes_nothing() {
     assert_rejected(&["snapshot", "create", &saver, "other"], 1, "may not manage");
     assert_rejected(&["snapshot", "delete", &saver, "kept"], 1, "denied");
     assert_rejected(&["mount", &saver, &mnt2, "--detach"], 1, "mount with `-o ro`");
+}
+
+#[test]
+fn backup_node_backs_up_an_exported_raw_volume() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.start("a");
+    join_from_standard_input(&cluster, "saver", &cluster.token("a", "backup", 1));
+    let [a, saver, repo, key, socket] =
+        ["a", "saver", "repo", "key", "disk.sock"].map(|name| cluster.text(name));
+    cluster.run(&["volume", "create", &a, "disk", "--size", "1MiB"]);
+    let export = ["volume", "export", &a, "disk", "--listen", &format!("unix:{socket}")];
+    let notifications = cluster.spawn_command("export", &export);
+    while !notifications.receive().unwrap().contains("READY=1") {}
+    let write = r#"qemu-io -f raw -c 'write -P 1 0 64k' "nbd+unix:///?socket=disk.sock""#;
+    sh(&cluster, write);
+
+    cluster.run(&["backup", "init", &repo, "--key-file", &key]);
+    let create = ["backup", "create", &saver, &repo, "--key-file", &key, "--volume", "disk"];
+    assert_eq!(cluster.one(&create)["size_bytes"], 64 << 10);
+    sh(&cluster, write);
+    cluster.stop("export");
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use wire::{ClusterId, auth::GrantKind};
 use world::Address;
 
-use super::{snapshots::Target, writer_lock::WriterLock};
+use super::{snapshots::Target, writer_lock::Claim};
 use crate::admin;
 
 /// The limit on each step that a coordinator takes for a node.
@@ -97,7 +97,7 @@ impl<'a> BackupSource<'a> {
 
 /// On a coordinator: takes a snapshot for the role, unless it exists.
 pub(crate) async fn create_for_role(target: &Target<'_>, name: &str) -> Outcome {
-    let Target { world, client, connector, timeout, .. } = target;
+    let connector = &target.connector;
     let (catalog, volume) = (connector.catalog().await?, connector.volume());
     if catalog.find(volume.handle, name).is_some() {
         return Ok(());
@@ -118,7 +118,7 @@ pub(crate) async fn create_for_role(target: &Target<'_>, name: &str) -> Outcome 
         session.close().await;
         created.map(drop).map_err(Failure::from)
     };
-    WriterLock::excluding_writer(world, client, connector, *timeout, create).await
+    target.with_claim(Claim::Snapshot, create).await
 }
 
 /// On a coordinator: deletes a snapshot for the role, if it exists.

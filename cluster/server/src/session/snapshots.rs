@@ -11,7 +11,7 @@ use client::{
 use runtime::{session, signals};
 use world::World;
 
-use super::writer_lock::WriterLock;
+use super::writer_lock::{Claim, WriterLock};
 
 /// A volume that a command works on.
 #[non_exhaustive]
@@ -33,9 +33,9 @@ impl<'a> Target<'a> {
         Ok(Self { world, client, connector, timeout })
     }
 
-    /// Takes a snapshot.
+    /// Takes a snapshot. The export of a raw volume pauses meanwhile.
     pub async fn create(&self, name: &str) -> Outcome<Snapshot> {
-        self.in_session(async |session| session.create(name).await).await
+        self.in_session_with(Claim::Snapshot, async |session| session.create(name).await).await
     }
 
     /// Runs `work` on the snapshot `name`. Without a name, takes a snapshot whose name starts with
@@ -66,9 +66,18 @@ impl<'a> Target<'a> {
         result
     }
 
-    /// Runs `work`, and closes its session even after a signal, because writers wait for that.
+    /// Runs `work`, and closes its session even after a signal, because writers wait for that. A raw
+    /// volume must have no writer.
     pub async fn in_session<T>(
         &self,
+        work: impl AsyncFnOnce(&mut SnapshotSession) -> Result<T, client::Error>,
+    ) -> Outcome<T> {
+        self.in_session_with(Claim::Sole, work).await
+    }
+
+    async fn in_session_with<T>(
+        &self,
+        claim: Claim,
         work: impl AsyncFnOnce(&mut SnapshotSession) -> Result<T, client::Error>,
     ) -> Outcome<T> {
         self.connector.require_operator()?;
@@ -85,8 +94,26 @@ impl<'a> Target<'a> {
             session.close().await;
             result
         };
+        self.with_claim(claim, run).await
+    }
 
-        WriterLock::excluding_writer(self.world, &self.client, &self.connector, self.timeout, run)
-            .await
+    /// Runs `work`. For a raw volume, holds the locks of `claim` meanwhile.
+    pub(super) async fn with_claim<T>(
+        &self,
+        claim: Claim,
+        work: impl Future<Output = Outcome<T>>,
+    ) -> Outcome<T> {
+        let Self { world, client, connector, timeout } = self;
+        if connector.volume().size.is_none() {
+            return work.await;
+        }
+        let lock = WriterLock::claim(world, client, connector, claim, *timeout).await?;
+        let result = tokio::select! {
+            biased;
+            () = lock.expired() => Err(Failure::new(Kind::Failed, "the lease was lost; try again")),
+            result = work => result,
+        };
+        lock.release(world, *timeout).await;
+        result
     }
 }

@@ -1,12 +1,25 @@
-//! The lock that gives a raw volume one writer.
+//! The locks that give a raw volume one writer.
+//!
+//! | [`Claim`] | [`LOCK_RAW_EXPORT`] | [`LOCK_RAW_WRITER`] |
+//! |---|---|---|
+//! | `Export` | exclusive | shared |
+//! | `Snapshot` | | shared |
+//! | `Sole` | | exclusive |
+//!
+//! An export of an earlier release cannot pause, and makes the last claim. It therefore never runs
+//! beside a snapshot.
 //!
 //! The lock service releases the lock of a dead writer only after another client has fenced it.
 //! The writer's own session recovers nobody, because a snapshot or a deletion under this lock would
 //! then count it as a user of the volume. A temporary session does that while the lock is awaited.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
+use blockstore::VirtualDisk;
 use bytes::Bytes;
 use client::{
     Connector, VolumeRef,
@@ -15,7 +28,7 @@ use client::{
     remote::Remote,
 };
 use lockservice::{
-    Clerk, Holder, Locks as _, Mode, Pin, Purpose, SessionId, Span, message::SessionRow,
+    Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, message::SessionRow,
 };
 use runtime::session::ClientIdentity;
 use tokio::sync::Notify;
@@ -23,28 +36,80 @@ use world::{Time, World};
 
 pub use client::LOCK_RAW_WRITER;
 
+/// Held exclusively by the one writable export.
+const LOCK_RAW_EXPORT: Name = Name(LOCK_RAW_WRITER.0 + 1);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a session wants of a raw volume.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Claim {
+    /// To write, and to pause for snapshots.
+    Export,
+    /// To keep out the writers that would not pause.
+    Snapshot,
+    /// To keep out all writers and snapshots.
+    Sole,
+}
+
+impl Claim {
+    /// In the order in which they are taken. A read-only node gets a clear refusal only for an
+    /// exclusive lock.
+    const fn locks(self) -> &'static [(Name, Mode)] {
+        match self {
+            Self::Export => &[(LOCK_RAW_EXPORT, Mode::Exclusive), (LOCK_RAW_WRITER, Mode::Shared)],
+            Self::Snapshot => &[(LOCK_RAW_WRITER, Mode::Shared)],
+            Self::Sole => &[(LOCK_RAW_WRITER, Mode::Exclusive)],
+        }
+    }
+
+    /// Other commands wait for a snapshot, but are refused by a writer.
+    const fn owner(self) -> &'static str {
+        match self {
+            Self::Export | Self::Sole => Purpose::RawWriter.owner(),
+            Self::Snapshot => "snapshot command",
+        }
+    }
+}
 
 /// A session that holds the writer lock of a volume.
 #[non_exhaustive]
 pub struct WriterLock {
     /// The session, whose ID is the writer's fence.
     pub clerk: Arc<Clerk>,
-    lease: Arc<LeaseWatch>,
-    pin: Pin,
+    holder: Arc<WriterHolder>,
+    pins: Vec<Pin>,
 }
 
+/// Flushes before the session gives up a lock, and reports the session's end.
 #[derive(Default)]
-struct LeaseWatch(Notify);
+struct WriterHolder {
+    disk: OnceLock<Arc<dyn VirtualDisk>>,
+    ended: Notify,
+}
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
-impl Holder for LeaseWatch {
-    /// The pin keeps the lock until all writes are flushed.
-    async fn revoke(&self, _: Span, _: Option<Mode>) {}
+impl Holder for WriterHolder {
+    async fn revoke(&self, _: Span, _: Option<Mode>) {
+        let Some(disk) = self.disk.get() else { return };
+        let error = loop {
+            match disk.flush().await {
+                Ok(()) => return,
+                Err(error @ blockstore::Error::Stalled { .. }) => {
+                    tracing::warn!(%error, "cannot flush the volume for a snapshot; retrying");
+                }
+                Err(error) => break error,
+            }
+        };
+        tracing::error!(%error, "cannot flush the volume for a snapshot; ending the export");
+        self.expired();
+        // The lock must stay until the session is fenced.
+        std::future::pending::<()>().await;
+    }
 
     fn expired(&self) {
-        self.0.notify_one();
+        self.ended.notify_one();
     }
 
     async fn forfeit(&self, _: Span) -> bool {
@@ -68,27 +133,37 @@ impl WriterLock {
         connector: &Connector,
         timeout: Duration,
     ) -> Outcome<Self> {
+        Self::claim(world, client, connector, Claim::Sole, timeout).await
+    }
+
+    pub(super) async fn claim(
+        world: &World,
+        client: &Client,
+        connector: &Connector,
+        claim: Claim,
+        timeout: Duration,
+    ) -> Outcome<Self> {
         let services = &Remote::new(world, client, wire::Role::Tool, 0)?.access(world).services;
         let volume = connector.volume();
-        let mut session = ClientIdentity::tool(Purpose::RawWriter.owner()).session();
+        let mut session = ClientIdentity::tool(claim.owner()).session();
         session.owner = volume.owner(&session.owner);
         let clerk =
             services.open_session_until(world, session, world.clock.now() + timeout).await?;
-        let lease = Arc::new(LeaseWatch::default());
-        clerk.attach(Arc::clone(&lease) as _, None);
+        let holder = Arc::new(WriterHolder::default());
+        clerk.attach(Arc::clone(&holder) as _, None);
         let deadline = world.clock.now() + clerk.lease() + timeout;
-        let contest = Contest { world, services, clerk: &clerk, volume, deadline };
+        let contest = Contest { world, services, clerk: &clerk, volume, claim, deadline };
         let acquire = async {
-            if let Some(pin) = contest.wait_while_leased().await? {
-                return Ok(pin);
+            if let Some(pins) = contest.wait_while_leased().await? {
+                return Ok(pins);
             }
             let recoverer = connector.snapshot_session().await?;
-            let pin = contest.wait_for_recovery().await;
+            let pins = contest.wait_for_recovery().await;
             recoverer.close().await;
-            pin
+            pins
         };
         match acquire.await {
-            Ok(pin) => Ok(Self { clerk, lease, pin }),
+            Ok(pins) => Ok(Self { clerk, holder, pins }),
             Err(failure) => {
                 let _ = world.until(world.clock.now() + timeout, clerk.close()).await;
                 Err(failure)
@@ -96,58 +171,43 @@ impl WriterLock {
         }
     }
 
-    /// Runs `work`. For a raw volume, holds the lock meanwhile.
-    pub(crate) async fn excluding_writer<T>(
-        world: &World,
-        client: &Client,
-        connector: &Connector,
-        timeout: Duration,
-        work: impl Future<Output = Outcome<T>>,
-    ) -> Outcome<T> {
-        if connector.volume().size.is_none() {
-            return work.await;
-        }
-        let lock = Self::acquire(world, client, connector, timeout).await?;
-        let result = tokio::select! {
-            biased;
-            () = lock.expired() => Err(Failure::new(Kind::Failed, "the lease was lost; try again")),
-            result = work => result,
-        };
-        lock.release(world, timeout).await;
-        result
+    /// Makes the session flush `disk` before it gives up a lock.
+    pub(super) fn flush_on_revocation(&self, disk: Arc<dyn VirtualDisk>) {
+        assert!(self.holder.disk.set(disk).is_ok(), "a session has one disk");
     }
 
     /// Waits until the session has ended.
     pub async fn expired(&self) {
-        self.lease.0.notified().await;
+        self.holder.ended.notified().await;
     }
 
     /// Releases the lock. All writes must be flushed.
     pub async fn release(self, world: &World, timeout: Duration) {
-        drop(self.pin);
+        drop(self.pins);
         // If closing fails, the session expires with its lease.
         let _ = world.until(world.clock.now() + timeout, self.clerk.close()).await;
     }
 }
 
-/// An attempt to get the lock.
+/// An attempt to get the locks of a claim.
 struct Contest<'a> {
     world: &'a World,
     services: &'a client::Cluster,
     clerk: &'a Clerk,
     volume: &'a VolumeRef,
+    claim: Claim,
     deadline: Time,
 }
 
 impl Contest<'_> {
     /// Watches the holder's lease. A renewal shows that the holder is alive, and is an error.
     /// Returns `None` if the holder is dead and has to be fenced.
-    async fn wait_while_leased(&self) -> Outcome<Option<Pin>> {
+    async fn wait_while_leased(&self) -> Outcome<Option<Vec<Pin>>> {
         // The latest time at which the lease ends, unless it is renewed.
         let (mut latest_end, mut is_logged) = (None, false);
         loop {
-            if let Some(pin) = self.try_acquire().await? {
-                return Ok(Some(pin));
+            if let Some(pins) = self.try_acquire().await? {
+                return Ok(Some(pins));
             }
             let asked = self.world.clock.now();
             match (self.holder().await?, latest_end) {
@@ -177,10 +237,10 @@ impl Contest<'_> {
         }
     }
 
-    async fn wait_for_recovery(&self) -> Outcome<Pin> {
+    async fn wait_for_recovery(&self) -> Outcome<Vec<Pin>> {
         loop {
-            if let Some(pin) = self.try_acquire().await? {
-                return Ok(pin);
+            if let Some(pins) = self.try_acquire().await? {
+                return Ok(pins);
             }
             if let Some(row) = self.holder().await?.filter(|row| row.live) {
                 return Err(self.refusal(&row));
@@ -190,18 +250,23 @@ impl Contest<'_> {
     }
 
     /// Never waits, because a waiting request would revoke the lock of a running writer.
-    async fn try_acquire(&self) -> Outcome<Option<Pin>> {
-        let lock = Span::one(LOCK_RAW_WRITER);
-        match self.clerk.try_acquire(lock, Mode::Exclusive).await {
-            Err(lockservice::Error::Denied(reason)) => Err(Failure::new(
-                Kind::Failed,
-                format!("{reason}: this node may export only with --read-only"),
-            )),
-            result => result.or_fail(Kind::Unreachable, || "cannot lock the volume".into()),
+    async fn try_acquire(&self) -> Outcome<Option<Vec<Pin>>> {
+        let mut pins = Vec::new();
+        for &(name, mode) in self.claim.locks() {
+            let pin = match self.clerk.try_acquire(Span::one(name), mode).await {
+                Err(lockservice::Error::Denied(reason)) => {
+                    let message = format!("{reason}: this node may export only with --read-only");
+                    return Err(Failure::new(Kind::Failed, message));
+                }
+                result => result.or_fail(Kind::Unreachable, || "cannot lock the volume".into())?,
+            };
+            let Some(pin) = pin else { return Ok(None) };
+            pins.push(pin);
         }
+        Ok(Some(pins))
     }
 
-    /// The session of a writer of the volume that holds a lock.
+    /// The session of another writer of the volume that holds a lock.
     async fn holder(&self) -> Outcome<Option<SessionRow>> {
         let locks = Arc::clone(&self.services.locks);
         let sessions = lockservice::shards::sessions(locks, self.deadline).await;
@@ -210,13 +275,18 @@ impl Contest<'_> {
             let profile = row.client.profile();
             profile.purpose == Some(Purpose::RawWriter)
                 && profile.namespace() == self.volume.namespace
+                && row.session != self.clerk.session()
         };
         Ok(sessions.into_iter().find(|row| row.spans > 0 && is_writer(row)))
     }
 
     fn refusal(&self, holder: &SessionRow) -> Failure {
+        let remedy = match self.claim {
+            Claim::Export | Claim::Sole => "stop it first",
+            Claim::Snapshot => "it cannot pause for a snapshot, so stop it first, or upgrade it",
+        };
         let message = format!(
-            "volume {} has a writer: {:?} on {:?} (session {}); stop it first",
+            "volume {} has a writer: {:?} on {:?} (session {}); {remedy}",
             self.volume.name, holder.client.owner, holder.client.host, holder.session.0
         );
         Failure::new(Kind::Failed, message)
