@@ -1,5 +1,6 @@
 //! `plumeria volume export`, with the NBD clients of QEMU and libnbd.
 
+mod holes;
 mod snapshots;
 
 use std::{

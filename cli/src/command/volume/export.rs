@@ -109,7 +109,8 @@ impl Exporter<'_> {
             Some(lock) => (pause_for_snapshots(world, lock, disk), Access::ReadWrite),
             None => (disk, Access::ReadOnly),
         };
-        Ok(Device::new(world, disk, (&volume.name, self.size), access))
+        let device = Device::new(world, disk, (&volume.name, self.size), access);
+        Ok(nbd::internal::report_holes(device, blocks))
     }
 
     /// Serves clients until a signal arrives or `lock` expires.
