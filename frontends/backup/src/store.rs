@@ -16,14 +16,14 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
-use world::World;
+use world::{Time, World};
 
 pub(crate) use self::directory::TEMPORARY_SUFFIX;
 use crate::error::{Error, Result};
 
 /// The least speed at which one request counts as making progress.
 const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
-/// Lets the S3 client finish its own retries, and report their cause.
+/// Added to the timeout of each request, for a disk that has to spin up.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 /// How often a request is sent if it gets no answer.
 const MAX_ATTEMPTS: usize = 2;
@@ -102,27 +102,30 @@ pub(crate) struct Store {
     world: World,
     backend: Arc<dyn Backend>,
     shown: Arc<str>,
-    timeout: Duration,
+    /// `None` for a backend that watches the progress of its requests itself.
+    timeout: Option<Duration>,
 }
 
 impl Store {
     /// Sends no request.
     pub(crate) fn open(world: &World, place: &Place) -> Result<Self> {
-        let backend: Arc<dyn Backend> = match place.url() {
-            None => Arc::new(directory::Directory::new(world, &place.path)),
-            Some(("s3", rest)) => Arc::new(s3::S3::new(rest, place)?),
-            Some((scheme, _)) => {
-                return Err(Error::Invalid(format!(
-                    "{scheme}:// is not supported: a repository is a directory or s3://BUCKET/PREFIX"
-                )));
+        match place.url() {
+            None => {
+                Ok(Self::new(world, Arc::new(directory::Directory::new(world, &place.path)), place))
             }
-        };
-        Ok(Self::new(world, backend, place))
+            Some(("s3", rest)) => {
+                let backend = Arc::new(s3::S3::new(world, rest, place)?);
+                Ok(Self { timeout: None, ..Self::new(world, backend, place) })
+            }
+            Some((scheme, _)) => Err(Error::Invalid(format!(
+                "{scheme}:// is not supported: a repository is a directory or s3://BUCKET/PREFIX"
+            ))),
+        }
     }
 
     pub(crate) fn new(world: &World, backend: Arc<dyn Backend>, place: &Place) -> Self {
         let shown = place.path.to_string_lossy().into();
-        Self { world: world.clone(), backend, shown, timeout: place.timeout }
+        Self { world: world.clone(), backend, shown, timeout: Some(place.timeout) }
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
@@ -161,7 +164,7 @@ impl Store {
     ) -> Result<()> {
         let mut objects = self.backend.list(folder).fuse();
         loop {
-            let deadline = self.world.clock.now() + self.limit(1 << 20);
+            let deadline = self.deadline(1 << 20);
             let next = self.world.until(deadline, objects.try_next()).await;
             match next.unwrap_or_else(|_| Err(NO_ANSWER.to_owned())) {
                 Ok(Some(object)) => visit(object),
@@ -179,7 +182,7 @@ impl Store {
         request: impl Fn() -> F,
     ) -> Result<T> {
         for _ in 0..MAX_ATTEMPTS {
-            let deadline = self.world.clock.now() + self.limit(bytes);
+            let deadline = self.deadline(bytes);
             if let Ok(result) = self.world.until(deadline, request()).await {
                 return result.map_err(|cause| self.failure(verb, name, &cause));
             }
@@ -187,9 +190,10 @@ impl Store {
         Err(self.failure(verb, name, NO_ANSWER))
     }
 
-    fn limit(&self, bytes: u64) -> Duration {
+    fn deadline(&self, bytes: u64) -> Time {
+        let Some(timeout) = self.timeout else { return Time::NEVER };
         let transfer = Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
-        self.timeout.saturating_add(TIMEOUT_MARGIN).saturating_add(transfer)
+        self.world.clock.now() + timeout.saturating_add(TIMEOUT_MARGIN).saturating_add(transfer)
     }
 
     fn failure(&self, verb: &str, name: &str, cause: &str) -> Error {

@@ -1,29 +1,43 @@
 //! A repository on S3-compatible storage.
 
 mod http;
+mod retry;
+#[cfg(test)]
+mod tests;
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::BoxStream};
-use object_store::{
-    BackoffConfig, ClientOptions, GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey},
-    path::Path,
-    prefix::PrefixStore,
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
 };
+use object_store::{
+    ClientOptions, GetOptions, ObjectStore as _, ObjectStoreExt as _, PutOptions, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum},
+    list::{PaginatedListOptions, PaginatedListStore as _},
+    path::Path,
+};
+use world::World;
 
+use self::retry::Retries;
 use super::{Backend, Object, Place};
 use crate::error::{Error, Result};
 
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The setting with which Amazon's own clients leave out the checksum of an upload.
+const NO_CHECKSUM: (&str, &str) = ("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required");
 
-pub(super) struct S3(Arc<dyn ObjectStore>);
+#[derive(Clone)]
+pub(super) struct S3 {
+    client: Arc<AmazonS3>,
+    prefix: Path,
+    retries: Retries,
+}
 
 impl S3 {
     /// `url` is what follows `s3:`.
-    pub(super) fn new(url: &str, place: &Place) -> Result<Self> {
+    pub(super) fn new(world: &World, url: &str, place: &Place) -> Result<Self> {
         let invalid = || Error::Invalid(format!("s3:{url} is not of the form s3://BUCKET/PREFIX"));
         let rest = url.strip_prefix("//").ok_or_else(invalid)?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -33,10 +47,38 @@ impl S3 {
         }
         let prefix = Path::parse(prefix).map_err(|_| invalid())?;
         install_tls_provider();
-        let client = configure(place)?.with_bucket_name(bucket).build();
+        let retries = Retries::new(world, place.timeout);
+        let connector = http::Connector::new(world, retries.first_stall_timeout());
+        let client =
+            configure(place)?.with_http_connector(connector).with_bucket_name(bucket).build();
         let client = client
             .map_err(|error| Error::Invalid(format!("cannot use S3: {}", describe(&error))))?;
-        Ok(Self(Arc::new(PrefixStore::new(client, prefix))))
+        Ok(Self { client: Arc::new(client), prefix, retries })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.prefix.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    /// Returns the objects of one page, and the token of the next.
+    async fn list_page(
+        &self,
+        folder: &str,
+        token: Option<String>,
+    ) -> Result<(Vec<Object>, Option<String>), String> {
+        let prefix = format!("{}/", self.path(folder));
+        let options = PaginatedListOptions { page_token: token.clone(), ..Default::default() };
+        let page = self.retries.run(|_| self.client.list_paginated(Some(&prefix), options.clone()));
+        let page = page.await.map_err(|error| describe(&error))?;
+        let next = page.page_token.filter(|next| !next.is_empty());
+        if next.is_some() && next == token {
+            return Err(format!("the server repeats a page of the listing; {LIST_REMEDY}"));
+        }
+        let objects = page.result.objects.into_iter().filter_map(|object| {
+            let name: Path = object.location.prefix_match(&self.prefix)?.collect();
+            Some(Object { name: name.into(), size: object.size })
+        });
+        Ok((objects.collect(), next))
     }
 }
 
@@ -47,8 +89,7 @@ fn install_tls_provider() {
 }
 
 fn configure(place: &Place) -> Result<AmazonS3Builder> {
-    // The store has its own deadlines, which depend on the size of a request.
-    let mut options = ClientOptions::new().with_timeout_disabled();
+    let mut options = ClientOptions::new();
     let variable = |name: &str| place.variables.get(name).filter(|value| !value.is_empty());
     let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
     let endpoint = endpoint.into_iter().find_map(variable);
@@ -61,12 +102,13 @@ fn configure(place: &Place) -> Result<AmazonS3Builder> {
         let is_plain = url.scheme() == "http";
         options = options.with_allow_http(is_plain).with_no_system_certificates(is_plain);
     }
-    let retry = RetryConfig {
-        backoff: BackoffConfig { max_backoff: MAX_RETRY_INTERVAL, ..BackoffConfig::default() },
-        max_retries: usize::MAX,
-        retry_timeout: place.timeout,
-    };
+    // `Retries` repeats requests instead.
+    let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
     let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
+    // Object Lock needs a checksum. This one costs nothing, because the signature has it too.
+    if !variable(NO_CHECKSUM.0).is_some_and(|value| value.eq_ignore_ascii_case(NO_CHECKSUM.1)) {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     for (name, value) in place.variables.iter().filter(|(_, value)| !value.is_empty()) {
         if value.contains(char::is_control) {
             return Err(Error::Invalid(format!("{name} contains a control character")));
@@ -86,28 +128,36 @@ fn configure(place: &Place) -> Result<AmazonS3Builder> {
         ));
     }
     // Some servers lack the request that deletes many objects.
-    Ok(builder.with_disable_bulk_delete(true).with_http_connector(http::Connector))
+    Ok(builder.with_disable_bulk_delete(true))
 }
 
 #[async_trait]
 impl Backend for S3 {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
-        self.0.put(&name.into(), bytes.into()).await.map(drop).map_err(|error| describe(&error))
+        let path = self.path(name);
+        let put = self.retries.run(|extensions| {
+            let options = PutOptions { extensions, ..PutOptions::default() };
+            self.client.put_opts(&path, bytes.clone().into(), options)
+        });
+        put.await.map(drop).map_err(|error| describe(&error))
     }
 
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, String> {
-        let (path, start) = (Path::from(name), range.as_ref().map(|range| range.start));
-        let get = async {
-            self.0.get_opts(&path, GetOptions::new().with_range(range)).await?.bytes().await
-        };
+        let path = &self.path(name);
+        let get = self.retries.run(|extensions| {
+            let options = GetOptions { extensions, ..GetOptions::new().with_range(range.clone()) };
+            async move { self.client.get_opts(path, options).await?.bytes().await }
+        });
         let error = match get.await {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             Err(error) => error,
         };
         // A server refuses a range that starts after the end of a truncated object.
-        if let Some(start) = start
-            && self.0.head(&path).await.is_ok_and(|object| object.size <= start)
+        if let Some(range) = range
+            && retry::transient(&error).is_none()
+            && let Ok(object) = self.retries.run(|_| self.client.head(path)).await
+            && object.size <= range.start
         {
             return Ok(Some(Bytes::new()));
         }
@@ -115,75 +165,53 @@ impl Backend for S3 {
     }
 
     async fn delete(&self, name: &str) -> Result<(), String> {
-        match self.0.delete(&name.into()).await {
+        let path = self.path(name);
+        match self.retries.run(|_| self.client.delete(&path)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(describe(&error)),
         }
     }
 
     fn list(&self, folder: &'static str) -> BoxStream<'static, Result<Object, String>> {
-        let objects = self.0.list(Some(&folder.into())).map(|listed| match listed {
-            Ok(object) => Ok(Object { name: object.location.to_string(), size: object.size }),
-            Err(error) => Err(describe(&error)),
+        let pages = stream::try_unfold(Some((self.clone(), None)), move |position| async move {
+            let Some((s3, token)) = position else { return Ok::<_, String>(None) };
+            let (objects, next) = s3.list_page(folder, token).await?;
+            Ok(Some((stream::iter(objects).map(Ok), next.map(|next| (s3, Some(next))))))
         });
-        objects.boxed()
+        pages.try_flatten().boxed()
     }
+}
+
+const LIST_REMEDY: &str = "it must support ListObjectsV2";
+
+/// An error and its sources, the first cause last.
+fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source())
+}
+
+/// The text of the first element `name` in `xml`.
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once('<')?.0.trim())
 }
 
 /// The server's answer, or else the first cause of the failure, and a remedy.
 fn describe(error: &object_store::Error) -> String {
-    let first: &(dyn std::error::Error + 'static) = error;
-    let causes = std::iter::successors(Some(first), |cause| cause.source());
-    let cause = causes.last().unwrap_or(first).to_string();
-    let element = |name: &str| {
-        let (_, rest) = cause.split_once(&format!("<{name}>"))?;
-        Some(rest.split_once('<')?.0.to_owned())
-    };
-    let Some(code) = element("Code") else {
+    let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
+    let Some(code) = element(&cause, "Code") else {
         return format!("{}; check the server and AWS_ENDPOINT_URL", cause.trim_end());
     };
+    let message = element(&cause, "Message").unwrap_or_default();
     let remedy = match error {
         object_store::Error::PermissionDenied { .. }
-        | object_store::Error::Unauthenticated { .. } => "; check the credentials and AWS_REGION",
-        _ if code == "NoSuchBucket" => "; create the bucket first",
-        _ => "",
+        | object_store::Error::Unauthenticated { .. } => {
+            "; check the credentials and AWS_REGION".to_owned()
+        }
+        _ if code == "NoSuchBucket" => "; create the bucket first".to_owned(),
+        _ if code == "NotImplemented" || cause.to_ascii_lowercase().contains("checksum") => {
+            format!("; {}={} turns checksums off", NO_CHECKSUM.0, NO_CHECKSUM.1)
+        }
+        _ => String::new(),
     };
-    let message = element("Message").unwrap_or_default();
     format!("the server answered {code} ({}){remedy}", message.trim_end_matches('.'))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn refusal(url: &str, variables: &[(&str, &str)]) -> Option<String> {
-        let mut place = Place::new(format!("s3:{url}"), Duration::ZERO);
-        place.variables = variables.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
-        S3::new(url, &place).err().map(|error| error.to_string())
-    }
-
-    const ENDPOINT: (&str, &str) = ("AWS_ENDPOINT_URL", "http://127.0.0.1:1");
-    const ID: (&str, &str) = ("AWS_ACCESS_KEY_ID", "id");
-    const SECRET: (&str, &str) = ("AWS_SECRET_ACCESS_KEY", "secret");
-
-    /// Building a client sends no request.
-    #[test]
-    fn client_needs_both_keys() {
-        let empty = ("AWS_SECRET_ACCESS_KEY", "");
-        for variables in [&[ENDPOINT][..], &[ENDPOINT, ID], &[ENDPOINT, ID, empty]] {
-            assert!(refusal("//bucket", variables).unwrap().contains("needs credentials"));
-        }
-        assert_eq!(refusal("//bucket/a/b/", &[ENDPOINT, ID, SECRET]), None);
-    }
-
-    #[test]
-    fn malformed_settings_are_refused() {
-        for url in ["bucket", "//", "///a", "//host:9000/bucket", "//bucket/../a"] {
-            assert!(refusal(url, &[ENDPOINT, ID, SECRET]).unwrap().contains("form"), "{url}");
-        }
-        let no_scheme = ("AWS_ENDPOINT_URL", "localhost:9000");
-        assert!(refusal("//b", &[no_scheme, ID, SECRET]).unwrap().contains("no URL"));
-        let newline = ("AWS_ACCESS_KEY_ID", "id\n");
-        assert!(refusal("//b", &[ENDPOINT, newline, SECRET]).unwrap().contains("control"));
-    }
 }
