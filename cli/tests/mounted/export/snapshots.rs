@@ -11,7 +11,7 @@ use std::{
 };
 
 use client::config::Client;
-use fs::layout::geometry::LOCK_BARRIER;
+use fs::{freeze::Freeze, layout::geometry::LOCK_BARRIER};
 use launcher::Process;
 use lockservice::{Locks as _, Mode, Span, clerk::NoopHolder};
 use server::session::{snapshots::Target, writer_lock::WriterLock};
@@ -118,6 +118,32 @@ fn snapshots_clones_and_backups_have_the_disk_at_one_moment() {
     }
     counter.stop().unwrap();
     export.stop();
+}
+
+/// The chains begin an epoch at nearly the same moment, so a snapshot without a pause is rarely torn.
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_wait_at_the_barrier_and_reads_do_not() {
+    let (cluster, world) = (cluster_with_disk_of("4GiB", &[]), World::real());
+    let _export = Export::start(&cluster, &[]);
+    let [mut reader, mut trimmer] = [(); 2].map(|()| Connection::open(&cluster, "disk.sock"));
+    trimmer.write(CHUNK / 2, &[1]).unwrap();
+    let counter = Counter::start(&cluster);
+    counter.advance();
+
+    let (clerk, _) = target(&world, &cluster).await.connector.open_tool().await.unwrap();
+    clerk.attach(Arc::new(NoopHolder), None);
+    let mut freeze = Freeze::prepare(&world, &*clerk).await.unwrap();
+    freeze.stop_writers().await.unwrap();
+    let trim = std::thread::spawn(move || trimmer.trim(CHUNK / 2, 4096));
+    let paused_at = moment(&cluster, "disk", &[]);
+    assert_eq!(moment(&cluster, "disk", &[]), paused_at);
+    assert_eq!(reader.read(CHUNK / 2, 1), [1]);
+
+    freeze.release().await.unwrap();
+    trim.join().unwrap();
+    assert_eq!(reader.read(CHUNK / 2, 1), [0]);
+    counter.advance();
+    counter.stop().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

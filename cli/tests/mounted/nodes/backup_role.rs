@@ -53,10 +53,11 @@ fn backup_node_backs_up_an_exported_raw_volume() {
     let mut cluster = Machines::new();
     cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
     cluster.start("a");
-    join_from_standard_input(&cluster, "saver", &cluster.token("a", "backup", 1));
     let [a, saver, repo, key, socket] =
         ["a", "saver", "repo", "key", "disk.sock"].map(|name| cluster.text(name));
     cluster.run(&["volume", "create", &a, "disk", "--size", "1MiB"]);
+    let token = cluster.run(&["token", "create", &a, "--roles", "backup", "--volume", "disk"]);
+    join_from_standard_input(&cluster, "saver", String::from_utf8_lossy(&token.stdout).trim());
     let export = ["volume", "export", &a, "disk", "--listen", &format!("unix:{socket}")];
     let notifications = cluster.spawn_command("export", &export);
     while !notifications.receive().unwrap().contains("READY=1") {}
