@@ -8,6 +8,7 @@
 
 mod advisory;
 mod appends;
+mod backup_access;
 mod backups;
 mod bad_input;
 mod cluster;

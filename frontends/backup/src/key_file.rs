@@ -1,20 +1,48 @@
 //! Reads and creates the file that holds a repository's key.
 
-use std::{io, path::Path};
+use std::{
+    io::{self, Read as _},
+    os::unix::fs::FileTypeExt as _,
+    path::Path,
+};
 
 use world::{OpenMode, World};
 
 use crate::{
     error::{Error, Result},
     format::{hex, key::Key, names::random},
+    repository::Repository,
+    store::Place,
 };
 
 const MIN_BYTES: usize = 32;
 /// Random bytes can begin or end with white space, which is no part of a key.
 const MAX_TRIMMED_BYTES: usize = 4;
 const MAX_BYTES: u64 = 4096;
+/// Some editors put this at the start of a text in UTF-8, and others remove it.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Reads the key in `path`.
+impl Repository {
+    /// As [`Self::open`], with the key in `key_file`. A byte order mark may have been added to that
+    /// file, or removed from it, since the repository was created.
+    ///
+    /// # Errors
+    /// As for [`read_key`] and [`Self::open`].
+    pub async fn open_with_key_file(world: &World, place: &Place, key_file: &Path) -> Result<Self> {
+        let contents = read(world, key_file)?;
+        match Self::open(world, place, Key::new(&contents)).await {
+            Err(Error::WrongKey(_)) => {}
+            opened => return opened,
+        }
+        let key = match contents.strip_prefix(BYTE_ORDER_MARK) {
+            Some(rest) => Key::new(rest),
+            None => Key::new(&[BYTE_ORDER_MARK, &contents].concat()),
+        };
+        Self::open(world, place, key).await
+    }
+}
+
+/// Reads the key in `path`, which may be a pipe.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the file cannot be read.
@@ -27,7 +55,8 @@ pub(crate) fn read_or_create(world: &World, path: &Path) -> Result<(Key, bool)> 
     let shown = path.display();
     if world.disk.exists(path) {
         let contents = read(world, path)?;
-        if contents.trim_ascii().len() < MIN_BYTES - MAX_TRIMMED_BYTES {
+        let secret = contents.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&contents);
+        if secret.trim_ascii().len() < MIN_BYTES - MAX_TRIMMED_BYTES {
             return Err(Error::Invalid(format!(
                 "{shown} is too short for a key, which needs {MIN_BYTES} random bytes: name a file \
                  that does not exist, and it is created"
@@ -42,14 +71,32 @@ pub(crate) fn read_or_create(world: &World, path: &Path) -> Result<(Key, bool)> 
 }
 
 fn read(world: &World, path: &Path) -> Result<Vec<u8>> {
-    let contents = world.disk.open(path, OpenMode::Read).and_then(|file| match file.size()? {
-        0 => Err(io::Error::other("it is empty, or no regular file")),
-        1..=MAX_BYTES => world.disk.read(path),
-        _ => Err(io::Error::other("it is too large for a key")),
-    });
+    let is_pipe = path.metadata().is_ok_and(|found| found.file_type().is_fifo());
+    let contents = if is_pipe { read_pipe(path) } else { read_file(world, path) };
     contents.map_err(|error| {
         Error::Invalid(format!("cannot read the key file {}: {error}", path.display()))
     })
+}
+
+fn read_file(world: &World, path: &Path) -> io::Result<Vec<u8>> {
+    check_size(world.disk.open(path, OpenMode::Read)?.size()?)?;
+    world.disk.read(path)
+}
+
+/// Waits for as long as the writer takes, which may be asking the user for a passphrase.
+#[expect(clippy::disallowed_methods, reason = "`world` reads only at offsets, and a pipe has none")]
+fn read_pipe(path: &Path) -> io::Result<Vec<u8>> {
+    let mut contents = Vec::new();
+    std::fs::File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut contents)?;
+    check_size(contents.len() as u64).map(|()| contents)
+}
+
+fn check_size(bytes: u64) -> io::Result<()> {
+    match bytes {
+        0 => Err(io::Error::other("it is empty, or neither a regular file nor a pipe")),
+        1..=MAX_BYTES => Ok(()),
+        _ => Err(io::Error::other("it is too large for a key")),
+    }
 }
 
 fn create(world: &World, path: &Path, contents: &[u8]) -> io::Result<()> {

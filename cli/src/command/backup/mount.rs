@@ -1,9 +1,13 @@
 //! `plumeria backup mount`: mounts a backup in the foreground or the background.
 
-use std::{ffi::OsString, path::Path, time::Duration};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use backup::{Backup, Listing};
-use client::failure::Outcome;
+use client::failure::{Failure, Outcome};
 use runtime::parent;
 use server::{
     backups::{failure, mount},
@@ -17,6 +21,8 @@ use crate::{args::backup::Mount, output::Output};
 
 /// The least time that a background mount gets for reading its manifest.
 const MIN_START_TIMEOUT: Duration = Duration::from_secs(300);
+/// A backup may have setuid programs with known flaws, and the device files of another machine.
+const DEFAULT_OPTIONS: [&str; 2] = ["nosuid", "nodev"];
 
 pub(super) async fn run(
     world: &World,
@@ -24,7 +30,8 @@ pub(super) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let options = MountOptions::read(&request.options, false)?;
+    let options = [&DEFAULT_OPTIONS.map(str::to_owned)[..], &request.options].concat();
+    let options = MountOptions::read(&options, false)?;
     let place = place(&request.repository, timeout);
     let needed = place.directory().unwrap_or(Path::new("/"));
     let mountpoint = mountpoint::check(&request.mountpoint, needed)?;
@@ -70,7 +77,7 @@ fn detach(
 ) -> Outcome {
     let repository = &request.repository;
     let mut key_file = OsString::from("--key-file=");
-    key_file.push(&repository.key_file);
+    key_file.push(rereadable(&repository.key_file)?);
     let mut arguments: Vec<OsString> = vec!["backup".into(), "mount".into(), key_file];
     arguments.push(format!("--backup={}", backup.id).into());
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());
@@ -89,4 +96,11 @@ fn detach(
     json["log"] = log.to_string_lossy().as_ref().into();
     output.json(&json);
     Ok(())
+}
+
+/// A name under which another process can read the key file again.
+fn rereadable(key_file: &Path) -> Outcome<PathBuf> {
+    key_file.canonicalize().ok().filter(|path| path.is_file()).ok_or_else(|| {
+        Failure::usage("--detach cannot take the key from a pipe: name a file, or omit --detach")
+    })
 }

@@ -30,8 +30,8 @@ pub(super) async fn open(
     request: &args::Repository,
     timeout: Duration,
 ) -> Outcome<Repository> {
-    let key = backup::read_key(world, &request.key_file).map_err(failure)?;
-    Repository::open(world, &place(request, timeout), key).await.map_err(failure)
+    let place = place(request, timeout);
+    Repository::open_with_key_file(world, &place, &request.key_file).await.map_err(failure)
 }
 
 /// Lists the backups, and warns of those that cannot be read.
