@@ -96,7 +96,9 @@ impl Holder for WriterHolder {
         let error = loop {
             match disk.flush().await {
                 Ok(()) => return,
-                Err(error @ blockstore::Error::Stalled { .. }) => {
+                Err(
+                    error @ (blockstore::Error::Stalled { .. } | blockstore::Error::Unreachable),
+                ) => {
                     tracing::warn!(%error, "cannot flush the volume for a snapshot; retrying");
                 }
                 Err(error) => break error,
