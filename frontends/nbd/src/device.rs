@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use world::World;
 
-use crate::{allocation::BlockIndex, credit::Credit};
+use crate::{allocation::Allocation, credit::Credit};
 
 /// The largest device: 1 EiB. NBD clients keep offsets in signed 64-bit integers.
 pub const MAX_SIZE: u64 = 1 << 60;
@@ -33,8 +33,8 @@ pub struct Device {
     pub(crate) name: String,
     pub(crate) size: u64,
     pub(crate) access: Access,
-    /// Without an index, clients cannot ask for holes.
-    pub(crate) index: Option<Arc<dyn BlockIndex>>,
+    /// Without this, clients cannot ask for holes.
+    pub(crate) allocation: Option<Allocation>,
     disk: Arc<dyn VirtualDisk>,
     credit: Mutex<Credit>,
     /// Held shared by changes. Held exclusively to change part of a sector, and to renew the grant.
@@ -58,7 +58,7 @@ impl Device {
             name: name.to_owned(),
             size,
             access,
-            index: None,
+            allocation: None,
             disk,
             credit: Mutex::default(),
             changes: RwLock::new(()),
@@ -168,6 +168,9 @@ impl Device {
     }
 
     fn note_outcome(&self, result: Result<(), Error>) -> Result<(), Error> {
+        if let Some(allocation) = &self.allocation {
+            allocation.note_change();
+        }
         result.inspect_err(|_| self.has_unsettled_change.store(true, Ordering::SeqCst))
     }
 

@@ -68,7 +68,7 @@ pub(crate) async fn negotiate(
             Some(HandshakeOption::MetaContext { export, selects, matches_allocation })
                 if is_known(export) =>
             {
-                let is_found = matches_allocation && device.index.is_some();
+                let is_found = matches_allocation && device.allocation.is_some();
                 extensions.block_status |= is_found && selects;
                 let context = reply(OptionReply::MetaContext, &allocation_context(selects));
                 (if is_found { [context, ack].concat() } else { ack }, None)

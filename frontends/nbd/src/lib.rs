@@ -33,12 +33,15 @@ pub use server::serve;
 pub mod internal {
     use std::sync::Arc;
 
-    use crate::Device;
+    use blockstore::client::Client;
+
+    pub use crate::allocation::OtherWriter;
+    use crate::{Device, allocation::Allocation};
 
     /// Makes `device` report its holes. `blocks` is a client of the view that the device serves.
     #[must_use]
-    pub fn report_holes(mut device: Device, blocks: Arc<blockstore::client::Client>) -> Device {
-        device.index = Some(blocks);
+    pub fn report_holes(mut device: Device, blocks: Arc<Client>, writer: OtherWriter) -> Device {
+        device.allocation = Some(Allocation::new(blocks, writer));
         device
     }
 }

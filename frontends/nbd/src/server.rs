@@ -16,7 +16,6 @@ use tokio::{
 use world::{Listener, Stream};
 
 use crate::{
-    allocation,
     device::{Access, Device},
     handshake::negotiate,
     protocol::{
@@ -144,9 +143,9 @@ impl Server<'_> {
             if error == Error::NoSpace { Errno::NoSpace } else { Errno::Io }
         };
         if request.command == Command::BlockStatus {
-            let index = device.index.as_deref().filter(|_| extensions.block_status);
-            let (index, range) = (index.ok_or(Errno::Invalid)?, offset..offset + length);
-            let extents = allocation::extents(index, range, request.max_extents()).await;
+            let allocation = device.allocation.as_ref().filter(|_| extensions.block_status);
+            let (allocation, range) = (allocation.ok_or(Errno::Invalid)?, offset..offset + length);
+            let extents = allocation.extents(range, request.max_extents()).await;
             return Ok(encode_extents(&extents.map_err(failed)?));
         }
         let run = async {

@@ -14,7 +14,10 @@ use client::{
     remote::Remote,
 };
 use lockservice::Locks as _;
-use nbd::{Access, Device};
+use nbd::{
+    Access, Device,
+    internal::{OtherWriter, report_holes},
+};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use runtime::{parent, session, signals::Shutdown};
 use rustix::{fs::Mode, process::umask};
@@ -110,7 +113,9 @@ impl Exporter<'_> {
             None => (disk, Access::ReadOnly),
         };
         let device = Device::new(world, disk, (&volume.name, self.size), access);
-        Ok(nbd::internal::report_holes(device, blocks))
+        let is_shared = lock.is_none() && view == volume.handle;
+        let writer = if is_shared { OtherWriter::Possible } else { OtherWriter::Excluded };
+        Ok(report_holes(device, blocks, writer))
     }
 
     /// Serves clients until a signal arrives or `lock` expires.

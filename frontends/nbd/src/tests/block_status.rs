@@ -13,10 +13,10 @@ use blockstore::{BLOCK, CHUNK, Error, Fence, changes::ListError, testing::Memory
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use world::World;
 
-use super::{Client, READ, WRITE};
+use super::{Client, FLUSH, READ, TRIM, WRITE};
 use crate::{
     Access, Device,
-    allocation::BlockIndex,
+    allocation::{Allocation, BlockIndex, OtherWriter},
     fuzz::{encode_option, encode_queries, encode_request},
     server::Server,
 };
@@ -47,6 +47,7 @@ struct Index {
 impl BlockIndex for Index {
     async fn stored(&self, chunk: u64) -> Result<Vec<Range<u64>>, ListError> {
         self.listings.fetch_add(1, Ordering::Relaxed);
+        tokio::task::yield_now().await;
         let starts = [BLOCK, CHUNK - BLOCK, CHUNK, 100 * CHUNK].into_iter();
         let stored = starts.filter(|at| at / CHUNK == chunk).map(|at| at..at + BLOCK).collect();
         self.failure.clone().map_or(Ok(stored), Err)
@@ -107,11 +108,15 @@ impl Client {
     }
 }
 
-/// Runs `test` on a connection that is about to send its first option.
 async fn greet(index: Option<Arc<Index>>, test: impl AsyncFnOnce(&mut Client)) {
+    greet_with(index.map(|index| Allocation::new(index, OtherWriter::Possible)), test).await;
+}
+
+/// Runs `test` on a connection that is about to send its first option.
+async fn greet_with(allocation: Option<Allocation>, test: impl AsyncFnOnce(&mut Client)) {
     let disk = MemoryDisk::new().open(Fence(1));
     let mut device = Device::new(&World::real(), disk, ("disk", SIZE), Access::ReadWrite);
-    device.index = index.map(|index| index as _);
+    device.allocation = allocation;
     let (server, (mut near, far)) = (Server { device: &device }, tokio::io::duplex(4096));
     let client = async {
         near.read_exact(&mut [0; 18]).await.unwrap();
@@ -144,6 +149,35 @@ async fn extents_are_merged_and_cut_to_the_request() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn listing_is_reused_only_while_nothing_can_have_changed() {
+    for (writer, expected) in
+        [(OtherWriter::Excluded, [1, 1, 2, 3]), (OtherWriter::Possible, [1, 2, 3, 4])]
+    {
+        let index = Arc::new(Index::default());
+        greet_with(Some(Allocation::new(index.clone(), writer)), async |client| {
+            client.select_allocation().await;
+            client.select_export().await;
+            for (command, expected) in [FLUSH, FLUSH, WRITE, TRIM].into_iter().zip(expected) {
+                assert_eq!(client.call(command, 0, 4096).await, 0);
+                client.extents(STATUS_ONE, BLOCK, CHUNK).await;
+                assert_eq!(index.listings.load(Ordering::Relaxed), expected);
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn listing_that_overlaps_a_change_is_not_reused() {
+    let index = Arc::new(Index::default());
+    let allocation = Allocation::new(index.clone(), OtherWriter::Excluded);
+    let list = || allocation.extents(0..BLOCK, 1);
+    let (first, ()) = tokio::join!(biased; list(), async { allocation.note_change() });
+    assert_eq!(first, list().await);
+    assert_eq!(index.listings.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test]
