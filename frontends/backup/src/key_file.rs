@@ -11,8 +11,6 @@ use world::{OpenMode, World};
 use crate::{
     error::{Error, Result},
     format::{hex, key::Key, names::random},
-    repository::Repository,
-    store::Place,
 };
 
 const MIN_BYTES: usize = 32;
@@ -22,23 +20,19 @@ const MAX_BYTES: u64 = 4096;
 /// Some editors put this at the start of a text in UTF-8, and others remove it.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-impl Repository {
-    /// As [`Self::open`], with the key in `key_file`. A byte order mark may have been added to that
-    /// file, or removed from it, since the repository was created.
+impl Key {
+    /// As [`read_key`]. The second key is the one that the file had if a byte order mark has been
+    /// added or removed since. Try it if a repository refuses the first.
     ///
     /// # Errors
-    /// As for [`read_key`] and [`Self::open`].
-    pub async fn open_with_key_file(world: &World, place: &Place, key_file: &Path) -> Result<Self> {
-        let contents = read(world, key_file)?;
-        match Self::open(world, place, Key::new(&contents)).await {
-            Err(Error::WrongKey(_)) => {}
-            opened => return opened,
-        }
-        let key = match contents.strip_prefix(BYTE_ORDER_MARK) {
-            Some(rest) => Key::new(rest),
-            None => Key::new(&[BYTE_ORDER_MARK, &contents].concat()),
+    /// [`Error::Invalid`] if the file cannot be read.
+    pub fn read_candidates(world: &World, path: &Path) -> Result<[Self; 2]> {
+        let contents = read(world, path)?;
+        let earlier = match contents.strip_prefix(BYTE_ORDER_MARK) {
+            Some(rest) => Self::new(rest),
+            None => Self::new(&[BYTE_ORDER_MARK, &contents].concat()),
         };
-        Self::open(world, place, key).await
+        Ok([Self::new(&contents), earlier])
     }
 }
 

@@ -31,7 +31,12 @@ pub(super) async fn open(
     timeout: Duration,
 ) -> Outcome<Repository> {
     let place = place(request, timeout);
-    Repository::open_with_key_file(world, &place, &request.key_file).await.map_err(failure)
+    let [key, earlier] = backup::Key::read_candidates(world, &request.key_file).map_err(failure)?;
+    let opened = match Repository::open(world, &place, key).await {
+        Err(backup::Error::WrongKey(_)) => Repository::open(world, &place, earlier).await,
+        opened => opened,
+    };
+    opened.map_err(failure)
 }
 
 /// Lists the backups, and warns of those that cannot be read.
