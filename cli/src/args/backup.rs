@@ -47,7 +47,7 @@ pub(crate) struct Repository {
     /// AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
     #[arg(value_name = "REPO")]
     pub(crate) repository: PathBuf,
-    /// The file with the repository's key.
+    /// The file with the repository's key. It may be a pipe.
     #[arg(long, value_name = "FILE", env = "PLUMERIA_BACKUP_KEY_FILE")]
     pub(crate) key_file: PathBuf,
     /// Without keys for S3, get credentials from the cloud's metadata service.
@@ -116,7 +116,8 @@ pub(crate) struct Mount {
     /// MOUNTPOINT`.
     #[arg(long)]
     pub(crate) detach: bool,
-    /// Mount options, such as nosuid or subdir=PATH; `plumeria mount --help` lists them.
+    /// Mount options, such as subdir=PATH; `plumeria mount --help` lists them. The defaults are nosuid
+    /// and nodev.
     #[arg(short = 'o', value_name = "OPTS", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
 }

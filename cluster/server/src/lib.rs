@@ -31,7 +31,7 @@ pub mod shell;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::admin::remaining::check_without_coordinator;
-    pub use crate::session::export::{lock_for_export, pause_for_snapshots};
+    pub use crate::session::export::{lock_for_export, pause_for_snapshots, sole_writer};
 
     /// Backups and restores without signals, and the cluster's records of them.
     pub mod backups {

@@ -9,6 +9,7 @@ use crate::{
 pub use crate::{
     compare::{Candidate, differences},
     format::ancestry::{Ancestry, Point, RestoreNote},
+    key_file::read_key_candidates,
     lineage::{Descent, Newest, newest},
 };
 

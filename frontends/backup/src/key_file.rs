@@ -20,20 +20,18 @@ const MAX_BYTES: u64 = 4096;
 /// Some editors put this at the start of a text in UTF-8, and others remove it.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-impl Key {
-    /// As [`read_key`]. The second key is the one that the file had if a byte order mark has been
-    /// added or removed since. Try it if a repository refuses the first.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] if the file cannot be read.
-    pub fn read_candidates(world: &World, path: &Path) -> Result<[Self; 2]> {
-        let contents = read(world, path)?;
-        let earlier = match contents.strip_prefix(BYTE_ORDER_MARK) {
-            Some(rest) => Self::new(rest),
-            None => Self::new(&[BYTE_ORDER_MARK, &contents].concat()),
-        };
-        Ok([Self::new(&contents), earlier])
-    }
+/// As [`read_key`]. The second key is the one that the file had if a byte order mark has been added or
+/// removed since. Try it if a repository refuses the first.
+///
+/// # Errors
+/// [`Error::Invalid`] if the file cannot be read.
+pub fn read_key_candidates(world: &World, path: &Path) -> Result<[Key; 2]> {
+    let contents = read(world, path)?;
+    let earlier = match contents.strip_prefix(BYTE_ORDER_MARK) {
+        Some(rest) => Key::new(rest),
+        None => Key::new(&[BYTE_ORDER_MARK, &contents].concat()),
+    };
+    Ok([Key::new(&contents), earlier])
 }
 
 /// Reads the key in `path`, which may be a pipe.

@@ -31,7 +31,8 @@ pub(super) async fn open(
     timeout: Duration,
 ) -> Outcome<Repository> {
     let place = place(request, timeout);
-    let [key, earlier] = backup::Key::read_candidates(world, &request.key_file).map_err(failure)?;
+    let [key, earlier] =
+        internal::read_key_candidates(world, &request.key_file).map_err(failure)?;
     let opened = match Repository::open(world, &place, key).await {
         Err(backup::Error::WrongKey(_)) => Repository::open(world, &place, earlier).await,
         opened => opened,

@@ -29,6 +29,12 @@ pub async fn lock_for_export(
     WriterLock::claim(world, client, connector, Claim::Export, timeout).await
 }
 
+/// Makes a new session the writer of a volume that is known to have no other, as in a simulation.
+#[must_use]
+pub fn sole_writer(clerk: Arc<Clerk>) -> WriterLock {
+    WriterLock::of_session(clerk)
+}
+
 /// Wraps the disk of the session of `lock`, so that changes wait while a snapshot is taken.
 #[must_use]
 pub fn pause_for_snapshots(

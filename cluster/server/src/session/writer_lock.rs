@@ -151,8 +151,7 @@ impl WriterLock {
         session.owner = volume.owner(&session.owner);
         let clerk =
             services.open_session_until(world, session, world.clock.now() + timeout).await?;
-        let holder = Arc::new(WriterHolder::default());
-        clerk.attach(Arc::clone(&holder) as _, None);
+        let unlocked = Self::of_session(Arc::clone(&clerk));
         let deadline = world.clock.now() + clerk.lease() + timeout;
         let contest = Contest { world, services, clerk: &clerk, volume, claim, deadline };
         let acquire = async {
@@ -165,12 +164,19 @@ impl WriterLock {
             pins
         };
         match acquire.await {
-            Ok(pins) => Ok(Self { clerk, holder, pins }),
+            Ok(pins) => Ok(Self { pins, ..unlocked }),
             Err(failure) => {
                 let _ = world.until(world.clock.now() + timeout, clerk.close()).await;
                 Err(failure)
             }
         }
+    }
+
+    /// Takes no lock yet.
+    pub(super) fn of_session(clerk: Arc<Clerk>) -> Self {
+        let holder = Arc::new(WriterHolder::default());
+        clerk.attach(Arc::clone(&holder) as _, None);
+        Self { clerk, holder, pins: Vec::new() }
     }
 
     /// Makes the session flush `disk` before it gives up a lock.

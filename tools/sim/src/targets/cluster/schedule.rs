@@ -3,6 +3,7 @@
 mod backups;
 mod clients;
 mod drill;
+mod export;
 mod finish;
 mod half_failure;
 mod nemesis;

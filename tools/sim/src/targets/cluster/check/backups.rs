@@ -8,3 +8,4 @@ pub(in crate::targets::cluster) const RETAINED: &str = "R5 only the retention re
 pub(in crate::targets::cluster) const USABLE: &str = "R6 no failed command blocks a repository";
 pub(in crate::targets::cluster) const SYNCED: &str = "F1 what was synced after a restore survives";
 pub(in crate::targets::cluster) const DESCENT: &str = "R7 a standby follows only its own data";
+pub(in crate::targets::cluster) const MOMENT: &str = "R8 a snapshot of an export shows one moment";

@@ -36,6 +36,7 @@ const STANDBY: &str = "standby";
 const FILE: &str = "/file of the standby";
 const MAX_ROUNDS: u64 = 6;
 const MAX_PAUSE_MILLIS: u64 = 8000;
+const MAX_EXPORT_DELAY_MILLIS: u64 = 20_000;
 /// The longest time after which an attempt is killed.
 const MAX_INTERRUPTION_MILLIS: u64 = 1500;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,6 +84,14 @@ impl Schedule {
     /// Returns the client's machine, which the schedule must kill before its final checks.
     pub(super) fn start_backups(&mut self) -> MachineId {
         let (machine, client) = self.backup_client();
+        let (world, connector, observers) =
+            (client.world.clone(), client.connector.clone(), client.observers.clone());
+        let start = Rng::new(self.seed ^ 0xe4b0).millis(0, MAX_EXPORT_DELAY_MILLIS);
+        client.world.spawn("export", async move {
+            world.clock.sleep(start).await;
+            let outcome = super::export::run(&world, &connector, &observers).await;
+            tracing::info!(?outcome, "export");
+        });
         client.world.clone().spawn("backups", client.run());
         machine
     }
