@@ -49,7 +49,9 @@ fn drill_of_damage_failover_and_the_way_back() {
         # All copies of a block rot at both sites.
         $P stop data; $P stop standby; up data mnt; up standby other; $P stop data; $P stop standby
         rot {data,standby}/block-*/extents/*
-        up data mnt; fails 1 'Input/output error' cat mnt/large; $P stop data
+        up data mnt; fails 1 'Input/output error' cat mnt/large
+        fails 4 'cannot read snapshot' $P backup create data repo --full
+        [ $($P backup create data repo --json | field incremental) = True ]; $P stop data
         $P backup restore repo data --volume main --overwrite
         up data mnt; diff -r expected mnt
         up standby other; $P backup restore repo standby --volume files; holds standby files expected

@@ -180,7 +180,9 @@ impl Site {
             Err(error) => return self.judge(backups::INTACT, Some(error.to_string())),
         };
         let damage = || format!("a listed backup lacks {:?}", verified.damaged_objects);
-        self.judge(backups::INTACT, (!verified.is_intact()).then(damage));
+        // Before the first backup has finished, there may be packs and nothing to list.
+        let is_intact = verified.is_intact() || verified.lacks_manifests;
+        self.judge(backups::INTACT, (!is_intact).then(damage));
         let listed = || verified.backups.iter().map(|checked| &checked.backup);
         let is_lost = |backup: &&Backup| {
             let is_newer = |it: &&Backup| {
