@@ -3,10 +3,12 @@
 use std::fmt;
 
 use blockstore::snapshot::Snapshot;
+use fs::internal::RestoreEvidence;
 
 use crate::{
     connect::Connector,
     error::{Error, map_error},
+    restore_mark::Record,
 };
 
 /// A stretch of a cluster's life. An accepted loss or a disaster recovery begins the next, because it
@@ -55,6 +57,15 @@ impl History {
         let (handle, session, created) =
             (snapshot.handle.0, snapshot.session().0, snapshot.created);
         format!("{self}-{handle:016x}-{session}-{created}")
+    }
+}
+
+impl Record {
+    /// Whether the cluster is known to have lost nothing since the restore began.
+    #[must_use]
+    pub fn is_from(&self, history: History) -> bool {
+        let of = |it: &RestoreEvidence| History { map: it.map, last_loss: it.last_loss };
+        self.evidence.as_ref().map(of) == Some(history)
     }
 }
 

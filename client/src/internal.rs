@@ -8,11 +8,6 @@ use crate::{
     coordinators::members_file,
 };
 
-/// The parts of a restore that a backup repository needs.
-pub mod restore {
-    pub use crate::restore::internal::*;
-}
-
 /// Gives those of the stored coordinators that are in `moved` their new addresses. Returns whether
 /// that changed any.
 pub async fn move_stored_coordinators(

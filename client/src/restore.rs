@@ -5,7 +5,8 @@
 
 mod credit;
 mod earlier;
-pub(crate) mod internal;
+#[doc(hidden)]
+pub mod internal;
 mod start;
 mod survey;
 

@@ -9,7 +9,6 @@ use fs::{
 
 use crate::{
     error::{Context as _, Error},
-    history::History,
     volume_ref::VolumeRef,
 };
 
@@ -22,15 +21,6 @@ pub struct Record {
     pub done_below: Option<u64>,
     /// `None` if release 0.3.0 has made the restore.
     pub evidence: Option<RestoreEvidence>,
-}
-
-impl Record {
-    /// Whether the cluster is known to have lost nothing since the restore began.
-    #[must_use]
-    pub fn is_from(&self, history: History) -> bool {
-        let of = |it: &RestoreEvidence| History { map: it.map, last_loss: it.last_loss };
-        self.evidence.as_ref().map(of) == Some(history)
-    }
 }
 
 /// Returns `None` if the volume was never restored, or the record is lost.

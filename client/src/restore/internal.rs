@@ -1,4 +1,4 @@
-//! The parts of a restore that only Plumeria's own crates use.
+//! The parts of a restore that only Plumeria's own crates use. They are no part of the API.
 
 use std::sync::Arc;
 

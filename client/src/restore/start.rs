@@ -248,6 +248,7 @@ impl Starter<'_> {
     /// the queue, because that would revoke the lock from a running writer.
     async fn lock_as_writer(&self) -> Result<Pin, Error> {
         let (clock, clerk) = (&self.connector.world.clock, &self.session.clerk);
+        let (locks, volume) = (&self.connector.cluster.locks, &self.connector.volume);
         let (deadline, mut is_logged) = (clock.now() + clerk.lease() * 2, false);
         loop {
             let attempt = clerk.try_acquire(Span::one(LOCK_RAW_WRITER), Mode::Exclusive).await;
@@ -258,11 +259,17 @@ impl Starter<'_> {
                 return Err(Error::Refused(format!(
                     "volume {} is being restored or exported by another command: see `plumeria \
                      sessions`",
-                    self.connector.volume.name
+                    volume.name
                 )));
             }
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::warn!("the volume has another writer; waiting for the end of its lease");
+            }
+            // A dead export keeps its session until another client needs its locks.
+            if volume.size.is_some()
+                && let Err(error) = locks.expire_silent(volume.namespace, None, deadline).await
+            {
+                tracing::debug!(%error, "cannot expire the silent writer; will retry");
             }
             clock.sleep(POLL_INTERVAL).await;
         }

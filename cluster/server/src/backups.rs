@@ -4,9 +4,10 @@ pub mod check;
 pub mod create;
 mod descent;
 mod held;
-pub(crate) mod internal;
+#[doc(hidden)]
+pub mod internal;
 pub mod mount;
-pub(crate) mod record;
+mod record;
 pub mod restore;
 mod source;
 

@@ -13,6 +13,7 @@
 )]
 
 pub mod admin;
+mod backup_record;
 pub mod backups;
 pub mod dev;
 pub mod doctor;
@@ -32,9 +33,4 @@ pub mod shell;
 pub mod internal {
     pub use crate::admin::remaining::check_without_coordinator;
     pub use crate::session::export::{lock_for_export, pause_for_snapshots, sole_writer};
-
-    /// Backups and restores without signals, and the cluster's records of them.
-    pub mod backups {
-        pub use crate::backups::internal::*;
-    }
 }

@@ -33,17 +33,14 @@ impl Descent {
         let members = listed.iter().map(|backup| backup.summary.ancestry());
         let tip = members.filter(|it| it.point.lineage == last.lineage).max_by_key(|it| it.point);
         let next = Point { lineage: last.lineage, ..new };
-        match tip {
-            None => Ancestry::begin(next, None),
-            Some(tip) if tip.point <= last || InternalBug::ForkUnnoticed.is_enabled() => {
-                Ancestry { point: next, is_copy: false, ..tip }
-            }
-            // The lineage has gone on without this volume, which is in a copy or an old image.
-            Some(tip) if new.step >= last.step => {
-                Ancestry::begin(new, Some(&Ancestry { point: last, ..tip }))
-            }
-            Some(_) => Ancestry::begin(new, None),
+        let Some(tip) = tip else { return Ancestry::begin(next, None) };
+        // Release 0.3.0 may add to its own lineages at any time, so they are left to it.
+        if tip.first.is_some() && (tip.point <= last || InternalBug::ForkUnnoticed.is_enabled()) {
+            return Ancestry { point: next, is_copy: false, ..tip };
         }
+        // Otherwise the lineage has gone on without this volume, which is in a copy or an old image.
+        let is_later = if last.step == 0 { new.time >= last.time } else { new.step >= last.step };
+        Ancestry::begin(new, is_later.then_some(&Ancestry { point: last, ..tip }))
     }
 }
 

@@ -51,10 +51,8 @@ impl Retention {
                     is_kept[positions[member]] |= keeps;
                 }
             }
-            // Only a clock orders the backups without an ancestry, and it may have gone back.
-            if let Some(last) = positions.last().filter(|it| backups[**it].ancestry.is_none()) {
-                is_kept[*last] = true;
-            }
+            // Whatever its ancestry says, the last backup may be the only one of the live data.
+            positions.last().into_iter().for_each(|last| is_kept[*last] = true);
         }
         is_kept
     }

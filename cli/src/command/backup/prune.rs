@@ -7,8 +7,8 @@ use client::failure::{Failure, Outcome};
 use runtime::signals::Shutdown;
 use serde_json::json;
 use server::{
+    backups::internal::Chore,
     backups::{failure, until_signal},
-    internal::backups::Chore,
 };
 use world::World;
 

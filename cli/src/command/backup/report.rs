@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use backup::Repository;
 use client::{config::Client, failure::Outcome};
 use server::{
-    internal::backups::{Chore, Recorder},
+    backups::internal::{Chore, Recorder},
     session::snapshots::Target,
 };
 use world::World;

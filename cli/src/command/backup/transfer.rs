@@ -11,9 +11,9 @@ use client::{
 };
 use monitor::format::time_span;
 use server::{
+    backups::internal::Recorder,
     backups::{self, failure, restore::Restored},
     dev::embedded::Embedded,
-    internal::backups::Recorder,
     session::snapshots::Target,
 };
 use world::World;

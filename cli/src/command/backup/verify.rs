@@ -6,8 +6,8 @@ use backup::{Backup, Checked, Repository, Verified};
 use client::failure::Outcome;
 use serde_json::{Value, json};
 use server::{
+    backups::internal::Chore,
     backups::{check, failure},
-    internal::backups::Chore,
 };
 use world::World;
 

@@ -138,3 +138,24 @@ fn restore_without_news_disturbs_no_client() {
         $P umount mnt2"#,
     );
 }
+
+#[test]
+fn step_back_to_an_old_backup_becomes_the_newest() {
+    run(r#"echo good >mnt/file; good=$(backup data repo)
+        echo ruined >mnt/file; $P backup create data repo
+        # In another cluster, whose volume could also be a standby that lags.
+        up standby other; $P stop standby
+        $P backup restore repo standby --volume main --backup $good
+        up standby other; again=$(backup standby repo)
+        $P backup prune repo --keep-last 1 --json | field kept | grep $again
+        $P backup restore repo data --volume copy; holds data copy other"#);
+}
+
+#[test]
+fn killed_export_does_not_block_a_restore() {
+    run(r#"$P volume create data disk --size 1MiB; $P backup create data repo --volume disk
+        $P volume export data disk --listen unix:nbd >/dev/null & export=$!
+        until nbdinfo --size 'nbd+unix:///?socket=nbd' 2>/dev/null; do kill -0 $export; sleep 0.05; done
+        kill -KILL $export; wait $export || true
+        $P backup restore repo data --volume disk --overwrite"#);
+}

@@ -85,7 +85,7 @@ fn take(cluster: &Cluster, name: &str) {
 }
 
 async fn target<'a>(world: &'a World, cluster: &Cluster) -> Target<'a> {
-    let client = Client::find(&cluster.path("data")).unwrap().on_volume(Some("disk"));
+    let client = Client::find(cluster.path("data")).unwrap().on_volume(Some("disk"));
     Target::open(world, client, TIMEOUT).await.unwrap()
 }
 

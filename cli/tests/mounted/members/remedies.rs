@@ -288,7 +288,7 @@ const DATA: &[Row<Processes>] = &[
     },
     Row {
         cause: |it| {
-            sh(it, "plumeria backup restore repo client.toml --volume standby --max-age 1s")
+            sh(it, "plumeria backup restore repo client.toml --volume standby --max-age 1s");
         },
         problems: &[("standby_overdue", &[Run("backup restore", 0), Run("registry delete", 0)])],
     },

@@ -6,52 +6,18 @@
 
 use backup::{
     Backup, Origin,
-    internal::{Descent, Point, RestoreNote, ancestry},
+    internal::{self, Descent, Point, RestoreNote},
 };
 use blockstore::snapshot::Snapshot;
 use client::{
     Connector,
     failure::Outcome,
-    internal::{
-        History,
-        restore::{self, Earlier, Record},
-    },
+    internal::History,
+    restore::internal::{self as restore, Earlier, Record},
 };
-use serde::{Deserialize, Serialize};
 
 use super::{held::note_of, source};
-
-/// The last backup that a volume has made in a repository.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LastBackup {
-    /// Its state, with the identity of the volume and the cluster's history at that time.
-    Known {
-        /// The state.
-        point: Point,
-        /// The identity.
-        volume: String,
-        /// The history.
-        history: String,
-    },
-    /// Release 0.3.0 has recorded only the time of its snapshot.
-    At(i64),
-}
-
-impl LastBackup {
-    /// Whether both have the same volume and history, and this one is of a later snapshot.
-    pub(super) fn is_later_than(&self, other: &Self) -> bool {
-        let place = |it: &Self| match it {
-            Self::Known { point, volume, history } => {
-                Some(([volume.clone(), history.clone()], point.step))
-            }
-            Self::At(_) => None,
-        };
-        place(self)
-            .zip(place(other))
-            .is_some_and(|(own, other)| own.0 == other.0 && own.1 > other.1)
-    }
-}
+use crate::backup_record::LastBackup;
 
 /// What is known when a backup begins.
 pub(super) struct Evidence<'a> {
@@ -103,8 +69,19 @@ impl Evidence<'_> {
         let Some(record) = record.filter(is_valid) else { return Ok(Descent::Unknown) };
         // A backup of what a lossy restore has left must not make the whole ones expire.
         let note = note_of(&record, self.backups).filter(|note| note.is_whole);
-        let Some(RestoreNote { ancestry, .. }) = note else { return Ok(Descent::Unknown) };
-        if let Some(base) = earlier.snapshots.iter().rfind(|it| it.record.label == record.label)
+        let Some(RestoreNote { ancestry, is_step_back, .. }) = note else {
+            return Ok(Descent::Unknown);
+        };
+        // A copy would not count as the newest backup, although the volume has left the later ones.
+        let is_own_and_later = |Backup { summary, .. }: &Backup| {
+            let Point { step, sequence, .. } = internal::ancestry(summary).point;
+            summary.volume.identity == self.volume.identity
+                && step > 0
+                && sequence > ancestry.point.sequence
+        };
+        if !is_step_back
+            && !self.backups.iter().any(is_own_and_later)
+            && let Some(base) = earlier.snapshots.iter().rfind(|it| it.record.label == record.label)
             && restore::has_same_files(self.connector, &base.snapshot, snapshot).await?
         {
             return Ok(Descent::Unchanged(ancestry));
@@ -125,7 +102,7 @@ impl Evidence<'_> {
         let own =
             self.backups.iter().filter(|it| it.summary.volume.identity == self.volume.identity);
         let proven = own.filter_map(|Backup { summary, .. }| {
-            let point = Some(ancestry(summary)).filter(|it| !it.is_copy)?.point;
+            let point = Some(internal::ancestry(summary)).filter(|it| !it.is_copy)?.point;
             let is_recorded =
                 self.history.is_first() && self.last == Some(&LastBackup::At(point.time));
             let snapshot = source::find(self.snapshots, self.history, &summary.snapshot);

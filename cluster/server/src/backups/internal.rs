@@ -1,8 +1,9 @@
-//! The parts of backups that only Plumeria's own crates use.
+//! Backups and restores without signals, and the cluster's records of them. These items are for
+//! Plumeria's own crates, and no part of the API.
 
 pub use super::{
     create::run::{Run, Site},
-    descent::LastBackup,
-    record::{Chore, Recorder},
+    record::Recorder,
     restore::run::run as restore,
 };
+pub use crate::backup_record::{Chore, LastBackup};

@@ -1,64 +1,19 @@
-//! The registry's records of a volume's backups, from which they are monitored.
+//! Writes the registry's records of a volume's backups, from which they are monitored.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use backup::Place;
 use client::failure::Outcome;
-use serde::{Deserialize, Serialize};
 
-use super::descent::LastBackup;
-use crate::session::{backup_source::BackupSource, snapshots::Target};
+use crate::{
+    backup_record::{Chore, LastBackup, Record, Standby, Unfinished},
+    session::{backup_source::BackupSource, snapshots::Target},
+};
 
 /// A record has at most 1 KiB.
 const MAX_NAME_BYTES: usize = 200;
 /// The record of a repository that could not be opened, so that its ID is unknown.
 const UNOPENED: &str = "0";
-
-/// The record of one volume in one repository. Times are in seconds since 1970.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Record {
-    /// The repository's URL or path.
-    pub(crate) repository: String,
-    /// The first attempt to make a backup.
-    pub(crate) since: Option<i64>,
-    /// The snapshot of the last good backup.
-    pub(crate) good: Option<i64>,
-    pub(crate) max_age: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last: Option<LastBackup>,
-    /// The number of damaged backups that the last check has found.
-    pub(crate) damaged: u64,
-    /// The chores whose last runs have not succeeded.
-    pub(crate) unfinished: BTreeMap<Chore, Unfinished>,
-    /// Set while the volume follows the repository.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) standby: Option<Standby>,
-}
-
-/// A command that looks after a repository.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Chore {
-    /// `backup prune`.
-    Prune,
-    /// `backup verify`.
-    Verify,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Unfinished {
-    /// The first run after the last successful one. A killed run reports nothing else.
-    pub(crate) since: i64,
-    pub(crate) has_failed: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Standby {
-    /// The snapshot of the backup that the volume holds.
-    pub(crate) time: i64,
-    pub(crate) max_age: Option<u64>,
-}
 
 /// Keeps the records of one volume for one place.
 pub struct Recorder<'a> {

@@ -1,6 +1,7 @@
 //! The cluster's side of a restore.
 
 mod base;
+mod consent;
 pub(super) mod run;
 
 use backup::{Backup, Listing, Meter, Repository};

@@ -88,6 +88,8 @@ pub struct RestoreNote {
     pub ancestry: Ancestry,
     /// No part of it was replaced with zeros.
     pub is_whole: bool,
+    /// The repository had newer data, and the operator has chosen this backup all the same.
+    pub is_step_back: bool,
 }
 
 impl RestoreNote {

@@ -37,7 +37,7 @@ fn archived_snapshot_and_wrong_clock_do_not_displace_the_latest_data() {
         assert_eq!(choice(&site).await, [evening.id]);
         let retention = Retention { daily: 7, ..Retention::default() };
         let daily = PruneRequest { retention, ..PruneRequest::default() };
-        assert_eq!(kept(&site, &daily).await, [evening.id]);
+        assert_eq!(kept(&site, &daily).await, [evening.id, morning.id]);
 
         let night = site.create_after(own(&evening), 11, 10).await;
         assert_eq!(kept(&site, &daily).await, [night.id]);
@@ -90,8 +90,15 @@ fn backup_without_an_ancestry_is_continued() {
     simulate(|world| async move {
         let site = Site::new(&world, 33).await;
         let old = site.create().await.unwrap().backup;
-        let new = site.create_after(own(&old), 3, 0).await;
+        let time = old.summary.snapshot.created;
+        let new = site.create_after(own(&old), 3, time).await;
         assert!(descends(&new, &old));
         assert_eq!(kept(&site, &keep_last(1)).await, [new.id]);
+
+        // A later backup by the earlier release is not taken for an ancestor.
+        world.clock.sleep(std::time::Duration::from_secs(5)).await;
+        let late = site.create().await.unwrap().backup;
+        assert!(!descends(&new, &late));
+        assert_eq!(choice(&site).await, [late.id, new.id]);
     });
 }

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use monitor::{BackupAge, BackupFault, Finding};
 use nodes::{Catalog, Error};
 
-use crate::backups::record::{self, Chore};
+use crate::backup_record::{self as record, Chore};
 
 /// How long a prune or a check may go without an end, unless backups may be older than that.
 const MAX_CHORE_SECONDS: u64 = 26 * 3600;

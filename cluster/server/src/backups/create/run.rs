@@ -8,8 +8,9 @@ use client::{Connector, failure::Outcome, internal::History};
 use world::World;
 
 use super::Options;
+use crate::backup_record::LastBackup;
 use crate::backups::{
-    descent::{Evidence, LastBackup},
+    descent::Evidence,
     failure, origin,
     source::{self, Snapshots},
     until,

@@ -10,11 +10,11 @@ use blockstore::{BLOCK, Offset, VirtualDisk, changes::Granularity};
 use client::{
     Connector,
     failure::Outcome,
-    internal::{
-        History,
-        restore::{self, Earlier, Restored},
+    internal::History,
+    restore::{
+        Restore,
+        internal::{self as restore, Earlier, Restored},
     },
-    restore::Restore,
 };
 use fs::layout::geometry::is_data_page;
 

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use client::{
     Connector, VolumeRef,
     failure::{Failure, Kind, Outcome},
-    internal::restore::{self as internal, Earlier},
-    restore::{Restore, RestoreRequest, RestoreStart},
+    restore::{
+        Restore, RestoreRequest, RestoreStart,
+        internal::{self, Earlier},
+    },
 };
 use futures_util::future::BoxFuture;
 use tokio::sync::RwLock;
@@ -18,6 +20,7 @@ use tokio::sync::RwLock;
 use super::{
     Request, Restored,
     base::{self, Base},
+    consent,
 };
 use crate::backups::{
     failure,
@@ -69,8 +72,9 @@ pub async fn run(
         None => backup.id.to_string(),
     };
     let begin = RestoreRequest::new(volume, backup.summary.volume.raw_bytes, &label);
-    let note = note_for(backup, true).encode();
-    let begin = internal::with_note(begin.overwrite(*overwrite), note, base.is_none());
+    let mut note = note_for(backup);
+    note.is_step_back = consent::is_step_back(backup, listing);
+    let begin = internal::with_note(begin.overwrite(*overwrite), note.encode(), base.is_none());
     let (previous, written) = (earlier.snapshots.last(), backup::Restored::default());
     let is_repeated = previous.is_some();
     let restore = match connector.begin_restore(&begin).await? {
@@ -110,7 +114,7 @@ pub async fn run(
     let mut restore = taken.ok_or_else(|| failure(ended()))?;
     let finish = async {
         let (is_incremental, written) = written?;
-        let note = note_for(backup, written.lost.bytes == 0);
+        note.is_whole = written.lost.bytes == 0;
         if !note.is_whole {
             internal::relabel(&mut restore, format!("{}{PARTIAL}", backup.id), note.encode());
         }
@@ -141,11 +145,11 @@ async fn prepare(
     // A damaged manifest must not leave the volume half restored.
     repository.open_disk(request.backup).await.map_err(failure)?;
     let Ok(volume) = VolumeRef::find(&*connector.catalog().await?, request.volume) else {
-        return held::check(request, None, listing).map(|()| (Earlier::default(), None));
+        return consent::check(request, None, listing).map(|()| (Earlier::default(), None));
     };
     let volume = connector.clone().with_volume(volume);
     let earlier = Earlier::read(&volume).await?;
-    held::check(request, held::held(&earlier, &listing.backups).as_ref(), listing)?;
+    consent::check(request, held::held(&earlier, &listing.backups).as_ref(), listing)?;
     let base = if request.overwrite { None } else { Base::find(&volume, source, &earlier).await? };
     let Some(base) = base else { return Ok((earlier, None)) };
     if request.is_quick || base.is_intact(&volume, repository, meter).await? {

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backup::{BackupId, testing::MemoryStorage};
 use client::Connector;
-use server::internal::backups::LastBackup;
+use server::backups::internal::LastBackup;
 use world::World;
 
 use self::faults::Images;

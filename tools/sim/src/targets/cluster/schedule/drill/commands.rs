@@ -14,8 +14,8 @@ use client::{
 };
 use fs::{Caller, path};
 use server::{
+    backups::internal::{Run, Site, restore},
     backups::{create::Options, failure, restore::Request},
-    internal::backups::{Run, Site, restore},
 };
 
 use super::{Drill, Image, PRIMARY, Past, STANDBY};
@@ -48,7 +48,7 @@ impl Drill {
             let outcome = self.damage_repository().await;
             tracing::info!(?outcome, "drill: damage");
         }
-        let is_usable = self.change_primary().await.is_ok();
+        let is_usable = self.rng.chance(25) || self.change_primary().await.is_ok();
         let outcome = self.back_up(PRIMARY).await;
         tracing::info!(?outcome, is_usable, "drill: backup");
         if !is_usable || outcome.is_err() || self.rng.chance(10) {
@@ -123,6 +123,12 @@ impl Drill {
         };
         self.verdicts.push((backups::INTACT, violation));
         self.backups.insert(backup.id, (stored.unwrap_or_default(), past.unwrap_or_default()));
+        let listing = repository.list().await.map_err(failure)?;
+        let newest = internal::newest(&listing.backups.iter().collect::<Vec<_>>());
+        let past_of = |backup: &Backup| &self.backups[&backup.id].1;
+        let is_newest = newest.is_some_and(|it| past_of(it.backup) == past_of(backup));
+        let violation = format!("backup {} of the live data is not the newest", backup.id);
+        self.verdicts.push((backups::DESCENT, (!is_newest).then_some(violation)));
         if self.rng.chance(15) {
             site.remove_snapshot(snapshot).await?;
         }

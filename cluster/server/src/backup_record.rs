@@ -1,0 +1,84 @@
+//! What the registry records about the backups of a volume in one repository.
+
+use std::collections::BTreeMap;
+
+use backup::internal::Point;
+use serde::{Deserialize, Serialize};
+
+/// The record of one volume in one repository. Times are in seconds since 1970.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// The repository's URL or path.
+    pub(crate) repository: String,
+    /// The first attempt to make a backup.
+    pub(crate) since: Option<i64>,
+    /// The snapshot of the last good backup.
+    pub(crate) good: Option<i64>,
+    pub(crate) max_age: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last: Option<LastBackup>,
+    /// The number of damaged backups that the last check has found.
+    pub(crate) damaged: u64,
+    /// The chores whose last runs have not succeeded.
+    pub(crate) unfinished: BTreeMap<Chore, Unfinished>,
+    /// Set while the volume follows the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) standby: Option<Standby>,
+}
+
+/// A command that looks after a repository.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Chore {
+    /// `backup prune`.
+    Prune,
+    /// `backup verify`.
+    Verify,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Unfinished {
+    /// The first run after the last successful one. A killed run reports nothing else.
+    pub(crate) since: i64,
+    pub(crate) has_failed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Standby {
+    /// The snapshot of the backup that the volume holds.
+    pub(crate) time: i64,
+    pub(crate) max_age: Option<u64>,
+}
+
+/// The last backup that a volume has made in a repository.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LastBackup {
+    /// Its state, with the identity of the volume and the cluster's history at that time.
+    Known {
+        /// The state.
+        point: Point,
+        /// The identity.
+        volume: String,
+        /// The history.
+        history: String,
+    },
+    /// Release 0.3.0 has recorded only the time of its snapshot.
+    At(i64),
+}
+
+impl LastBackup {
+    /// Whether both have the same volume and history, and this one is of a later snapshot.
+    pub(crate) fn is_later_than(&self, other: &Self) -> bool {
+        let place = |it: &Self| match it {
+            Self::Known { point, volume, history } => {
+                Some(([volume.clone(), history.clone()], point.step))
+            }
+            Self::At(_) => None,
+        };
+        place(self)
+            .zip(place(other))
+            .is_some_and(|(own, other)| own.0 == other.0 && own.1 > other.1)
+    }
+}

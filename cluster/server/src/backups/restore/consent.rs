@@ -1,0 +1,73 @@
+//! Decides whether a restore needs more consent than the operator has given.
+
+use backup::{
+    Backup, Listing,
+    internal::{self, Newest, RestoreNote},
+};
+use client::{
+    failure::{Failure, Kind, Outcome},
+    format_time,
+};
+
+use super::Request;
+
+/// Refuses a backup that does not continue the `held` one, or that may not be the one that the
+/// operator means.
+pub(super) fn check(
+    request: &Request<'_>,
+    held: Option<&RestoreNote>,
+    listing: &Listing,
+) -> Outcome {
+    let Request { backup, volume, overwrite, is_named, .. } = *request;
+    let (new, id) = (internal::ancestry(&backup.summary), backup.id);
+    let refuse = |message: String| Err(Failure::new(Kind::Failed, message));
+    if let Some(held) = held
+        && !(new.descends_from(held.ancestry.point) || (is_named && overwrite))
+    {
+        let relation = match &held.ancestry {
+            held if held.descends_from(new.point) => "is older than",
+            held if held.is_related_to(&new) => "has diverged from",
+            _ => "is not known to be related to",
+        };
+        return refuse(format!(
+            "backup {id} ({}) {relation} backup {} ({}), which volume {volume} holds: see `plumeria \
+             backup ls`. To restore it all the same, add --backup {id} --overwrite; a snapshot then \
+             keeps the present content",
+            format_time(new.point.time),
+            held.backup,
+            format_time(held.ancestry.point.time),
+        ));
+    }
+    if is_named {
+        return Ok(());
+    }
+    let name = &backup.summary.volume.name;
+    let rivals = newest_like(backup, listing).map(|newest| newest.rivals).unwrap_or_default();
+    // A standby goes on following its own lineage.
+    let followed = held.filter(|_| !overwrite).map(|it| it.ancestry.point);
+    let is_choice = |rival: &&Backup| {
+        followed.is_none_or(|point| internal::ancestry(&rival.summary).descends_from(point))
+    };
+    match rivals.into_iter().rfind(is_choice) {
+        None => Ok(()),
+        Some(rival) => refuse(format!(
+            "the backups {id} ({}) and {} ({}) are from two volumes named {name} that were in use at \
+             the same time: see `plumeria backup ls`, and choose one with --backup",
+            format_time(backup.summary.snapshot.created),
+            rival.id,
+            format_time(rival.summary.snapshot.created),
+        )),
+    }
+}
+
+/// Whether the repository has newer data of the backup's volume.
+pub(super) fn is_step_back(backup: &Backup, listing: &Listing) -> bool {
+    let point = |it: &Backup| internal::ancestry(&it.summary).point;
+    newest_like(backup, listing).is_some_and(|newest| point(newest.backup) != point(backup))
+}
+
+/// The newest backup of the volumes that have the name of that of `backup`.
+fn newest_like<'a>(backup: &Backup, listing: &'a Listing) -> Option<Newest<'a>> {
+    let has_name = |it: &&Backup| it.summary.volume.name == backup.summary.volume.name;
+    internal::newest(&listing.backups.iter().filter(has_name).collect::<Vec<_>>())
+}
