@@ -66,7 +66,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The `damaged` backups displace no others.
+    /// The `damaged` backups displace no others, because each may have what the others lack.
     fn select(
         folder: &Folder,
         listing: &Listing,
@@ -76,18 +76,20 @@ impl Plan {
         if let Some(id) = listing.unreadable.iter().find(|id| !request.remove.contains(id)) {
             return Err(needs_unknown_packs(*id));
         }
-        let retain = |excluded: &[BackupId]| {
-            // Backups that are removed by their IDs do not count for the retention.
+        // Backups that are removed by their IDs do not count for the retention.
+        let retain = |also: Option<BackupId>| {
             let counts =
-                |it: &&Backup| !request.remove.contains(&it.id) && !excluded.contains(&it.id);
-            let backups: Vec<&Backup> = listing.backups.iter().filter(counts).collect();
+                |id| !request.remove.contains(&id) && (also == Some(id) || !damaged.contains(&id));
+            let backups: Vec<&Backup> = listing.backups.iter().filter(|it| counts(it.id)).collect();
             let is_kept =
                 request.retention.keeps(&backups.iter().map(|it| &it.summary).collect::<Vec<_>>());
             let kept = backups.into_iter().zip(is_kept);
             kept.filter(|(it, is_kept)| *is_kept || !request.covers(&it.summary))
                 .map(|(it, _)| it.id)
         };
-        let ids: BTreeSet<BackupId> = retain(&[]).chain(retain(damaged)).collect();
+        let survives = |id: &BackupId| retain(Some(*id)).any(|kept| kept == *id);
+        let ids: BTreeSet<BackupId> =
+            retain(None).chain(damaged.iter().copied().filter(survives)).collect();
         let (kept, removed): (Vec<_>, Vec<_>) =
             listing.backups.iter().cloned().partition(|backup| ids.contains(&backup.id));
         Ok(Self {

@@ -118,6 +118,23 @@ fn prune_keeps_the_whole_backup_before_a_damaged_one() {
 }
 
 #[test]
+fn damaged_backups_stay_until_a_whole_one_replaces_them() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 19).await;
+        site.volume.write(1 << 30, 16);
+        site.create().await.unwrap();
+        let mut shared = site.storage.objects.lock().clone();
+        shared.retain(|_, bytes| bytes.len() as u64 > BLOCK);
+        site.history(2).await;
+        site.storage.objects.lock().retain(|name, _| !shared.contains_key(name));
+        assert_eq!(site.prune(&keep_last(1)).await.unwrap().damaged.len(), 3);
+        site.volume.discard(1 << 30, BLOCK);
+        site.create().await.unwrap();
+        assert_eq!(site.prune(&keep_last(1)).await.unwrap().removed.len(), 3);
+    });
+}
+
+#[test]
 fn data_without_manifests_is_damage_and_stays() {
     simulate(|world| async move {
         let site = Site::new(&world, 16).await;
