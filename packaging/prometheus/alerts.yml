@@ -232,7 +232,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "A prune or a check of a backup repository has failed"
+          summary: "A prune, a check of backups or the restore of a standby has failed"
           description: "`plumeria health` names the repository and the remedy."
       - alert: PlumeriaStandbyOverdue
         expr: plumeria_health_problems{code="standby_overdue"} > 0

@@ -253,7 +253,7 @@ tests:
         exp_alerts:
           - exp_labels: {"code": "backup_upkeep_failed", "severity": "warning"}
             exp_annotations:
-              summary: "A prune or a check of a backup repository has failed"
+              summary: "A prune, a check of backups or the restore of a standby has failed"
               description: "`plumeria health` names the repository and the remedy."
   - interval: 1m
     input_series:

@@ -229,6 +229,8 @@ pub enum BackupFault {
     PruneFailed,
     /// So has the last check.
     CheckFailed,
+    /// So has the last restore into the volume, which is a standby.
+    RestoreFailed,
     /// The volume is a standby, and its data is this many seconds old, which is more than allowed.
     StandbyOverdue(u64),
 }

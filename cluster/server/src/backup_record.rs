@@ -27,7 +27,7 @@ pub(crate) struct Record {
     pub(crate) standby: Option<Standby>,
 }
 
-/// A command that looks after a repository.
+/// A command that looks after a repository or a standby.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Chore {
@@ -35,6 +35,8 @@ pub enum Chore {
     Prune,
     /// `backup verify`.
     Verify,
+    /// `backup restore` into a standby.
+    Restore,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -35,6 +35,8 @@ pub struct Device {
     pub(crate) access: Access,
     /// Without this, clients cannot ask for holes.
     pub(crate) allocation: Option<Allocation>,
+    /// A page that changes before the disk's content is replaced, and what it must hold.
+    sentinel: Option<(Offset, Bytes)>,
     disk: Arc<dyn VirtualDisk>,
     credit: Mutex<Credit>,
     /// Held shared by changes. Held exclusively to change part of a sector, and to renew the grant.
@@ -59,6 +61,7 @@ impl Device {
             size,
             access,
             allocation: None,
+            sentinel: None,
             disk,
             credit: Mutex::default(),
             changes: RwLock::new(()),
@@ -86,7 +89,31 @@ impl Device {
         }
         let (start, end) = covering(offset, length, SECTOR);
         let bytes = self.disk.read(Offset(start), end - start).await?;
+        self.check_sentinel().await?;
         Ok(bytes.slice((offset - start) as usize..(offset - start + length) as usize))
+    }
+
+    /// See [`crate::internal::fail_after_change_of`].
+    pub(crate) async fn watch(&mut self, page: Offset) -> Result<(), Error> {
+        self.sentinel = Some((page, self.read_sentinel(page).await?));
+        Ok(())
+    }
+
+    /// Fails if what was read before this call may be of other content.
+    pub(crate) async fn check_sentinel(&self) -> Result<(), Error> {
+        match &self.sentinel {
+            Some((page, content)) if self.read_sentinel(*page).await? != content => {
+                Err(Error::Invalid("the volume's content was replaced: start the export again"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn read_sentinel(&self, page: Offset) -> Result<Bytes, Error> {
+        match self.disk.read(page, PAGE).await {
+            Err(Error::Damaged { .. }) => Ok(Bytes::new()),
+            read => read,
+        }
     }
 
     pub(crate) async fn write(

@@ -33,7 +33,7 @@ pub use server::serve;
 pub mod internal {
     use std::sync::Arc;
 
-    use blockstore::client::Client;
+    use blockstore::{Error, Offset, client::Client};
 
     pub use crate::allocation::OtherWriter;
     use crate::{Device, allocation::Allocation};
@@ -43,5 +43,13 @@ pub mod internal {
     pub fn report_holes(mut device: Device, blocks: Arc<Client>, writer: OtherWriter) -> Device {
         device.allocation = Some(Allocation::new(blocks, writer));
         device
+    }
+
+    /// Makes all reads of `device` fail once `page` has changed, at the cost of one more request each.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn fail_after_change_of(page: Offset, device: &mut Device) -> Result<(), Error> {
+        device.watch(page).await
     }
 }

@@ -12,18 +12,17 @@ use server::{
 };
 use world::World;
 
-use super::{damage::damage_found, progress::meter, report::Report, repository::open};
+use super::{damage::damage_found, progress::meter, report::Report};
 use crate::{
     args::backup::Prune,
     output::{self, Output, count},
 };
 
 pub(super) async fn run(world: &World, args: &Prune, timeout: Duration, output: Output) -> Outcome {
-    let repository = open(world, &args.repository, timeout).await?;
     let (cluster, volume) = (args.report.as_deref(), args.volume.as_deref());
     let report = Report { world, cluster, volume, place: &args.repository, timeout };
-    let work = prune(world, &repository, args, output);
-    let pruned = report.run(&repository, Chore::Prune, work, |it| it.damaged.len() as u64).await?;
+    let work = async |repository: &Repository| prune(world, repository, args, output).await;
+    let pruned = report.run(Chore::Prune, work, |it| it.damaged.len() as u64).await?;
     print_pruned(&pruned, args.dry_run, output);
     if pruned.damaged.is_empty() {
         return Ok(());

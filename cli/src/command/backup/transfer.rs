@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use backup::{Backup, Created, Listing, internal};
+use backup::{Backup, Created, Listing, Meter, Repository, internal};
 use blockstore::snapshot::MAIN_VOLUME;
 use client::{
     config::Client,
@@ -11,7 +11,7 @@ use client::{
 };
 use monitor::format::time_span;
 use server::{
-    backups::internal::Recorder,
+    backups::internal::{Chore, Recorder},
     backups::{self, failure, restore::Restored},
     dev::embedded::Embedded,
     session::snapshots::Target,
@@ -111,30 +111,8 @@ pub(super) async fn restore(
     let listing = list(&repository).await?;
     let backup = select(&listing, request)?;
     let restore = async |_| {
-        let client = Client::find(&request.cluster)?;
-        let main =
-            Target::open(world, client.clone().on_volume(Some(MAIN_VOLUME)), timeout).await?;
-        let mut what = backups::restore::Request::new(backup, volume);
-        what.overwrite = request.overwrite;
-        what.accepts_loss = request.accept_data_loss;
-        what.is_named = request.backup.is_some();
-        what.is_quick = request.quick;
         let meter = meter(world, &request.rate, output);
-        let restored =
-            backups::restore::restore(&main.connector, &repository, &listing, &what, &meter)
-                .await?;
-        let is_standby = request.max_age.is_some() || (restored.is_repeated && !request.overwrite);
-        if is_standby && restored.written.lost.bytes == 0 {
-            let record = async {
-                let target = Target::open(world, client.on_volume(Some(volume)), timeout).await?;
-                let recorder = Recorder::new(&target, &place(&request.repository, timeout));
-                let time = internal::ancestry(&backup.summary).point.time;
-                recorder.record_standby(repository.id(), time, request.max_age).await
-            };
-            let step = "the restore is finished, but the age of its backup is not recorded";
-            record.await.map_err(|failure: Failure| failure.context(step))?;
-        }
-        Ok(restored)
+        restore_and_record(world, request, (&repository, &listing, backup), &meter, timeout).await
     };
     let Restored { snapshot, saved, is_incremental, written, .. } =
         Embedded::run_unmounted(world, &request.cluster, restore).await?;
@@ -162,6 +140,56 @@ pub(super) async fn restore(
     lost.print(output);
     let remedy = "run `plumeria fsck --repair` before you mount a file system";
     Err(damage_found(&format!("what could not be read is zeros now: {remedy}"), output))
+}
+
+/// Restores, and keeps the cluster's record of a standby.
+async fn restore_and_record(
+    world: &World,
+    request: &Restore,
+    (repository, listing, backup): (&Repository, &Listing, &Backup),
+    meter: &Meter,
+    timeout: Duration,
+) -> Outcome<Restored> {
+    let (client, id) = (Client::find(&request.cluster)?, repository.id());
+    let open = |volume: &str| Target::open(world, client.clone().on_volume(Some(volume)), timeout);
+    let (main, place) = (open(MAIN_VOLUME).await?, place(&request.repository, timeout));
+    // The volume may not exist yet.
+    let existing = open(&request.volume).await.ok();
+    let mut standby = existing.as_ref().map(|target| Recorder::new(target, &place));
+    if let Some(recorder) = &standby {
+        match recorder.is_standby(id).await? {
+            true => recorder.record_chore_start(id, Chore::Restore).await?,
+            false => standby = None,
+        }
+    }
+    let mut what = backups::restore::Request::new(backup, &request.volume);
+    what.overwrite = request.overwrite;
+    what.accepts_loss = request.accept_data_loss;
+    what.is_named = request.backup.is_some();
+    what.is_quick = request.quick;
+    let result =
+        backups::restore::restore(&main.connector, repository, listing, &what, meter).await;
+    match (&result, standby) {
+        (Ok(restored), standby) if restored.written.lost.bytes == 0 => {
+            let follows = restored.is_repeated && !request.overwrite;
+            if follows || standby.is_some() || request.max_age.is_some() {
+                let record = async {
+                    let time = internal::ancestry(&backup.summary).point.time;
+                    let target = open(&request.volume).await?;
+                    Recorder::new(&target, &place).record_standby(id, time, request.max_age).await
+                };
+                let step = "the restore is finished, but the age of its backup is not recorded";
+                record.await.map_err(|failure: Failure| failure.context(step))?;
+            }
+        }
+        (_, Some(recorder)) => {
+            if let Err(failure) = recorder.record_chore_failure(id, Chore::Restore).await {
+                tracing::warn!("cannot record the failed restore in the cluster: {failure:#}");
+            }
+        }
+        (_, None) => {}
+    }
+    result
 }
 
 fn select<'a>(listing: &'a Listing, request: &Restore) -> Outcome<&'a Backup> {

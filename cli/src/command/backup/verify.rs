@@ -15,7 +15,7 @@ use super::{
     damage::{Damaged, damage_found},
     progress::meter,
     report::Report,
-    repository::{describe, open, title},
+    repository::{describe, title},
 };
 use crate::{
     args::backup::Verify,
@@ -28,11 +28,10 @@ pub(super) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let repository = open(world, &request.repository, timeout).await?;
     let (cluster, volume) = (request.report.as_deref(), request.volume.as_deref());
     let report = Report { world, cluster, volume, place: &request.repository, timeout };
-    let work = verify(world, &repository, request, output);
-    match report.run(&repository, Chore::Verify, work, |damaged| *damaged).await? {
+    let work = async |repository: &Repository| verify(world, repository, request, output).await;
+    match report.run(Chore::Verify, work, |damaged| *damaged).await? {
         0 => Ok(()),
         damaged => {
             let message = format!(

@@ -13,10 +13,11 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
 };
+use fs::layout::geometry::RESTORE_RECORD;
 use lockservice::Locks as _;
 use nbd::{
     Access, Device,
-    internal::{OtherWriter, report_holes},
+    internal::{OtherWriter, fail_after_change_of, report_holes},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use runtime::{parent, session, signals::Shutdown};
@@ -57,10 +58,15 @@ pub(super) async fn run(
         let snapshot = client::find_snapshot(&catalog, volume.handle, name)?;
         return export.serve(&export.open(snapshot.handle, None).await?, None).await;
     }
-    connector.require_not_restoring().await?;
     if request.read_only {
-        return export.serve(&export.open(volume.handle, None).await?, None).await;
+        // No lock keeps a restore out, and a client must not get a mix of two backups.
+        let mut device = export.open(volume.handle, None).await?;
+        let watched = fail_after_change_of(RESTORE_RECORD, &mut device).await;
+        watched.or_fail(Kind::Unreachable, || "cannot read the volume".into())?;
+        connector.require_not_restoring().await?;
+        return export.serve(&device, None).await;
     }
+    connector.require_not_restoring().await?;
     let lock = lock_for_export(world, &client, &connector, timeout).await?;
     // A restore may have begun, and died, while the lock was awaited.
     if let Err(error) = connector.require_not_restoring().await {

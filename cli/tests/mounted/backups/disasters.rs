@@ -116,16 +116,22 @@ fn standby_refuses_older_unrelated_and_diverged_backups() {
 #[test]
 fn lossy_restore_keeps_the_good_copy_and_is_not_relied_on() {
     run(r#"head -c 3M /dev/urandom >mnt/file; cp mnt/file first; old=$(backup data repo)
-        $P backup restore repo data --volume copy
+        $P backup restore repo data --volume copy --max-age 1h
         head -c 3M /dev/urandom | dd of=mnt/file conv=notrunc status=none
         ls repo/packs/*/* >before; $P backup create data repo
         pack=$(ls -S repo/packs/*/* | grep -vFf before | head -1); mv $pack away
+        fails 4 'left as it is' $P backup restore repo data --volume copy
+        fails 1 'last restore of the standby' $P health data
         fails 4 "restore-$old keeps" $P backup restore repo data --volume copy --accept-data-loss
         $P mount data view --volume copy --snapshot restore-$old --detach; cmp first view/file; $P umount view
 
         mv away $pack
         $P backup restore repo data --volume copy --accept-data-loss; holds data copy mnt
-        [ $($P snapshot ls data --volume copy --no-space | grep -c restore-) = 1 ]"#);
+        [ $($P snapshot ls data --volume copy --no-space | grep -c restore-) = 1 ]
+        $P health data --wait
+
+        mv repo moved; fails 2 'no backup repository' $P backup verify repo --report data
+        fails 1 'backup verify. of' $P health data"#);
 }
 
 #[test]
@@ -152,10 +158,15 @@ fn step_back_to_an_old_backup_becomes_the_newest() {
 }
 
 #[test]
-fn killed_export_does_not_block_a_restore() {
+fn restore_outlasts_a_killed_export_and_fails_a_reading_one() {
     run(r#"$P volume create data disk --size 1MiB; $P backup create data repo --volume disk
-        $P volume export data disk --listen unix:nbd >/dev/null & export=$!
-        until nbdinfo --size 'nbd+unix:///?socket=nbd' 2>/dev/null; do kill -0 $export; sleep 0.05; done
-        kill -KILL $export; wait $export || true
-        $P backup restore repo data --volume disk --overwrite"#);
+        serve() {
+            $P volume export data disk --listen unix:$1 "${@:2}" >/dev/null 2>&1 &
+            until nbdinfo --size "nbd+unix:///?socket=$1" 2>/dev/null; do kill -0 $!; sleep 0.05; done
+        }
+        serve writer; kill -KILL $!; wait $! || true
+        serve reader --read-only; reader=$!
+        nbdcopy 'nbd+unix:///?socket=reader' copy && $P backup restore repo data --volume disk --overwrite &&
+            fails 1 'Input/output' nbdcopy 'nbd+unix:///?socket=reader' copy && code=0 || code=1
+        kill $reader; exit $code"#);
 }

@@ -27,7 +27,7 @@ impl Backups<'_> {
     }
 
     pub(super) fn problem(&self, fault: BackupFault) -> Problem {
-        let Self { cluster, volume, repository, .. } = self;
+        let Self { volume, repository, .. } = self;
         let failed = |verb: &str| {
             let action = format!("see the log of the backup's unit, or run {}", self.chore(verb));
             let summary = format!("the last `backup {verb}` of {repository} has not succeeded");
@@ -45,17 +45,22 @@ impl Backups<'_> {
                     self.chore("verify")
                 )),
             ),
+            BackupFault::RestoreFailed => degraded(
+                "backup_upkeep_failed",
+                format!("the last restore of the standby volume {volume} has not succeeded"),
+                self.remedy(&format!("see the log of the restore, or run {}", self.restore())),
+            ),
             BackupFault::StandbyOverdue(seconds) => degraded(
                 "standby_overdue",
                 format!("the standby volume {volume} has data from {} ago", time_span(seconds)),
-                self.remedy(&format!(
-                    "check that the primary makes backups, and run `plumeria backup restore {} \
-                     {cluster} --volume {}`",
-                    shell_word(repository),
-                    shell_word(volume)
-                )),
+                self.remedy(&format!("check that the primary makes backups, and run {}", self.restore())),
             ),
         }
+    }
+
+    fn restore(&self) -> String {
+        let (repository, volume) = (shell_word(self.repository), shell_word(self.volume));
+        format!("`plumeria backup restore {repository} {} --volume {volume}`", self.cluster)
     }
 
     fn create(&self) -> String {

@@ -72,12 +72,13 @@ impl Evidence<'_> {
         let Some(RestoreNote { ancestry, is_step_back, .. }) = note else {
             return Ok(Descent::Unknown);
         };
-        // A copy would not count as the newest backup, although the volume has left the later ones.
+        // A copy never counts as the newest backup, so the volume that has made that one makes none.
         let is_own_and_later = |Backup { summary, .. }: &Backup| {
-            let Point { step, sequence, .. } = internal::ancestry(summary).point;
+            let own = internal::ancestry(summary);
             summary.volume.identity == self.volume.identity
-                && step > 0
-                && sequence > ancestry.point.sequence
+                && !own.is_copy
+                && own.point.step > 0
+                && own.point.sequence >= ancestry.point.sequence
         };
         if !is_step_back
             && !self.backups.iter().any(is_own_and_later)

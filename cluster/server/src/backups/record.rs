@@ -91,6 +91,7 @@ impl<'a> Recorder<'a> {
             if last.is_some() {
                 // A volume with changes of its own is no standby.
                 (record.last, record.standby) = (last, None);
+                record.unfinished.remove(&Chore::Restore);
             }
         };
         self.update(id, finish).await
@@ -101,8 +102,20 @@ impl<'a> Recorder<'a> {
         let follow = |record: &mut Record| {
             let max_age = limit(max_age, record.standby.and_then(|it| it.max_age));
             record.standby = Some(Standby { time, max_age });
+            record.unfinished.remove(&Chore::Restore);
         };
         self.update(id, follow).await
+    }
+
+    /// The ID under which the volume has a record of this place, for when that cannot be opened.
+    pub async fn known_id(&self) -> Outcome<Option<String>> {
+        let mut records = self.records().await?.into_iter();
+        Ok(records.find(|(id, it)| id != UNOPENED && it.repository == self.name).map(|(id, _)| id))
+    }
+
+    /// Whether the volume follows the repository `id`.
+    pub async fn is_standby(&self, id: &str) -> Outcome<bool> {
+        Ok(self.records().await?.get(id).is_some_and(|record| record.standby.is_some()))
     }
 
     /// Records that `chore` begins on the repository `id`.

@@ -4,6 +4,7 @@
 //! unreadable, and a folder is created, only while the object `config` is still there.
 
 use std::{
+    collections::BTreeSet,
     io::{self, ErrorKind},
     ops::Range,
     path::{Path, PathBuf},
@@ -19,6 +20,7 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use world::{Disk, File, OpenMode, World, buffer::ALIGNMENT};
 
 use super::{Backend, Object};
@@ -43,6 +45,8 @@ struct Root {
     /// The object `config` has been read or written.
     is_repository: AtomicBool,
     has_been_full: AtomicBool,
+    /// The unreadable files that the log has named.
+    reported: Mutex<BTreeSet<String>>,
 }
 
 impl Root {
@@ -77,7 +81,9 @@ impl Root {
         match result {
             Err(error) if is_fault_of_file(&error) && has_data() => {
                 self.require_present(disk)?;
-                tracing::warn!(name, %error, "a file of the repository is unreadable; it counts as damaged");
+                if self.reported.lock().insert(name.to_owned()) {
+                    tracing::warn!(name, %error, "a file of the repository is unreadable; it counts as damaged");
+                }
                 Ok(Some(T::default()))
             }
             result => self.unless_missing(disk, result),
@@ -95,7 +101,12 @@ fn is_fault_of_file(error: &io::Error) -> bool {
 impl Directory {
     pub(super) fn new(world: &World, root: &Path) -> Self {
         let path = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
-        let root = Root { path, is_repository: false.into(), has_been_full: false.into() };
+        let root = Root {
+            path,
+            is_repository: false.into(),
+            has_been_full: false.into(),
+            reported: Mutex::default(),
+        };
         Self { world: world.clone(), root: Arc::new(root) }
     }
 
@@ -109,7 +120,9 @@ impl Directory {
         result.map_err(|error| match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
                 self.root.has_been_full.store(true, Relaxed);
-                format!("{error}; free some space there, or run `plumeria backup prune`")
+                format!(
+                    "{error}; free some space there, or run `plumeria backup prune --unfinished`"
+                )
             }
             _ => error.to_string(),
         })

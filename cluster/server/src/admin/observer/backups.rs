@@ -9,7 +9,7 @@ use nodes::{Catalog, Error};
 
 use crate::backup_record::{self as record, Chore};
 
-/// How long a prune or a check may go without an end, unless backups may be older than that.
+/// How long a chore may go without an end, unless backups may be older than that.
 const MAX_CHORE_SECONDS: u64 = 26 * 3600;
 
 /// The record of one volume in one repository.
@@ -74,6 +74,7 @@ impl Record {
         let failed = failed.map(|(chore, _)| match chore {
             Chore::Prune => BackupFault::PruneFailed,
             Chore::Verify => BackupFault::CheckFailed,
+            Chore::Restore => BackupFault::RestoreFailed,
         });
         let damaged = Some(self.content.damaged).filter(|it| *it > 0).map(BackupFault::Damaged);
         let standby = overdue(self.standby_age()).map(|(age, _)| BackupFault::StandbyOverdue(age));

@@ -1,6 +1,6 @@
 //! Finds out what a volume holds already, so that a restore writes only the rest.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use backup::{
     Backup, BackupId, Error, Listing, Meter, Repository, TargetState,
@@ -9,7 +9,7 @@ use backup::{
 use blockstore::{BLOCK, Offset, VirtualDisk, changes::Granularity};
 use client::{
     Connector,
-    failure::Outcome,
+    failure::{Failure, Kind, Outcome},
     internal::History,
     restore::{
         Restore,
@@ -48,6 +48,38 @@ impl Base {
             Err(Error::Damaged(_) | Error::Removed(_)) => Ok(None),
             opened => opened.map(|_| Some(base)).map_err(failure),
         }
+    }
+
+    /// Fails if `backup` is known to be damaged where the base is not. A restore would stop there, and
+    /// leave the volume unusable.
+    pub(super) async fn require_difference(
+        &self,
+        repository: &Repository,
+        backup: &Backup,
+        meter: &Meter,
+    ) -> Outcome {
+        let damage_of = async |id: BackupId| {
+            let verified = repository.verify(Some(id), false, meter).await.map_err(failure)?;
+            Outcome::Ok(
+                verified.backups.into_iter().flat_map(|it| it.damage.ranges).collect::<Vec<_>>(),
+            )
+        };
+        let new =
+            if backup.id == self.backup.id { Vec::new() } else { damage_of(backup.id).await? };
+        let old = if new.is_empty() { Vec::new() } else { damage_of(self.backup.id).await? };
+        let is_shared = |range: &Range<u64>| {
+            let next = old.get(old.partition_point(|it| it.end < range.end));
+            next.is_some_and(|it| it.start <= range.start)
+        };
+        if new.iter().all(is_shared) {
+            return Ok(());
+        }
+        let message = format!(
+            "backup {} is damaged, so the volume was left as it is: see `plumeria backup verify`. \
+             --accept-data-loss restores all that is intact",
+            backup.id
+        );
+        Err(Failure::new(Kind::Damage, message))
     }
 
     /// Reads the snapshot, and returns whether it still equals the backup.

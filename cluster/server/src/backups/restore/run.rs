@@ -152,6 +152,9 @@ async fn prepare(
     consent::check(request, held::held(&earlier, &listing.backups).as_ref(), listing)?;
     let base = if request.overwrite { None } else { Base::find(&volume, source, &earlier).await? };
     let Some(base) = base else { return Ok((earlier, None)) };
+    if !request.accepts_loss {
+        base.require_difference(repository, request.backup, meter).await?;
+    }
     if request.is_quick || base.is_intact(&volume, repository, meter).await? {
         return Ok((earlier, Some(base)));
     }
