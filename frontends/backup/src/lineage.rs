@@ -30,11 +30,14 @@ impl Descent {
             Self::Unchanged(original) => return Ancestry { is_copy: true, ..original },
             Self::Own(last) => last,
         };
-        let members = listed.iter().map(|backup| backup.summary.ancestry());
-        let tip = members.filter(|it| it.point.lineage == last.lineage).max_by_key(|it| it.point);
+        // A later lineage also shows how far this one has got, after a prune has removed its end.
+        let known =
+            listed.iter().filter_map(|backup| backup.summary.ancestry().within(last.lineage));
+        let tip = known.max_by_key(|it| (it.point, it.first.is_some()));
+        let tip =
+            tip.unwrap_or(Ancestry { point: last, first: None, forks: Vec::new(), is_copy: false });
         let next = Point { lineage: last.lineage, ..new };
-        let Some(tip) = tip else { return Ancestry::begin(next, None) };
-        // Release 0.3.0 may add to its own lineages at any time, so they are left to it.
+        // Release 0.3.0 may add to its own lineages at any time, so they are not continued.
         if tip.first.is_some() && (tip.point <= last || InternalBug::ForkUnnoticed.is_enabled()) {
             return Ancestry { point: next, is_copy: false, ..tip };
         }

@@ -63,6 +63,16 @@ impl Ancestry {
         self.points().any(|own| other.points().any(|it| it.lineage == own.lineage))
     }
 
+    /// The ancestry of this backup's last ancestor in `lineage`, as far as it is recorded here.
+    pub(crate) fn within(mut self, lineage: u64) -> Option<Self> {
+        if self.point.lineage == lineage {
+            return Some(self);
+        }
+        let position = self.forks.iter().position(|fork| fork.lineage == lineage)?;
+        let forks = self.forks.split_off(position + 1);
+        Some(Self { point: self.forks.pop()?, first: None, forks, is_copy: false })
+    }
+
     /// The positions of those of `all` that this one descends from, the newest first.
     pub(crate) fn ancestors(&self, all: &[Self]) -> Vec<usize> {
         let mut found: Vec<usize> = (0..all.len()).rev().collect();

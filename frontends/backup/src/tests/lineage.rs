@@ -64,6 +64,21 @@ fn old_image_begins_a_lineage_and_displaces_nothing() {
 }
 
 #[test]
+fn old_image_does_not_continue_a_lineage_whose_end_was_pruned() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 34).await;
+        let monday = site.create_after(Descent::Unknown, 1, 100).await;
+        let tuesday = site.create_after(own(&monday), 5, 200).await;
+        let restored =
+            site.create_after(Descent::Restored(ancestry(&tuesday.summary)), 9, 300).await;
+        assert_eq!(kept(&site, &keep_last(1)).await, [restored.id]);
+        let image = site.create_after(own(&monday), 2, 400).await;
+        assert!(descends(&image, &monday) && !descends(&restored, &image));
+        assert_eq!(choice(&site).await, [image.id]);
+    });
+}
+
+#[test]
 fn unchanged_standby_hides_nothing_and_failover_continues() {
     simulate(|world| async move {
         let site = Site::new(&world, 32).await;

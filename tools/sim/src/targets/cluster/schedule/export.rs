@@ -115,6 +115,8 @@ mod tests {
     fn export(seed: u64, pauses: bool) -> Result<(), Error> {
         let mut schedule = Schedule::new(seed, Scope::Cluster, &Options::default());
         schedule.set_up()?;
+        // The chains then begin a new epoch at different times.
+        schedule.servers.net.set_delay(10);
         let world = schedule.servers.helper_machine();
         let (connector, observers) = (schedule.connector(&world, 872), schedule.observers.clone());
         schedule.complete("the export has ended", &world.clone(), async move {
