@@ -43,15 +43,7 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| RestoreNote::decode(input).map(drop),
         samples: || {
             let ancestry = sample_summary().ancestry();
-            vec![
-                RestoreNote {
-                    backup: ID.to_owned(),
-                    ancestry,
-                    is_whole: true,
-                    is_step_back: false,
-                }
-                .encode(),
-            ]
+            vec![RestoreNote { backup: ID.to_owned(), ancestry, is_whole: true }.encode()]
         },
     },
     Decoder { name: "chunk table", decode: table, samples: || vec![sample_table().encode()] },

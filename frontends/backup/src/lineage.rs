@@ -34,12 +34,11 @@ impl Descent {
         let known =
             listed.iter().filter_map(|backup| backup.summary.ancestry().within(last.lineage));
         let tip = known.max_by_key(|it| (it.point, it.first.is_some()));
-        let tip =
-            tip.unwrap_or(Ancestry { point: last, first: None, forks: Vec::new(), is_copy: false });
+        let tip = tip.unwrap_or(Ancestry::new(last, None, Vec::new()));
         let next = Point { lineage: last.lineage, ..new };
         // Release 0.3.0 may add to its own lineages at any time, so they are not continued.
         if tip.first.is_some() && (tip.point <= last || InternalBug::ForkUnnoticed.is_enabled()) {
-            return Ancestry { point: next, is_copy: false, ..tip };
+            return Ancestry::new(next, tip.first, tip.forks);
         }
         // Otherwise the lineage has gone on without this volume, which is in a copy or an old image.
         let is_later = if last.step == 0 { new.time >= last.time } else { new.step >= last.step };
@@ -68,7 +67,7 @@ pub struct Newest<'a> {
     pub rivals: Vec<&'a Backup>,
 }
 
-/// Finds the newest of `backups`.
+/// Finds the newest of `backups`, which are in the order in which they were made.
 #[must_use]
 pub fn newest<'a>(backups: &[&'a Backup]) -> Option<Newest<'a>> {
     let all: Vec<Ancestry> = backups.iter().map(|backup| backup.summary.ancestry()).collect();
@@ -79,6 +78,9 @@ pub fn newest<'a>(backups: &[&'a Backup]) -> Option<Newest<'a>> {
         Some(first) => all[*other].point.moment() > first.moment(),
         None => all[*other].first.is_some(),
     });
+    // The volume that has gone back may be the primary, or a standby that has yet to catch up.
+    let last = all.len() - 1;
+    heads.extend((all[last].is_step_back && all[last].point != all[newest].point).then_some(last));
     let rivals = heads.into_iter().map(|head| backups[head]).collect();
     Some(Newest { backup: backups[newest], rivals })
 }

@@ -35,7 +35,8 @@ fn drill_of_damage_failover_and_the_way_back() {
     run(
         r#"mkdir expected; { head -c 1M /dev/urandom; echo ROTTEN; head -c 1M /dev/urandom; } >expected/large
         echo monday >expected/ledger; cp expected/* mnt
-        $P backup create data repo; up standby other
+        $P backup create data repo; up standby other; $P stop standby
+        $P backup restore repo standby --volume main; up standby other
         $P backup restore repo standby --volume files --source-volume main --max-age 1h
 
         # The repository is damaged. The next backup repairs it.
@@ -54,13 +55,13 @@ fn drill_of_damage_failover_and_the_way_back() {
         [ $($P backup create data repo --json | field incremental) = True ]; $P stop data
         $P backup restore repo data --volume main --overwrite
         up data mnt; diff -r expected mnt
+        $P backup restore repo standby --volume main
         up standby other; $P backup restore repo standby --volume files; holds standby files expected
 
         # The standby's own backup of unchanged files does not hide a later one of the primary.
         echo wednesday | tee expected/ledger >mnt/ledger; $P backup create data repo
         echo lost >mnt/late; $P stop data
-        $P stop standby; $P backup restore repo standby --volume main --backup $($P backup ls repo | awk 'NR == 2 { print $1 }')
-        up standby other; $P backup create standby repo; $P stop standby
+        $P backup create standby repo; $P stop standby
 
         # Failover.
         $P backup restore repo standby --volume main
@@ -146,13 +147,17 @@ fn restore_without_news_disturbs_no_client() {
 }
 
 #[test]
-fn step_back_to_an_old_backup_becomes_the_newest() {
+fn step_back_to_an_old_backup_is_neither_pruned_nor_hidden() {
     run(r#"echo good >mnt/file; good=$(backup data repo)
         echo ruined >mnt/file; $P backup create data repo
         # In another cluster, whose volume could also be a standby that lags.
         up standby other; $P stop standby
         $P backup restore repo standby --volume main --backup $good
         up standby other; again=$(backup standby repo)
+        fails 1 "$again .*choose one" $P backup restore repo data --volume copy
+
+        $P stop data; $P backup restore repo data --volume main --backup $good --overwrite
+        up data mnt; again=$(backup data repo)
         $P backup prune repo --keep-last 1 --json | field kept | grep $again
         $P backup restore repo data --volume copy; holds data copy other"#);
 }

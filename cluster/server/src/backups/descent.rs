@@ -69,7 +69,7 @@ impl Evidence<'_> {
         let Some(record) = record.filter(is_valid) else { return Ok(Descent::Unknown) };
         // A backup of what a lossy restore has left must not make the whole ones expire.
         let note = note_of(&record, self.backups).filter(|note| note.is_whole);
-        let Some(RestoreNote { ancestry, is_step_back, .. }) = note else {
+        let Some(RestoreNote { ancestry, .. }) = note else {
             return Ok(Descent::Unknown);
         };
         // A copy never counts as the newest backup, so the volume that has made that one makes none.
@@ -80,8 +80,7 @@ impl Evidence<'_> {
                 && own.point.step > 0
                 && own.point.sequence >= ancestry.point.sequence
         };
-        if !is_step_back
-            && !self.backups.iter().any(is_own_and_later)
+        if !self.backups.iter().any(is_own_and_later)
             && let Some(base) = earlier.snapshots.iter().rfind(|it| it.record.label == record.label)
             && restore::has_same_files(self.connector, &base.snapshot, snapshot).await?
         {

@@ -21,7 +21,7 @@ pub(super) fn note_of(record: &Record, backups: &[Backup]) -> Option<RestoreNote
 
 pub(super) fn note_for(backup: &Backup) -> RestoreNote {
     let ancestry = internal::ancestry(&backup.summary);
-    RestoreNote { backup: backup.id.to_string(), ancestry, is_whole: true, is_step_back: false }
+    RestoreNote { backup: backup.id.to_string(), ancestry, is_whole: true }
 }
 
 /// The backup of the volume's last finished restore.

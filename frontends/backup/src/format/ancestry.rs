@@ -42,13 +42,19 @@ pub struct Ancestry {
     pub(crate) forks: Vec<Point>,
     /// The backup is of a volume into which `point` was restored, and that has not changed since.
     pub is_copy: bool,
+    /// For a copy: the operator has restored `point` although the repository had newer data.
+    pub is_step_back: bool,
 }
 
 impl Ancestry {
     /// The start of a lineage, which continues `parent` if there is one.
     pub(crate) fn begin(point: Point, parent: Option<&Self>) -> Self {
         let forks = parent.into_iter().flat_map(Self::points).take(MAX_FORKS).collect();
-        Self { point, first: Some(point), forks, is_copy: false }
+        Self::new(point, Some(point), forks)
+    }
+
+    pub(crate) const fn new(point: Point, first: Option<Point>, forks: Vec<Point>) -> Self {
+        Self { point, first, forks, is_copy: false, is_step_back: false }
     }
 
     /// Whether the backup holds the state `earlier`, or one that has grown from it.
@@ -70,7 +76,7 @@ impl Ancestry {
         }
         let position = self.forks.iter().position(|fork| fork.lineage == lineage)?;
         let forks = self.forks.split_off(position + 1);
-        Some(Self { point: self.forks.pop()?, first: None, forks, is_copy: false })
+        Some(Self::new(self.forks.pop()?, None, forks))
     }
 
     /// The positions of those of `all` that this one descends from, the newest first.
@@ -98,8 +104,6 @@ pub struct RestoreNote {
     pub ancestry: Ancestry,
     /// No part of it was replaced with zeros.
     pub is_whole: bool,
-    /// The repository had newer data, and the operator has chosen this backup all the same.
-    pub is_step_back: bool,
 }
 
 impl RestoreNote {

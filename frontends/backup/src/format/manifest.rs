@@ -111,7 +111,7 @@ impl Summary {
             let lineage = u64::from_be_bytes(std::array::from_fn(|index| hash.as_ref()[index]));
             let (time, sequence) = (self.snapshot.created, self.sequence);
             let point = Point { lineage, step: 0, time, sequence };
-            Ancestry { point, first: None, forks: Vec::new(), is_copy: false }
+            Ancestry::new(point, None, Vec::new())
         })
     }
 }

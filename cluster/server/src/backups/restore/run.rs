@@ -73,7 +73,7 @@ pub async fn run(
     };
     let begin = RestoreRequest::new(volume, backup.summary.volume.raw_bytes, &label);
     let mut note = note_for(backup);
-    note.is_step_back = consent::is_step_back(backup, listing);
+    note.ancestry.is_step_back = consent::is_step_back(backup, listing);
     let begin = internal::with_note(begin.overwrite(*overwrite), note.encode(), base.is_none());
     let (previous, written) = (earlier.snapshots.last(), backup::Restored::default());
     let is_repeated = previous.is_some();
