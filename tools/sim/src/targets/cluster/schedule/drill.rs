@@ -80,7 +80,7 @@ pub(super) fn run(schedule: &mut Schedule) -> Result<(), Error> {
             schedule.recorder.lock().count_event(event);
         }
         for (invariant, violation) in drill.verdicts.drain(..) {
-            schedule.judge(invariant, violation)?;
+            schedule.observers.blocks.lock().results.record(invariant, violation);
         }
         schedule.run_for(Duration::from_secs(1))?;
     }
@@ -102,7 +102,7 @@ mod tests {
             schedule.stop_services().unwrap();
             run(&mut schedule).unwrap();
             seen.append(&mut schedule.recorder.lock().events);
-            seen.append(&mut schedule.report.judged);
+            seen.append(&mut schedule.observers.blocks.lock().results.check_counts);
         }
         let faults =
             [events::ROTTEN_VOLUMES, events::ACCEPTED_ROLLBACKS, events::CLUSTER_ROLLBACKS];
