@@ -1,6 +1,6 @@
 //! The locks that give a raw volume one writer.
 //!
-//! | [`Claim`] | [`LOCK_RAW_EXPORT`] | [`LOCK_RAW_WRITER`] |
+//! | claim | `LOCK_RAW_EXPORT` | [`LOCK_RAW_WRITER`] |
 //! |---|---|---|
 //! | `Export` | exclusive | shared |
 //! | `Snapshot` | | shared |
