@@ -28,7 +28,7 @@ world::seeded_bugs! {
         ForkUnnoticed(
             "fork-unnoticed",
             "a volume continues its lineage although that has gone on without it",
-            Test("backups_outlast_disasters")
+            Test("old_image_begins_a_lineage_and_displaces_nothing")
         ),
     }
 }
