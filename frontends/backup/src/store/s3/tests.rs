@@ -1,4 +1,4 @@
-//! The S3 client against a server on loopback that fails as it is told.
+//! The S3 client against a server on loopback that fails on request.
 
 mod server;
 
