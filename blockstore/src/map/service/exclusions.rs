@@ -3,7 +3,7 @@
 //! The leader ends the server's lease. The server stops serving and registers again, which proves that
 //! it no longer uses the lease. The leader then removes it from its chains, and delays the
 //! registration until the fault has ended. No chain is left with less than half of its copies.
-//! For a hung disk, those that are catching up count.
+//! Those that are catching up count if the fault keeps them from finishing.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -64,6 +64,8 @@ impl Cause {
 struct Exclusion {
     incarnation: Incarnation,
     cause: Cause,
+    /// No backfill ends while the server is in the chain.
+    stops_backfills: bool,
     /// The earliest return.
     until: Time,
     /// When the server last asked to return, or is first expected to. `None` once it has been admitted.
@@ -194,8 +196,14 @@ impl Excluder<'_> {
         cause: Cause,
     ) -> bool {
         let now = self.0.world.clock.now();
+        let stops_backfills = match cause {
+            Cause::Reported(Symptom::Stalled) => true,
+            // After one report, the fault may be the reporter's.
+            Cause::Reported(Symptom::Unreachable) => leader.peer_reports.reporters(server) >= 2,
+            Cause::Reported(Symptom::Slow) | Cause::Filled => false,
+        };
         if leader.lease_mut(server, incarnation, now + self.0.config.lease).revoked
-            || !self.can_continue_without(leader, server, cause)
+            || !self.can_continue_without(leader, server, stops_backfills)
         {
             return false;
         }
@@ -203,19 +211,25 @@ impl Excluder<'_> {
         let until = now + self.0.config.lease * (cause.leases() << repeats.min(MAX_DOUBLINGS));
         // Over a congested link, the server may learn of this only when its lease has ended.
         let last_heard = Some(now + self.0.config.lease);
-        let exclusion = Exclusion { incarnation, cause, until, last_heard, repeats };
+        let exclusion =
+            Exclusion { incarnation, cause, stops_backfills, until, last_heard, repeats };
         leader.exclusions.0.insert(server, exclusion);
         self.0.end_lease(leader, (server, incarnation));
         tracing::warn!(%server, "taking the block server out of its chains, because {}", cause.explain());
         true
     }
 
-    fn can_continue_without(&self, leader: &LeaderState, server: ServerId, cause: Cause) -> bool {
+    fn can_continue_without(
+        &self,
+        leader: &LeaderState,
+        server: ServerId,
+        stops_backfills: bool,
+    ) -> bool {
         let verdict = self.0.can_spare(leader, server);
-        if verdict != Verdict::Pending || cause != Cause::Reported(Symptom::Stalled) {
+        if verdict != Verdict::Pending || !stops_backfills {
             return verdict == Verdict::Accepted;
         }
-        // No backfill ends while a member's disk hangs. As after a crash, another member is the source.
+        // As after a crash, another member becomes the source.
         let now = self.0.world.clock.now();
         self.0.with_index(|map, index| {
             index.rows(map, server).all(|row| {
@@ -251,9 +265,11 @@ impl Excluder<'_> {
             open.filter(|it| now < it.until || lasts(it.cause)).copied()
         };
         let mut delay = None;
-        if let Some(Exclusion { incarnation, cause, .. }) = exclusion
-            && let is_hung = cause == Cause::Reported(Symptom::Stalled)
-            && self.0.expire_and_check_chains(server, incarnation, is_hung, deadline).await?
+        if let Some(Exclusion { incarnation, cause, stops_backfills, .. }) = exclusion
+            && self
+                .0
+                .expire_and_check_chains(server, incarnation, stops_backfills, deadline)
+                .await?
         {
             delay = Some(cause);
         }

@@ -57,20 +57,24 @@ impl PeerReports {
         let (first, alive_at) = earlier.map_or((now, None), |(_, it)| (it.first, it.alive_at));
         let alive_at = alive_at.or((last_heard > first).then_some(last_heard));
         let series = Series { first, last: now, alive_at };
-        let reporters = |server| self.0.keys().filter(|(suspect, _)| *suspect == server).count();
-        let is_due = match (symptom, reporters(suspect) + 1) {
+        let is_due = match (symptom, self.reporters(suspect) + 1) {
             (Symptom::Slow, 2..) => true,
             (_, 2..) => series.has_outlasted_a_heartbeat(CONFIRM_TIME),
             // Either end of one bad link will do, unless the reporter has others.
             _ => {
                 series.has_outlasted_a_heartbeat(LONE_CONFIRM_TIME)
                     && symptom != Symptom::Slow
-                    && reporters(reporter) < 2
+                    && self.reporters(reporter) < 2
                     && !InternalBug::NeedTwoReporters.is_enabled()
             }
         };
         self.0.insert((suspect, reporter), (symptom, series));
         is_due
+    }
+
+    /// The number of peers that blamed `server` at the time of the last report.
+    pub(super) fn reporters(&self, server: ServerId) -> usize {
+        self.0.keys().filter(|(suspect, _)| *suspect == server).count()
     }
 
     pub(super) fn is_reported(&self, server: ServerId, now: Time) -> bool {

@@ -13,7 +13,9 @@ use crate::{
         MapClient, MapConfig, MapError, MapRpc, MapServer, MapService, RemoteMap, ServerState,
         api::{Change, MapView},
     },
-    protocol::link::{Heartbeat, KnownVersions, MapLink},
+    protocol::link::{
+        Heartbeat, KnownVersions, MapLink, Notice, Registration, RestartState, Verdict,
+    },
     testing::SoloLog,
 };
 
@@ -408,7 +410,7 @@ async fn copy_of_a_running_server_is_refused() {
     register_three(&map).await;
     let moved = |server| {
         let address = world::Address::Unix("/elsewhere".into());
-        crate::protocol::link::Registration { address, ..registration(server, 2, true) }
+        Registration { address, ..registration(server, 2, true) }
     };
     for _ in 0..3 {
         let waits = map.register(moved(1), Time::NEVER).await;
@@ -420,4 +422,30 @@ async fn copy_of_a_running_server_is_refused() {
     assert!(refusal.to_string().contains("already running at unix:/run/1"), "{refusal}");
     // Server 2 has stopped renewing, so it has really moved.
     assert_eq!(map.register(moved(2), Time::NEVER).await, Ok(Incarnation(2)));
+}
+
+#[tokio::test]
+async fn server_that_two_peers_miss_leaves_while_another_catches_up() {
+    for (reporters, expected) in [(&[2, 3][..], Verdict::Accepted), (&[2], Verdict::Declined)] {
+        let (clock, map) = solo();
+        register_three(&map).await;
+        map.register(registration(3, 2, false), Time::NEVER).await.unwrap();
+        let sender = |server| (ServerId(server), Incarnation(1 + server / 3));
+        let mut verdict = Verdict::Pending;
+        for _ in 0..10 {
+            clock.advance(LEASE / 2);
+            for (server, Incarnation(incarnation)) in [1, 2, 3].map(sender) {
+                let report = heartbeat(server.0, incarnation, KnownVersions::default(), 0);
+                let _ = map.heartbeat(report, Time::NEVER).await;
+            }
+            for reporter in reporters {
+                let notice = Notice::UnreachablePeer(ServerId(1));
+                verdict = map.notify(sender(*reporter), notice, Time::NEVER).await.unwrap();
+            }
+        }
+        assert_eq!(verdict, expected);
+        let again = Registration { past: RestartState::Unbroken, ..registration(1, 2, true) };
+        let is_delayed = matches!(map.register(again, Time::NEVER).await, Err(MapError::NotYet(_)));
+        assert_eq!(is_delayed, expected == Verdict::Accepted);
+    }
 }
