@@ -3,7 +3,7 @@
 //! The list comes from `plumeria-sim --list-bugs`. Bugs that only the simulator catches are covered
 //! by `cargo xtask soak` instead.
 
-use std::{path::PathBuf, process::Command};
+use std::{collections::BTreeSet, path::PathBuf, process::Command};
 
 use anyhow::{Context as _, Result, bail};
 
@@ -130,9 +130,9 @@ pub(crate) fn check(options: &Options) -> Result<()> {
         build.arg("--no-run");
         run(build)?;
     }
-    let mut missed = Vec::new();
+    let (mut missed, mut tried) = (Vec::new(), BTreeSet::new());
     for Case { bug, test } in cases {
-        if !options.passes(&test, None)? {
+        if tried.insert(test.clone()) && !options.passes(&test, None)? {
             bail!("{test} fails without any bug");
         }
         let caught = !options.passes(&test, Some(&bug))?;
