@@ -9,6 +9,7 @@ use crate::{
         ancestry::{Ancestry, Point, RestoreNote},
         block::{self, BLOCK_BYTES},
         config::{Config, with_checksum},
+        held,
         index::{Entry, Frame, Index, Location},
         key::Key,
         manifest::{Chunk, Manifest, Origin, SnapshotInfo, Summary, Table},
@@ -45,6 +46,11 @@ pub const DECODERS: &[Decoder] = &[
             let ancestry = sample_summary().ancestry();
             vec![RestoreNote { backup: ID.to_owned(), ancestry, is_whole: true }.encode()]
         },
+    },
+    Decoder {
+        name: "held packs",
+        decode: |input| held::decode(input).map(drop),
+        samples: || vec![held::encode(&[PLACE.pack])],
     },
     Decoder { name: "chunk table", decode: table, samples: || vec![sample_table().encode()] },
     Decoder {

@@ -3,6 +3,7 @@
 //! A pack is deleted only after every manifest that uses it, and after the lock was checked. So a
 //! prune may be killed, or stall until it loses its lock, at any point.
 
+mod held;
 mod mark;
 mod plan;
 mod repack;
@@ -66,7 +67,7 @@ pub struct Pruned {
     pub freed_bytes: u64,
     /// The data that was copied out of packs that were mostly unused.
     pub repacked_bytes: u64,
-    /// Those of `kept` that need a pack which is missing or known to be damaged.
+    /// The damaged backups that remain. `kept` lacks those whose summaries are unreadable.
     pub damaged: Vec<BackupId>,
 }
 
@@ -119,8 +120,7 @@ impl PruneSession {
     /// Prunes. The future may be dropped at any time.
     ///
     /// # Errors
-    /// [`Error::Damaged`], before any change, if a backup that would remain has a damaged manifest
-    /// or index, and so may need any pack. Otherwise, if the storage fails or the lock was lost.
+    /// If the storage fails or the lock was lost.
     #[world::internal::compile_once]
     pub async fn prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
         let pruned = self.run_passes(request, meter).await;
@@ -168,17 +168,18 @@ impl PruneSession {
         let mut temporary = Vec::new();
         let mut packs = Packs::list(repository, |name| temporary.push(name)).await?;
         revisions::settle(repository, &self.lock, &packs, meter).await?;
-        let Plan { kept, removed, damaged, manifests, unfinished, pinned } =
+        let Plan { kept, removed, damaged, manifests, other_manifests, held, pinned } =
             Plan::new(repository, request, &mut packs, meter).await?;
         let sparse = repack::select(&packs, &pinned, limit);
         (pruned.kept, pruned.damaged) = (kept, damaged);
         pruned.removed.extend(removed);
 
-        let marked = manifests.iter().map(|it| it.name).chain(unfinished).collect();
+        let marked = manifests.iter().map(|it| it.name).chain(other_manifests).collect();
         self.delete_manifests(&marked, &pruned.removed, temporary).await?;
         // Before anything is written, because the storage may be full.
         pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
         repository.delete_markers(packs.suspects.difference(&pinned).copied().collect()).await;
+        held.store(repository).await?;
         if sparse.is_empty() {
             return Ok(Repacking::NotNeeded);
         }

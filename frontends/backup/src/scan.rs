@@ -17,6 +17,7 @@ use crate::{
         manifest::Table,
         names::{DAMAGED, DamageMarker, PACKS, PackId},
     },
+    meter::{Meter, Step},
     pack_reader,
     repository::{ManifestObject, Repository},
     store::Object,
@@ -168,5 +169,22 @@ impl Packs {
     pub(crate) fn has_sound_chunk(&self, scanned: &Scanned) -> bool {
         let is_sound = |index: &Index| index.frames().all(|frame| self.has_sound(frame.location));
         self.has_sound(scanned.location) && scanned.index.as_ref().is_some_and(is_sound)
+    }
+
+    /// The chunks of `table` that are not [sound](Self::has_sound_chunk).
+    pub(crate) async fn damaged_chunks(
+        &self,
+        repository: &Repository,
+        table: &Table,
+        meter: &Meter,
+    ) -> Result<BTreeSet<u64>> {
+        let (window, mut damaged) = (Window::of(table), BTreeSet::new());
+        meter.progress.begin(Step::Scan, window.len());
+        let mut indexes = window.scan(repository);
+        while let Some(scanned) = indexes.try_next().await? {
+            damaged.extend((!self.has_sound_chunk(&scanned)).then_some(scanned.chunk));
+            meter.progress.advance(1);
+        }
+        Ok(damaged)
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn run(world: &World, args: &Prune, timeout: Duration, output: 
         return Ok(());
     }
     let message = format!(
-        "damage remains in {}, so older ones were kept too: see `plumeria backup verify`",
+        "damage remains in {}, so older backups and data were kept too: see `plumeria backup verify`",
         count(pruned.damaged.len() as u64, "backup")
     );
     Err(damage_found(&message, output))

@@ -1,11 +1,7 @@
 //! The pipeline of a backup. Tasks read and compress batches of blocks, and one consumer appends them
 //! to packs in order, builds the indexes, and writes checkpoints.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use blockstore::BLOCK;
 use bytes::Bytes;
@@ -32,7 +28,7 @@ use crate::{
     pack_reader::{self, BATCH_BLOCKS},
     pack_writer::PackWriter,
     repository::{ManifestObject, Repository},
-    scan::{Packs, Window},
+    scan::Packs,
     task,
 };
 
@@ -146,7 +142,7 @@ impl<'a> Copier<'a> {
         let mut table = self.complete(rest, None).await?;
         for resends in 0..=MAX_RESENDS {
             let packs = Packs::list(self.repository, drop).await?;
-            let damaged = self.find_damage(&table, &packs).await?;
+            let damaged = packs.damaged_chunks(self.repository, &table, self.meter).await?;
             self.has_met_damage |= !damaged.is_empty() || !packs.suspects.is_empty();
             if damaged.is_empty() || InternalBug::PacksUnchecked.is_enabled() {
                 return Ok(table);
@@ -160,18 +156,6 @@ impl<'a> Copier<'a> {
             }
         }
         Err(self.repository.has_lost("the new packs"))
-    }
-
-    /// The chunks of `table` that need a pack which is missing, too short or known to be damaged.
-    async fn find_damage(&self, table: &Table, packs: &Packs) -> Result<BTreeSet<u64>> {
-        let (window, mut damaged) = (Window::of(table), BTreeSet::new());
-        self.meter.progress.begin(Step::Scan, window.len());
-        let mut indexes = window.scan(self.repository);
-        while let Some(scanned) = indexes.try_next().await? {
-            damaged.extend((!packs.has_sound_chunk(&scanned)).then_some(scanned.chunk));
-            self.meter.progress.advance(1);
-        }
-        Ok(damaged)
     }
 
     /// Runs `update`, and returns its table with all chunks that are done. Their packs are durable.

@@ -4,7 +4,7 @@
 //! damaged block from one of those two that has its fingerprint. A repaired backup gets a new
 //! revision. The old one stays until a prune, because a backup may lack the right to delete it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt as _;
 
@@ -85,11 +85,7 @@ impl Repair<'_> {
     /// Builds the damaged indexes of a backup again from its snapshot, and makes it a donor.
     async fn read_snapshot(&mut self, source: &dyn Source, object: ManifestObject) -> Result<()> {
         let Manifest { summary, table, .. } = self.repository.load(object).await?;
-        let (mut indexes, mut damaged) =
-            (Window::of(&table).scan(self.repository), BTreeSet::new());
-        while let Some(scanned) = indexes.try_next().await? {
-            damaged.extend((!self.packs.has_sound_chunk(&scanned)).then_some(scanned.chunk));
-        }
+        let damaged = self.packs.damaged_chunks(self.repository, &table, self.meter).await?;
         let update = Update::of_chunks(source, &summary.snapshot, table, &damaged).await?;
         let Update { mut table, jobs, .. } = update;
         for job in jobs {

@@ -12,6 +12,7 @@ pub(crate) const LOCKS: &str = "locks";
 pub(crate) const PENDING: &str = "pending";
 pub(crate) const DAMAGED: &str = "damaged";
 pub(crate) const CHECKS: &str = "checks";
+pub(crate) const HELD: &str = "held";
 
 pub(crate) fn random<const N: usize>(rng: &dyn Rng) -> [u8; N] {
     let mut bytes = [0; N];

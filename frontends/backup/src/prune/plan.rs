@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{PruneRequest, mark::mark, unfinished};
+use super::{PruneRequest, held::Held, mark::mark, unfinished};
 use crate::{
     error::{Error, Result},
     format::names::{BackupId, Kind, ManifestName, PackId},
@@ -16,12 +16,13 @@ use crate::{
 pub(super) struct Plan {
     pub(super) kept: Vec<Backup>,
     pub(super) removed: Vec<BackupId>,
-    /// Those of `kept` that are damaged.
+    /// The damaged backups that stay.
     pub(super) damaged: Vec<BackupId>,
-    /// All revisions of `kept`.
+    /// All readable revisions of the backups that stay.
     pub(super) manifests: Vec<ManifestObject>,
-    /// The checkpoints and pending manifests that stay.
-    pub(super) unfinished: Vec<ManifestName>,
+    /// The other manifests that stay: unreadable and pending ones, and checkpoints.
+    pub(super) other_manifests: Vec<ManifestName>,
+    pub(super) held: Held,
     /// The packs that are neither deleted nor emptied, however little of them is used.
     pub(super) pinned: BTreeSet<PackId>,
 }
@@ -36,23 +37,27 @@ impl Plan {
     ) -> Result<Self> {
         let folder = repository.folder(Kind::Backup).await?;
         let listing = repository.summaries(current(&folder.confirmed)).await?;
-        let mut plan = Self::select(&folder, &listing, request, &[])?;
+        let (mut plan, mut opaque) = (Self::select(&folder, &listing, request, &[]), Vec::new());
         match mark(repository, &plan.manifests, packs, meter).await {
             Ok(unsound) if unsound.is_empty() => {}
             Ok(_) | Err(Error::Damaged(_)) => {
-                let (damaged, opaque) = find_damage(repository, &listing, packs, meter).await?;
-                plan = Self::select(&folder, &listing, request, &damaged)?;
-                if let Some(backup) = plan.kept.iter().find(|it| opaque.contains(&it.id)) {
-                    return Err(needs_unknown_packs(backup.id));
-                }
+                let (damaged, lacks_index) =
+                    find_damage(repository, &listing, packs, meter).await?;
+                plan = Self::select(&folder, &listing, request, &damaged);
+                plan.set_unreadable_aside(repository).await?;
+                opaque.extend(plan.manifests.iter().map(|it| it.name));
+                opaque.retain(|name| lacks_index.contains(&name.id));
                 plan.pinned = mark(repository, &plan.manifests, packs, meter).await?;
             }
             Err(error) => return Err(error),
         }
+        opaque.extend(&plan.other_manifests);
+        plan.held = Held::read(repository, &opaque, packs).await?;
+        plan.pinned.extend(&plan.held.packs);
         let unfinished =
             unfinished::to_keep(repository, request, &folder, &plan.kept, packs, meter);
         for (name, used) in unfinished.await? {
-            plan.unfinished.push(name);
+            plan.other_manifests.push(name);
             plan.pinned.extend(used);
         }
         let has_strays = packs.listed.iter().any(|pack| !plan.pinned.contains(&pack.id));
@@ -72,10 +77,7 @@ impl Plan {
         listing: &Listing,
         request: &PruneRequest,
         damaged: &[BackupId],
-    ) -> Result<Self> {
-        if let Some(id) = listing.unreadable.iter().find(|id| !request.remove.contains(id)) {
-            return Err(needs_unknown_packs(*id));
-        }
+    ) -> Self {
         // Backups that are removed by their IDs do not count for the retention.
         let retain = |also: Option<BackupId>| {
             let counts =
@@ -92,45 +94,47 @@ impl Plan {
             retain(None).chain(damaged.iter().copied().filter(survives)).collect();
         let (kept, removed): (Vec<_>, Vec<_>) =
             listing.backups.iter().cloned().partition(|backup| ids.contains(&backup.id));
-        Ok(Self {
+        let (dropped, unreadable): (Vec<_>, Vec<_>) =
+            listing.unreadable.iter().partition(|id| request.remove.contains(id));
+        let revisions = || folder.confirmed.iter().copied();
+        let names = revisions().map(|it| it.name);
+        Self {
             kept,
-            removed: listing
-                .unreadable
+            removed: dropped.into_iter().chain(removed.iter().map(|it| it.id)).collect(),
+            manifests: revisions().filter(|it| ids.contains(&it.name.id)).collect(),
+            other_manifests: names.filter(|it| unreadable.contains(&it.id)).collect(),
+            damaged: damaged
                 .iter()
                 .copied()
-                .chain(removed.iter().map(|it| it.id))
-                .collect(),
-            damaged: damaged.iter().copied().filter(|id| ids.contains(id)).collect(),
-            manifests: folder
-                .confirmed
-                .iter()
-                .copied()
-                .filter(|it| ids.contains(&it.name.id))
+                .filter(|id| ids.contains(id))
+                .chain(unreadable)
                 .collect(),
             ..Self::default()
-        })
+        }
+    }
+
+    async fn set_unreadable_aside(&mut self, repository: &Repository) -> Result<()> {
+        for object in std::mem::take(&mut self.manifests) {
+            match repository.load(object).await {
+                Ok(_) => self.manifests.push(object),
+                Err(Error::Damaged(_)) => self.other_manifests.push(object.name),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 }
 
-/// The damaged backups, and those among them of which it is unknown which packs they need.
+/// The damaged backups, and those among them that have an unreadable index.
 async fn find_damage(
     repository: &Repository,
     listing: &Listing,
     packs: &Packs,
     meter: &Meter,
 ) -> Result<(Vec<BackupId>, Vec<BackupId>)> {
-    let (loadable, mut opaque) = repository.split_loadable(listing.backups.clone()).await?;
+    let (loadable, unloadable) = repository.split_loadable(listing.backups.clone()).await?;
     let mut checker = Checker::new(repository, packs, Depth::Indexes, meter);
     let checked = checker.check(loadable).await?;
     let damaged = checked.iter().filter(|it| it.damage.bytes > 0).map(|it| it.backup.id);
-    let damaged = damaged.chain(opaque.clone()).collect();
-    opaque.extend(checker.with_lost_index);
-    Ok((damaged, opaque))
-}
-
-fn needs_unknown_packs(id: BackupId) -> Error {
-    Error::Damaged(format!(
-        "nothing was pruned, because the manifest or an index of backup {id} is damaged, and it may \
-         need any of the data: put back what `plumeria backup verify` lists, or add --remove {id}"
-    ))
+    Ok((damaged.chain(unloadable).collect(), checker.with_lost_index))
 }

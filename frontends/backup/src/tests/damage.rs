@@ -183,28 +183,42 @@ fn unreadable_backup_blocks_the_choice_only_if_it_may_be_the_newest() {
 }
 
 #[test]
-fn lost_index_stops_a_prune_until_a_backup_replaces_it() {
+fn unreadable_manifest_or_index_holds_only_the_packs_of_its_time() {
     simulate(|world| async move {
-        let site = Site::new(&world, 11).await;
-        site.volume.write(1 << 30, 16);
-        site.history(2).await;
-        site.storage
-            .objects
-            .lock()
-            .retain(|name, it| !name.starts_with("packs") || it.len() > 4096);
-        let before = site.storage.names("");
-        assert!(matches!(site.prune(&keep_last(1)).await, Err(Error::Damaged(_))));
-        assert_eq!(site.storage.names(""), before);
-        site.create().await.unwrap();
-        site.prune(&keep_last(1)).await.unwrap();
-        let id = site.assert_intact().await[0].id;
+        for folder in ["backups", "packs"] {
+            let site = Site::new(&world, 11).await;
+            site.volume.write(1 << 30, 16);
+            let first = site.create().await.unwrap().backup;
+            let objects = site.storage.objects.lock().clone();
+            let of_folder = objects.iter().filter(|(name, _)| name.starts_with(folder));
+            let (name, bytes) = of_folder.min_by_key(|(_, bytes)| bytes.len()).unwrap();
+            let replace_data = async || {
+                site.volume.write(1 << 30, 16);
+                site.create_with(true, &Meter::default()).await.unwrap().backup.id
+            };
+            let mut later = [replace_data().await, replace_data().await];
+            site.storage.objects.lock().insert(name.clone(), flip(bytes, 8));
 
-        let name = site.storage.names("backups").remove(0);
-        site.storage.objects.lock().insert(name, Bytes::new());
-        site.create().await.unwrap();
-        assert!(matches!(site.prune(&keep_last(5)).await, Err(Error::Damaged(_))));
-        site.prune(&PruneRequest { remove: vec![id], ..keep_last(5) }).await.unwrap();
-        assert_eq!(site.assert_intact().await.len(), 1);
+            for round in 0..4 {
+                let remove = vec![later[0]];
+                let pruned = site.prune(&PruneRequest { remove, ..keep_last(9) }).await.unwrap();
+                assert_eq!((pruned.removed, pruned.damaged), (vec![later[0]], vec![first.id]));
+                assert_eq!(pruned.freed_bytes > 0, round > 1, "{folder}, round {round}");
+                later = [later[1], replace_data().await];
+            }
+            let list = site.storage.names("held").remove(0);
+            site.storage.objects.lock().insert(list, Bytes::from_static(&[0; 32]));
+            assert_eq!(site.prune(&keep_last(9)).await.unwrap().freed_bytes, 0);
+
+            let removed = site.copy().await;
+            removed.prune(&PruneRequest { remove: vec![first.id], ..keep_last(9) }).await.unwrap();
+            site.storage.objects.lock().insert(name.clone(), bytes.clone());
+            assert!(site.prune(&keep_last(9)).await.unwrap().freed_bytes > 0);
+            for (site, count) in [(removed, 2), (site, 3)] {
+                assert_eq!(site.assert_intact().await.len(), count);
+                assert!(site.storage.names("held").is_empty());
+            }
+        }
     });
 }
 
