@@ -20,6 +20,7 @@ use crate::{
         manifest::{Manifest, Origin, SnapshotInfo, Summary},
         names::{BackupId, Kind, ManifestName, random},
     },
+    held,
     lineage::Descent,
     lock::{Lock, Purpose},
     meter::Meter,
@@ -207,6 +208,7 @@ impl BackupSession {
         meter: &Meter,
     ) -> Result<Created> {
         let (repository, rng) = (&self.repository, self.repository.world.rng());
+        let markers = held::markers(repository).await.unwrap_or_default();
         let chosen = self.base(|snapshot| source.has_snapshot(snapshot));
         let with_snapshot = chosen.filter(|(_, exists)| *exists).map(|(backup, _)| backup);
         let base = self.load(chosen.filter(|_| !self.is_full).map(|(backup, _)| backup)).await?;
@@ -231,6 +233,11 @@ impl BackupSession {
         let object = copier.publish(Manifest { name, summary: summary.clone(), table }).await?;
         if let Err(error) = copier.delete_checkpoints().await {
             tracing::warn!(%error, "cannot delete a checkpoint; the next prune does");
+        }
+        if let Err(error) =
+            held::record_later(repository, &markers, name.id, &copier.new_packs()).await
+        {
+            tracing::warn!(%error, "this backup stays for as long as an unreadable one does");
         }
         let mut created = Created {
             backup: Backup { id: name.id, summary, object },

@@ -39,11 +39,13 @@ pub async fn copy(
     session.copy_with_descent(source, (snapshot, step), descent, meter).await
 }
 
-/// An unreadable backup that no readable one is known to follow.
+/// An unreadable backup that no readable one of `volume` is known to follow.
 #[must_use]
-pub fn unreadable_that_may_be_newest(listing: &Listing) -> Option<BackupId> {
-    let is_followed =
-        |id: String| listing.backups.iter().any(|it| it.summary.earlier.contains(&id));
+pub fn unreadable_that_may_be_newest(listing: &Listing, volume: Option<&str>) -> Option<BackupId> {
+    let is_own = |it: &&Backup| volume.is_none_or(|name| name == it.summary.volume.name);
+    let is_followed = |id: String| {
+        listing.backups.iter().filter(is_own).any(|it| it.summary.earlier.contains(&id))
+    };
     listing.unreadable.iter().copied().find(|id| !is_followed(id.to_string()))
 }
 

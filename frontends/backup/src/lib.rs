@@ -26,6 +26,7 @@ mod error;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod held;
 mod image;
 #[doc(hidden)]
 pub mod internal;

@@ -3,7 +3,6 @@
 //! A pack is deleted only after every manifest that uses it, and after the lock was checked. So a
 //! prune may be killed, or stall until it loses its lock, at any point.
 
-mod held;
 mod mark;
 mod plan;
 mod repack;
@@ -179,7 +178,7 @@ impl PruneSession {
         // Before anything is written, because the storage may be full.
         pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
         repository.delete_markers(packs.suspects.difference(&pinned).copied().collect()).await;
-        held.store(repository).await?;
+        held.store(repository).await;
         if sparse.is_empty() {
             return Ok(Repacking::NotNeeded);
         }

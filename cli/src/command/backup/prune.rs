@@ -28,8 +28,10 @@ pub(super) async fn run(world: &World, args: &Prune, timeout: Duration, output: 
         return Ok(());
     }
     let message = format!(
-        "damage remains in {}, so older backups and data were kept too: see `plumeria backup verify`",
-        count(pruned.damaged.len() as u64, "backup")
+        "damage remains in {}, so the prune has kept what may be needed: repair what `plumeria \
+         backup verify` lists, or give it up with --remove {}",
+        count(pruned.damaged.len() as u64, "backup"),
+        pruned.damaged[0]
     );
     Err(damage_found(&message, output))
 }

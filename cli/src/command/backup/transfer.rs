@@ -29,6 +29,9 @@ use crate::{
     output::{Output, bytes},
 };
 
+/// How long a restore that has failed already waits for its cluster, which may be stopped.
+const MAX_RECORD_WAIT: Duration = Duration::from_secs(5);
+
 pub(super) async fn create(
     world: &World,
     request: &Create,
@@ -107,9 +110,22 @@ pub(super) async fn restore(
     output: Output,
 ) -> Outcome {
     let (volume, begun) = (&request.volume, world.clock.now());
-    let repository = open(world, &request.repository, timeout).await?;
-    let listing = list(&repository).await?;
-    let backup = select(&listing, request)?;
+    let choose = async {
+        let repository = open(world, &request.repository, timeout).await?;
+        let listing = list(&repository).await?;
+        let backup = select(&listing, request)?.clone();
+        Outcome::Ok((repository, listing, backup))
+    };
+    let (repository, listing, backup) = match choose.await {
+        Ok(chosen) => chosen,
+        Err(failure) => {
+            if let Err(error) = record_early_failure(world, request, timeout).await {
+                tracing::debug!("cannot record the failed restore in the cluster: {error:#}");
+            }
+            return Err(failure);
+        }
+    };
+    let backup = &backup;
     let restore = async |_| {
         let meter = meter(world, &request.rate, output);
         restore_and_record(world, request, (&repository, &listing, backup), &meter, timeout).await
@@ -142,6 +158,19 @@ pub(super) async fn restore(
     Err(damage_found(&format!("what could not be read is zeros now: {remedy}"), output))
 }
 
+/// Records for a standby that its restore has found no backup.
+async fn record_early_failure(world: &World, request: &Restore, timeout: Duration) -> Outcome {
+    let client = Client::find(&request.cluster)?.on_volume(Some(&request.volume));
+    let target = Target::open(world, client, timeout.min(MAX_RECORD_WAIT)).await?;
+    let recorder = Recorder::new(&target, &place(&request.repository, timeout));
+    match recorder.known_id().await? {
+        Some(id) if recorder.is_standby(&id).await? => {
+            recorder.record_chore_failure(&id, Chore::Restore).await
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Restores, and keeps the cluster's record of a standby.
 async fn restore_and_record(
     world: &World,
@@ -169,6 +198,10 @@ async fn restore_and_record(
     what.is_quick = request.quick;
     let result =
         backups::restore::restore(&main.connector, repository, listing, &what, meter).await;
+    // Damage can leave a volume unusable at its second restore, before it counts as a standby.
+    if result.as_ref().is_err_and(|it| it.kind == Kind::Damage) && !request.overwrite {
+        standby = existing.as_ref().map(|target| Recorder::new(target, &place));
+    }
     match (&result, standby) {
         (Ok(restored), standby) if restored.written.lost.bytes == 0 => {
             let follows = restored.is_repeated && !request.overwrite;
@@ -196,18 +229,21 @@ fn select<'a>(listing: &'a Listing, request: &Restore) -> Outcome<&'a Backup> {
     if let Some(prefix) = &request.backup {
         return listing.find(prefix).map_err(failure);
     }
-    // The damaged one may be the newest, and a standby must not silently go back in time.
-    if let Some(id) = internal::unreadable_that_may_be_newest(listing) {
-        let remedy =
-            format!("name a backup with --backup, or `plumeria backup prune --remove {id}`");
-        return Err(Failure::new(Kind::Damage, format!("backup {id} is unreadable: {remedy}")));
-    }
     let names: BTreeSet<&str> = listing.backups.iter().map(|it| &*it.summary.volume.name).collect();
-    if request.source_volume.is_some() || names.len() <= 1 {
-        return Ok(newest(listing, request.source_volume.as_deref())?.backup);
+    let own = Some(&*request.volume).filter(|name| names.contains(name));
+    let volume = request.source_volume.as_deref().or(own);
+    // The damaged one may be the newest, and a standby must not silently go back in time.
+    if let Some(id) = internal::unreadable_that_may_be_newest(listing, volume) {
+        return Err(Failure::new(
+            Kind::Damage,
+            format!(
+                "backup {id} is unreadable, and may be the newest: name a backup with --backup, or \
+                 `plumeria backup prune --remove {id}`"
+            ),
+        ));
     }
-    if names.contains(&*request.volume) {
-        return Ok(newest(listing, Some(&request.volume))?.backup);
+    if volume.is_some() || names.len() <= 1 {
+        return Ok(newest(listing, volume)?.backup);
     }
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
     Err(Failure::usage(format!(

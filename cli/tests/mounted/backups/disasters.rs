@@ -175,3 +175,16 @@ fn restore_outlasts_a_killed_export_and_fails_a_reading_one() {
             fails 1 'Input/output' nbdcopy 'nbd+unix:///?socket=reader' copy && code=0 || code=1
         kill $reader; exit $code"#);
 }
+
+#[test]
+fn restore_that_fails_early_or_halfway_reaches_health() {
+    run(r#"failed() { $P health data --json | grep -c backup_upkeep_failed || true; }
+        echo one >mnt/file; $P backup create data repo; $P backup restore repo data --volume copy
+        head -c 1M /dev/urandom >mnt/file; $P backup create data repo; cp -a repo good
+        pack=$(ls -t $(find repo/packs -size +900k) | head -1)
+        printf XXXX | dd of=$pack bs=1 seek=500000 conv=notrunc status=none
+        fails 4 . $P backup restore repo data --volume copy; test $(failed) = 1
+        cp -a good/. repo; rm -f repo/damaged/*
+        $P backup restore repo data --volume copy; test $(failed) = 0
+        mv repo away; fails 2 . $P backup restore repo/ data --volume copy; test $(failed) = 1"#);
+}

@@ -42,7 +42,7 @@ impl<'a> Recorder<'a> {
     pub(super) async fn record_unopened(&self, max_age: Option<Duration>) -> Outcome {
         let mut records = self.records().await?;
         records.retain(|_, record| record.since.is_some());
-        let is_known = records.iter().any(|(id, it)| id != UNOPENED && it.repository == self.name);
+        let is_known = records.iter().any(|(id, it)| id != UNOPENED && self.is_place_of(it));
         if is_known || (max_age.is_none() && !records.is_empty()) {
             return Ok(());
         }
@@ -58,8 +58,7 @@ impl<'a> Recorder<'a> {
     ) -> Outcome<Option<LastBackup>> {
         let records = self.records().await?;
         let own = records.get(id).filter(|it| it.since.is_some());
-        let unopened =
-            records.get(UNOPENED).filter(|it| own.is_none() || it.repository == self.name);
+        let unopened = records.get(UNOPENED).filter(|it| own.is_none() || self.is_place_of(it));
         let start = |record: &mut Record| {
             if let Some(unopened) = unopened.filter(|_| own.is_none()) {
                 (record.since, record.max_age) = (unopened.since, unopened.max_age);
@@ -110,12 +109,14 @@ impl<'a> Recorder<'a> {
     /// The ID under which the volume has a record of this place, for when that cannot be opened.
     pub async fn known_id(&self) -> Outcome<Option<String>> {
         let mut records = self.records().await?.into_iter();
-        Ok(records.find(|(id, it)| id != UNOPENED && it.repository == self.name).map(|(id, _)| id))
+        Ok(records.find(|(id, it)| id != UNOPENED && self.is_place_of(it)).map(|(id, _)| id))
     }
 
     /// Whether the volume follows the repository `id`.
     pub async fn is_standby(&self, id: &str) -> Outcome<bool> {
-        Ok(self.records().await?.get(id).is_some_and(|record| record.standby.is_some()))
+        let follows =
+            |it: &Record| it.standby.is_some() || it.unfinished.contains_key(&Chore::Restore);
+        Ok(self.records().await?.get(id).is_some_and(follows))
     }
 
     /// Records that `chore` begins on the repository `id`.
@@ -140,6 +141,10 @@ impl<'a> Recorder<'a> {
             }
         };
         self.update(id, end).await
+    }
+
+    fn is_place_of(&self, record: &Record) -> bool {
+        record.repository.trim_end_matches('/') == self.name.trim_end_matches('/')
     }
 
     fn now(&self) -> i64 {

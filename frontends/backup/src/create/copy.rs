@@ -21,7 +21,7 @@ use crate::{
         block::Encoder,
         index::{Index, Location},
         manifest::{Chunk, Manifest, SnapshotInfo, Summary, Table},
-        names::ManifestName,
+        names::{ManifestName, PackId},
     },
     lock::Lock,
     meter::{Meter, Step},
@@ -131,6 +131,10 @@ impl<'a> Copier<'a> {
             let _ = self.delete_checkpoints().await;
         }
         table
+    }
+
+    pub(super) fn new_packs(&self) -> Vec<PackId> {
+        self.writer.written_packs.iter().map(|whole| whole.pack).collect()
     }
 
     async fn copy_and_check(&mut self, plan: Plan) -> Result<Table> {

@@ -1,4 +1,4 @@
-//! The list of the packs that a manifest may need, for when it or one of its indexes is unreadable.
+//! The list of the packs that a backup has written while an earlier manifest was held.
 
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 

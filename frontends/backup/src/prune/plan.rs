@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{PruneRequest, held::Held, mark::mark, unfinished};
+use super::{PruneRequest, mark::mark, unfinished};
 use crate::{
     error::{Error, Result},
     format::names::{BackupId, Kind, ManifestName, PackId},
+    held::Held,
     meter::Meter,
     repository::{Backup, Folder, Listing, ManifestObject, Repository, current},
     scan::Packs,
@@ -37,23 +38,18 @@ impl Plan {
     ) -> Result<Self> {
         let folder = repository.folder(Kind::Backup).await?;
         let listing = repository.summaries(current(&folder.confirmed)).await?;
-        let (mut plan, mut opaque) = (Self::select(&folder, &listing, request, &[]), Vec::new());
-        match mark(repository, &plan.manifests, packs, meter).await {
-            Ok(unsound) if unsound.is_empty() => {}
-            Ok(_) | Err(Error::Damaged(_)) => {
-                let (damaged, lacks_index) =
-                    find_damage(repository, &listing, packs, meter).await?;
-                plan = Self::select(&folder, &listing, request, &damaged);
-                plan.set_unreadable_aside(repository).await?;
-                opaque.extend(plan.manifests.iter().map(|it| it.name));
-                opaque.retain(|name| lacks_index.contains(&name.id));
-                plan.pinned = mark(repository, &plan.manifests, packs, meter).await?;
-            }
+        let mut plan = Self::select(&folder, &listing, request, &[], &Held::default());
+        let is_sound = match mark(repository, &plan.manifests, packs, meter).await {
+            Ok(unsound) => unsound.is_empty() && listing.unreadable.is_empty(),
+            Err(Error::Damaged(_)) => false,
             Err(error) => return Err(error),
+        };
+        if is_sound {
+            plan.held = Held::read(repository, &[]).await?;
+        } else {
+            plan =
+                Self::around_damage(repository, (&folder, &listing), request, packs, meter).await?;
         }
-        opaque.extend(&plan.other_manifests);
-        plan.held = Held::read(repository, &opaque, packs).await?;
-        plan.pinned.extend(&plan.held.packs);
         let unfinished =
             unfinished::to_keep(repository, request, &folder, &plan.kept, packs, meter);
         for (name, used) in unfinished.await? {
@@ -71,12 +67,35 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The `damaged` backups displace no others, because each may have what the others lack.
+    async fn around_damage(
+        repository: &Repository,
+        (folder, listing): (&Folder, &Listing),
+        request: &PruneRequest,
+        packs: &mut Packs,
+        meter: &Meter,
+    ) -> Result<Self> {
+        let (damaged, lacks_index) = find_damage(repository, listing, packs, meter).await?;
+        let mut first = Self::select(folder, listing, request, &damaged, &Held::default());
+        first.set_unreadable_aside(repository).await?;
+        let names = first.manifests.iter().map(|it| it.name);
+        let opaque: Vec<_> =
+            names.filter(|it| lacks_index.contains(&it.id)).chain(first.other_manifests).collect();
+        let held = Held::read(repository, &opaque).await?;
+        let mut plan = Self::select(folder, listing, request, &damaged, &held);
+        plan.set_unreadable_aside(repository).await?;
+        plan.pinned = mark(repository, &plan.manifests, packs, meter).await?;
+        plan.pinned.extend(packs.listed.iter().map(|pack| pack.id).filter(|id| held.has_pack(*id)));
+        Ok(Self { held, ..plan })
+    }
+
+    /// The `damaged` backups displace no others, because each may have what the others lack. A whole
+    /// backup stays while its data is `held`.
     fn select(
         folder: &Folder,
         listing: &Listing,
         request: &PruneRequest,
         damaged: &[BackupId],
+        held: &Held,
     ) -> Self {
         // Backups that are removed by their IDs do not count for the retention.
         let retain = |also: Option<BackupId>| {
@@ -90,8 +109,13 @@ impl Plan {
                 .map(|(it, _)| it.id)
         };
         let survives = |id: &BackupId| retain(Some(*id)).any(|kept| kept == *id);
-        let ids: BTreeSet<BackupId> =
-            retain(None).chain(damaged.iter().copied().filter(survives)).collect();
+        let is_held = |id: &BackupId| {
+            held.has_backup(*id) && !damaged.contains(id) && !request.remove.contains(id)
+        };
+        let ids: BTreeSet<BackupId> = retain(None)
+            .chain(damaged.iter().copied().filter(survives))
+            .chain(listing.backups.iter().map(|it| it.id).filter(is_held))
+            .collect();
         let (kept, removed): (Vec<_>, Vec<_>) =
             listing.backups.iter().cloned().partition(|backup| ids.contains(&backup.id));
         let (dropped, unreadable): (Vec<_>, Vec<_>) =

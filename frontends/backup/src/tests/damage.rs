@@ -177,44 +177,58 @@ fn unreadable_backup_blocks_the_choice_only_if_it_may_be_the_newest() {
             let site = start.copy().await;
             site.storage.objects.lock().insert(backup.object.name.to_string(), Bytes::new());
             let listing = site.repository.list().await.unwrap();
-            assert_eq!(unreadable_that_may_be_newest(&listing), is_last.then_some(backup.id));
+            let doubt = |volume| unreadable_that_may_be_newest(&listing, Some(volume));
+            assert_eq!(doubt(&backup.summary.volume.name), is_last.then_some(backup.id));
+            assert_eq!(doubt("another volume"), Some(backup.id));
         }
     });
 }
 
 #[test]
-fn unreadable_manifest_or_index_holds_only_the_packs_of_its_time() {
+fn unreadable_manifest_or_index_holds_only_what_is_not_later() {
     simulate(|world| async move {
         for folder in ["backups", "packs"] {
             let site = Site::new(&world, 11).await;
             site.volume.write(1 << 30, 16);
             let first = site.create().await.unwrap().backup;
-            let objects = site.storage.objects.lock().clone();
+            let mut objects = site.storage.objects.lock().clone();
             let of_folder = objects.iter().filter(|(name, _)| name.starts_with(folder));
             let (name, bytes) = of_folder.min_by_key(|(_, bytes)| bytes.len()).unwrap();
+            let (name, bytes) = (name.clone(), bytes.clone());
             let replace_data = async || {
                 site.volume.write(1 << 30, 16);
                 site.create_with(true, &Meter::default()).await.unwrap().backup.id
             };
-            let mut later = [replace_data().await, replace_data().await];
-            site.storage.objects.lock().insert(name.clone(), flip(bytes, 8));
+            let (earlier, _) = (replace_data().await, replace_data().await);
+            site.storage.objects.lock().insert(name.clone(), flip(&bytes, 8));
+            // The backup's data is missing too at first, as while a copy is put back.
+            objects.retain(|other, it| *other != name && it.len() as u64 > BLOCK);
+            site.storage.objects.lock().retain(|name, _| !objects.contains_key(name));
+            let prune =
+                async |remove| site.prune(&PruneRequest { remove, ..keep_last(9) }).await.unwrap();
+            assert_eq!(prune(vec![]).await.damaged, [first.id]);
+            site.storage.objects.lock().extend(objects);
+            assert_eq!(prune(vec![earlier]).await.freed_bytes, 0);
 
-            for round in 0..4 {
-                let remove = vec![later[0]];
-                let pruned = site.prune(&PruneRequest { remove, ..keep_last(9) }).await.unwrap();
-                assert_eq!((pruned.removed, pruned.damaged), (vec![later[0]], vec![first.id]));
-                assert_eq!(pruned.freed_bytes > 0, round > 1, "{folder}, round {round}");
-                later = [later[1], replace_data().await];
+            let later = [replace_data().await, replace_data().await, replace_data().await];
+            let list = site
+                .storage
+                .names("held")
+                .into_iter()
+                .find(|it| it.ends_with(&later[0].to_string()));
+            site.storage.objects.lock().insert(list.unwrap(), Bytes::from_static(&[0; 32]));
+            assert_eq!(prune(vec![later[0]]).await.freed_bytes, 0);
+            if folder == "backups" {
+                let copy = site.copy().await.prune(&keep_last(1)).await.unwrap();
+                assert_eq!(copy.removed, [later[1]], "a backup whose data must stay is kept");
             }
-            let list = site.storage.names("held").remove(0);
-            site.storage.objects.lock().insert(list, Bytes::from_static(&[0; 32]));
-            assert_eq!(site.prune(&keep_last(9)).await.unwrap().freed_bytes, 0);
+            assert!(prune(vec![later[1]]).await.freed_bytes > 0);
 
             let removed = site.copy().await;
             removed.prune(&PruneRequest { remove: vec![first.id], ..keep_last(9) }).await.unwrap();
-            site.storage.objects.lock().insert(name.clone(), bytes.clone());
-            assert!(site.prune(&keep_last(9)).await.unwrap().freed_bytes > 0);
-            for (site, count) in [(removed, 2), (site, 3)] {
+            site.storage.objects.lock().insert(name, bytes);
+            assert!(prune(vec![]).await.freed_bytes > 0);
+            for (site, count) in [(&removed, 2), (&site, 3)] {
                 assert_eq!(site.assert_intact().await.len(), count);
                 assert!(site.storage.names("held").is_empty());
             }
