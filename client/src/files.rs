@@ -2,11 +2,16 @@
 
 mod directories;
 mod file;
+mod locks;
 mod metadata;
+mod open_file;
 mod open_options;
 mod options;
+mod pending;
 mod resolve;
 mod session;
+mod streams;
+mod xattrs;
 
 use std::{io, path::Path};
 

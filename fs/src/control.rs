@@ -20,7 +20,8 @@ pub const SYNC: &str = "system.plumeria.sync";
 /// The value is the daemon's description of itself.
 pub const DAEMON: &str = "system.plumeria.daemon";
 
-/// The value says, as JSON, whether the mount can serve and which files have lost changes.
+/// The value says, as JSON, whether the mount can serve and which files have lost changes. Only the
+/// root of the mount names those files.
 pub const STATE: &str = "system.plumeria.state";
 
 /// The value is the current path, within the volume, of the directory that is mounted. A mount of a

@@ -1,10 +1,12 @@
 //! The errors of file operations, and the errno of each.
 
 mod codec;
+mod errno;
 mod refusal;
+mod typed;
 
 pub(crate) use self::refusal::Refusal;
-pub use self::refusal::RefusalKind;
+pub use self::{refusal::RefusalKind, typed::FileError};
 
 /// An error of the file system.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -135,33 +137,33 @@ impl Error {
     pub const fn errno(&self) -> i32 {
         match self {
             Self::Format(_) => match self.refusal() {
-                Some(RefusalKind::QuotaExceeded) => 122,
-                Some(RefusalKind::CrossesQuota) => 18,
-                _ => 5,
+                Some(RefusalKind::QuotaExceeded) => errno::EDQUOT,
+                Some(RefusalKind::CrossesQuota) => errno::EXDEV,
+                _ => errno::EIO,
             },
-            Self::NotPermitted => 1,
-            Self::NotFound => 2,
-            Self::NoSuchPlace => 6,
-            Self::TooBig => 7,
-            Self::Exists => 17,
-            Self::NotDirectory => 20,
-            Self::IsDirectory => 21,
-            Self::Invalid => 22,
-            Self::TooLarge => 27,
-            Self::NoSpace | Self::Disk(blockstore::Error::NoSpace) => 28,
-            Self::ReadOnly | Self::Lock(lockservice::Error::Denied(_)) => 30,
-            Self::TooManyLinks => 31,
-            Self::NameTooLong => 36,
-            Self::NotEmpty => 39,
-            Self::NoAttribute => 61,
-            Self::NotSupported => 95,
-            Self::Stale => 116,
+            Self::NotPermitted => errno::EPERM,
+            Self::NotFound => errno::ENOENT,
+            Self::NoSuchPlace => errno::ENXIO,
+            Self::TooBig => errno::E2BIG,
+            Self::Exists => errno::EEXIST,
+            Self::NotDirectory => errno::ENOTDIR,
+            Self::IsDirectory => errno::EISDIR,
+            Self::Invalid => errno::EINVAL,
+            Self::TooLarge => errno::EFBIG,
+            Self::NoSpace | Self::Disk(blockstore::Error::NoSpace) => errno::ENOSPC,
+            Self::ReadOnly | Self::Lock(lockservice::Error::Denied(_)) => errno::EROFS,
+            Self::TooManyLinks => errno::EMLINK,
+            Self::NameTooLong => errno::ENAMETOOLONG,
+            Self::NotEmpty => errno::ENOTEMPTY,
+            Self::NoAttribute => errno::ENODATA,
+            Self::NotSupported => errno::EOPNOTSUPP,
+            Self::Stale => errno::ESTALE,
             Self::Late(_)
             | Self::Expired
             | Self::Closed
             | Self::Damaged(_)
             | Self::Disk(_)
-            | Self::Lock(_) => 5,
+            | Self::Lock(_) => errno::EIO,
         }
     }
 

@@ -15,13 +15,13 @@ use world::World;
 use crate::{
     clients,
     context::{Context, owner::WeakOwner},
-    error::{Error, Refusal},
+    error::{Error, FileError, Refusal},
     layout::{
         features::{Features, LOCK_KNOWS_FEATURES, LOCK_SUPERBLOCK},
         geometry::{MAX_JOURNAL_SLOTS, SUPERBLOCK},
         superblock::{self, FORMAT, FORMAT_WITH_FEATURES},
     },
-    txn::{Stop, Tx, driver::Driver},
+    txn::{Access, Stop, Tx, driver::Driver},
 };
 
 /// How long a session without [`LOCK_KNOWS_FEATURES`] gets to take the lock or to end. A current
@@ -121,20 +121,19 @@ impl VolumeFeatures {
         &self,
         feature: Features,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
-    ) -> Result<T, Error> {
-        match self.driver.run(&mut op).await {
-            Err(Error::NotSupported) => {}
+    ) -> Result<T, FileError> {
+        match self.driver.run_change(Access::Operation, &mut op).await {
+            Err(FileError::Fs(Error::NotSupported)) => {}
             result => return result,
         }
         match Box::pin(self.enable(feature)).await {
-            Ok(()) => self.driver.run(op).await,
+            Ok(()) => self.driver.run_change(Access::Operation, op).await,
             // An errno cannot carry the reason and the remedy.
-            Err(error) if error.refusal().is_some() => {
-                let reason = error.to_string();
+            Err(Error::Format(reason)) => {
                 tracing::warn!(%feature, reason, "cannot enable a volume feature");
-                Err(Error::NotSupported)
+                Err(Error::NotSupported.into())
             }
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -3,8 +3,14 @@
 use blockstore::VirtualDisk;
 use world::World;
 
-pub use crate::layout::restore_evidence::RestoreEvidence;
 use crate::{dirty_segments, error::Error};
+pub use crate::{
+    error::FileError,
+    files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
+    layout::restore_evidence::RestoreEvidence,
+    ops::Changes,
+    path::escaped_path,
+};
 
 /// Makes the orphan sweeper discard the free extents of all dirty segments.
 ///

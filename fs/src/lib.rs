@@ -39,6 +39,7 @@
 //! | `ops`, `admin`, `monitoring` | | The methods of [`Fs`] |
 //! | [`handover`] | | Passing the open files to a file system in another process |
 //! | [`permissions`] | | The access check for a program that uses [`Fs`] without the kernel |
+//! | `files` | | Open inodes, paths and permissions for such a program. [`path`] wraps it |
 //! | [`follow`] | | A read replica, which steps from snapshot to snapshot |
 //!
 //! An owner reaches a later one through a signal (`context::signals`), or through one of four
@@ -65,7 +66,7 @@
 //! An owner has an async mutex for each task that runs once at a time. A task that holds one may
 //! wait only for later ones, whether it locks them itself or waits for a task that does:
 //!
-//! 1. `Reclaim::reclaim_mutex`
+//! 1. `Quotas::creation_mutex`, and then `Reclaim::reclaim_mutex`
 //! 2. `SegmentAllocator::inode_segment_mutex`: taking a segment revokes this mount's shared locks
 //!    in it, and the resulting write-back may need a space segment.
 //! 3. `SegmentAllocator::space_segment_mutex`
@@ -108,6 +109,7 @@ pub mod dirty_segments;
 mod disk;
 mod error;
 mod features;
+mod files;
 pub mod follow;
 pub mod freeze;
 mod fs;

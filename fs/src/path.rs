@@ -11,35 +11,24 @@ use self::ancestry::Ancestry;
 pub use self::escape::{display, escape, unescape};
 use crate::{
     error::Error,
+    files::{FilePath, Links, Removal, View},
     fs::Fs,
     layout::geometry::InodeNo,
-    types::{Attributes, Caller, DirEntry, Entry, Kind, Lookup, Node, RenameMode},
+    types::{Attributes, Caller, DirEntry},
 };
 
 /// The most bytes in one read or write call.
 const MAX_IO_BYTES: usize = 1 << 20;
 
-/// The components of `path`.
-fn components(path: &str) -> impl Iterator<Item = &str> {
-    path.split('/').filter(|component| !component.is_empty() && *component != ".")
+/// Reads a path in the form of this module.
+#[doc(hidden)]
+#[must_use]
+pub fn escaped_path(path: &str) -> FilePath {
+    FilePath::of(path.split('/').filter(|name| !name.is_empty() && *name != ".").map(unescape))
 }
 
-/// Splits `path` into its parent and its last component.
-fn split(path: &str) -> Result<(&str, &str), Error> {
-    let path = path.trim_end_matches('/');
-    let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-    if name.is_empty() { Err(Error::Invalid) } else { Ok((parent, name)) }
-}
-
-async fn child(fs: &Fs, parent: InodeNo, name: &str) -> Result<Option<Entry>, Error> {
-    let found = fs.lookup(parent, &unescape(name)).await?;
-    Ok(match found {
-        Lookup::Found(entry) => {
-            fs.forget(entry.attributes.ino, 1);
-            Some(entry)
-        }
-        Lookup::Absent { .. } => None,
-    })
+fn view(fs: &Fs) -> View<'_> {
+    View::unchecked(fs, Caller::default())
 }
 
 /// The attributes of the inode at `path`.
@@ -48,11 +37,7 @@ async fn child(fs: &Fs, parent: InodeNo, name: &str) -> Result<Option<Entry>, Er
 /// [`Error::NotFound`], [`Error::NotDirectory`].
 #[world::internal::compile_once]
 pub async fn stat(fs: &Fs, path: &str) -> Result<Attributes, Error> {
-    let mut entry = fs.getattr(InodeNo::ROOT).await?;
-    for component in components(path) {
-        entry = child(fs, entry.attributes.ino, component).await?.ok_or(Error::NotFound)?;
-    }
-    Ok(entry.attributes)
+    Ok(view(fs).find(&escaped_path(path), Links::Never).await?.attributes)
 }
 
 /// Whether `path` exists.
@@ -110,29 +95,7 @@ pub async fn of_directories(fs: &Fs, dirs: &[InodeNo]) -> Result<Vec<Option<Stri
 /// [`Error::NotDirectory`] if a component exists and is not a directory.
 #[world::internal::compile_once]
 pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<InodeNo, Error> {
-    let mut at = InodeNo::ROOT;
-    for component in components(path) {
-        let found = match child(fs, at, component).await? {
-            Some(entry) => entry,
-            None => {
-                let node = Node::directory(0o755);
-                match fs.make(at, &unescape(component), node, caller).await {
-                    Ok(entry) => {
-                        fs.forget(entry.attributes.ino, 1);
-                        entry
-                    }
-                    // Another client created it first.
-                    Err(Error::Exists) => child(fs, at, component).await?.ok_or(Error::NotFound)?,
-                    Err(error) => return Err(error),
-                }
-            }
-        };
-        if found.attributes.kind != Kind::Directory {
-            return Err(Error::NotDirectory);
-        }
-        at = found.attributes.ino;
-    }
-    Ok(at)
+    Ok(View::unchecked(fs, caller).make_directories(&escaped_path(path), 0o755).await?.ino())
 }
 
 /// Reads `length` bytes of a file from `offset`, or fewer at its end.
@@ -175,19 +138,17 @@ pub async fn write_file(
     content: Bytes,
     caller: Caller,
 ) -> Result<InodeNo, Error> {
-    let (parent, name) = split(path)?;
-    let parent = resolve(fs, parent).await?;
-    let ino = match fs.create(parent, &unescape(name), 0o644, caller).await {
-        Ok(entry) => {
-            fs.forget(entry.attributes.ino, 1);
-            entry.attributes.ino
-        }
+    let (parent, name) = view(fs).place(&escaped_path(path)).await?.into_name();
+    let ino = match View::unchecked(fs, caller)
+        .create(&parent, &name, 0o644)
+        .await
+        .map_err(Error::from)
+    {
         Err(Error::Exists) => {
-            let entry = child(fs, parent, name).await?.ok_or(Error::NotFound)?;
-            fs.open(entry.attributes.ino, true).await?;
-            entry.attributes.ino
+            let ino = parent.child(&name).await?.ok_or(Error::NotFound)?.ino();
+            fs.open(ino, true).await.map(|()| ino)?
         }
-        Err(error) => return Err(error),
+        created => created?.into_open_inode(),
     };
     let written = write_all(fs, ino, content).await;
     fs.release(ino);
@@ -211,15 +172,7 @@ async fn write_all(fs: &Fs, ino: InodeNo, mut content: Bytes) -> Result<(), Erro
 /// As [`stat`] and [`Fs::readdir`].
 #[world::internal::compile_once]
 pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
-    let ino = resolve(fs, path).await?;
-    let mut entries = Vec::new();
-    let mut cookie = 0;
-    loop {
-        let batch = fs.readdir(ino, cookie, 1024, false).await?;
-        let Some(last) = batch.last() else { return Ok(entries) };
-        cookie = last.cookie;
-        entries.extend(batch.into_iter().filter(|entry| entry.name != "." && entry.name != ".."));
-    }
+    view(fs).find(&escaped_path(path), Links::Never).await?.entries(false).await
 }
 
 /// Renames `from` to `to`, replacing an existing entry.
@@ -228,11 +181,9 @@ pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
 /// As [`Fs::rename`].
 #[world::internal::compile_once]
 pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
-    let (parent, name) = split(from)?;
-    let (new_parent, new_name) = split(to)?;
-    let parent = resolve(fs, parent).await?;
-    let new_parent = resolve(fs, new_parent).await?;
-    fs.rename(parent, &unescape(name), new_parent, &unescape(new_name), RenameMode::Replace).await
+    let from = view(fs).place(&escaped_path(from)).await?;
+    let to = view(fs).place(&escaped_path(to)).await?;
+    Ok(view(fs).rename(from, to).await?)
 }
 
 /// Removes `path` recursively.
@@ -241,15 +192,7 @@ pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
 /// As [`stat`], [`Fs::unlink`] and [`Fs::rmdir`].
 #[world::internal::compile_once]
 pub async fn remove_all(fs: &Fs, path: &str) -> Result<(), Error> {
-    let attributes = stat(fs, path).await?;
-    let (parent, name) = split(path)?;
-    let parent = resolve(fs, parent).await?;
-    if attributes.kind != Kind::Directory {
-        return fs.unlink(parent, &unescape(name)).await;
-    }
-    for entry in list(fs, path).await? {
-        let child_path = format!("{}/{}", path.trim_end_matches('/'), escape(&entry.name));
-        Box::pin(remove_all(fs, &child_path)).await?;
-    }
-    fs.rmdir(parent, &unescape(name)).await
+    let (parent, name) = view(fs).place(&escaped_path(path)).await?.into_name();
+    let has_existed = view(fs).remove_tree(&parent, &name, Removal::default()).await?;
+    if has_existed { Ok(()) } else { Err(Error::NotFound) }
 }

@@ -68,6 +68,10 @@ impl User {
             || self.uid == entry.uid
     }
 
+    pub(crate) fn is_member(&self, group: u32) -> bool {
+        group == self.gid || self.groups.contains(&group)
+    }
+
     /// Whether `mode` and `acl` (empty if absent) grant this user all permission bits in `wants`.
     fn may(&self, owner: u32, group: u32, mode: u32, acl: &[u8], wants: u32) -> bool {
         let allows = |bits: u32| bits & wants == wants;
@@ -82,13 +86,15 @@ impl User {
             let word = |at: usize| u16::from_le_bytes([raw[at], raw[at + 1]]);
             (word(0), u32::from(word(2)), u32::from(word(4)) | u32::from(word(6)) << 16)
         };
+        // Linux ignores an ACL whose mask is empty.
+        let acl = if mode & 0o070 == 0 { &[] } else { acl };
         let entries = || acl.get(4..).unwrap_or_default().chunks_exact(8).map(entry);
         // With an ACL, the mode's group bits are the mask for all entries except owner and other.
         let mask = mode >> 3;
         if let Some((_, bits, _)) = entries().find(|(tag, _, id)| *tag == USER && *id == self.uid) {
             return allows(bits & mask);
         }
-        let belongs = |group: u32| group == self.gid || self.groups.contains(&group);
+        let belongs = |group: u32| self.is_member(group);
         let own = entries().find(|(tag, ..)| *tag == GROUP_OBJ).map_or(mask, |(_, bits, _)| bits);
         let named = entries().filter(|(tag, _, id)| *tag == GROUP && belongs(*id));
         let mut groups = named.map(|(_, bits, _)| bits).collect::<Vec<_>>();

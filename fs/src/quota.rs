@@ -52,6 +52,8 @@ pub(crate) struct Quotas {
     features: Arc<VolumeFeatures>,
     prefetcher: Arc<Prefetcher>,
     journal: Arc<JournalWriter>,
+    /// Concurrent searches for a free number would all try the same ones.
+    creation_mutex: tokio::sync::Mutex<()>,
 }
 
 impl Quotas {
@@ -68,6 +70,7 @@ impl Quotas {
             features: Arc::clone(features),
             prefetcher: Arc::clone(prefetcher),
             journal: Arc::clone(journal),
+            creation_mutex: tokio::sync::Mutex::default(),
         })
     }
 }

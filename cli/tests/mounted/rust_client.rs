@@ -1,5 +1,8 @@
 //! The file interface of `client::Client`, and its permission checks.
 
+mod kernel_rules;
+mod open_files;
+
 use std::{
     fmt::Debug,
     fs::{self, Permissions},

@@ -9,13 +9,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use fs::{Attributes, Kind, SetAttributes};
+use fs::{Attributes, Kind, SetAttributes, internal::Links};
 use rustix::io::Errno;
 
-use super::{
-    resolve::{LastLink, OrIo as _},
-    session::Client,
-};
+use super::{resolve::OrIo as _, session::Client};
 
 const MODE_BITS: u32 = 0o7777;
 const SETGID: u32 = 0o2000;
@@ -122,17 +119,17 @@ impl DirEntry {
 impl Client {
     /// The attributes of the file that `path` leads to.
     pub async fn metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
-        self.find(path.as_ref(), LastLink::Follow).await?.attributes().await.map(Metadata)
+        Ok(Metadata(self.find(path.as_ref(), Links::Always).await?.attributes))
     }
 
     /// As [`Self::metadata`], without following a symbolic link at the end of `path`.
     pub async fn symlink_metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
-        self.find(path.as_ref(), LastLink::Keep).await?.attributes().await.map(Metadata)
+        Ok(Metadata(self.find(path.as_ref(), Links::ExceptLast).await?.attributes))
     }
 
     /// Whether `path` leads to a file. Fails if that cannot be found out.
     pub async fn exists(&self, path: impl AsRef<Path>) -> io::Result<bool> {
-        match self.find(path.as_ref(), LastLink::Follow).await {
+        match self.find(path.as_ref(), Links::Always).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             found => found.map(|_| true),
         }
@@ -144,8 +141,8 @@ impl Client {
         path: impl AsRef<Path>,
         permissions: Permissions,
     ) -> io::Result<()> {
-        let inode = self.find(path.as_ref(), LastLink::Follow).await?;
-        let Attributes { uid, gid, .. } = inode.attributes().await?;
+        let inode = self.find(path.as_ref(), Links::Always).await?;
+        let Attributes { uid, gid, .. } = inode.attributes;
         let mut mode = permissions.mode() & MODE_BITS;
         if !self.is_root() {
             if uid != self.user.uid {
@@ -156,6 +153,6 @@ impl Client {
             }
         }
         let change = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
-        self.fs().setattr(inode.ino, change).await.map(drop).or_io()
+        inode.changes().setattr(inode.ino(), change).await.map(drop).or_io()
     }
 }

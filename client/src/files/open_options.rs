@@ -4,13 +4,15 @@ use std::{io, path::Path};
 
 use fs::{
     Kind,
-    permissions::{READ, SEARCH, WRITE},
+    internal::{FileError, Handle, Links, Place},
+    permissions::{READ, WRITE},
 };
 use rustix::io::Errno;
 
 use super::{
-    file::{File, OpenMode},
-    resolve::{Handle, LastLink, OrIo as _, Place, Target, has_trailing_slash},
+    file::File,
+    open_file::OpenMode,
+    resolve::{OrIo as _, parse},
     session::Client,
 };
 
@@ -100,29 +102,23 @@ impl OpenOptions {
     pub async fn open(&self, client: &Client, path: impl AsRef<Path>) -> io::Result<File> {
         let path = path.as_ref();
         let mode = self.open_mode()?;
-        let last_link = if self.create_new { LastLink::Keep } else { LastLink::Follow };
+        let links = if self.create_new { Links::ExceptLast } else { Links::Always };
         loop {
-            let Target::Place(Place { parent, name, found }) =
-                client.resolve(path, last_link).await?
-            else {
-                return Err(Errno::ISDIR.into());
-            };
+            let target = client.resolve(path, links).await?;
+            let Place { parent, name, found } = target.into_place().ok_or(Errno::ISDIR)?;
             if let Some(inode) = found {
                 return self.open_existing(client, inode, mode).await;
             }
             if !self.create && !self.create_new {
                 return Err(Errno::NOENT.into());
             }
-            if has_trailing_slash(path) {
+            if parse(path)?.names_directory {
                 return Err(Errno::ISDIR.into());
             }
-            client.check(&parent, WRITE | SEARCH).await?;
-            match client.fs().create(parent.ino, &name, self.mode, client.caller()).await {
+            match client.view().create(&parent, &name, self.mode).await {
                 // Another client has created the file first.
-                Err(fs::Error::Exists) if !self.create_new => {}
-                created => {
-                    return Ok(File::new(client, client.adopt(&created.or_io()?.attributes), mode));
-                }
+                Err(FileError::Fs(fs::Error::Exists)) if !self.create_new => {}
+                created => return Ok(File::new(client, created.or_io()?, mode)),
             }
         }
     }
@@ -143,16 +139,16 @@ impl OpenOptions {
         inode: Handle,
         mode: OpenMode,
     ) -> io::Result<File> {
-        match inode.kind {
+        match inode.attributes.kind {
             _ if self.create_new => return Err(Errno::EXIST.into()),
             Kind::File => {}
             Kind::Directory => return Err(Errno::ISDIR.into()),
             _ => return Err(Errno::OPNOTSUPP.into()),
         }
         let wanted = (u32::from(mode.read) * READ) | (u32::from(mode.write) * WRITE);
-        client.check(&inode, wanted).await?;
+        inode.require(&client.user, wanted).await.or_io()?;
         if mode.write {
-            client.fs().check_open_for_write(inode.ino, mode.append).await.or_io()?;
+            client.fs().check_open_for_write(inode.ino(), mode.append).await.or_io()?;
         }
         let file = File::new(client, inode, mode);
         if self.truncate {

@@ -20,7 +20,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::{Fs, LockOwner};
+use fs::{
+    Fs, LockOwner,
+    internal::{Changes, FileError},
+};
 use fuse::{
     Allocate, Attributes, Caller, DirEntry, Entry, Errno, FileLock, FileSystem, Found, Ino,
     Interrupted, NewNode, Notifier, OpenFlags, Opened, Process, RenameFlags, Result, SetAttributes,
@@ -40,7 +43,7 @@ use crate::{
     monitoring::Monitor,
     names::{Names, Target},
     retry_handles::RetryHandles,
-    sessions::{FsResult, Sessions},
+    sessions::Sessions,
     size_hints::SizeHints,
     teardown::Teardown,
 };
@@ -127,13 +130,13 @@ impl MountedFs {
     }
 
     /// As [`Sessions::retry`], for a change. On a synchronous mount, also makes the change durable.
-    async fn change<T, F>(
+    async fn change<T, E: Into<FileError>, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
     ) -> Result<T>
     where
-        F: Future<Output = FsResult<T>> + Send,
+        F: Future<Output = std::result::Result<T, E>> + Send,
         T: Send,
     {
         let (fs, result) = self.check_stale(self.sessions.retry_on(inodes, call).await)?;
@@ -269,7 +272,7 @@ impl FileSystem for MountedFs {
         let request = self.name_request(parent, name);
         let (node, new) = (&node, &new);
         let make = |fs: Arc<Fs>| async move {
-            fs.make(ino_in(parent), name, node.clone(), creator_in(new)).await
+            Changes(&fs).make(ino_in(parent), name, node.clone(), creator_in(new)).await
         };
         self.change(&[parent], make).await.map(|entry| self.created_entry(request, &entry))
     }
@@ -303,7 +306,7 @@ impl FileSystem for MountedFs {
         let request = self.name_request(parent, name);
         let make = |fs: Arc<Fs>| async move {
             let node = fs::Node::symlink(Bytes::copy_from_slice(target));
-            fs.make(ino_in(parent), name, node, caller_in(caller)).await
+            Changes(&fs).make(ino_in(parent), name, node, caller_in(caller)).await
         };
         self.change(&[parent], make).await.map(|entry| self.created_entry(request, &entry))
     }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use fs::Fs;
+use fs::{Fs, internal::FileError};
 use fuse::{Errno, Ino, Result};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -27,6 +27,9 @@ use crate::{
 
 /// The result of a call of the file system.
 pub(crate) type FsResult<T> = std::result::Result<T, fs::Error>;
+
+/// The result of a call that a quota may refuse.
+pub(crate) type FileResult<T> = std::result::Result<T, FileError>;
 
 /// How often a call that waits for the next session checks whether it should give up.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,26 +87,26 @@ impl Sessions {
     /// Runs `call` on the current file system, after the held writes to `inodes`. If that loses its
     /// session, waits for the next one, checks that `inodes` are still the files that the kernel
     /// knows, and runs `call` again. A change fails if its caller has lost an advisory lock.
-    pub(crate) async fn retry<T, F>(
+    pub(crate) async fn retry<T, E: Into<FileError>, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
-    ) -> FsResult<T>
+    ) -> FileResult<T>
     where
-        F: Future<Output = FsResult<T>> + Send,
+        F: Future<Output = std::result::Result<T, E>> + Send,
         T: Send,
     {
         self.retry_on(inodes, call).await.map(|(_, result)| result)
     }
 
     /// As [`Self::retry`]. Also returns the file system on which the call succeeded.
-    pub(crate) async fn retry_on<T, F>(
+    pub(crate) async fn retry_on<T, E: Into<FileError>, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
-    ) -> FsResult<(Arc<Fs>, T)>
+    ) -> FileResult<(Arc<Fs>, T)>
     where
-        F: Future<Output = FsResult<T>> + Send,
+        F: Future<Output = std::result::Result<T, E>> + Send,
         T: Send,
     {
         let mut fs = self.fs();
@@ -116,9 +119,10 @@ impl Sessions {
             if lost_locks::is_serving_change() {
                 self.check_caller().await?;
             }
-            let error = match call(Arc::clone(&fs)).await {
+            let error = match call(Arc::clone(&fs)).await.map_err(Into::into) {
                 Ok(result) => return Ok((fs, result)),
-                Err(error) => error,
+                Err(FileError::Fs(error)) => error,
+                Err(refusal) => return Err(refusal),
             };
             // Boxed, to keep the future of the common case small.
             fs = Box::pin(self.next_session(fs, error, inodes)).await?;
@@ -178,7 +182,7 @@ impl Sessions {
     }
 
     /// Fails an `fsync` of a file whose changes an earlier session has lost, once.
-    pub(crate) fn finish_fsync(&self, ino: Ino, synced: FsResult<()>) -> Result<()> {
+    pub(crate) fn finish_fsync(&self, ino: Ino, synced: FileResult<()>) -> Result<()> {
         let has_lost = self.take_unreported(ino);
         synced.map_err(error_out)?;
         if has_lost { Err(Errno::IO) } else { Ok(()) }

@@ -72,9 +72,11 @@ pub(crate) struct SavedFile {
 impl SavedFile {
     /// An error that gives a program the saved errno.
     pub(crate) fn error(&self) -> Option<Error> {
-        let known = || [Error::NoSpace, Error::quota_exceeded()].into_iter();
-        let other = Error::Late("a write-back before the daemon was replaced");
-        (self.errno != 0).then(|| known().find(|it| it.errno() == self.errno).unwrap_or(other))
+        match self.errno {
+            0 => None,
+            errno if errno == Error::NoSpace.errno() => Some(Error::NoSpace),
+            _ => Some(Error::Late("a write-back before the daemon was replaced")),
+        }
     }
 }
 

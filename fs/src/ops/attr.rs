@@ -3,10 +3,10 @@
 use blockstore::PAGE;
 use lockservice::Mode;
 
-use super::{PERMISSIONS, SETGID, SETUID, stamp};
+use super::{Changes, PERMISSIONS, SETGID, SETUID, stamp};
 use crate::{
     cache::state::allocation::Edit,
-    error::Error,
+    error::{Error, FileError},
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
@@ -16,26 +16,23 @@ use crate::{
     types::{Entry, SetAttributes, SetTime},
 };
 
-impl Fs {
-    /// Changes the attributes of `ino`, including its size.
-    ///
-    /// # Errors
-    /// [`Error::TooLarge`], [`Error::IsDirectory`]; [`Error::Invalid`] for a time with a billion
-    /// nanoseconds or more; [`Error::NotPermitted`] if the inode's flags forbid the change.
+#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
+impl Changes<'_> {
+    /// See [`Fs::setattr`].
     #[world::internal::compile_once]
-    pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, Error> {
+    pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, FileError> {
         if set.size.is_some_and(|size| size > MAX_SIZE) {
-            return Err(Error::TooLarge);
+            return Err(Error::TooLarge.into());
         }
         let is_invalid = |time| matches!(time, Some(SetTime::At(at)) if at.nanos >= 1_000_000_000);
         if is_invalid(set.atime) || is_invalid(set.mtime) {
-            return Err(Error::Invalid);
+            return Err(Error::Invalid.into());
         }
         // A size change must pass open gates: the kernel writes back no mapped page while it waits
         // for one, and a revocation may be waiting for such a page.
         let access = if set.size.is_some() { Access::Io } else { Access::Operation };
         self.driver
-            .run_as(access, |tx| {
+            .run_change(access, |tx| {
                 tx.prepare_change()?;
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.check_setattr(ino, &set)?;
@@ -70,7 +67,9 @@ impl Fs {
             })
             .await
     }
+}
 
+impl Fs {
     /// Removes the file capabilities of a file that is being written, and with `bits` also the
     /// setuid and setgid bits. Returns whether the mode changed.
     ///

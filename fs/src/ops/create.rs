@@ -5,12 +5,11 @@
 use blockstore::{Offset, PAGE};
 use lockservice::{Mode, Span};
 
-use super::{PERMISSIONS, SETGID, SETUID, type_of};
+use super::{Changes, PERMISSIONS, SETGID, SETUID, type_of};
 use crate::{
     cache::state::entry::Content,
     dir::check_name,
-    error::Error,
-    fs::Fs,
+    error::{Error, FileError},
     layout::{
         features::Features,
         geometry::{EXTENTS_PER_INODE, InodeNo},
@@ -18,31 +17,29 @@ use crate::{
         text::{TEXT_CAPACITY, TextPage},
     },
     ops::flags::protects,
-    txn::{Effect, Need, Stop, Tx},
+    txn::{Access, Effect, Need, Stop, Tx},
     types::{Caller, Entry, Kind, Node},
 };
 
 /// The longest target of a symbolic link.
 pub(super) const MAX_TARGET: usize = 4095;
 
-impl Fs {
-    /// Creates an inode of any kind under a new name. Does not open it.
-    ///
-    /// # Errors
-    /// [`Error::Exists`] and others.
+#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
+impl Changes<'_> {
+    /// See [`crate::Fs::make`].
     pub async fn make(
         &self,
         parent: InodeNo,
         name: &[u8],
         node: Node,
         caller: Caller,
-    ) -> Result<Entry, Error> {
+    ) -> Result<Entry, FileError> {
         check_name(name)?;
         if node.kind == Kind::Symlink && node.target.is_empty() {
-            return Err(Error::NotFound);
+            return Err(Error::NotFound.into());
         }
         if node.target.len() > MAX_TARGET {
-            return Err(Error::NameTooLong);
+            return Err(Error::NameTooLong.into());
         }
         self.features
             .run_with_feature(Features::LARGE_XATTRS, |tx| {
@@ -52,17 +49,14 @@ impl Fs {
             .await
     }
 
-    /// Creates a regular file and opens it atomically; see [`Fs::release`].
-    ///
-    /// # Errors
-    /// [`Error::Exists`] and others.
+    /// See [`crate::Fs::create`].
     pub async fn create(
         &self,
         parent: InodeNo,
         name: &[u8],
         mode: u32,
         caller: Caller,
-    ) -> Result<Entry, Error> {
+    ) -> Result<Entry, FileError> {
         check_name(name)?;
         let node = Node::file(mode);
         self.features
@@ -74,12 +68,7 @@ impl Fs {
             .await
     }
 
-    /// As [`Fs::create`], but if the name refers to a file that the caller owns and may read and
-    /// write, opens that file, and with `truncate` empties it. Only for the owner does the mode
-    /// alone decide access; other callers need the kernel's permission check.
-    ///
-    /// # Errors
-    /// [`Error::Exists`] if the name refers to anything else.
+    /// See [`crate::Fs::create_or_open`].
     pub async fn create_or_open(
         &self,
         parent: InodeNo,
@@ -87,7 +76,7 @@ impl Fs {
         mode: u32,
         caller: Caller,
         truncate: bool,
-    ) -> Result<Entry, Error> {
+    ) -> Result<Entry, FileError> {
         check_name(name)?;
         let node = Node::file(mode);
         self.features
@@ -105,17 +94,24 @@ impl Fs {
             .await
     }
 
-    /// Creates a regular file without a name and opens it (`O_TMPFILE`). The file inherits from
-    /// `parent`. Unless [`Fs::link`] names it, it is freed after its last close or a crash.
-    ///
-    /// # Errors
-    /// [`Error::NotDirectory`]; [`Error::NotFound`] if `parent` was removed.
+    /// See [`crate::Fs::create_unnamed`].
     pub async fn create_unnamed(
         &self,
         parent: InodeNo,
         mode: u32,
         caller: Caller,
-    ) -> Result<Entry, Error> {
+    ) -> Result<Entry, FileError> {
+        self.create_orphan(parent, mode, caller, true).await
+    }
+
+    /// As [`crate::Fs::create_unnamed`]. The file counts against the quota of `parent` only if `is_charged`.
+    pub(crate) async fn create_orphan(
+        &self,
+        parent: InodeNo,
+        mode: u32,
+        caller: Caller,
+        is_charged: bool,
+    ) -> Result<Entry, FileError> {
         let node = Node::file(mode);
         self.features
             .run_with_feature(Features::LARGE_XATTRS, |tx| {
@@ -132,6 +128,9 @@ impl Fs {
                 let inode = tx.inode_mut(ino)?;
                 inode.links = 0;
                 inode.set_linkable(true);
+                if !is_charged {
+                    inode.quota = 0;
+                }
                 // Opened first, or the orphan would be queued for freeing.
                 tx.effects.push(Effect::Opened(ino));
                 tx.set_orphan(ino, true)?;
@@ -140,15 +139,17 @@ impl Fs {
             .await
     }
 
-    /// Creates a hard link to `ino`, or the first name of an open file from [`Fs::create_unnamed`].
-    ///
-    /// # Errors
-    /// [`Error::NotPermitted`] for directories; [`Error::Exists`].
-    pub async fn link(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Result<Entry, Error> {
+    /// See [`crate::Fs::link`].
+    pub async fn link(
+        &self,
+        ino: InodeNo,
+        parent: InodeNo,
+        name: &[u8],
+    ) -> Result<Entry, FileError> {
         check_name(name)?;
         let mut written_back = Vec::new();
         self.driver
-            .run(|tx| {
+            .run_change(Access::Operation, |tx| {
                 tx.link(ino, parent, name, &mut written_back)?;
                 tx.reference(ino)
             })
@@ -157,7 +158,7 @@ impl Fs {
 }
 
 impl Tx<'_> {
-    /// See [`Fs::link`].
+    /// See [`crate::Fs::link`].
     pub(super) fn link(
         &mut self,
         ino: InodeNo,

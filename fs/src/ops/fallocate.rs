@@ -8,41 +8,22 @@ use std::collections::BTreeMap;
 use blockstore::{CHUNK, Offset, PAGE};
 use lockservice::Mode;
 
-use super::{SETGID, SETUID};
+use super::{Changes, SETGID, SETUID};
 use crate::{
     cache::state::{allocation::Edit, entry::CachedInode, file_pages::disk_ranges},
-    error::Error,
+    error::{Error, FileError},
     fs::Fs,
     layout::geometry::{InodeNo, MAX_SIZE},
-    txn::{Need, Stop, Tx},
+    txn::{Access, Need, Stop, Tx},
     types::Allocate,
 };
 
 /// The group's execute permission in a mode.
 const GROUP_EXECUTE: u32 = 0o010;
 
-impl Fs {
-    /// Reserves, punches or zeroes `length` bytes from `offset`. Reserving only checks that there
-    /// is space now, and sets none aside. The setuid and setgid bits are kept.
-    ///
-    /// # Errors
-    /// [`Error::TooLarge`], [`Error::NoSpace`], [`Error::IsDirectory`].
-    pub async fn allocate(
-        &self,
-        ino: InodeNo,
-        offset: u64,
-        length: u64,
-        what: Allocate,
-    ) -> Result<(), Error> {
-        self.allocate_as(ino, offset, length, what, true, &[]).await.map(drop)
-    }
-
-    /// As [`Fs::allocate`], for a caller who belongs to `groups`. Every mode removes the file
-    /// capabilities, and also the setuid and setgid bits unless the caller has `CAP_FSETID`.
-    /// Returns whether the file's mode changed.
-    ///
-    /// # Errors
-    /// As [`Fs::allocate`].
+#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
+impl Changes<'_> {
+    /// See [`Fs::allocate_as`].
     pub async fn allocate_as(
         &self,
         ino: InodeNo,
@@ -51,9 +32,9 @@ impl Fs {
         what: Allocate,
         has_fsetid: bool,
         groups: &[u32],
-    ) -> Result<bool, Error> {
+    ) -> Result<bool, FileError> {
         if length == 0 {
-            return Err(Error::Invalid);
+            return Err(Error::Invalid.into());
         }
         let end = offset.checked_add(length).filter(|end| *end <= MAX_SIZE);
         let end = end.ok_or(Error::TooLarge)?;
@@ -65,7 +46,7 @@ impl Fs {
             }
             Ok(mode_changed)
         };
-        let mode_changed = self.driver.run_io(begin).await?;
+        let mode_changed = self.driver.run_change(Access::Io, begin).await?;
         let keep_size = match what {
             Allocate::Reserve { keep_size } => {
                 let deadline = self.ctx.new_deadline();
@@ -88,11 +69,13 @@ impl Fs {
             }
         };
         if !keep_size {
-            self.driver.run(|tx| tx.grow(ino, end)).await?;
+            self.driver.run_change(Access::Operation, |tx| tx.grow(ino, end)).await?;
         }
         Ok(mode_changed)
     }
+}
 
+impl Fs {
     /// The first offset at or after `offset` that is data, or with `hole` a hole. The end of the
     /// file counts as a hole. The result is exact to the page, except in a sparse file that a
     /// version 4 mount changed: there a hole within an extent counts as data.

@@ -7,13 +7,14 @@ use blockstore::{BLOCK, PAGE};
 use bytes::Bytes;
 use lockservice::Mode;
 
+use super::Changes;
 use crate::{
     cache::{
         load::CacheAs,
         read::gather,
         state::{entry::CachedInode, file_pages::patch, write_data::WriteData},
     },
-    error::Error,
+    error::{Error, FileError},
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
@@ -25,6 +26,31 @@ use crate::{
 
 /// A day in seconds.
 const SECONDS_PER_DAY: i64 = 24 * 3600;
+
+#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
+impl Changes<'_> {
+    /// See [`Fs::write`].
+    pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), FileError> {
+        self.take_writeback_error(ino)?;
+        let data = WriteData::new(data, offset);
+        self.driver
+            .run_change(Access::Io, |tx| tx.write_through_gates(ino, Some(offset), &data))
+            .await
+            .map(drop)
+    }
+
+    /// See [`Fs::append`].
+    pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, FileError> {
+        self.take_writeback_error(ino)?;
+        let size = {
+            let mut state = self.ctx.state.lock();
+            state.served_appends.own_appends += 1;
+            state.cache.inode(ino).map_or(0, |cached| cached.size)
+        };
+        let data = WriteData::new(data, size);
+        self.driver.run_change(Access::Io, |tx| tx.write_through_gates(ino, None, &data)).await
+    }
+}
 
 impl Fs {
     /// Reads `length` bytes from `offset`, in pieces. Returns fewer only at the end of the file.
@@ -108,17 +134,6 @@ impl Fs {
         }
     }
 
-    /// Writes all of `data` at `offset`.
-    ///
-    /// # Errors
-    /// [`Error::TooLarge`], [`Error::NoSpace`], [`Error::quota_exceeded`], or an unreported
-    /// error of an earlier write-back of this file.
-    pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
-        self.take_writeback_error(ino)?;
-        let data = WriteData::new(data, offset);
-        self.driver.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
-    }
-
     /// As [`Fs::write`], for a page that was modified through a mapping. The kernel may be writing
     /// it back for an invalidation, so this write is never paused. Bytes past the end of the file
     /// are ignored, whatever size the kernel has cached.
@@ -141,22 +156,6 @@ impl Fs {
                 tx.write(ino, Some(offset), &data).map(drop)
             })
             .await
-    }
-
-    /// Writes all of `data` at the current end of the file, atomically across mounts. Returns the
-    /// offset. This takes the file's lock, which [`Fs::forward_append`] avoids.
-    ///
-    /// # Errors
-    /// As [`Fs::write`].
-    pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
-        self.take_writeback_error(ino)?;
-        let size = {
-            let mut state = self.ctx.state.lock();
-            state.served_appends.own_appends += 1;
-            state.cache.inode(ino).map_or(0, |cached| cached.size)
-        };
-        let data = WriteData::new(data, size);
-        self.driver.run_io(|tx| tx.write_through_gates(ino, None, &data)).await
     }
 }
 

@@ -8,13 +8,7 @@ use std::collections::BTreeSet;
 
 use lockservice::Mode;
 
-use crate::{
-    error::Error,
-    fs::Fs,
-    layout::geometry::InodeNo,
-    state::loss::Loss,
-    txn::{Effect, Stop},
-};
+use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, state::loss::Loss, txn::Effect};
 
 impl Fs {
     /// Waits until this file system has failed or is closed. Returns whether only its lease was
@@ -73,7 +67,7 @@ impl Fs {
                     tx.hold(ino.lock(), Mode::Exclusive)?;
                 }
                 if tx.live(ino)?.generation != generation {
-                    return Err(Stop::Fail(Error::Stale));
+                    return Err(Error::Stale.into());
                 }
                 tx.effects.push(Effect::Opened(ino));
                 Ok(())

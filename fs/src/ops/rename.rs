@@ -2,12 +2,12 @@
 
 use lockservice::Mode;
 
+use super::Changes;
 use crate::{
     dir::check_name,
-    error::Error,
-    fs::Fs,
+    error::{Error, FileError},
     layout::{features::Features, geometry::InodeNo, inode::FileType},
-    txn::{Effect, Need, Stop, Tx},
+    txn::{Access, Effect, Need, Stop, Tx},
     types::{Caller, Kind, Node, RenameMode},
 };
 
@@ -21,47 +21,27 @@ struct EntryName<'a> {
     name: &'a [u8],
 }
 
-impl Fs {
-    /// Renames an entry atomically.
-    ///
-    /// # Errors
-    /// As POSIX specifies; [`Error::Invalid`] if a directory would be moved into itself.
-    pub async fn rename(
-        &self,
-        parent: InodeNo,
-        name: &[u8],
-        new_parent: InodeNo,
-        new_name: &[u8],
-        mode: RenameMode,
-    ) -> Result<(), Error> {
-        self.rename_inodes((parent, name), (new_parent, new_name), mode).await.map(drop)
-    }
-
-    /// As [`Fs::rename`]. Returns the inodes that the old and the new name had, or `None` if both
-    /// had the same inode and nothing changed.
-    ///
-    /// # Errors
-    /// As [`Fs::rename`].
+#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
+impl Changes<'_> {
+    /// See [`crate::Fs::rename_inodes`].
     #[world::internal::compile_once]
     pub async fn rename_inodes(
         &self,
         (parent, name): (InodeNo, &[u8]),
         (new_parent, new_name): (InodeNo, &[u8]),
         mode: RenameMode,
-    ) -> Result<Option<(InodeNo, Option<InodeNo>)>, Error> {
+    ) -> Result<Option<(InodeNo, Option<InodeNo>)>, FileError> {
         check_name(name)?;
         check_name(new_name)?;
         let from = EntryName { dir: parent, name };
         let to = EntryName { dir: new_parent, name: new_name };
         let mut written_back = Vec::new();
-        self.driver.run(|tx| tx.rename(from, to, mode, &mut written_back)).await
+        self.driver
+            .run_change(Access::Operation, |tx| tx.rename(from, to, mode, &mut written_back))
+            .await
     }
 
-    /// As [`Fs::rename`], and in the same atomic step leaves a whiteout under the old name: a
-    /// character device 0:0 that belongs to `caller` (`RENAME_WHITEOUT`).
-    ///
-    /// # Errors
-    /// As [`Fs::rename`]; [`Error::Invalid`] for [`RenameMode::Exchange`].
+    /// See [`crate::Fs::rename_whiteout`].
     pub async fn rename_whiteout(
         &self,
         parent: InodeNo,
@@ -70,11 +50,11 @@ impl Fs {
         new_name: &[u8],
         mode: RenameMode,
         caller: Caller,
-    ) -> Result<(), Error> {
+    ) -> Result<(), FileError> {
         check_name(name)?;
         check_name(new_name)?;
         if mode == RenameMode::Exchange {
-            return Err(Error::Invalid);
+            return Err(Error::Invalid.into());
         }
         let from = EntryName { dir: parent, name };
         let to = EntryName { dir: new_parent, name: new_name };
@@ -92,7 +72,7 @@ impl Fs {
 }
 
 impl Tx<'_> {
-    /// See [`Fs::rename_inodes`].
+    /// See [`crate::Fs::rename_inodes`].
     fn rename(
         &mut self,
         from: EntryName<'_>,

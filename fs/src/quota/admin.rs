@@ -94,7 +94,7 @@ impl Quotas {
     /// Creates an incomplete quota under the lowest number that no record and no inode has.
     async fn create_quota(&self, dir: InodeNo, limits: Limits) -> Result<QuotaId, Error> {
         let record = QuotaRecord { root: dir, limits, is_complete: false, grants: Vec::new() };
-        let mut damage = None;
+        let (_turn, mut damage) = (self.creation_mutex.lock().await, None);
         for quota in (1..ID_LIMIT).filter_map(QuotaId::new) {
             let created = self.driver.run(|tx| tx.try_create_quota(quota, &record)).await;
             match created {

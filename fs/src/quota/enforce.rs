@@ -6,7 +6,7 @@ use lockservice::Mode;
 use super::grants;
 use crate::{
     cache::state::entry::Content,
-    error::{Error, Refusal},
+    error::{Error, FileError},
     layout::{
         geometry::InodeNo,
         inode::FileType,
@@ -83,7 +83,7 @@ impl Tx<'_> {
             if may_wait && grants::has_room(&record, usage.total_without_deleted(), wanted) {
                 return Err(Need::QuotaReclaim.into());
             }
-            return Err(Refusal::QuotaExceeded.into());
+            return Err(FileError::QuotaExceeded.into());
         };
         record.grants = grants;
         self.put_quota(quota, &record)
@@ -127,11 +127,11 @@ impl Tx<'_> {
                 }
                 // The new name may be in a part of the tree that the scan has passed.
                 if self.inode(ino)?.file_type() == Some(FileType::Directory) {
-                    return Err(Refusal::CrossesQuota.into());
+                    return Err(FileError::CrossesQuota.into());
                 }
                 self.adopt(ino, target).map(drop)
             }
-            _ => Err(Refusal::CrossesQuota.into()),
+            _ => Err(FileError::CrossesQuota.into()),
         }
     }
 
@@ -143,8 +143,25 @@ impl Tx<'_> {
             (None, Some((target, record))) if !record.is_complete => {
                 self.adopt(ino, target).map(drop)
             }
-            _ => Err(Refusal::CrossesQuota.into()),
+            _ => Err(FileError::CrossesQuota.into()),
         }
+    }
+
+    /// Charges the file `ino`, if it has no quota, to that of the directory `to`. The usage may reach
+    /// twice the limit, because the caller is about to delete a counted copy of the file.
+    pub(crate) fn charge_on_credit(&mut self, ino: InodeNo, to: InodeNo) -> Result<(), Stop> {
+        let (None, Some((quota, mut record))) = (self.quota_of(ino)?, self.quota_of(to)?) else {
+            return Ok(());
+        };
+        if record.is_complete && record.limits.bytes.is_some() {
+            let size = Usage::of_bytes(self.live(ino)?.size);
+            record.limits.bytes = record.limits.bytes.map(|limit| limit.saturating_mul(2));
+            if !grants::has_room(&record, self.usage_by_slot(quota)?.total_without_deleted(), size)
+            {
+                return Err(FileError::QuotaExceeded.into());
+            }
+        }
+        self.adopt(ino, quota).map(drop)
     }
 
     /// Charges `ino` to `quota` unless it has a quota. Returns the quota that it has afterwards.

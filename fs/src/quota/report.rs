@@ -118,6 +118,8 @@ impl Quotas {
         if let Some(limit) = quota.limits.inodes {
             stat.inodes = limit;
             stat.free_inodes = stat.free_inodes.min(limit.saturating_sub(quota.used_inodes));
+        } else {
+            stat.inodes = stat.free_inodes.saturating_add(quota.used_inodes);
         }
         Ok(stat)
     }

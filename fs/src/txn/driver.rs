@@ -11,7 +11,7 @@ use metrics::waits::Cause;
 
 use crate::{
     context::Context,
-    error::Error,
+    error::{Error, FileError},
     layout::geometry::InodeNo,
     txn::{
         Access, Need, Stop, Tx,
@@ -43,7 +43,7 @@ impl Driver {
         &self,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        self.drive(Access::Operation, false, &mut op).await
+        Ok(self.drive(Access::Operation, false, &mut op).await?)
     }
 
     /// As [`Self::run`], for reads and writes of files, which pass gates that are still open.
@@ -51,7 +51,7 @@ impl Driver {
         &self,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        self.drive(Access::Io, false, &mut op).await
+        Ok(self.drive(Access::Io, false, &mut op).await?)
     }
 
     /// As [`Self::run`], for a transaction of any kind.
@@ -60,7 +60,7 @@ impl Driver {
         access: Access,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        self.drive(access, false, &mut op).await
+        Ok(self.drive(access, false, &mut op).await?)
     }
 
     /// As [`Self::run_as`], for an operation that changes nothing and may therefore use loans. The
@@ -70,7 +70,16 @@ impl Driver {
         access: Access,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        self.drive(access, self.loan_policy.uses_loans(), &mut op).await
+        Ok(self.drive(access, self.loan_policy.uses_loans(), &mut op).await?)
+    }
+
+    /// As [`Self::run_as`], for a change that a quota may refuse.
+    pub(crate) async fn run_change<T: Send>(
+        &self,
+        access: Access,
+        mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
+    ) -> Result<T, FileError> {
+        self.drive(access, false, &mut op).await
     }
 
     async fn drive<T: Send>(
@@ -78,7 +87,7 @@ impl Driver {
         access: Access,
         may_borrow: bool,
         op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
-    ) -> Result<T, Error> {
+    ) -> Result<T, FileError> {
         match self.attempt(access, may_borrow.then(Borrowing::default), op, None)? {
             Ok(result) => Ok(result),
             // Boxed, so that the future of a cache hit does not carry the state that a miss needs.
@@ -92,7 +101,7 @@ impl Driver {
         may_borrow: bool,
         op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
         mut need: Need,
-    ) -> Result<T, Error> {
+    ) -> Result<T, FileError> {
         let provider = self.provider.upgrade().ok_or(Error::Closed)?;
         let mut retry = RetryState { loans: LoanRetry::new(may_borrow), ..Default::default() };
         loop {
@@ -115,7 +124,7 @@ impl Driver {
         borrowing: Option<Borrowing>,
         op: &mut impl FnMut(&mut Tx<'_>) -> Result<T, Stop>,
         retry: Option<&mut RetryState<'_>>,
-    ) -> Result<Result<T, Need>, Error> {
+    ) -> Result<Result<T, Need>, FileError> {
         if matches!(access, Access::Operation | Access::Io) {
             check_cancelled()?;
         }
@@ -123,7 +132,7 @@ impl Driver {
         let state = &mut *guard;
         state.status.check()?;
         if state.status.is_closing() && matches!(access, Access::Operation | Access::Io) {
-            return Err(Error::Closed);
+            return Err(Error::Closed.into());
         }
         // Waiting writers go first when there is room again.
         self.ctx.admit_writers(state);

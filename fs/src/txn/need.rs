@@ -4,7 +4,7 @@ use blockstore::Offset;
 use lockservice::{Mode, Name};
 
 use crate::{
-    error::{Error, Refusal},
+    error::{Error, FileError, Refusal},
     layout::{
         Damaged,
         geometry::InodeNo,
@@ -98,18 +98,24 @@ pub(crate) enum PageKind {
 #[derive(Debug)]
 pub(crate) enum Stop {
     Need(Need),
-    Fail(Error),
+    Fail(FileError),
 }
 
 impl From<Error> for Stop {
     fn from(error: Error) -> Self {
+        Self::Fail(error.into())
+    }
+}
+
+impl From<FileError> for Stop {
+    fn from(error: FileError) -> Self {
         Self::Fail(error)
     }
 }
 
 impl From<Refusal> for Stop {
     fn from(refusal: Refusal) -> Self {
-        Self::Fail(refusal.into())
+        Error::from(refusal).into()
     }
 }
 
@@ -121,6 +127,6 @@ impl From<Need> for Stop {
 
 impl From<Damaged> for Stop {
     fn from(damaged: Damaged) -> Self {
-        Self::Fail(Error::Damaged(damaged.0.to_owned()))
+        Error::from(damaged).into()
     }
 }

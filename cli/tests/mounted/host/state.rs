@@ -96,7 +96,7 @@ fn waiting_mount_is_reported_and_kept() {
 fn doctor_names_the_files_that_lost_changes() {
     let observed = Observed::start("defaults");
     let cluster = &observed.cluster;
-    sh(cluster, "echo synced | tee mnt2/clean > mnt2/log; $P sync mnt2");
+    sh(cluster, "mkdir mnt2/dir; echo synced | tee mnt2/clean > mnt2/log; $P sync mnt2");
     let _writer = Background::start(
         cluster,
         "exec 3>>mnt2/log 4<mnt2/clean; echo unsaved >&3; touch written; exec sleep 600",
@@ -112,6 +112,13 @@ fn doctor_names_the_files_that_lost_changes() {
     assert!(lost[0]["detail"].as_str().unwrap().contains("mnt2/log: lost unsaved"), "{lost:?}");
     assert_eq!(observed.metric("plumeria_mount_lost_files_total"), Some(1.0));
     assert_eq!(observed.metric("plumeria_mount_failed_descriptors"), Some(1.0));
+    // A container that has only a directory of the mount learns no names outside it.
+    let state = |path: &str| {
+        let mut value = [0; 4096];
+        let length = rustix::fs::getxattr(cluster.path(path), fs::control::STATE, &mut value);
+        String::from_utf8_lossy(&value[..length.unwrap()]).into_owned()
+    };
+    assert!(state("mnt2").contains("\"log\"") && !state("mnt2/dir").contains("\"log\""));
 }
 
 #[test]

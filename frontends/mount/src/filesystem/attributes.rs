@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fs::Fs;
+use fs::{Fs, internal::Changes};
 use fuse::{Attributes, Errno, Ino, Notifier, Process, Result, SetAttributes, XattrMode};
 use world::{Time, Wall};
 
@@ -96,7 +96,7 @@ impl MountedFs {
                 }
                 _ => None,
             };
-            Ok((old_gid, fs.setattr(ino, set_in(set, clear_set_id)).await?))
+            Changes(&fs).setattr(ino, set_in(set, clear_set_id)).await.map(|entry| (old_gid, entry))
         };
         let (fs, (old_gid, mut entry)) =
             self.check_stale(self.sessions.retry_on(&[node], change).await)?;

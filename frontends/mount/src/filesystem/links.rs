@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fs::Fs;
+use fs::{Fs, internal::Changes};
 use fuse::{Caller, Entry, Ino, RenameFlags, Result};
 
 use super::MountedFs;
@@ -12,7 +12,7 @@ pub(super) async fn link(mount: &MountedFs, ino: Ino, parent: Ino, name: &[u8]) 
     let request = mount.name_request(parent, name);
     let link = |fs: Arc<Fs>| async move {
         mount.sessions.check_link(ino)?;
-        fs.link(ino_in(ino), ino_in(parent), name).await
+        Changes(&fs).link(ino_in(ino), ino_in(parent), name).await
     };
     let mut entry = mount.change(&[ino, parent], link).await?;
     mount.announce_unconditional(&mut entry).await;
@@ -34,7 +34,7 @@ pub(super) async fn rename(
         if flags.exchange {
             mount.sessions.check_rename(&fs, new, to.1).await?;
         }
-        fs.rename_inodes((old, from.1), (new, to.1), mode).await
+        Changes(&fs).rename_inodes((old, from.1), (new, to.1), mode).await
     };
     let inodes = mount.change(&[from.0, to.0], rename).await?;
     mount.names.lock().renamed(from, to, flags.exchange, mount.world.clock.now());
@@ -59,7 +59,7 @@ pub(super) async fn rename_whiteout(
     let (old, new) = (ino_in(from.0), ino_in(to.0));
     let rename = |fs: Arc<Fs>| async move {
         mount.sessions.check_rename(&fs, old, from.1).await?;
-        fs.rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
+        Changes(&fs).rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
     };
     mount.change(&[from.0, to.0], rename).await?;
     // The kernel drops its entry for the old name, as after any rename.

@@ -199,7 +199,7 @@ impl MountedFs {
                 }
                 fs.failure().map_or(Ok(()), Err)?;
             }
-            Ok(outcome)
+            Ok::<_, fs::Error>(outcome)
         };
         self.sessions.retry(&[ino], submit).await.map_err(error_out)
     }

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fs::Fs;
+use fs::{Fs, internal::FileError};
 use fuse::{Entry, Ino, Result, StaleName};
 use metrics::waits::Cause;
 use world::Time;
@@ -114,7 +114,7 @@ impl MountedFs {
                 |fs: Arc<Fs>| async move { fs.resolve_name(ino_in(directory), looked_up).await };
             let found = match self.sessions.retry(&[], resolve).await {
                 // The directory was removed. The caller reports that.
-                Err(fs::Error::Stale | fs::Error::NotDirectory) => None,
+                Err(FileError::Fs(fs::Error::Stale | fs::Error::NotDirectory)) => None,
                 found => self.check_stale(found)?,
             };
             let current = found.map(|(ino, kind)| Target::Inode(ino_out(ino), kind_out(kind)));

@@ -7,7 +7,10 @@
 
 use std::sync::Arc;
 
-use fs::Fs;
+use fs::{
+    Fs,
+    internal::{Changes, FileError},
+};
 use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result};
 
 use super::MountedFs;
@@ -84,8 +87,12 @@ impl MountedFs {
 
     /// Converts the result of a request on an inode that the kernel resolved by name. On `ESTALE`,
     /// starts the retry window.
-    pub(super) fn check_stale<T>(&self, result: std::result::Result<T, fs::Error>) -> Result<T> {
-        if matches!(result, Err(fs::Error::Stale)) {
+    pub(super) fn check_stale<T>(
+        &self,
+        result: std::result::Result<T, impl Into<FileError>>,
+    ) -> Result<T> {
+        let result = result.map_err(Into::into);
+        if matches!(result, Err(FileError::Fs(fs::Error::Stale))) {
             *self.estale_retry_until.lock() = self.world.clock.now() + ESTALE_RETRY_WINDOW;
         }
         result.map_err(error_out)
@@ -137,7 +144,7 @@ impl MountedFs {
     ) -> Result<(Entry, Opened)> {
         let new = &new;
         let create = |fs: Arc<Fs>| async move {
-            fs.create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(new)).await
+            Changes(&fs).create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(new)).await
         };
         let (fs, made) = self.check_stale(self.sessions.retry_on(&[parent], create).await)?;
         if can_map(flags) {
@@ -158,12 +165,12 @@ impl MountedFs {
         let create = |fs: Arc<Fs>| async move {
             let (parent, creator) = (ino_in(parent), creator_in(new));
             if flags.exclusive {
-                return fs.create(parent, name, mode, creator).await;
+                return Changes(&fs).create(parent, name, mode, creator).await;
             }
-            match fs.create_or_open(parent, name, mode, creator, flags.truncate).await {
+            match Changes(&fs).create_or_open(parent, name, mode, creator, flags.truncate).await {
                 // Another mount created the file first. The kernel must retry, to check that the
                 // caller may open it.
-                Err(fs::Error::Exists) => Err(fs::Error::Stale),
+                Err(FileError::Fs(fs::Error::Exists)) => Err(fs::Error::Stale.into()),
                 made => made,
             }
         };

@@ -75,7 +75,12 @@ impl MountedFs {
         }
         if name == control::STATE.as_bytes() {
             let describe = self.describe_status.get().ok_or(Errno::NODATA)?;
-            return Ok(describe(&self.sessions.status()).into());
+            let mut status = self.sessions.status();
+            // A container that has only this directory must not learn the names in others.
+            if ino != Ino::ROOT {
+                status.losses.files.clear();
+            }
+            return Ok(describe(&status).into());
         }
         if name == control::QUOTA.as_bytes() {
             return self.describe_quota(ino).await;

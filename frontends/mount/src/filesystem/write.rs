@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fs::Fs;
+use fs::{Fs, internal::Changes};
 use fuse::{Allocate, Ino, Process, Result, SetAttributes, Whence, WriteOptions};
 
 use super::{
@@ -191,7 +191,7 @@ impl MountedFs {
         let groups = &if has_fsetid { Vec::new() } else { process.groups() };
         let allocate = |fs: Arc<Fs>| async move {
             self.sessions.check_repeated(ino, first, &fs)?;
-            fs.allocate_as(ino_in(ino), offset, length, mode, has_fsetid, groups).await
+            Changes(&fs).allocate_as(ino_in(ino), offset, length, mode, has_fsetid, groups).await
         };
         let mode_changed = self.sessions.retry_on(&[ino], allocate).await;
         // The kernel keeps its cached mode across fallocate, and would still honor the setuid bit.
@@ -270,9 +270,9 @@ impl MountedFs {
         let write = |fs: Arc<Fs>| async move {
             self.sessions.check_descriptor(ino, handle)?;
             if options.append {
-                return fs.append(ino_in(ino), bytes.clone()).await;
+                return Changes(&fs).append(ino_in(ino), bytes.clone()).await;
             }
-            fs.write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
+            Changes(&fs).write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
         };
         let (fs, at) = self.sessions.retry_on(&[ino], write).await.map_err(error_out)?;
         if sync {

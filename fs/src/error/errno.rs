@@ -1,0 +1,24 @@
+//! The error numbers of Linux.
+
+pub(super) const EPERM: i32 = 1;
+pub(super) const ENOENT: i32 = 2;
+pub(super) const EIO: i32 = 5;
+pub(super) const ENXIO: i32 = 6;
+pub(super) const E2BIG: i32 = 7;
+pub(super) const EACCES: i32 = 13;
+pub(super) const EEXIST: i32 = 17;
+pub(super) const EXDEV: i32 = 18;
+pub(super) const ENOTDIR: i32 = 20;
+pub(super) const EISDIR: i32 = 21;
+pub(super) const EINVAL: i32 = 22;
+pub(super) const EFBIG: i32 = 27;
+pub(super) const ENOSPC: i32 = 28;
+pub(super) const EROFS: i32 = 30;
+pub(super) const EMLINK: i32 = 31;
+pub(super) const ENAMETOOLONG: i32 = 36;
+pub(super) const ENOTEMPTY: i32 = 39;
+pub(super) const ELOOP: i32 = 40;
+pub(super) const ENODATA: i32 = 61;
+pub(super) const EOPNOTSUPP: i32 = 95;
+pub(super) const ESTALE: i32 = 116;
+pub(super) const EDQUOT: i32 = 122;
