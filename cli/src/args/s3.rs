@@ -39,10 +39,18 @@ pub(crate) struct Serve {
     /// Also accept host-style addresses of the form BUCKET.NAME. May be repeated.
     #[arg(long, value_name = "NAME", value_parser = parse_domain)]
     pub(crate) domain: Vec<String>,
+    /// Let the scripts of a web site, such as `https://app.example.com`, send signed requests. `*`
+    /// allows all sites. May be repeated.
+    #[arg(long, value_name = "ORIGIN", value_parser = parse_origin)]
+    pub(crate) allow_origin: Vec<String>,
+    /// For sync tools, hash each file below this size that a mount has written, when a HEAD asks
+    /// for it. 0 hashes none [default: 8MiB].
+    #[arg(long, value_name = "SIZE", value_parser = client::units::parse_bytes)]
+    pub(crate) hash_limit: Option<u64>,
     /// The region that buckets report. Clients may sign for any region [default: us-east-1].
     #[arg(long, value_name = "NAME", value_parser = parse_region)]
     pub(crate) region: Option<String>,
-    /// Limit the connections of clients with a key. Further ones get SlowDown [default: 512].
+    /// Limit the connections of clients with a key. If all are busy, further ones get SlowDown [default: 512].
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
     pub(crate) max_connections: Option<u16>,
     /// Close a connection that is idle for this long, or transfers less than 64 KiB in that time
@@ -109,6 +117,16 @@ fn parse_domain(text: &str) -> Result<String, String> {
         Ok(Address::Name { host, .. }) => Ok(host),
         _ => Err("expected a host name without a port, such as s3.example.com".to_owned()),
     }
+}
+
+fn parse_origin(text: &str) -> Result<String, String> {
+    let origin = text.trim_end_matches('/');
+    let host = origin.split_once("://").map(|(_, host)| host);
+    let is_valid =
+        text == "*" || host.is_some_and(|it| !it.is_empty() && !it.contains(['/', '*', ' ']));
+    let expected =
+        || "expected * or an origin without a path, such as https://app.example.com".to_owned();
+    is_valid.then(|| origin.to_owned()).ok_or_else(expected)
 }
 
 fn parse_region(text: &str) -> Result<String, String> {

@@ -53,6 +53,8 @@ fn settings(serve: &Serve) -> Settings {
     server.max_connections = serve.max_connections.map_or(server.max_connections, usize::from);
     server.client_timeout = serve.client_timeout.unwrap_or(server.client_timeout);
     server.outage_timeout = serve.outage_timeout.unwrap_or(server.outage_timeout);
+    server.allowed_origins.clone_from(&serve.allow_origin);
+    objects.hash_limit = serve.hash_limit.unwrap_or(objects.hash_limit);
     objects.upload_expiry = serve.upload_expiry.unwrap_or(objects.upload_expiry);
     if let Some(region) = &serve.region {
         objects.region.clone_from(region);

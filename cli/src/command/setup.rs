@@ -40,7 +40,7 @@ pub(crate) async fn init(world: &World, init: &Init, output: Output) -> Outcome 
     request.ca_key.clone_from(&init.ca_key);
     let node = setup::init(world, &request, read_input).await?;
     super::cert::warn_of_ca_expiry(world, &node.dir.tls())?;
-    report(&node, false, output)
+    report(&node, RegistryRoles::default(), output)
 }
 
 pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: Output) -> Outcome {
@@ -53,21 +53,30 @@ pub(crate) async fn join(world: &World, join: &Join, timeout: Duration, output: 
     let mut options = machine(&join.machine);
     options.skip_fuse_check = join.skip_fuse_check;
     let node = setup::join(world, &join.dir, &token, &options, timeout).await?;
-    let has_backup_role = has_backup_role(world, &node, timeout).await.unwrap_or_else(|error| {
-        tracing::warn!("cannot ask whether this node has the role backup: {error:#}");
-        false
+    let roles = registry_roles(world, &node, timeout).await.unwrap_or_else(|error| {
+        tracing::warn!("cannot ask whether this node has the role backup or s3: {error:#}");
+        RegistryRoles::default()
     });
-    report(&node, has_backup_role, output)
+    report(&node, roles, output)
 }
 
-/// Only the registry has that role. The certificate has `mount-ro` for it.
-async fn has_backup_role(world: &World, node: &Setup, timeout: Duration) -> Outcome<bool> {
-    if !node.settings.grants.contains(&Grant::MountReadOnly) {
-        return Ok(false);
+/// The roles that only the registry has. The certificate has `mount-ro` or `mount` for them.
+#[derive(Clone, Copy, Default)]
+struct RegistryRoles {
+    backup: bool,
+    s3: bool,
+}
+
+async fn registry_roles(world: &World, node: &Setup, timeout: Duration) -> Outcome<RegistryRoles> {
+    let is_client = |grant: &Grant| matches!(grant, Grant::Mount | Grant::MountReadOnly);
+    if !node.settings.grants.iter().any(is_client) {
+        return Ok(RegistryRoles::default());
     }
     let client = Client::find(node.dir.client_file())?;
     client::tls::enable(world, &client)?;
-    Ok(admin::catalog(world, &client, timeout)?.backup_nodes().await?.contains(&node.settings.node))
+    let (catalog, own) = (admin::catalog(world, &client, timeout)?, &node.settings.node);
+    let (backup, s3) = tokio::try_join!(catalog.backup_nodes(), catalog.s3_nodes())?;
+    Ok(RegistryRoles { backup: backup.contains(own), s3: s3.contains(own) })
 }
 
 pub(super) async fn change(world: &World, set: &NodeSet, output: Output) -> Outcome {
@@ -119,15 +128,16 @@ fn machine(flags: &MachineFlags) -> MachineOptions {
 }
 
 /// Prints what the directory is, and the next command.
-fn report(node: &Setup, has_backup_role: bool, output: Output) -> Outcome {
+fn report(node: &Setup, roles: RegistryRoles, output: Output) -> Outcome {
     let Setup { dir, settings, changed, adopted, .. } = node;
     let principal = dir.tls().certificate()?.1.principal;
     let cluster = principal.cluster;
     let mut grants: Vec<String> = settings.grants.iter().map(ToString::to_string).collect();
-    grants.extend(has_backup_role.then(|| "backup".to_owned()));
+    grants.extend(roles.backup.then(|| "backup".to_owned()));
+    grants.extend(roles.s3.then(|| "s3".to_owned()));
     let volume = Client::find(dir.client_file())?.volume().to_owned();
     let access = Access::on_volume(&principal, &volume);
-    let next = next_command(dir.path(), settings, access, has_backup_role);
+    let next = next_command(dir.path(), settings, access, roles);
     output.json(&json!({
         "cluster": cluster.to_string(),
         "node": settings.node,
@@ -170,7 +180,7 @@ fn next_command(
     dir: &Path,
     settings: &NodeSettings,
     access: Option<Access>,
-    has_backup_role: bool,
+    roles: RegistryRoles,
 ) -> String {
     let has = |roles: &[GrantKind]| settings.grants.iter().any(|g| roles.contains(&g.kind()));
     let has_unit = ["/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"]
@@ -182,7 +192,9 @@ fn next_command(
         "systemctl enable --now plumeria".to_owned()
     } else if has(&SERVER_ROLES) {
         format!("plumeria run {dir}")
-    } else if has_backup_role {
+    } else if roles.s3 {
+        format!("plumeria s3 serve {dir}")
+    } else if roles.backup {
         format!("plumeria backup create {dir} REPO --key-file FILE")
     } else if has(&[GrantKind::Mount, GrantKind::MountReadOnly, GrantKind::Admin]) {
         let options = if access == Some(Access::ReadOnly) { " -o ro" } else { "" };

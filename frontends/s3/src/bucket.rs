@@ -1,7 +1,9 @@
 //! A bucket as one user sees it, and the lookup of keys in it.
 
+mod implied;
 mod permissions;
 mod remove;
+mod rename;
 mod store;
 
 use std::sync::Arc;
@@ -10,6 +12,7 @@ use fs::permissions::{READ, SEARCH, User};
 use tokio::sync::oneshot;
 use world::World;
 
+pub(crate) use self::store::Charge;
 use crate::{
     error::{Error, Result, no_such_key},
     key::Key,
@@ -86,15 +89,23 @@ impl Bucket {
         &self,
         change: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let (sender, receiver) = oneshot::channel();
         let fs = Arc::clone(&self.root.fs);
-        self.world.spawn("S3 change", async move {
-            let outcome = match change.await {
+        let run = async move {
+            match change.await {
                 Err(Error::Fs(error)) => Err(Error::Fs(error)),
                 outcome => fs.sync_metadata().await.map_err(Error::from).and(outcome),
-            };
-            let _ = sender.send(outcome);
-        });
-        receiver.await.map_err(|_| fs::Error::Closed)?
+            }
+        };
+        detach(&self.world, run).await
     }
+}
+
+/// Runs `work` as a task, which goes on if the caller stops waiting.
+pub(crate) async fn detach<T: Send + 'static>(
+    world: &World,
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    world.spawn("S3 change", async move { drop(sender.send(work.await)) });
+    receiver.await.map_err(|_| fs::Error::Closed)?
 }

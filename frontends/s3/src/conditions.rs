@@ -8,7 +8,7 @@ use crate::{
     error::{Code, Error, Result, no_such_key, reply},
     headers::text,
     node::is_same_version,
-    object::Object,
+    object::{Object, timestamp},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +41,11 @@ impl Conditions {
     /// The conditions on the source of a copy.
     pub(crate) fn of_source(headers: &HeaderMap) -> Self {
         Self::parse(headers, "x-amz-copy-source-")
+    }
+
+    /// The conditions on the source of a rename.
+    pub(crate) fn of_rename_source(headers: &HeaderMap) -> Self {
+        Self::parse(headers, "x-amz-rename-source-")
     }
 
     fn parse(headers: &HeaderMap, prefix: &str) -> Self {
@@ -79,9 +84,11 @@ impl Conditions {
         {
             return Err(failed());
         }
+        // A program that replaces a file may give it an earlier mtime.
+        let changed = timestamp(object.node.attributes.ctime).max(modified);
         Ok(match &self.if_none_match {
             Some(list) => !has_etag(list, etag),
-            None => self.modified_since.as_ref().is_none_or(|since| modified > *since),
+            None => self.modified_since.as_ref().is_none_or(|since| changed > *since),
         })
     }
 
@@ -99,5 +106,18 @@ impl Conditions {
     pub(crate) fn still_hold(&self, seen: &Attributes, now: &Attributes) -> bool {
         let access = |it: &Attributes| (it.kind, it.uid, it.gid, it.mode);
         if self.is_empty() { access(seen) == access(now) } else { is_same_version(seen, now) }
+    }
+
+    /// As [`Self::still_hold`], for a name that may be unused.
+    pub(crate) fn allow_replacing(
+        &self,
+        seen: Option<&Attributes>,
+        now: Option<&Attributes>,
+    ) -> bool {
+        match (seen, now) {
+            (Some(seen), Some(now)) => self.still_hold(seen, now),
+            (Some(_), None) => self.is_empty(),
+            (None, now) => now.is_none(),
+        }
     }
 }

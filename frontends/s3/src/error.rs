@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use fs::RefusalKind;
+use fs::internal::{FileError, is_outage};
 use http::StatusCode;
 use s3s::S3Error;
 pub(crate) use s3s::S3ErrorCode as Code;
@@ -57,8 +57,24 @@ impl From<fs::Error> for Error {
         // Operations look up each name before they use it.
         match error {
             fs::Error::NotFound | fs::Error::Stale | fs::Error::Exists => Self::Raced,
-            error if error.refusal() == Some(RefusalKind::CrossesQuota) => Self::Raced,
             error => Self::Fs(error),
+        }
+    }
+}
+
+impl From<FileError> for Error {
+    fn from(error: FileError) -> Self {
+        match error {
+            FileError::Fs(error) => error.into(),
+            FileError::CrossesQuota => Self::Raced,
+            FileError::QuotaExceeded => Self::Reply(custom(
+                "QuotaExceeded",
+                StatusCode::FORBIDDEN,
+                "The directory's quota is exceeded. Delete files, or raise the quota.",
+            )),
+            FileError::Denied | FileError::NotOwner | FileError::Loop => {
+                reply(Code::AccessDenied, "The file permissions deny this to the key's user.")
+            }
         }
     }
 }
@@ -78,11 +94,7 @@ impl From<Error> for S3Error {
 
 fn from_fs(error: &fs::Error) -> S3Error {
     use fs::Error as Fs;
-    if error.refusal() == Some(RefusalKind::QuotaExceeded) {
-        let message = "The directory's quota is exceeded. Delete files, or raise the quota.";
-        return custom("QuotaExceeded", StatusCode::FORBIDDEN, message);
-    }
-    match std::io::Error::from_raw_os_error(error.errno()).kind() {
+    match std::io::Error::from_raw_os_error(FileError::Fs(error.clone()).errno()).kind() {
         std::io::ErrorKind::StorageFull => {
             let message = "The volume is full. Delete files, or add disks.";
             return custom("InsufficientStorage", StatusCode::INSUFFICIENT_STORAGE, message);
@@ -97,14 +109,18 @@ fn from_fs(error: &fs::Error) -> S3Error {
             Code::AccessDenied,
             "The file or its directory is immutable or append-only.",
         ),
-        Fs::Late(_) | Fs::Expired | Fs::Closed | Fs::Disk(_) | Fs::Lock(_) => {
+        _ if is_outage(error) => {
             tracing::warn!(%error, "S3 request failed because the volume is unavailable");
             let message = "The gateway cannot use the volume now. Try again.";
             S3Error::with_message(Code::ServiceUnavailable, message)
         }
         _ => {
             tracing::error!(%error, "S3 request failed in the file system");
-            S3Error::with_message(Code::InternalError, format!("File system error: {error}"))
+            let message = format!(
+                "File system error: {error}. Repeating the request does not help; the operator can \
+                 run `plumeria fsck`."
+            );
+            S3Error::with_message(Code::InternalError, message)
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     headers::{StoredHeaders, check_supported},
     key::{Key, is_usable},
     record::{Content, Record, UploadRecord},
+    requests::xml::simplify,
     server,
 };
 
@@ -37,6 +38,11 @@ pub const DECODERS: &[Decoder] = &[
     server::fuzz::CHUNKS,
     Decoder { name: "object key", decode: key, samples: || vec![b"a/b.c".into(), b"a/b/".into()] },
     Decoder { name: "object headers", decode: headers, samples: || vec![join(HEADERS)] },
+    Decoder {
+        name: "request XML",
+        decode: xml,
+        samples: || vec![b"<?xml version='1.0'?><A>x<![CDATA[&]]>&#x1F600;&lt;<B/></A>".into()],
+    },
     Decoder { name: "object record", decode: record, samples: || vec![RECORD.into()] },
     Decoder {
         name: "upload record",
@@ -66,6 +72,12 @@ fn headers(input: &[u8]) -> Option<()> {
     Algorithm::of_request(&headers).ok()?;
     Expected::new(&headers, None).ok()?.verify(&Content::empty()).ok()?;
     StoredHeaders::from_request(&headers).ok().map(|stored| drop(stored.to_reply()))
+}
+
+fn xml(input: &[u8]) -> Option<()> {
+    let simple = simplify(input, "A B").ok()?;
+    assert!(!simple.contains("<!") && !simple.contains("<?"));
+    Some(())
 }
 
 fn record(input: &[u8]) -> Option<()> {

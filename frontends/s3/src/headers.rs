@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use crate::{
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
 
-const STORED: [&str; 6] = [
+pub(crate) const STORED: [&str; 6] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -102,6 +103,18 @@ impl StoredHeaders {
             return Err(reply(Code::MetadataTooLarge, message));
         }
         Ok(Self(stored))
+    }
+
+    pub(crate) fn has_user_metadata(&self) -> bool {
+        self.0.keys().any(|name| name.starts_with(METADATA_PREFIX))
+    }
+
+    /// Adds the user metadata in which s3cmd and rclone look for the MD5 if the ETag is none.
+    pub(crate) fn add_md5(&mut self, md5: u128) {
+        self.0.insert("x-amz-meta-md5chksum".to_owned(), BASE64_STANDARD.encode(md5.to_be_bytes()));
+        let fields = self.0.entry("x-amz-meta-s3cmd-attrs".to_owned()).or_default();
+        let others = fields.split('/').filter(|it| !it.is_empty() && !it.starts_with("md5:"));
+        *fields = others.chain([format!("md5:{md5:032x}").as_str()]).collect::<Vec<_>>().join("/");
     }
 
     /// The headers for a reply. A file's owner can edit what is stored, so this checks them again.

@@ -14,7 +14,8 @@
 //! | `names`, `listing` | Listings in key order |
 //! | `upload`, `cleanup` | Multipart uploads |
 //! | `objects` | The requests and replies of the protocol |
-//! | `server` | Connections, TLS, signatures and access keys |
+//! | `requests` | Which operation a request names, and whether all of it is understood |
+//! | `server` | Connections, TLS, signatures, access keys and origins |
 
 mod body;
 mod bucket;
@@ -35,6 +36,7 @@ mod object;
 mod objects;
 mod reader;
 mod record;
+mod requests;
 mod server;
 mod upload;
 mod writer;

@@ -13,7 +13,7 @@ use world::World;
 use crate::{
     error::Result,
     key::is_usable,
-    node::{LIST_BATCH, Node, is_same_version},
+    node::{Node, is_same_version},
 };
 
 /// The memory of one window. A larger directory is read again for each window.
@@ -22,6 +22,8 @@ pub(crate) const MAX_WINDOW_BYTES: usize = 32 << 20;
 const MAX_CACHED_BYTES: usize = 128 << 20;
 /// The large directories that are read at a time. Each needs the memory of up to two windows.
 const MAX_CONCURRENT_SCANS: usize = 4;
+/// A directory is large if one request returns this many entries.
+const MIN_LARGE_ENTRIES: usize = 1000;
 /// The memory of a name and of a window, apart from the text.
 const NAME_OVERHEAD: usize = 40;
 const WINDOW_OVERHEAD: usize = 512;
@@ -172,14 +174,15 @@ impl NameCache {
         let mut permit = None;
         let mut cookie = 0;
         loop {
-            let batch = directory.fs.readdir(directory.ino(), cookie, LIST_BATCH, false).await?;
-            let Some(last) = batch.last() else { break };
-            cookie = last.cookie;
+            let batch = directory.entries_from(&mut cookie, false).await?;
+            if batch.is_empty() {
+                break;
+            }
             window.add(&batch);
             if window.bytes > 2 * max_bytes {
                 window = self.world.blocking(move || window.sorted(max_bytes)).await;
             }
-            if batch.len() == LIST_BATCH {
+            if batch.len() >= MIN_LARGE_ENTRIES {
                 if permit.is_none() {
                     permit = self.scans.acquire().await.ok();
                 }

@@ -9,6 +9,7 @@ mod get;
 mod list;
 mod multipart;
 mod put;
+mod rename;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,7 @@ use parking_lot::RwLock;
 use s3s::{S3Request, dto::Owner};
 use world::World;
 
+pub(crate) use self::{api::Unparsed, multipart::LateFailure};
 use crate::{
     bucket::Bucket,
     cleanup,
@@ -28,6 +30,7 @@ use crate::{
     key::is_bucket_name,
     names::{MAX_WINDOW_BYTES, NameCache},
     node::Node,
+    upload::Turns,
 };
 
 const MIN_CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,11 +47,17 @@ pub struct Options {
     pub upload_expiry: Duration,
     /// The region that is reported for each bucket.
     pub region: String,
+    /// A HEAD reports the MD5 of a file that a mount has written, if it has fewer bytes than this.
+    pub hash_limit: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { upload_expiry: Duration::from_secs(7 * 24 * 3600), region: "us-east-1".to_owned() }
+        Self {
+            upload_expiry: Duration::from_secs(7 * 24 * 3600),
+            region: "us-east-1".to_owned(),
+            hash_limit: 8 << 20,
+        }
     }
 }
 
@@ -59,6 +68,7 @@ pub struct Objects {
     world: World,
     options: Arc<Options>,
     session: Arc<RwLock<Session>>,
+    completions: Arc<Turns>,
 }
 
 /// A file system, and what is cached from it.
@@ -81,7 +91,11 @@ impl Objects {
     #[must_use]
     pub fn new(world: World, fs: Arc<Fs>, options: Options) -> Self {
         let session = Arc::new(RwLock::new(Session::new(&world, fs)));
-        Self { world, options: Arc::new(options), session }
+        Self { world, options: Arc::new(options), session, completions: Arc::default() }
+    }
+
+    pub(crate) fn region(&self) -> &str {
+        &self.options.region
     }
 
     /// The file system that new requests use.

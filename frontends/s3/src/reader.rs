@@ -1,14 +1,18 @@
 //! Reads one version of a file. A mount can overwrite a file in place, so each chunk is checked
 //! against the version that the reader started with.
 
-use std::{io, ops::Range, sync::Arc};
+use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use fs::Attributes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use s3s::{S3Error, dto::StreamingBlob};
+use s3s::{
+    S3Error,
+    crypto::{Checksum as _, Crc64Nvme, Md5},
+    dto::StreamingBlob,
+};
 
 use crate::{
     error::{Error, Result},
@@ -20,31 +24,43 @@ pub(crate) struct Reader {
     file: Arc<Node>,
     version: Attributes,
     left: Range<u64>,
+    /// The checksums of the remaining chunks, if they were read in advance.
+    expected: VecDeque<[u8; 8]>,
 }
 
 #[async_trait]
 impl Source for Reader {
     /// Fails with [`Error::Raced`] if the file has changed.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>> {
-        if self.left.is_empty() {
+        let start = self.left.start;
+        let Some((chunk, now)) = read_chunk(&self.file, &mut self.left).await? else {
             return Ok(None);
-        }
-        let (fs, ino, offset) = (&self.file.fs, self.file.ino(), self.left.start);
-        let length = (self.left.end - offset).min(CHUNK_BYTES);
-        let pieces = fs.read(ino, offset, length).await?;
-        fs.drop_behind(ino, offset, length);
-        let chunk = match &pieces[..] {
-            [only] => only.clone(),
-            pieces => world::buffer::concatenate(pieces),
         };
-        let now = self.file.current_attributes().await?;
-        if chunk.len() as u64 != length || !has_same_data(&self.version, &now) {
-            return Err(Error::Raced);
-        }
+        self.file.fs.drop_behind(self.file.ino(), start, chunk.len() as u64);
+        let is_same = match self.expected.pop_front() {
+            Some(expected) => Crc64Nvme::checksum(&chunk) == expected,
+            None => has_same_data(&self.version, &now),
+        };
         self.version = now;
-        self.left.start += length;
-        Ok(Some(chunk))
+        if is_same { Ok(Some(chunk)) } else { Err(Error::Raced) }
     }
+}
+
+/// Reads the first chunk of `bytes`, and then the file's attributes.
+async fn read_chunk(file: &Node, bytes: &mut Range<u64>) -> Result<Option<(Bytes, Attributes)>> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let length = (bytes.end - bytes.start).min(CHUNK_BYTES);
+    let chunk = match &file.fs.read(file.ino(), bytes.start, length).await?[..] {
+        [only] => only.clone(),
+        pieces => world::buffer::concatenate(pieces),
+    };
+    if chunk.len() as u64 != length {
+        return Err(Error::Raced);
+    }
+    bytes.start += length;
+    Ok(Some((chunk, file.current_attributes().await?)))
 }
 
 /// A new ctime may hide a write whose mtime was restored. It is accepted only together with a new
@@ -56,7 +72,38 @@ fn has_same_data(before: &Attributes, now: &Attributes) -> bool {
 
 impl Reader {
     pub(crate) fn new(file: &Arc<Node>, bytes: Range<u64>) -> Self {
-        Self { file: Arc::clone(file), version: file.attributes, left: bytes }
+        Self {
+            file: Arc::clone(file),
+            version: file.attributes,
+            left: bytes,
+            expected: VecDeque::new(),
+        }
+    }
+
+    /// Reads all chunks once, and accepts meanwhile that the file grows. Their checksums then take the
+    /// place of the attributes, which cannot tell an append from an overwrite.
+    pub(crate) async fn read_in_advance(&mut self) -> Result<()> {
+        let mut left = self.left.clone();
+        while let Some((chunk, now)) = read_chunk(&self.file, &mut left).await? {
+            if now.size <= self.version.size && !has_same_data(&self.version, &now) {
+                return Err(Error::Raced);
+            }
+            self.version = now;
+            self.expected.push_back(Crc64Nvme::checksum(&chunk));
+        }
+        Ok(())
+    }
+
+    /// The MD5 of the data.
+    pub(crate) async fn md5(mut self) -> Result<u128> {
+        let (mut md5, mut left) = (Md5::new(), self.left.clone());
+        while let Some((chunk, now)) = read_chunk(&self.file, &mut left).await? {
+            if !has_same_data(&std::mem::replace(&mut self.version, now), &now) {
+                return Err(Error::Raced);
+            }
+            md5.update(&chunk);
+        }
+        Ok(u128::from_be_bytes(md5.finalize()))
     }
 
     /// The body of a reply. The first chunk is read now, while a failure can still be retried or

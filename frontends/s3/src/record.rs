@@ -30,6 +30,9 @@ pub(crate) struct Content {
     /// The sizes of the parts, in runs of a size and a count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) parts: Vec<(u64, u32)>,
+    /// The ETag stands for the file's attributes, because a mount has written the data.
+    #[serde(skip)]
+    pub(crate) is_derived: bool,
 }
 
 impl Content {
@@ -40,7 +43,8 @@ impl Content {
             "{} {generation} {size} {}.{} {}.{}",
             ino.0, mtime.seconds, mtime.nanos, ctime.seconds, ctime.nanos
         );
-        Self { etag: format!("{}-1", md5_hex(version.as_bytes())), ..Self::default() }
+        let etag = format!("{}-1", md5_hex(version.as_bytes()));
+        Self { etag, is_derived: true, ..Self::default() }
     }
 
     pub(crate) fn from_digests(digests: Digests) -> Self {

@@ -7,10 +7,10 @@ mod certificate;
 mod checks;
 mod chunks;
 mod connection;
-mod failed_condition;
+mod error_details;
 pub(crate) mod fuzz;
-mod hosts;
 mod keys;
+mod origins;
 mod pace;
 mod slots;
 mod socket;
@@ -18,20 +18,24 @@ mod stats;
 
 use std::{sync::Arc, time::Duration};
 
-use s3s::{
-    config::{S3Config, StaticConfigProvider},
-    service::{S3Service, S3ServiceBuilder},
-};
+use s3s::service::{S3Service, S3ServiceBuilder};
 use wire::Acceptor;
 use world::{Listener, Task, Time, World, watch};
 
-use self::{auth::Authenticator, checks::check_request, hosts::Hosts, slots::Slots};
+use self::{
+    auth::{Authenticator, Gate},
+    checks::check_request,
+    slots::Slots,
+};
 pub use self::{
     certificate::Certificate,
     keys::{Credential, KeyError, KeySource, Keys},
     stats::Stats,
 };
-use crate::{BucketNames, Objects, limits::MAX_XML_BYTES};
+use crate::{
+    BucketNames, Objects,
+    requests::{Dispatcher, Hosts},
+};
 
 /// The settings of a [`Server`].
 #[derive(Clone)]
@@ -41,6 +45,8 @@ pub struct ServerOptions {
     pub certificate: Option<Arc<Certificate>>,
     /// `BUCKET.DOMAIN` names a bucket for each of these, and for `localhost`.
     pub domains: Vec<String>,
+    /// The web origins whose scripts may send requests, such as `https://example.com`. `*` is all.
+    pub allowed_origins: Vec<String>,
     /// The limit on connections that have sent a valid signature.
     pub max_connections: usize,
     /// How long a client may take for the headers of its next request, or for 64 KiB of a body.
@@ -54,6 +60,7 @@ impl Default for ServerOptions {
         Self {
             certificate: None,
             domains: Vec::new(),
+            allowed_origins: Vec::new(),
             max_connections: 512,
             client_timeout: Duration::from_secs(60),
             // Amazon's SDKs give up after a minute of silence.
@@ -74,6 +81,7 @@ enum Phase {
 struct Shared {
     world: World,
     service: S3Service,
+    region: String,
     options: ServerOptions,
     slots: Slots,
     stats: Arc<Stats>,
@@ -109,18 +117,18 @@ impl Server {
         stats: Arc<Stats>,
     ) -> Self {
         let authenticator = Authenticator::new(keys, options.outage_timeout);
-        let mut config = S3Config::default();
-        config.xml_max_body_size = MAX_XML_BYTES;
-        let mut service = S3ServiceBuilder::new(objects);
-        service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        let (hosts, region) = (Hosts::new(&options.domains), objects.region().to_owned());
+        // This service only checks signatures, and passes every request to the gate.
+        let mut service = S3ServiceBuilder::new(objects.clone());
         service.set_auth(authenticator.clone());
-        service.set_access(authenticator);
-        service.set_host(Hosts::new(&options.domains));
+        service.set_host(hosts.clone());
+        service.set_route(Gate { authenticator, dispatcher: Dispatcher::new(objects, hosts) });
         service.set_validation(BucketNames);
         let (slots, listener) = Slots::limit(listener, options.max_connections);
         let shared = Arc::new(Shared {
             world: world.clone(),
             service: service.build(),
+            region,
             options,
             slots,
             stats,

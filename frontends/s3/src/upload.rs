@@ -5,13 +5,17 @@
 //! key is below one. The parts therefore count against the same quota as the object.
 
 mod complete;
+mod turns;
 
 use std::sync::Arc;
 
 use fs::{Caller, EntryChange, Fs, InodeNo, permissions::SEARCH};
 use world::Wall;
 
-pub(crate) use self::complete::{Completion, WantedPart};
+pub(crate) use self::{
+    complete::{Completion, WantedPart},
+    turns::Turns,
+};
 use crate::{
     bucket::Bucket,
     conditions::Conditions,
@@ -163,7 +167,7 @@ impl Upload {
         };
         let owner = Caller { umask: 0, ..bucket.user.caller() };
         let directory = area.make_directory(top, id, 0o700, owner).await?;
-        directory.put_xattr(ATTRIBUTE, Some(&record::encode(record))).await
+        Ok(directory.put_xattr(ATTRIBUTE, Some(&record::encode(record))).await?)
     }
 
     /// Opens the upload `id` of `key`. It belongs to the user who started it.
@@ -207,7 +211,8 @@ impl Upload {
     pub(crate) async fn new_part(&self, bucket: &Bucket) -> Result<NewFile> {
         let owner = &self.directory.attributes;
         let owner = Caller { uid: owner.uid, gid: owner.gid, umask: 0 };
-        NewFile::create(&bucket.world, &self.directory, 0o600, owner).await.map_err(as_gone)
+        let file = self.directory.create_unnamed(0o600, owner).await;
+        Ok(NewFile::new(&bucket.world, file.map_err(|error| as_gone(error.into()))?))
     }
 
     /// Makes the finished `file` the part `number`, atomically and durably.

@@ -4,7 +4,7 @@ use std::{mem::take, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::Caller;
+use fs::{Allocate, internal::Handle};
 use futures_util::future::join3;
 use world::World;
 
@@ -36,14 +36,18 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    pub(crate) async fn create(
-        world: &World,
-        directory: &Node,
-        mode: u32,
-        caller: Caller,
-    ) -> Result<Self> {
-        let node = directory.create_unnamed(mode, caller).await?;
-        Ok(Self { world: world.clone(), node, size: 0 })
+    /// `unnamed` is an empty file.
+    pub(crate) fn new(world: &World, unnamed: Handle) -> Self {
+        Self { world: world.clone(), node: Node::new(unnamed), size: 0 }
+    }
+
+    /// Fails unless the volume and the file's quota have space for `bytes` now.
+    pub(crate) async fn check_space(&self, bytes: u64) -> Result<()> {
+        if bytes > 0 {
+            let check = Allocate::Reserve { keep_size: true };
+            self.node.changes().allocate_as(self.node.ino(), 0, bytes, check, true, &[]).await?;
+        }
+        Ok(())
     }
 
     /// Appends all of `source`. Each chunk is hashed and written while the next one arrives.
@@ -56,7 +60,8 @@ impl NewFile {
         while let Some(chunk) = next {
             let length = chunk.len() as u64;
             let hashing = hash(&self.world, take(digests), chunk.clone());
-            let writing = self.node.fs.write(self.node.ino(), self.size, chunk);
+            let changes = self.node.changes();
+            let writing = changes.write(self.node.ino(), self.size, chunk);
             let (hashed, written, received) = join3(hashing, writing, source.next_chunk()).await;
             *digests = hashed;
             written?;

@@ -5,6 +5,8 @@ import socket
 import ssl
 import subprocess
 
+import pytest
+from botocore.exceptions import ClientError
 from harness import HOST, TIMEOUT_SECONDS, Gateway, error_code, eventually, fetch, plumeria
 
 
@@ -85,6 +87,21 @@ def test_connections_without_a_key_displace_no_upload(cluster, bucket):
         for connection in uploads + silent:
             connection.close()
         eventually(lambda: error_code(gateway.client().list_buckets) is None)
+
+
+def test_idle_connections_shut_out_nobody(cluster):
+    with Gateway(cluster, "--max-connections=2") as gateway:
+        # Each client keeps its connection.
+        clients = [gateway.client() for _ in range(4)]
+        assert [error_code(client.list_buckets) for client in clients] == [None] * 4
+        eventually(lambda: gateway.metric("plumeria_s3_connections") == 2)
+
+
+def test_refusal_explains_a_wrong_secret(cluster, gateway):
+    wrong = gateway.client(cluster.key | {"secret_access_key": "wrong"})
+    with pytest.raises(ClientError, match="Check the secret key") as refusal:
+        wrong.list_buckets()
+    assert refusal.value.response["ResponseMetadata"]["RequestId"]
 
 
 def make_certificate(directory, name):

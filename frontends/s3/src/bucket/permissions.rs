@@ -1,10 +1,7 @@
-//! The permissions of a file that replaces another. An overwrite must not expose a private file.
+//! The permissions of a file that replaces another. They stay the same, as after a write in place.
 
 use bytes::Bytes;
-use fs::{
-    SetAttributes,
-    permissions::{ACCESS_ACL, User},
-};
+use fs::{SetAttributes, permissions::ACCESS_ACL};
 
 use crate::{error::Result, node::Node};
 
@@ -20,20 +17,6 @@ impl Permissions {
     pub(super) async fn of(file: &Node) -> Result<Self> {
         let fs::Attributes { uid, gid, mode, .. } = file.current_attributes().await?;
         Ok(Self { uid, gid, mode: mode & 0o777, acl: file.xattr(ACCESS_ACL).await? })
-    }
-
-    /// As much of these permissions as `user` may give to a new file, which starts with `initial`.
-    pub(super) fn for_replacement(mut self, user: &User, initial: &Self) -> Self {
-        if user.uid == 0 {
-            return self;
-        }
-        self.uid = initial.uid;
-        if ![initial.gid, user.gid].contains(&self.gid) && !user.groups.contains(&self.gid) {
-            self.gid = initial.gid;
-            // The new group gets no more than everyone had. With an ACL, these bits are its mask.
-            self.mode &= 0o707 | (self.mode & 0o007) << 3;
-        }
-        self
     }
 
     pub(super) async fn apply_to(&self, file: &Node) -> Result<()> {

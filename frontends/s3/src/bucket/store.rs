@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fs::{
     EntryChange,
+    internal::FileError,
     permissions::{SEARCH, WRITE},
 };
 
@@ -13,16 +14,24 @@ use crate::{
     error::{Code, Error, Result, no_such_bucket, reply, retry},
     headers::StoredHeaders,
     key::Key,
-    node::Node,
+    node::{Node, raced_unless},
     object::Object,
     record::{self, ATTRIBUTE, Content, Record},
     writer::NewFile,
 };
 
 /// The place of a new object.
-struct Target {
-    walk: Walk,
-    replaced: Option<Arc<Node>>,
+pub(super) struct Target {
+    pub(super) walk: Walk,
+    pub(super) replaced: Option<Arc<Node>>,
+}
+
+/// When a new file starts to count against its quota.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Charge {
+    AsItGrows,
+    /// It is a copy of files in the same quota, which are deleted next.
+    WhenNamed,
 }
 
 fn conflict(problem: &str) -> Error {
@@ -42,10 +51,19 @@ impl Bucket {
 
     /// Starts a file for `key`. The directories that are still missing would inherit the same quota,
     /// group and default ACL as the file does.
-    pub(crate) async fn new_file(&self, key: &Key, conditions: &Conditions) -> Result<NewFile> {
+    pub(crate) async fn new_file(
+        &self,
+        key: &Key,
+        conditions: &Conditions,
+        charge: Charge,
+    ) -> Result<NewFile> {
         let created = retry(|| async move {
             let directory = self.check_store(key, conditions).await?;
-            NewFile::create(&self.world, &directory, 0o666, self.user.caller()).await
+            let file = match charge {
+                Charge::AsItGrows => directory.create_unnamed(0o666, self.user.caller()).await?,
+                Charge::WhenNamed => directory.create_on_credit(0o666, self.user.caller()).await?,
+            };
+            Ok(NewFile::new(&self.world, file))
         })
         .await;
         // A client that repeats a request may take the object that refuses it for its own.
@@ -61,11 +79,12 @@ impl Bucket {
         key: &Key,
         conditions: &Conditions,
         file: Arc<Node>,
+        charge: Charge,
     ) -> Result<()> {
         let (bucket, key, conditions) = (self.clone(), key.clone(), conditions.clone());
         let initial = Permissions::of(&file).await?;
         self.change_durably(async move {
-            retry(|| bucket.try_store(&key, &conditions, &file, &initial)).await
+            retry(|| bucket.try_store(&key, &conditions, &file, &initial, charge)).await
         })
         .await
     }
@@ -85,8 +104,8 @@ impl Bucket {
         .await
     }
 
-    /// As [`Self::walk`], and fails unless the user may complete the path and write in it.
-    async fn walk_for_writing(&self, key: &Key) -> Result<Walk> {
+    /// As [`Self::walk`], and fails unless the rest of the path can be made.
+    async fn walk_for_storing(&self, key: &Key) -> Result<Walk> {
         if !self.root.is_in_place().await? {
             return Err(no_such_bucket());
         }
@@ -94,15 +113,15 @@ impl Bucket {
         if walk.is_blocked {
             return Err(conflict("a part of it before a slash is a file or a symbolic link"));
         }
-        walk.directory.require(&self.user, WRITE | SEARCH).await?;
         Ok(walk)
     }
 
-    async fn target(&self, key: &Key, conditions: &Conditions) -> Result<Target> {
+    pub(super) async fn target(&self, key: &Key, conditions: &Conditions) -> Result<Target> {
         let name = key.file_name().ok_or_else(|| {
             conflict("it ends in a slash, so it is a directory and holds no data")
         })?;
-        let walk = self.walk_for_writing(key).await?;
+        let walk = self.walk_for_storing(key).await?;
+        walk.directory.require(&self.user, WRITE | SEARCH).await?;
         let is_complete = walk.depth == key.directories().len();
         let replaced = if is_complete { walk.directory.child(name).await? } else { None };
         let mut object = None;
@@ -128,25 +147,32 @@ impl Bucket {
         conditions: &Conditions,
         file: &Node,
         initial: &Permissions,
+        charge: Charge,
     ) -> Result<()> {
         let Target { walk, replaced } = self.target(key, conditions).await?;
         let permissions = match &replaced {
-            Some(old) => Permissions::of(old).await?.for_replacement(&self.user, initial),
+            Some(old) => Permissions::of(old).await?,
             None => initial.clone(),
         };
         permissions.apply_to(file).await?;
         let directory = self.make_directories(key, &walk).await?;
         let seen = replaced.as_ref().map(|node| node.attributes);
         let name = key.file_name().unwrap_or_default();
-        let link =
-            directory.change(&self.root, name, EntryChange::Link(file.ino()), |now| {
-                match (&seen, now) {
-                    (Some(seen), Some(now)) => conditions.still_hold(seen, now),
-                    (Some(_), None) => conditions.is_empty(),
-                    (None, now) => now.is_none(),
-                }
-            });
-        let linked = link.await;
+        let accepts = |now: Option<&_>| conditions.allow_replacing(seen.as_ref(), now);
+        let linked = match charge {
+            Charge::AsItGrows => {
+                directory.change(&self.root, name, EntryChange::Link(file.ino()), accepts).await
+            }
+            Charge::WhenNamed => {
+                let link = directory.link_on_credit_if(
+                    self.root.ino(),
+                    name.as_bytes(),
+                    file.ino(),
+                    accepts,
+                );
+                link.await.map_err(Error::from).and_then(raced_unless)
+            }
+        };
         if linked.is_err() {
             self.remove_new_directories(directory, &walk).await;
         }
@@ -159,7 +185,7 @@ impl Bucket {
         conditions: &Conditions,
         headers: &StoredHeaders,
     ) -> Result<()> {
-        let walk = self.walk_for_writing(key).await?;
+        let walk = self.walk_for_storing(key).await?;
         let exists = walk.depth == key.directories().len();
         let existing = if exists {
             Object::load(Arc::clone(&walk.directory), &self.user).await?
@@ -167,6 +193,11 @@ impl Bucket {
             None
         };
         conditions.check(existing.as_ref())?;
+        // Some clients put every parent of the directory that they write to.
+        if exists && !headers.has_user_metadata() && !self.may_mark(&walk.directory).await? {
+            return Ok(());
+        }
+        walk.directory.require(&self.user, WRITE | SEARCH).await?;
         let directory = self.make_directories(key, &walk).await?;
         let record = Record::new(&directory.attributes, headers.clone(), Content::empty());
         self.mark_directory(&directory, Some(&record::encode(&record))).await?;
@@ -174,31 +205,32 @@ impl Bucket {
         if directory.is_in_place().await? { Ok(()) } else { Err(Error::Raced) }
     }
 
-    /// Sets or removes the record of a directory, with the rights that a mount needs for that.
+    /// Whether the user has the rights that a mount needs to set an attribute of `directory`.
+    async fn may_mark(&self, directory: &Node) -> Result<bool> {
+        let own = &directory.attributes;
+        Ok(directory.allows(&self.user, WRITE).await? && self.user.passes_sticky_bit(own, own))
+    }
+
+    /// Sets or removes the record of a directory.
     pub(super) async fn mark_directory(
         &self,
         directory: &Node,
         record: Option<&[u8]>,
     ) -> Result<()> {
-        let own = &directory.attributes;
-        directory.require(&self.user, WRITE).await?;
-        if !self.user.passes_sticky_bit(own, own) {
-            return Err(reply(
-                Code::AccessDenied,
-                "The directory is sticky, and has another owner.",
-            ));
+        if !self.may_mark(directory).await? {
+            return Err(FileError::Denied.into());
         }
         if !directory.is_in_place().await? {
             return Err(Error::Raced);
         }
-        directory.put_xattr(ATTRIBUTE, record).await
+        Ok(directory.put_xattr(ATTRIBUTE, record).await?)
     }
 
     /// Creates the directories of `key` that `walk` did not find. Returns the last one.
-    async fn make_directories(&self, key: &Key, walk: &Walk) -> Result<Arc<Node>> {
+    pub(super) async fn make_directories(&self, key: &Key, walk: &Walk) -> Result<Arc<Node>> {
         let mut directory = Arc::clone(&walk.directory);
         for name in &key.directories()[walk.depth..] {
-            match self.make_subdirectory(&directory, name).await {
+            match self.make_implied(&directory, name).await {
                 Ok(made) => directory = made,
                 Err(error) => {
                     self.remove_new_directories(directory, walk).await;
@@ -209,15 +241,8 @@ impl Bucket {
         Ok(directory)
     }
 
-    async fn make_subdirectory(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
-        let made = parent.make_directory(&self.root, name, 0o777, self.user.caller()).await?;
-        // Another directory may have taken the name already.
-        made.require(&self.user, WRITE | SEARCH).await?;
-        Ok(made)
-    }
-
     /// Removes `deepest` and the directories above it that were made after `walk`, if they are empty.
-    async fn remove_new_directories(&self, deepest: Arc<Node>, walk: &Walk) {
+    pub(super) async fn remove_new_directories(&self, deepest: Arc<Node>, walk: &Walk) {
         for directory in deepest.ancestors() {
             if directory.ino() == walk.directory.ino()
                 || !directory.try_remove(&self.root).await.unwrap_or(false)

@@ -31,7 +31,9 @@ pub(super) async fn list_buckets(
     let mut buckets: Vec<dto::Bucket> = Vec::new();
     let mut continuation_token = None;
     for name in root.names(is_bucket_name).await? {
+        // XML cannot hold most control characters, and this listing has no other encoding.
         if !identity.may_use(&name)
+            || name.contains(char::is_control)
             || !name.starts_with(input.prefix.as_deref().unwrap_or_default())
             || Some(&name) <= input.continuation_token.as_ref()
         {

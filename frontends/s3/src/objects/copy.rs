@@ -8,6 +8,7 @@ use s3s::{S3Request, S3Response, dto};
 use super::{Context, Objects, check_version};
 use crate::{
     body::too_large,
+    bucket::Charge,
     checksum::{Algorithm, Digests, with_checksum},
     conditions::Conditions,
     error::{Code, Result, reply, retry},
@@ -70,10 +71,10 @@ pub(super) async fn copy_object(
         let inherited = source.content.checksum.as_ref().map(|checksum| checksum.algorithm);
         let mut digests = Digests::with_md5(Algorithm::of_request(&request.headers)?.or(inherited));
         let mut reader = read(&source, 0..source.size())?;
-        let mut file = bucket.new_file(&key, &conditions).await?;
+        let mut file = bucket.new_file(&key, &conditions, Charge::AsItGrows).await?;
         file.append(&mut reader, &mut digests).await?;
         let file = file.finish(headers, Content::from_digests(digests)).await?;
-        bucket.store(&key, &conditions, file.node).await?;
+        bucket.store(&key, &conditions, file.node, Charge::AsItGrows).await?;
         (file.content, file.mtime)
     };
     let result = dto::CopyObjectResult {

@@ -1,20 +1,31 @@
-//! GET and HEAD of an object.
+//! GET and HEAD of an object, and the requests for its attributes.
 
 use std::ops::Range;
 
 use http::{HeaderMap, HeaderValue};
 use s3s::{S3Error, S3Request, S3Response, dto};
 
-use super::{Context, Objects, check_version};
+use super::{Context, Objects, check_version, list::page_size};
 use crate::{
+    checksum::{Checksum, with_checksum},
     conditions::{Conditions, has_etag},
-    error::{Code, Error, Result, reply, retry},
+    error::{Code, Error, Result, no_such_key, reply, retry},
     headers::text,
     key::Key,
     object::Object,
     reader::Reader,
     upload::part_number,
 };
+
+/// A file that a mount has changed within this many seconds may still grow.
+const GROWING_SECONDS: i64 = 60;
+/// The most bytes of such a file that are read before the reply starts.
+const MAX_ADVANCE_BYTES: u64 = 1 << 30;
+
+/// A key that cannot be a path has no object.
+fn existing_key(key: &str) -> Result<Key> {
+    Key::parse(key).map_err(|_| no_such_key())
+}
 
 /// What a GET or a HEAD asks for.
 struct Selector<'a> {
@@ -105,14 +116,24 @@ pub(super) async fn get_object(
     check_version(input.version_id.as_deref())?;
     let selector = &Selector {
         bucket: &input.bucket,
-        key: Key::parse(&input.key)?,
+        key: existing_key(&input.key)?,
         headers: &request.headers,
         range: input.range,
         part: input.part_number,
     };
     let (selection, body) = retry(|| async move {
         let selection = selector.select(context).await?;
-        let body = Reader::new(&selection.object.node, selection.bytes.clone()).into_body().await?;
+        let Selection { object, bytes, .. } = &selection;
+        let mut reader = Reader::new(&object.node, bytes.clone());
+        let age =
+            context.world.clock.wall().seconds.saturating_sub(object.node.attributes.ctime.seconds);
+        if object.content.is_derived
+            && age <= GROWING_SECONDS
+            && bytes.end - bytes.start <= MAX_ADVANCE_BYTES
+        {
+            reader.read_in_advance().await?;
+        }
+        let body = reader.into_body().await?;
         Ok((selection, body))
     })
     .await?;
@@ -148,16 +169,85 @@ pub(super) async fn head_object(
     check_version(input.version_id.as_deref())?;
     let selector = Selector {
         bucket: &input.bucket,
-        key: Key::parse(&input.key)?,
+        key: existing_key(&input.key)?,
         headers: &request.headers,
         range: input.range,
         part: input.part_number,
     };
-    let Selection { object, content_range, headers, .. } =
+    let Selection { mut object, content_range, mut headers, .. } =
         retry(|| selector.select(&context)).await?;
+    if object.content.is_derived && object.size() < objects.options.hash_limit {
+        match Reader::new(&object.node, 0..object.size()).md5().await {
+            Ok(md5) => object.headers.add_md5(md5),
+            // A later request sees the next version.
+            Err(Error::Raced) => {}
+            Err(error) => return Err(error),
+        }
+        headers.extend(object.headers.to_reply());
+    }
     let last_modified = Some(object.last_modified());
     let output = dto::HeadObjectOutput { content_range, last_modified, ..Default::default() };
     Ok(S3Response::with_headers(output, headers))
+}
+
+pub(super) async fn get_object_attributes(
+    objects: &Objects,
+    request: S3Request<dto::GetObjectAttributesInput>,
+) -> Result<S3Response<dto::GetObjectAttributesOutput>> {
+    let input = &request.input;
+    let bucket = objects.reader(&request)?.bucket(&input.bucket).await?;
+    check_version(input.version_id.as_deref())?;
+    let key = existing_key(&input.key)?;
+    let object = retry(|| bucket.readable_object(&key)).await?;
+    Conditions::of_target(&request.headers).check(Some(&object))?;
+    let last_modified = Some(object.last_modified());
+    let mut output = dto::GetObjectAttributesOutput { last_modified, ..Default::default() };
+    for name in input.object_attributes.iter().flat_map(|list| list.as_str().split(',')) {
+        match name.trim() {
+            "ETag" => output.e_tag = Some(dto::ETag::Strong(object.content.etag.clone())),
+            "Checksum" => output.checksum = object.content.checksum.clone().map(describe_checksum),
+            "ObjectParts" => output.object_parts = describe_parts(&object, input)?,
+            "ObjectSize" => output.object_size = Some(object.size().cast_signed()),
+            "StorageClass" => {
+                output.storage_class =
+                    Some(dto::StorageClass::from_static(dto::StorageClass::STANDARD));
+            }
+            _ => {
+                let message =
+                    "The attributes are ETag, Checksum, ObjectParts, ObjectSize and StorageClass.";
+                return Err(reply(Code::InvalidArgument, message));
+            }
+        }
+    }
+    Ok(S3Response::new(output))
+}
+
+fn describe_checksum(checksum: Checksum) -> dto::Checksum {
+    let checksum_type = Some(dto::ChecksumType::from_static(checksum.kind()));
+    with_checksum!(dto::Checksum { checksum_type, ..Default::default() }, Some(checksum))
+}
+
+fn describe_parts(
+    object: &Object,
+    input: &dto::GetObjectAttributesInput,
+) -> Result<Option<dto::GetObjectAttributesParts>> {
+    let (max, after) = (page_size(input.max_parts)?, input.part_number_marker.unwrap_or(0).max(0));
+    let count = i32::try_from(object.content.part_count()).unwrap_or(i32::MAX);
+    let describe = |index: i32| {
+        let bytes = object.content.part_range(index.unsigned_abs())?;
+        let size = Some((bytes.end - bytes.start).cast_signed());
+        Some(dto::ObjectPart { part_number: Some(index + 1), size, ..Default::default() })
+    };
+    let parts: Vec<_> = (after..count).take(max).filter_map(describe).collect();
+    let last = parts.last().and_then(|part| part.part_number);
+    Ok((count > 0).then(|| dto::GetObjectAttributesParts {
+        total_parts_count: Some(count),
+        part_number_marker: Some(after),
+        next_part_number_marker: last,
+        max_parts: Some(max as i32),
+        is_truncated: Some(last.is_some_and(|last| last < count)),
+        parts: Some(parts),
+    }))
 }
 
 /// No object has tags. The AWS CLI asks for them before it copies a large object.
@@ -168,7 +258,7 @@ pub(super) async fn get_object_tagging(
     let input = &request.input;
     let bucket = objects.reader(&request)?.bucket(&input.bucket).await?;
     check_version(input.version_id.as_deref())?;
-    let key = Key::parse(&input.key)?;
+    let key = existing_key(&input.key)?;
     retry(|| bucket.readable_object(&key)).await?;
     Ok(S3Response::new(dto::GetObjectTaggingOutput { tag_set: Vec::new(), version_id: None }))
 }

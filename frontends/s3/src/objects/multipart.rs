@@ -1,10 +1,19 @@
 //! Starts, completes, aborts and lists multipart uploads. `put` and `copy` store their parts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use fs::permissions::SEARCH;
 use futures_util::FutureExt as _;
-use s3s::{S3Request, S3Response, dto};
+use s3s::{S3Error, S3Request, S3Response, dto};
+use tokio::sync::oneshot;
 
 use super::{
     Objects,
@@ -12,6 +21,7 @@ use super::{
     owner,
 };
 use crate::{
+    bucket::detach,
     checksum::{Algorithm, Checksum, kind_name, with_checksum},
     conditions::Conditions,
     error::{Code, Result, reply},
@@ -19,13 +29,18 @@ use crate::{
     key::Key,
     listing::Query,
     object::timestamp,
-    record::UploadRecord,
+    record::{Content, UploadRecord},
     upload::{Completion, Upload, UploadArea, WantedPart, part_number},
 };
 
-/// A completion that takes longer starts its reply, and sends spaces to keep the connection alive.
-/// An error then arrives in a reply with status 200.
+/// A completion that has passed its checks and takes longer starts its reply, and sends spaces to keep
+/// the connection alive.
 const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(5);
+
+/// Is in the extensions of such a reply, and is set if the completion then fails. Some clients take
+/// every complete reply with status 200 for a success.
+#[derive(Clone, Default)]
+pub(crate) struct LateFailure(pub(crate) Arc<AtomicBool>);
 
 fn checksum_algorithm(record: &UploadRecord) -> Option<dto::ChecksumAlgorithm> {
     record.algorithm.map(|algorithm| dto::ChecksumAlgorithm::from_static(algorithm.name()))
@@ -101,24 +116,40 @@ pub(super) async fn complete_multipart_upload(
         checksum: Checksum::from_headers(&request.headers),
         size: input.mpu_object_size,
     };
-    let mut work = complete(completion, input.bucket, input.key).boxed();
-    let deadline = objects.world.clock.now() + KEEP_ALIVE_AFTER;
-    let early = objects.world.until(deadline, &mut work).await;
-    Ok(S3Response::new(match early {
-        Ok(output) => output?,
-        Err(_) => dto::CompleteMultipartUploadOutput {
-            future: Some(async move { Ok(work.await?) }.boxed()),
-            ..Default::default()
-        },
-    }))
+    let (world, turn) = (objects.world.clone(), objects.completions.of(&completion.id));
+    let (is_repeated, (accept, accepted)) = (turn.try_lock().is_err(), oneshot::channel());
+    let mut work = Box::pin(async move {
+        let turn = turn.lock_owned().await;
+        let content = detach(&world, completion.run(accept).inspect(move |_| drop(turn))).await?;
+        Ok(describe(content, input.bucket, input.key))
+    });
+    let is_slow = async {
+        objects.world.clock.sleep(KEEP_ALIVE_AFTER).await;
+        if !is_repeated && accepted.await.is_err() {
+            pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        output = &mut work => return output.map(S3Response::new),
+        () = is_slow => {}
+    }
+    let failure = LateFailure::default();
+    let has_failed = Arc::clone(&failure.0);
+    let report = move |output: Result<_>| {
+        output.map_err(S3Error::from).inspect_err(|error| {
+            tracing::warn!(%error, "S3 upload has failed after its reply began");
+            has_failed.store(true, Ordering::SeqCst);
+        })
+    };
+    let future = Some(work.map(report).boxed());
+    let mut response =
+        S3Response::new(dto::CompleteMultipartUploadOutput { future, ..Default::default() });
+    response.extensions.insert(failure);
+    Ok(response)
 }
 
-async fn complete(
-    completion: Completion,
-    bucket: String,
-    key: String,
-) -> Result<dto::CompleteMultipartUploadOutput> {
-    let content = completion.run().await?;
+fn describe(content: Content, bucket: String, key: String) -> dto::CompleteMultipartUploadOutput {
     let kind = content.checksum.as_ref().map(Checksum::kind);
     let output = dto::CompleteMultipartUploadOutput {
         location: Some(format!("/{bucket}/{key}")),
@@ -128,7 +159,7 @@ async fn complete(
         checksum_type: kind.map(dto::ChecksumType::from_static),
         ..Default::default()
     };
-    Ok(with_checksum!(output, content.checksum))
+    with_checksum!(output, content.checksum)
 }
 
 pub(super) async fn abort_multipart_upload(

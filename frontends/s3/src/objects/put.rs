@@ -6,6 +6,7 @@ use s3s::{S3Request, S3Response, dto};
 use super::Objects;
 use crate::{
     body::{Body, Expected},
+    bucket::Charge,
     checksum::{Algorithm, Digests},
     conditions::Conditions,
     error::{Code, Result, reply},
@@ -63,12 +64,12 @@ async fn store_object(
         bucket.store_directory(&key, &conditions, &headers).await?;
         return Ok(content);
     }
-    let mut file = bucket.new_file(&key, &conditions).await?;
+    let mut file = bucket.new_file(&key, &conditions, Charge::AsItGrows).await?;
     file.append(body, &mut digests).await?;
     let content = Content::from_digests(digests);
     expected.verify(&content)?;
     let file = file.finish(headers, content).await?;
-    bucket.store(&key, &conditions, file.node).await?;
+    bucket.store(&key, &conditions, file.node, Charge::AsItGrows).await?;
     Ok(file.content)
 }
 

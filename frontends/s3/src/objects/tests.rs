@@ -4,6 +4,8 @@ mod access;
 mod failures;
 mod listing;
 mod multipart;
+mod rename;
+mod requests;
 mod single;
 
 use std::sync::Arc;
@@ -14,16 +16,15 @@ use fs::{Caller, Fs, InodeNo, Recovery, SetAttributes, mkfs, permissions::User};
 use futures_util::{StreamExt as _, stream};
 use http::HeaderMap;
 use lockservice::{Clerk, Locks as _, testing::LocalLocks};
-use s3s::{
-    Body, HttpResponse,
-    dto::StreamingBlob,
-    service::{S3Service, S3ServiceBuilder},
-};
+use s3s::{Body, HttpResponse, S3Request, dto::StreamingBlob};
 use tokio::sync::mpsc;
 use world::World;
 
 use super::{Objects, Options};
-use crate::{BucketNames, Identity};
+use crate::{
+    Identity,
+    requests::{Dispatcher, Hosts},
+};
 
 const ALICE: u32 = 1000;
 const BOB: u32 = 1001;
@@ -78,10 +79,9 @@ impl Volume {
     async fn gateway(&self) -> Gateway {
         let (fs, clerk) = start(&self.world, &self.disk, &self.locks).await;
         let objects = Objects::new(self.world.clone(), fs, Options::default());
-        let mut service = S3ServiceBuilder::new(objects.clone());
-        service.set_validation(BucketNames);
+        let service = Arc::new(Dispatcher::new(objects.clone(), Hosts::new(&[])));
         let identity = Some(Identity::new(user(ALICE), Vec::new(), false));
-        Gateway { service: service.build(), objects, clerk, identity }
+        Gateway { service, objects, clerk, identity }
     }
 
     async fn ino(&self, path: &str) -> InodeNo {
@@ -130,7 +130,7 @@ impl Volume {
 
 #[derive(Clone)]
 struct Gateway {
-    service: S3Service,
+    service: Arc<Dispatcher>,
     objects: Objects,
     clerk: Arc<Clerk>,
     identity: Option<Identity>,
@@ -153,7 +153,29 @@ impl Gateway {
         if let Some(identity) = &self.identity {
             request.extensions_mut().insert(identity.clone());
         }
-        self.service.call(request).await.unwrap()
+        let (http::request::Parts { method, uri, headers, extensions, .. }, input) =
+            request.into_parts();
+        let (credentials, region, service, trailing_headers) = Default::default();
+        let request = S3Request {
+            input,
+            method,
+            uri,
+            headers,
+            extensions,
+            credentials,
+            region,
+            service,
+            trailing_headers,
+        };
+        match self.service.call(request).await {
+            Ok(reply) => {
+                let mut response = HttpResponse::new(reply.output);
+                (*response.status_mut(), *response.headers_mut()) =
+                    (reply.status.unwrap(), reply.headers);
+                response
+            }
+            Err(error) => error.to_http_response().unwrap(),
+        }
     }
 
     async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl Into<Vec<u8>>) -> Reply {

@@ -6,10 +6,11 @@ use std::{
 };
 
 use async_trait::async_trait;
+use http::{Extensions, HeaderMap, Method, Uri};
 use s3s::{
-    S3Error, S3Result,
-    access::{S3Access, S3AccessContext},
+    Body, S3Error, S3Request, S3Response, S3Result,
     auth::{S3Auth, SecretKey},
+    route::S3Route,
     s3_error,
 };
 
@@ -17,6 +18,7 @@ use super::{
     keys::{Credential, Keys, MAX_AGE},
     slots::Admission,
 };
+use crate::requests::Dispatcher;
 
 /// How long a request with an unknown key waits for the list of keys. Its connection is pending,
 /// and so lasts only ten seconds.
@@ -25,17 +27,17 @@ const UNKNOWN_KEY_TIMEOUT: Duration = Duration::from_secs(5);
 /// What the server and the access check share about one request.
 pub(super) struct Exchange {
     admission: Arc<Admission>,
-    authenticated: OnceLock<(String, String)>,
+    key: OnceLock<String>,
 }
 
 impl Exchange {
     pub(super) const fn new(admission: Arc<Admission>) -> Self {
-        Self { admission, authenticated: OnceLock::new() }
+        Self { admission, key: OnceLock::new() }
     }
 
-    /// The ID of the key and the name of the operation, if the signature was valid.
-    pub(super) fn authenticated(&self) -> Option<(&str, &str)> {
-        self.authenticated.get().map(|(key, operation)| (key.as_str(), operation.as_str()))
+    /// The ID of the key, if the signature was valid.
+    pub(super) fn key(&self) -> Option<&str> {
+        self.key.get().map(String::as_str)
     }
 }
 
@@ -64,7 +66,7 @@ fn unknown_key() -> S3Error {
 
 #[async_trait]
 impl S3Auth for Authenticator {
-    /// May return the secret of a revoked key. [`S3Access::check`] refuses that.
+    /// May return the secret of a revoked key. The [`Gate`] refuses that.
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
         let credential = match self.keys.get(id) {
             Some(credential) => credential,
@@ -75,18 +77,33 @@ impl S3Auth for Authenticator {
     }
 }
 
+/// Receives each request whose signature `s3s` has verified.
+pub(super) struct Gate {
+    pub(super) authenticator: Authenticator,
+    pub(super) dispatcher: Dispatcher,
+}
+
 #[async_trait]
-impl S3Access for Authenticator {
-    async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let id = context.credentials().map(|credentials| credentials.access_key.clone());
-        let exchange = context.extensions_mut().remove::<Arc<Exchange>>();
+impl S3Route for Gate {
+    fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
+        true
+    }
+
+    async fn check_access(&self, request: &mut S3Request<Body>) -> S3Result<()> {
+        let id = request.credentials.as_ref().map(|credentials| credentials.access_key.clone());
+        let exchange = request.extensions.remove::<Arc<Exchange>>();
         let (id, exchange) = id.zip(exchange).ok_or_else(|| s3_error!(AccessDenied))?;
-        exchange.authenticated.get_or_init(|| (id.clone(), context.s3_op().name().to_owned()));
+        exchange.key.get_or_init(|| id.clone());
         if !exchange.admission.admit() {
             return Err(s3_error!(SlowDown, "The gateway has reached its limit on connections."));
         }
-        let credential = self.find(&id, MAX_AGE, self.outage_timeout).await?;
-        context.extensions_mut().insert(credential.identity);
+        let keys = &self.authenticator;
+        let credential = keys.find(&id, MAX_AGE, keys.outage_timeout).await?;
+        request.extensions.insert(credential.identity);
         Ok(())
+    }
+
+    async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        self.dispatcher.call(request).await
     }
 }

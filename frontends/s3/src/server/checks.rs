@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use http::{HeaderMap, HeaderName, Method, Uri, header};
 use percent_encoding::percent_decode_str;
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{S3Error, S3Result, region::Region, s3_error};
 
 const MAX_PRESIGNED_SECONDS: u32 = 7 * 24 * 3600;
 const VERSION_4: &str = "AWS4-HMAC-SHA256";
@@ -46,6 +46,14 @@ pub(super) fn check_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> 
     let Some(authorization) = authorization else {
         return Err(s3_error!(AccessDenied, "The request has no signature: use an access key."));
     };
+    // s3cmd signs for the region `US` until it learns the right one from this error.
+    let scope = authorization.split_once("Credential=").map_or("", |(_, rest)| rest);
+    if scope.split('/').nth(2).is_some_and(|it| !it.is_empty() && Region::new(it.into()).is_err()) {
+        return Err(s3_error!(
+            AuthorizationHeaderMalformed,
+            "The name of a region has only lowercase letters, digits and hyphens."
+        ));
+    }
     let signed = authorization.split_once("SignedHeaders=").map_or("", |(_, rest)| rest);
     check_signed(signed.split(',').next().unwrap_or_default(), headers)
 }

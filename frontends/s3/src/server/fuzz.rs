@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use world::fuzz::{Decoder, join, split};
 
 use super::{check_request, chunks::Chunks};
+use crate::requests::{Hosts, Plan, copy_source};
 
 /// A request's URI, and then the name and the value of each header.
 pub(crate) const REQUEST: Decoder = Decoder {
@@ -18,11 +19,16 @@ pub(crate) const REQUEST: Decoder = Decoder {
             let value = HeaderValue::from_bytes(value).ok()?;
             headers.try_append(HeaderName::from_bytes(name).ok()?, value).ok()?;
         }
-        check_request(&Method::POST, &uri, &headers).ok()
+        check_request(&Method::POST, &uri, &headers).ok()?;
+        Plan::new(&Hosts::new(&[]), &Method::PUT, &uri, &mut headers).ok()?;
+        headers.values().for_each(|value| drop(copy_source(value)));
+        Some(())
     },
     samples: || {
         vec![
-            join(["/b/k?X-Amz-Signature=0&X-Amz-Expires=9&X-Amz-SignedHeaders=host"]),
+            join([
+                "/b/k?X-Amz-Signature=0&X-Amz-Expires=9&X-Amz-SignedHeaders=host&x-amz-copy-source=a%2Fb",
+            ]),
             join(["/b", "authorization", "AWS4-HMAC-SHA256 SignedHeaders=host, Signature=0"]),
         ]
     },

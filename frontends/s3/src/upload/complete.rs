@@ -2,10 +2,11 @@
 
 use fs::permissions::READ;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::oneshot;
 
 use super::{Upload, no_such_upload};
 use crate::{
-    bucket::Bucket,
+    bucket::{Bucket, Charge},
     checksum::{Algorithm, Checksum, Digests, md5_hex},
     conditions::Conditions,
     error::{Code, Error, Result, reply, retry},
@@ -40,11 +41,11 @@ pub(crate) struct Completion {
 
 impl Completion {
     /// Succeeds also if this upload has already made the object, because the client may have missed
-    /// the first reply.
-    pub(crate) async fn run(self) -> Result<Content> {
+    /// the first reply. Signals `accept` when only the copy is left.
+    pub(crate) async fn run(self, accept: oneshot::Sender<()>) -> Result<Content> {
         let content = match self.earlier_result().await? {
             Some(content) => content,
-            None => match self.assemble().await {
+            None => match self.assemble(accept).await {
                 Ok(content) => content,
                 Err(error) => self.earlier_result().await?.ok_or(error)?,
             },
@@ -65,7 +66,7 @@ impl Completion {
         Ok(Some(object.content))
     }
 
-    async fn assemble(&self) -> Result<Content> {
+    async fn assemble(&self, accept: oneshot::Sender<()>) -> Result<Content> {
         let bucket = &self.bucket;
         let upload = Upload::open(bucket, &self.key, &self.id).await?;
         let parts = self.open_parts(&upload).await?;
@@ -76,7 +77,13 @@ impl Completion {
             (algorithm, _) => (algorithm, upload.record.is_composite),
         };
 
-        let mut file = bucket.new_file(&self.key, &self.conditions).await?;
+        if is_composite && let (Some(expected), Some(algorithm)) = (&self.checksum, algorithm) {
+            expected.verify(composite_checksum(algorithm, &parts).as_ref())?;
+        }
+        let charge = self.charge(&parts).await?;
+        let mut file = bucket.new_file(&self.key, &self.conditions, charge).await?;
+        file.check_space(sizes.iter().sum()).await?;
+        let _ = accept.send(());
         let mut digests = Digests::without_md5(algorithm.filter(|_| !is_composite));
         for part in &parts {
             file.append(&mut Reader::new(&part.node, 0..part.size()), &mut digests).await?;
@@ -89,15 +96,27 @@ impl Completion {
             etag: composite_etag(&parts),
             checksum,
             upload: Some(self.id.clone()),
-            parts: Vec::new(),
+            ..Content::default()
         };
         content.set_part_sizes(&sizes);
         let file = file.finish(upload.record.headers.clone(), content).await?;
         if !upload.directory.is_in_place().await? {
             return Err(no_such_upload());
         }
-        bucket.store(&self.key, &self.conditions, file.node).await?;
+        bucket.store(&self.key, &self.conditions, file.node, charge).await?;
         Ok(file.content)
+    }
+
+    /// The quota need not hold the object twice if deleting the parts frees as much in it.
+    async fn charge(&self, parts: &[Object]) -> Result<Charge> {
+        let (fs, names) = (&self.bucket.root.fs, self.key.directories());
+        let quota = fs.quota_root(self.bucket.walk(&names).await?.directory.ino()).await?;
+        for Object { node, .. } in parts {
+            if node.attributes.nlink != 1 || fs.quota_root(node.ino()).await? != quota {
+                return Ok(Charge::AsItGrows);
+            }
+        }
+        Ok(Charge::WhenNamed)
     }
 
     /// Open parts keep their data if they are replaced meanwhile.

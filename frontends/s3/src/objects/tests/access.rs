@@ -79,19 +79,27 @@ async fn modes_groups_and_acls_apply() {
 }
 
 #[tokio::test]
-async fn overwrite_does_not_give_the_rights_of_one_group_to_another() {
+async fn overwrite_changes_no_permission() {
     let (volume, s3) = Volume::new().await;
     let file = volume.write("/data/file", b"").await;
-    let change = fs::SetAttributes { mode: Some(0o664), gid: Some(77), ..Default::default() };
+    volume.chmod("/data", 0o777).await;
+    let change = fs::SetAttributes { mode: Some(0o646), gid: Some(77), ..Default::default() };
     volume.mount.setattr(file, change).await.unwrap();
-    let member = fs::permissions::User { groups: vec![77], ..user(ALICE) };
-    for (user, gid, mode) in
-        [(user(0), 77, 0o664), (member, 77, 0o664), (user(ALICE), ALICE, 0o644)]
-    {
-        s3.with_key(user, &[], false).put("/data/file", "new").await.ok();
+    for uid in [0, ALICE, BOB] {
+        s3.with_key(user(uid), &[], false).put("/data/file", "new").await.ok();
         let now = fs::path::stat(&volume.mount, "/data/file").await.unwrap();
-        assert_eq!((now.uid, now.gid, now.mode), (ALICE, gid, mode));
+        assert_eq!((now.uid, now.gid, now.mode), (ALICE, 77, 0o646));
     }
+}
+
+#[tokio::test]
+async fn anyone_may_put_a_directory_that_exists() {
+    let (volume, alice) = Volume::new().await;
+    let (bob, home) = (alice.with_key(user(BOB), &[], false), volume.mkdir("/data/home").await);
+    bob.put("/data/home/", "").await.ok();
+    assert!(volume.mount.listxattr(home).await.unwrap().is_empty());
+    bob.send("PUT /data/home/", &[("x-amz-meta-a", "b")], "").await.fails(403, "AccessDenied");
+    bob.put("/data/home/new/", "").await.fails(403, "AccessDenied");
 }
 
 #[tokio::test]
@@ -106,7 +114,8 @@ async fn no_key_and_no_link_leaves_the_bucket() {
     }
     let invalid = ["../other/secret", "%2E%2E%2Fother/secret", "a//b", "/a", "./a", "a%00"];
     for key in invalid.into_iter().chain([".snapshots/a", "a/.plumeria-uploads/b"]) {
-        for method in ["GET", "PUT", "DELETE"] {
+        s3.get(&format!("/data/{key}")).await.fails(404, "NoSuchKey");
+        for method in ["PUT", "DELETE"] {
             s3.send(&format!("{method} /data/{key}"), &[], "").await.fails(400, "InvalidArgument");
         }
     }

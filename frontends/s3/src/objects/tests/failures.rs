@@ -4,6 +4,7 @@ use blockstore::{Fence, testing::MemoryDisk};
 use lockservice::{Holder as _, Locks as _};
 
 use super::{Gateway, MIB, Volume, pattern, start};
+use crate::error::Error;
 
 /// Ends the gateway's session as the expiry of its lease does.
 fn expire(volume: &Volume, s3: &Gateway) {
@@ -56,4 +57,12 @@ async fn full_disk_keeps_the_old_object() {
     s3.put("/data/x", "old").await.ok();
     s3.put("/data/x", vec![1; 32 * MIB]).await.fails(507, "InsufficientStorage");
     assert_eq!(volume.read("/data/x").await, b"old");
+}
+
+#[test]
+fn damage_is_no_reason_to_try_again() {
+    let status =
+        |error| s3s::S3Error::from(Error::Fs(fs::Error::Disk(error))).status_code().unwrap();
+    assert_eq!(status(blockstore::Error::Damaged { offset: 0 }), 500);
+    assert_eq!(status(blockstore::Error::Unreachable), 503);
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{FutureExt as _, future::join};
 use world::Wall;
 
 use super::{BOB, Gateway, MIB, Reply, Volume, pattern, user};
@@ -60,6 +61,11 @@ async fn any_gateway_continues_an_upload() {
     assert_eq!(volume.names("/data").await, ["a"]);
     let part = first.get("/data/a/x?partNumber=2").await.ok();
     assert_eq!((part.text().as_str(), part.header("x-amz-meta-a")), ("hello", "b"));
+    let wanted = [("x-amz-object-attributes", "Checksum,ObjectParts"), ("x-amz-max-parts", "1")];
+    let attributes = first.send("GET /data/a/x?attributes", &wanted, "").await.ok();
+    let values = ["ChecksumCRC32", "PartsCount", "Size", "IsTruncated", "ETag"]
+        .map(|it| attributes.all(it).concat());
+    assert_eq!(values, ["pBevYQ==-2", "2", "5242880", "true", ""]);
     first.put(&format!("{upload}&partNumber=1"), "").await.fails(404, "NoSuchUpload");
 }
 
@@ -100,4 +106,61 @@ async fn parts_count_against_the_quota_until_they_expire() {
     assert_eq!(volume.names("/data").await, ["team"]);
     assert!(volume.names("/data/team").await.is_empty());
     s3.put("/data/team/y", pattern(MIB)).await.ok();
+}
+
+#[tokio::test]
+async fn object_that_fits_its_quota_is_completed() {
+    let (volume, s3) = Volume::new().await;
+    volume.set_quota("/data/team", 6 * MIB).await;
+    let upload = begin(&s3, "team/x", &[]).await;
+    let head = put_part(&s3, &upload, 1, pattern(5 * MIB)).await;
+    let tail = put_part(&s3, &upload, 2, pattern(MIB)).await;
+    let parts = [&head, &tail];
+    let done = join(complete(&s3, &upload, &[], &parts), complete(&s3, &upload, &[], &parts)).await;
+    assert_eq!(done.0.ok().all("ETag"), done.1.ok().all("ETag"));
+    assert!(volume.read("/data/team/x").await == [pattern(5 * MIB), pattern(MIB)].concat());
+    s3.put("/data/team/y", "1").await.fails(403, "QuotaExceeded");
+    s3.delete("/data/team/x").await.ok();
+
+    // A part with a second name frees nothing, so its copy needs space.
+    let upload = begin(&s3, "team/z", &[]).await;
+    put_part(&s3, &upload, 1, pattern(4 * MIB)).await;
+    let path = format!("/data/team/.plumeria-uploads/{}/00001", upload.split('=').nth(1).unwrap());
+    volume
+        .mount
+        .link(volume.ino(&path).await, volume.ino("/data/team").await, b"kept")
+        .await
+        .unwrap();
+    let part = (1, s3.get(&upload).await.all("ETag").remove(0));
+    complete(&s3, &upload, &[], &[&part]).await.fails(403, "QuotaExceeded");
+}
+
+#[tokio::test]
+async fn failure_after_status_200_breaks_the_reply() {
+    let (_volume, s3) = Volume::new().await;
+    let upload = begin(&s3, "x", &[]).await;
+    let (_, etag) = put_part(&s3, &upload, 1, b"hello".into()).await;
+    for (number, is_whole) in [(2, false), (1, true)] {
+        let running =
+            s3.objects.completions.of(upload.split('=').nth(1).unwrap()).lock_owned().await;
+        let part = format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
+        let body = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
+        let started = s3.call(&format!("POST {upload}"), &[], body.into()).await;
+        drop(running);
+        let reply = Reply::of(started).await;
+        assert_eq!(
+            (reply.status, reply.is_whole, reply.all("ETag").len()),
+            (200, is_whole, is_whole.into())
+        );
+    }
+}
+
+#[tokio::test]
+async fn completion_outlives_its_request() {
+    let (volume, s3) = Volume::new().await;
+    let upload = begin(&s3, "x", &[]).await;
+    let part = put_part(&s3, &upload, 1, b"hello".into()).await;
+    assert!(complete(&s3, &upload, &[], &[&part]).now_or_never().is_none());
+    drop(s3.objects.completions.of(upload.split('=').nth(1).unwrap()).lock().await);
+    assert_eq!(volume.read("/data/x").await, b"hello");
 }

@@ -163,13 +163,45 @@ async fn get_never_mixes_two_versions() {
     for restores_mtime in [false, true] {
         let started = s3.call("GET /data/x", &[], Body::empty()).await;
         let mtime = Some(SetTime::At(volume.mount.getattr(ino).await.unwrap().attributes.mtime));
-        volume.mount.write(ino, MIB as u64, Bytes::from("new")).await.unwrap();
+        volume.mount.write(ino, MIB as u64, Bytes::from(restores_mtime.to_string())).await.unwrap();
         if restores_mtime {
             volume.mount.setattr(ino, SetAttributes { mtime, ..Default::default() }).await.unwrap();
         }
         let got = Reply::of(started).await;
         assert!(!got.is_whole && got.body.len() == MIB);
     }
+}
+
+#[tokio::test]
+async fn get_survives_appends_but_no_rewrite_that_also_grows() {
+    let (volume, s3) = Volume::new().await;
+    let ino = volume.write("/data/log", &pattern(3 * MIB)).await;
+    let started = s3.call("GET /data/log", &[], Body::empty()).await;
+    volume.mount.append(ino, Bytes::from("more")).await.unwrap();
+    volume.chmod("/data/log", 0o600).await;
+    assert!(Reply::of(started).await.ok().body == pattern(3 * MIB));
+
+    let started = s3.call("GET /data/log", &[], Body::empty()).await;
+    volume.mount.write(ino, 3 * MIB as u64 - 1, Bytes::from("longer than before")).await.unwrap();
+    assert!(!Reply::of(started).await.is_whole);
+}
+
+#[tokio::test]
+async fn sync_tools_notice_a_change_through_a_mount() {
+    let (volume, s3) = Volume::new().await;
+    let ino = volume.write("/data/x", b"hello").await;
+    let head = s3.send("HEAD /data/x", &[], "").await.ok();
+    assert_eq!(head.header("x-amz-meta-md5chksum"), "XUFAKrxLKna5cZ2REBfFkg==");
+    assert_eq!(
+        head.header("x-amz-meta-s3cmd-attrs"),
+        format!("md5:{}", HELLO_ETAG.trim_matches('"'))
+    );
+
+    let mtime = Some(SetTime::At(world::Wall { seconds: 1, nanos: 0 }));
+    volume.mount.setattr(ino, SetAttributes { mtime, ..Default::default() }).await.unwrap();
+    s3.send("GET /data/x", &[("if-modified-since", "Sat, 29 Oct 1994 19:43:31 GMT")], "")
+        .await
+        .ok();
 }
 
 #[tokio::test]
@@ -190,14 +222,15 @@ async fn delete_removes_only_implied_directories() {
         (reply.all("Deleted").len(), reply.all("Code")),
         (5, vec!["InvalidArgument".into()])
     );
-    assert_eq!(s3.keys().await, ["marked/", "private/", "quota/"]);
+    assert_eq!(s3.keys().await, ["by-mount/a/", "marked/", "private/", "quota/"]);
     s3.delete("/data").await.fails(409, "BucketNotEmpty");
 
     s3.put("/data/marked/x", "x").await.ok();
     s3.send("DELETE /data/marked/x", &[("if-match", "other")], "")
         .await
         .fails(412, "PreconditionFailed");
-    for key in ["marked/", "marked/x", "private/", "quota/", "missing"] {
+    for key in ["by-mount/a/", "by-mount/", "marked/", "marked/x", "private/", "quota/", "missing"]
+    {
         s3.delete(&format!("/data/{key}")).await.ok();
     }
     s3.delete("/data").await.ok();

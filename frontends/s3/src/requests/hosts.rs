@@ -6,20 +6,21 @@ use s3s::{
 };
 
 /// The gateway's domains. Under any other name, a request has its bucket in the path.
-pub(super) struct Hosts {
+#[derive(Clone)]
+pub(crate) struct Hosts {
     /// In lower case, the longest first.
     domains: Vec<String>,
 }
 
 impl Hosts {
-    pub(super) fn new(domains: &[String]) -> Self {
+    pub(crate) fn new(domains: &[String]) -> Self {
         let all = domains.iter().map(String::as_str).chain(["localhost"]);
         let mut domains: Vec<String> = all.map(normalize).collect();
         domains.sort_by_key(|domain| std::cmp::Reverse(domain.len()));
         Self { domains }
     }
 
-    fn bucket(&self, host: &str) -> Option<String> {
+    pub(super) fn bucket(&self, host: &str) -> Option<String> {
         let name = normalize(host.rsplit_once(':').map_or(host, |(name, _port)| name));
         let prefixes = self.domains.iter().filter_map(|domain| name.strip_suffix(domain.as_str()));
         let mut labels = prefixes.filter(|prefix| prefix.is_empty() || prefix.ends_with('.'));

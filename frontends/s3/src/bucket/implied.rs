@@ -1,0 +1,79 @@
+//! The directories that exist only because keys imply them. A gateway labels those that it makes, and
+//! removes no others: the next PUT would bring one back with other permissions.
+
+use std::sync::Arc;
+
+use fs::{
+    Attributes,
+    internal::FileError,
+    permissions::{ACCESS_ACL, DEFAULT_ACL, SEARCH, WRITE},
+};
+
+use super::Bucket;
+use crate::{
+    error::{Error, Result},
+    node::{Node, is_same_version, raced_unless},
+};
+
+const LABEL: &[u8] = b"user.plumeria.s3.implied";
+
+/// The label fits no copy of the directory, and no longer fits after a `chmod` or a `chown`.
+fn label_of(directory: &Attributes) -> Vec<u8> {
+    let Attributes { ino, generation, uid, gid, mode, .. } = directory;
+    format!("{} {generation} {uid} {gid} {mode:o}", ino.0).into_bytes()
+}
+
+impl Bucket {
+    pub(super) async fn make_implied(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
+        let (top, caller) = (self.root.ino(), self.user.caller());
+        let make = parent.make_labeled_directory(top, name.as_bytes(), caller, LABEL, label_of);
+        raced_unless(make.await?)?;
+        let made = parent.subdirectory(name).await?.ok_or(Error::Raced)?;
+        // Another directory may have taken the name already.
+        made.require(&self.user, WRITE | SEARCH).await?;
+        Ok(made)
+    }
+
+    /// Removes `deepest` and the directories above it, for as long as they are empty and implied.
+    pub(super) async fn remove_implied(&self, deepest: Arc<Node>) -> Result<()> {
+        for directory in deepest.ancestors().take_while(|it| it.ino() != self.root.ino()) {
+            match self.remove_if_implied(&directory).await {
+                Ok(true) => {}
+                // The directory is in use again, or immutable.
+                Ok(false)
+                | Err(Error::Raced | Error::Fs(fs::Error::NotEmpty | fs::Error::NotPermitted)) => {
+                    break;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_if_implied(&self, directory: &Node) -> Result<bool> {
+        let seen = directory.current_attributes().await?;
+        if !directory.is_empty().await? || !is_unchanged(directory, &seen).await? {
+            return Ok(false);
+        }
+        match directory.require_removal(&self.user).await {
+            Err(FileError::Denied | FileError::NotOwner) => return Ok(false),
+            checked => checked?,
+        }
+        directory.remove_if(&self.root, |now| is_same_version(&seen, now)).await.map(|()| true)
+    }
+}
+
+/// Whether a gateway has made `directory`, and it has no setting that it did not start with.
+async fn is_unchanged(directory: &Node, own: &Attributes) -> Result<bool> {
+    let Some(parent) = &directory.parent else { return Ok(false) };
+    if directory.xattr(LABEL).await?.is_none_or(|label| label != label_of(own)) {
+        return Ok(false);
+    }
+    let (fs, inherited) = (&directory.fs, parent.xattr(DEFAULT_ACL).await?);
+    let access = directory.xattr(ACCESS_ACL).await?;
+    let is_initial = |name: &Vec<u8>| [LABEL, ACCESS_ACL, DEFAULT_ACL].contains(&name.as_slice());
+    Ok((access.is_none() || access == inherited)
+        && directory.xattr(DEFAULT_ACL).await? == inherited
+        && fs.listxattr(own.ino).await?.iter().all(is_initial)
+        && fs.quota_root(own.ino).await? != Some(own.ino))
+}

@@ -1,0 +1,22 @@
+//! Makes a repeated completion wait for the one that this gateway is still running.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use tokio::sync::Mutex;
+
+#[derive(Default)]
+pub(crate) struct Turns(parking_lot::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
+
+impl Turns {
+    /// The mutex that a completion of the upload `id` holds.
+    pub(crate) fn of(&self, id: &str) -> Arc<Mutex<()>> {
+        let mut turns = self.0.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(id).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(id.to_owned(), Arc::downgrade(&turn));
+        turn
+    }
+}
