@@ -312,7 +312,12 @@ spec:
             - /identity/node
             - --driver-name=plumeria.csi
             - --socket=/csi/csi.sock
-            - --http=0.0.0.0:7390
+            - --http=[$(POD_IP)]:7390
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
           livenessProbe:
             httpGet:
               path: /livez
@@ -346,6 +351,7 @@ spec:
           args:
             - --csi-address=/csi/csi.sock
             - --timeout=2m
+            - --extra-create-metadata
           resources:
             requests:
               cpu: 10m
@@ -424,6 +430,6 @@ metadata:
 spec:
   attachRequired: false
   podInfoOnMount: false
-  # Otherwise the kubelet changes the group of every file whenever a pod with an fsGroup starts.
+  # The driver applies a pod's fsGroup itself, without a walk through all files.
   fsGroupPolicy: None
   volumeLifecycleModes: [Persistent]

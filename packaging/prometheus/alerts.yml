@@ -122,6 +122,13 @@ groups:
         annotations:
           summary: "A mount's calls make no progress"
           description: "`plumeria health` names the mount, and what it waits for."
+      - alert: PlumeriaVolumeAbnormal
+        expr: plumeria_health_problems{code="volume_abnormal"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Kubernetes pods have abnormal volumes"
+          description: "`plumeria health` names the node, and the log of its driver the pods."
       - alert: PlumeriaServerRolledBack
         expr: plumeria_health_problems{code="server_rolled_back"} > 0
         for: 2m

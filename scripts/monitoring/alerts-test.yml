@@ -602,3 +602,15 @@ tests:
             exp_annotations:
               summary: "A mount's calls make no progress"
               description: "`plumeria health` names the mount, and what it waits for."
+  - interval: 1m
+    input_series:
+      - {series: 'plumeria_health_problems{code="volume_abnormal"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: PlumeriaVolumeAbnormal}
+      - eval_time: 90m
+        alertname: PlumeriaVolumeAbnormal
+        exp_alerts:
+          - exp_labels: {"code": "volume_abnormal", "severity": "warning"}
+            exp_annotations:
+              summary: "Kubernetes pods have abnormal volumes"
+              description: "`plumeria health` names the node, and the log of its driver the pods."

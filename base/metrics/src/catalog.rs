@@ -123,6 +123,10 @@ define! {
     S3_CERTIFICATE_EXPIRY: Gauge "plumeria_s3_certificate_expiry_timestamp_seconds"
         "When the certificate expires that S3 clients see.";
 
+    // CSI drivers
+    CSI_ABNORMAL_VOLUMES: Gauge "plumeria_csi_abnormal_volumes"
+        "Published volumes of the node whose condition is abnormal.";
+
     // Workers
     WORKER_SLOTS: Gauge "plumeria_worker_slots"
         "The number of tasks that the worker runs at once.";

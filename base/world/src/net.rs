@@ -99,7 +99,9 @@ impl FromStr for Address {
             }
             return Ok(Self::Unix(PathBuf::from(path)));
         }
-        if let Ok(socket) = text.parse() {
+        // A template such as `[$(POD_IP)]:80` must fit both kinds of address.
+        let bracketed = || text.strip_prefix('[')?.replacen(']', "", 1).parse().ok();
+        if let Some(socket) = text.parse().ok().or_else(bracketed) {
             return Ok(Self::Tcp(socket));
         }
         let named = text.rsplit_once(':').and_then(|(host, port)| {

@@ -10,6 +10,7 @@ Mount options (-o):
   volume=NAME            mount this volume instead of main
   subdir=PATH            mount this directory of the volume instead of its root
   sync                   every change is on stable storage when its call returns
+  cache=SIZE             the size of the cache, such as 2GiB (default: the configuration's, or 512MiB)
   outage_timeout=D       calls wait this long while the cluster is unreachable (default 15m)
   hard, soft             calls wait without a limit, or fail as soon as the lease ends
   nosuid, nodev, noexec  as in mount(8); `user` implies all three

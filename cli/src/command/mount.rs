@@ -50,7 +50,8 @@ pub(crate) async fn run(
     let file =
         file.canonicalize().or_fail(Kind::Usage, || format!("cannot find {}", file.display()))?;
     let volume = mount.volume.as_ref().or(options.volume.as_ref()).or(volume.as_ref());
-    let client = Client::find(&file)?.on_volume(volume.map(String::as_str));
+    let mut client = Client::find(&file)?.on_volume(volume.map(String::as_str));
+    client.cache.mib = options.cache_mib.unwrap_or(client.cache.mib);
     let mountpoint = check_mountpoint(mount, &options, &file)?;
     let mut plan = Plan::new(options, client.source(&file), client, mountpoint);
     plan.take_over = mount.take_over;

@@ -4,4 +4,5 @@ mod claims;
 mod crashes;
 mod driver;
 mod hostile;
+pub(crate) mod operation;
 mod registration;

@@ -121,7 +121,11 @@ pub(crate) fn codes<S>(rows: &[Row<S>]) -> Vec<&'static str> {
 
 #[test]
 fn every_problem_has_a_row() {
-    let tables = [crate::members::remedies::codes(), crate::nodes::remedies::codes()];
+    let tables = [
+        crate::members::remedies::codes(),
+        crate::nodes::remedies::codes(),
+        crate::csi::operation::codes(),
+    ];
     let mut tested: BTreeSet<&str> = tables.concat().into_iter().collect();
     // These rows need network namespaces and loop disks.
     let half_failures = include_str!("../../../scripts/half-failures/faults.py");

@@ -159,6 +159,13 @@ pub enum Finding {
         /// What it waits for.
         cause: String,
     },
+    /// Pods have volumes that do not work, or have lost changes.
+    AbnormalVolumes {
+        /// The CSI driver that reports them, and where it runs.
+        driver: String,
+        /// How many there are.
+        count: u64,
+    },
     /// The disk of a running server has a fault.
     Disk {
         /// The server's role.

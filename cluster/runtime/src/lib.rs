@@ -21,6 +21,7 @@ pub mod log_file;
 pub mod membership;
 pub mod mount_state;
 pub mod parent;
+mod presence;
 pub mod reporting;
 pub mod session;
 pub mod signals;
@@ -29,5 +30,6 @@ mod volume_path;
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::presence::Presence;
     pub use crate::volume_path::{VolumePath, canonicalize, shows_whole_volume};
 }

@@ -10,6 +10,8 @@ pub(crate) struct Access {
     pub(crate) options: MountOptions,
     /// Only one target may have the claim (`ReadWriteOncePod`).
     pub(crate) is_exclusive: bool,
+    /// The pod's `fsGroup`.
+    pub(crate) group: Option<u32>,
 }
 
 impl Access {
@@ -25,7 +27,16 @@ impl Access {
         let mut options = MountOptions::parse(&mount.mount_flags)?;
         options.flags.read_only |=
             matches!(mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly);
-        Ok(Self { options, is_exclusive: mode == Mode::SingleNodeSingleWriter })
+        let group = Some(&mount.volume_mount_group).filter(|group| !group.is_empty());
+        let group = group
+            .map(|it| {
+                it.parse()
+                    .ok()
+                    .filter(|id| *id != u32::MAX)
+                    .ok_or("the mount group must be a numeric ID")
+            })
+            .transpose()?;
+        Ok(Self { options, is_exclusive: mode == Mode::SingleNodeSingleWriter, group })
     }
 }
 

@@ -3,9 +3,7 @@
 
 mod capacity;
 mod claims;
-mod directory;
 pub(crate) mod parameters;
-mod purge;
 mod sessions;
 
 use std::{
@@ -65,6 +63,7 @@ pub async fn run(
         pending: Pending::default(),
         is_stopping: Arc::default(),
         reply_timeout: driver.timeout.saturating_add(REPLY_MARGIN),
+        check_mount_options: driver.check_mount_options,
     });
     let routes = vec![
         Route::new(IdentityServer::new(driver.clone())),
@@ -84,6 +83,7 @@ struct Service {
     pending: Pending,
     is_stopping: Arc<AtomicBool>,
     reply_timeout: Duration,
+    check_mount_options: fn(&[String]) -> Outcome,
 }
 
 impl Service {
@@ -128,6 +128,16 @@ impl Service {
         }
     }
 
+    /// Why one of `capabilities` is not supported.
+    fn find_unsupported(&self, capabilities: &[VolumeCapability]) -> Option<String> {
+        capabilities.iter().find_map(|capability| match Access::of(capability) {
+            Ok(access) => {
+                (self.check_mount_options)(&access.options.shared).err().map(|it| format!("{it:#}"))
+            }
+            Err(reason) => Some(reason),
+        })
+    }
+
     /// Interrupts the deletions, and waits until the sessions are closed. Mounts would otherwise wait
     /// for their leases.
     async fn stop(&self, timeout: Duration) {
@@ -146,11 +156,6 @@ fn require_capabilities(capabilities: &[VolumeCapability]) -> Result<(), Status>
     Ok(())
 }
 
-/// Why one of `capabilities` is not supported.
-fn find_unsupported(capabilities: &[VolumeCapability]) -> Option<String> {
-    capabilities.iter().find_map(|capability| Access::of(capability).err())
-}
-
 #[async_trait]
 impl Controller for Service {
     async fn controller_get_capabilities(
@@ -167,7 +172,7 @@ impl Controller for Service {
         let request = request.into_inner();
         require("name", &request.name)?;
         require_capabilities(&request.volume_capabilities)?;
-        if let Some(reason) = find_unsupported(&request.volume_capabilities) {
+        if let Some(reason) = self.find_unsupported(&request.volume_capabilities) {
             return Err(Status::invalid_argument(reason));
         }
         if request.volume_content_source.is_some() || !request.mutable_parameters.is_empty() {
@@ -176,11 +181,12 @@ impl Controller for Service {
             ));
         }
         let capacity = Capacity::new(request.capacity_range.unwrap_or_default())?;
-        let Parameters { handle, settings } = Parameters::parse(&request.name, &request.parameters)
-            .map_err(Status::invalid_argument)?;
+        let Parameters { handle, settings, origin } =
+            Parameters::parse(&request.name, &request.parameters)
+                .map_err(Status::invalid_argument)?;
         let (volume_id, volume) = (handle.to_string(), handle.volume.clone());
         let create = move |fs: Arc<Fs>, handle: Handle| async move {
-            claims::create(&fs, &handle, settings, capacity).await
+            claims::create(&fs, &handle, settings, capacity, origin.as_deref()).await
         };
         let bytes = self.execute(handle, self.reply_timeout, create).await?.ok_or_else(|| {
             Status::invalid_argument(format!(
@@ -237,7 +243,7 @@ impl Controller for Service {
         let check =
             |fs: Arc<Fs>, handle: Handle| async move { claims::check_exists(&fs, &handle).await };
         self.execute(handle, self.reply_timeout, check).await?.ok_or(missing)?;
-        Ok(Response::new(match find_unsupported(&volume_capabilities) {
+        Ok(Response::new(match self.find_unsupported(&volume_capabilities) {
             Some(message) => ValidateResponse { confirmed: None, message },
             None => ValidateResponse {
                 confirmed: Some(Confirmed { volume_capabilities }),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use world::fuzz::Decoder;
 
 use crate::{
-    controller::parameters::Parameters, grpc::authority, handle::Handle,
+    controller::parameters::Parameters, grpc::authority, handle::Handle, marker::Settings,
     mount_options::MountOptions,
 };
 
@@ -23,6 +23,11 @@ pub const DECODERS: &[Decoder] = &[
             MountOptions::parse(&[str::from_utf8(input).ok()?.to_owned()]).ok().map(drop)
         },
         samples: || vec![b"ro,noexec,follow=5s,hard".into()],
+    },
+    Decoder {
+        name: "claim marker",
+        decode: |input| Settings::parse(input).map(drop),
+        samples: || vec![b"mode=777,uid=0,gid=0,inodes=5".into()],
     },
     Decoder {
         name: "header block",

@@ -49,7 +49,7 @@ impl Route {
 
 /// A running server. Dropping it removes the socket.
 pub(crate) struct Server {
-    socket: PathBuf,
+    pub(crate) socket: PathBuf,
     task: Task,
 }
 

@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use async_trait::async_trait;
+use client::failure::Outcome;
 use tonic::{Request, Response, Status};
 
 use crate::proto::{
@@ -27,12 +28,15 @@ pub struct Driver {
     pub socket: PathBuf,
     /// The limit for each wait for the cluster or for a mount.
     pub timeout: Duration,
+    /// Checks the values of options for `plumeria mount`. No part of the API.
+    #[doc(hidden)]
+    pub check_mount_options: fn(&[String]) -> Outcome,
 }
 
 impl Driver {
     /// The driver `name`, which serves on `socket`.
     pub const fn new(name: String, socket: PathBuf, timeout: Duration) -> Self {
-        Self { name, socket, timeout }
+        Self { name, socket, timeout, check_mount_options: |_| Ok(()) }
     }
 }
 

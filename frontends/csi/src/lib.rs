@@ -12,6 +12,7 @@ pub mod fuzz;
 mod grpc;
 mod handle;
 mod identity;
+mod marker;
 mod mount_options;
 pub mod node;
 mod pending;

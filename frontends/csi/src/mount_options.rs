@@ -32,7 +32,8 @@ impl MountOptions {
                 "nosuid" | "suid" => flags.no_suid = option == "nosuid",
                 "nodev" | "dev" => flags.no_dev = option == "nodev",
                 "noexec" | "exec" => flags.no_exec = option == "noexec",
-                "" | "defaults" | "relatime" | "nodiratime" | "lazytime" | "_netdev" => {}
+                "" | "defaults" | "relatime" | "nodiratime" | "lazytime" | "_netdev"
+                | "allow_other" => {}
                 _ => {
                     let unsupported = || format!("a claim cannot have the mount option {option:?}");
                     shared.insert(setting_of(option).ok_or_else(unsupported)?, option);
@@ -55,7 +56,9 @@ fn setting_of(option: &str) -> Option<&str> {
         ("noatime" | "atime", false) => Some("atime"),
         ("hard" | "soft", false) => Some("outage_timeout"),
         ("follow", _) => Some("follow"),
-        (name @ ("snapshot" | "keep_deleted" | "outage_timeout" | "log_slow"), true) => Some(name),
+        (name @ ("snapshot" | "keep_deleted" | "outage_timeout" | "log_slow" | "cache"), true) => {
+            Some(name)
+        }
         _ => None,
     }
 }

@@ -4,6 +4,8 @@
 //! them through its state directory, and replaces them with its own program.
 
 mod bind;
+mod claim;
+mod conditions;
 mod daemon;
 mod mounts;
 mod records;
@@ -15,13 +17,14 @@ use std::{
     io,
     path::{Path, PathBuf},
     process::Command,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use client::{
     config::Client,
-    failure::{Kind, OrFail as _, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
 };
 use runtime::signals::Shutdown;
 use tokio::sync::mpsc;
@@ -51,6 +54,9 @@ use crate::{
 const GET_VOLUME_STATS: i32 = 2;
 const VOLUME_CONDITION: i32 = 4;
 const SINGLE_NODE_MULTI_WRITER: i32 = 5;
+const VOLUME_MOUNT_GROUP: i32 = 6;
+
+const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of the node service.
 #[non_exhaustive]
@@ -69,6 +75,9 @@ pub struct Settings {
     pub daemon_cgroup: Option<PathBuf>,
     /// Options for every shared mount. Those of a claim override them.
     pub mount_options: Vec<String>,
+    /// The service keeps the number of its abnormal volumes here. No part of the API.
+    #[doc(hidden)]
+    pub abnormal_volumes: Arc<AtomicU64>,
 }
 
 impl Settings {
@@ -87,6 +96,7 @@ impl Settings {
             registration_dir: None,
             daemon_cgroup: None,
             mount_options: Vec::new(),
+            abnormal_volumes: Arc::default(),
         }
     }
 }
@@ -115,23 +125,37 @@ pub async fn run(
     };
     let routes =
         vec![Route::new(IdentityServer::new(driver.clone())), Route::new(NodeServer::new(service))];
-    let _server = Server::start(world, &driver.socket, routes).await?;
+    let server = Server::start(world, &driver.socket, routes).await?;
     let (refuse, mut refusals) = mpsc::channel(1);
-    let _registration = match &settings.registration_dir {
+    let registration = match &settings.registration_dir {
         Some(directory) => Some(registration::serve(world, &driver, directory, refuse).await?),
         None => None,
     };
     let repair = async {
-        let mut repairs = Repairs::new(world, mounts);
+        let mut repairs = Repairs::new(world, Arc::clone(&mounts));
         repairs.run_round().await;
         on_ready();
-        repairs.keep_running().await;
+        let conditions = conditions::keep_counting(world, &mounts, &settings.abnormal_volumes);
+        tokio::join!(repairs.keep_running(), conditions);
     };
     tokio::select! {
         biased;
         () = shutdown.requested() => Ok(()),
         Some(failure) = refusals.recv() => Err(failure),
+        failure = lost_socket(world, [Some(&server), registration.as_ref()]) => Err(failure),
         () = repair => Ok(()),
+    }
+}
+
+/// Completes once the kubelet can no longer reach the driver, which only a restart repairs.
+async fn lost_socket(world: &World, servers: [Option<&Server>; 2]) -> Failure {
+    loop {
+        world.clock.sleep(SOCKET_CHECK_INTERVAL).await;
+        if let Some(server) = servers.iter().flatten().find(|it| !world.disk.exists(&it.socket)) {
+            let message =
+                format!("{} was removed: start the driver again", server.socket.display());
+            return Failure::new(Kind::Failed, message);
+        }
     }
 }
 
@@ -168,7 +192,12 @@ impl Node for Service {
         &self,
         _: Request<Empty>,
     ) -> Result<Response<ServiceCapabilities>, Status> {
-        Ok(service_capabilities(&[GET_VOLUME_STATS, VOLUME_CONDITION, SINGLE_NODE_MULTI_WRITER]))
+        Ok(service_capabilities(&[
+            GET_VOLUME_STATS,
+            VOLUME_CONDITION,
+            SINGLE_NODE_MULTI_WRITER,
+            VOLUME_MOUNT_GROUP,
+        ]))
     }
 
     async fn node_get_info(&self, _: Request<Empty>) -> Result<Response<NodeInfo>, Status> {
@@ -184,7 +213,7 @@ impl Node for Service {
         require("target_path", &target_path)?;
         let capability = volume_capability
             .ok_or_else(|| Status::invalid_argument("volume_capability is missing"))?;
-        let Access { mut options, is_exclusive } =
+        let Access { mut options, is_exclusive, group } =
             Access::of(&capability).map_err(Status::invalid_argument)?;
         options.flags.read_only |= readonly;
         // Ignoring an attribute such as `snapshot` would publish other files than the user expects.
@@ -201,8 +230,9 @@ impl Node for Service {
             published_at: self.world.clock.wall().seconds,
             was_interrupted: false,
         };
-        let publish =
-            move |mounts: &Mounts, target: &Path| mounts.publish(target, &source, publication);
+        let publish = move |mounts: &Mounts, target: &Path| {
+            mounts.publish(target, &source, publication, group)
+        };
         self.change_target(&target_path, publish).await
     }
 

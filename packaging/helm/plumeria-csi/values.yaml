@@ -22,7 +22,8 @@ storageClass:
   create: true
   name: plumeria
   isDefault: false
-  # Delete removes a claim's files with the claim. Retain keeps them.
+  # Delete removes a claim's files with the claim. Retain keeps them. To change this, the parameters
+  # or the name after the installation, delete the storage class first; its claims stay.
   reclaimPolicy: Delete
   # volume, directory, inodes, mode, uid and gid; see docs/reference/csi.md. Quote numbers.
   parameters: {}
@@ -32,7 +33,7 @@ node:
   kubeletDir: /var/lib/kubelet
   # Each machine keeps its key, its certificate and the mounts' logs in dataDir/driverName.
   dataDir: /var/lib/plumeria-csi
-  # Options for every mount, such as the size of its cache.
+  # Options for every mount, such as cache=256MiB.
   mountOptions: []
   # A free port on each machine's loopback address.
   probePort: 7390

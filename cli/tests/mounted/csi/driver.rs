@@ -195,7 +195,10 @@ impl Driver {
 pub(super) fn capability(mode: Mode, options: &str) -> VolumeCapability {
     VolumeCapability {
         block: None,
-        mount: Some(MountVolume { fs_type: String::new(), mount_flags: vec![options.to_owned()] }),
+        mount: Some(MountVolume {
+            mount_flags: vec![options.to_owned()],
+            ..MountVolume::default()
+        }),
         access_mode: Some(AccessMode { mode: mode.into() }),
     }
 }

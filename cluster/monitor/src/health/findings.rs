@@ -181,6 +181,11 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
             "correct that, then mount it again or restart its unit, which replaces it",
         ),
         Finding::MountWaiting { client, cause } => half_failures::wait(client, cause, cluster),
+        Finding::AbnormalVolumes { driver, count } => degraded(
+            "volume_abnormal",
+            format!("{count} of the volumes that {driver} has published are abnormal"),
+            "follow the log of that driver, which names each pod's directory and its remedy",
+        ),
         Finding::Disk { role, node, directory, fault } => {
             half_failures::disk((*role, *node), directory, *fault, conditions)
         }

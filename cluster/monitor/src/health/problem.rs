@@ -85,6 +85,7 @@ impl Problem {
         "coordinator_disk_full",
         "path_broken",
         "mount_waiting",
+        "volume_abnormal",
         "mount_silent",
     ];
 }

@@ -221,6 +221,7 @@ impl Observer {
             reports::of_certificates(&answers, sessions, &conditions.machines, own_ca, now),
             model::stalled_ca_replacement(contents, state, &conditions.machines, lease, now),
             reports::of_mounts(sessions),
+            reports::of_csi_drivers(sessions),
             schedules::findings(&contents.volumes, sessions, now),
             backups::findings(&contents.backups),
         ]

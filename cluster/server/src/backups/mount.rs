@@ -55,7 +55,8 @@ pub async fn serve(
 ) -> Outcome {
     world::raise_descriptor_limit();
     let disk = repository.open_disk(backup).await.map_err(failure)?;
-    let config = fs::Config { cache_bytes: CACHE_BYTES, ..fs::Config::default() };
+    let cache_bytes = options.cache_mib.map_or(CACHE_BYTES, |mib| mib << 20);
+    let config = fs::Config { cache_bytes, ..fs::Config::default() };
     let opened = Fs::open_snapshot(world.clone(), disk, config).await;
     let kind = match opened {
         Err(fs::Error::Disk(blockstore::Error::Damaged { .. })) => Kind::Damage,

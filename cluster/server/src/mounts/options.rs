@@ -22,6 +22,9 @@ const MAX_LAG_RANGE: RangeInclusive<Duration> =
 const KEEP_DELETED_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
 
+/// The range of the option `cache`, in bytes.
+const CACHE_RANGE: RangeInclusive<u64> = 16 << 20..=64 << 40;
+
 /// The least value of the option `outage_timeout`.
 const MIN_OUTAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much longer than its file system the kernel interface lets a request wait.
@@ -53,6 +56,8 @@ pub struct MountOptions {
     pub follow: Option<Duration>,
     /// How long a read replica keeps an open file readable after its deletion, unless the default.
     pub keep_deleted: Option<Duration>,
+    /// The size of the cache in MiB, instead of the configuration's.
+    pub cache_mib: Option<u64>,
     /// The directory of the volume to mount instead of its root.
     pub(crate) subdir: Option<String>,
     /// How long calls wait through an outage; `None` with the option `soft`.
@@ -79,6 +84,7 @@ impl Default for MountOptions {
             snapshot: None,
             follow: None,
             keep_deleted: None,
+            cache_mib: None,
             subdir: None,
             outage_timeout: Some(OutagePolicy::DEFAULT_TIMEOUT),
             without: Vec::new(),
@@ -204,6 +210,13 @@ impl MountOptions {
                 }
                 self.outage_timeout = Some(limit.min(CENTURY));
             }
+            Some(("cache", size)) => {
+                let bytes =
+                    client::units::parse_bytes(size).ok().filter(|it| CACHE_RANGE.contains(it));
+                let bytes = bytes
+                    .ok_or_else(|| Failure::usage(format!("{}: use 16MiB to 64TiB", invalid())))?;
+                self.cache_mib = Some(bytes >> 20);
+            }
             Some(("subdir", "")) => {
                 return Err(Failure::usage(format!(
                     "{}: name a directory of the volume",
@@ -261,6 +274,7 @@ mod tests {
         assert_eq!((read("follow=1m"), read("follow=1s")), (read("follow"), None));
         assert_eq!(read("keep_deleted=2h").unwrap().keep_deleted, Some(Duration::from_secs(7200)));
         assert_eq!(read("keep_deleted=0s"), None);
+        assert_eq!((read("cache=2GiB").unwrap().cache_mib, read("cache=512")), (Some(2048), None));
         assert_eq!(read("log_slow=off,log_slow=1s"), Some(MountOptions::default()));
         assert_eq!((read("log_slow=5"), read("http=9100")), (None, None));
     }

@@ -3,14 +3,14 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use client::remote::Access;
-use lockservice::{Clerk, Locks as _, clerk::NoopHolder};
 use metrics::catalog;
-use monitor::{ClientReport, Report, Reporter};
+use monitor::{Report, Reporter};
 use parking_lot::Mutex;
 use runtime::{
+    internal::Presence,
     mount_state::{Condition, LostFile, MountState},
     parent,
-    session::{ClientIdentity, client_report},
+    session::client_report,
 };
 use serde_json::json;
 use world::{Task, Time, World};
@@ -18,9 +18,7 @@ use world::{Task, Time, World};
 /// The most lost files that the state names. The log has all.
 const MAX_LOST_FILES: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The limit on opening or closing the session of a failed mount.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after that session could not be opened.
+/// The pause after the session of a failed mount could not be opened.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn convert(world: &World, status: &mount::Status) -> MountState {
@@ -51,20 +49,18 @@ pub(super) fn convert(world: &World, status: &mount::Status) -> MountState {
 /// mount that has failed this also keeps a session, which takes no locks.
 pub(super) struct Announcer {
     world: World,
-    services: client::Cluster,
     mountpoint: String,
     task: Mutex<Option<Task>>,
-    session: Mutex<Option<Arc<Clerk>>>,
+    presence: Presence,
 }
 
 impl Announcer {
     pub(super) fn new(world: &World, access: &Access, mountpoint: &Path) -> Arc<Self> {
         Arc::new(Self {
             world: world.clone(),
-            services: access.services.clone(),
             mountpoint: mountpoint.display().to_string(),
             task: Mutex::default(),
-            session: Mutex::default(),
+            presence: Presence::new(world, access.services.clone(), "failed mount"),
         })
     }
 
@@ -75,7 +71,7 @@ impl Announcer {
 
     pub(super) async fn stop(&self) {
         self.task.lock().iter().for_each(Task::abort);
-        self.close_session().await;
+        self.presence.close().await;
     }
 
     async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>) {
@@ -88,7 +84,7 @@ impl Announcer {
                 announced = line;
             }
             if report.metrics.number(&catalog::MOUNT_STATE, "failed") != Some(1.0) {
-                self.close_session().await;
+                self.presence.close().await;
             } else if retry_at <= self.world.clock.now() && !self.send(report).await {
                 retry_at = self.world.clock.now() + RETRY_INTERVAL;
             }
@@ -98,34 +94,8 @@ impl Announcer {
 
     /// Returns whether there is a session that sends `report`.
     async fn send(&self, report: Report) -> bool {
-        let Some(clerk) = self.live_session().await else { return false };
-        let mut stats = json!({ "mountpoint": self.mountpoint, "pid": std::process::id() });
-        let report = ClientReport { report: Some(report), ..ClientReport::default() };
-        stats[client_report::MONITOR_KEY] = json!(report);
-        clerk.report(stats.to_string());
-        true
-    }
-
-    async fn live_session(&self) -> Option<Arc<Clerk>> {
-        let (now, current) = (self.world.clock.now(), self.session.lock().clone());
-        match current {
-            Some(clerk) if now < clerk.valid_until() => return Some(clerk),
-            Some(clerk) => clerk.abandon(),
-            None => {}
-        }
-        let config = ClientIdentity::tool("failed mount").session();
-        let open = self.services.open_session_until(&self.world, config, now + SESSION_TIMEOUT);
-        let clerk = open.await.ok().inspect(|clerk| clerk.attach(Arc::new(NoopHolder), None));
-        self.session.lock().clone_from(&clerk);
-        clerk
-    }
-
-    async fn close_session(&self) {
-        let Some(clerk) = self.session.lock().take() else { return };
-        let closed = self.world.until(self.world.clock.now() + SESSION_TIMEOUT, clerk.close());
-        if !matches!(closed.await, Ok(Ok(()))) {
-            clerk.abandon();
-        }
+        let stats = json!({ "mountpoint": self.mountpoint, "pid": std::process::id() });
+        self.presence.send(stats, report).await.is_ok()
     }
 }
 

@@ -6,6 +6,7 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
+use lockservice::message::Kind as SessionKind;
 use nodes::{Catalog, NodeRecord, TlsDir};
 use world::World;
 
@@ -61,6 +62,14 @@ impl<'a> Target<'a> {
                 "{title} has mounted {}: unmount first, or pass --force, which loses the changes \
                  that are not written back",
                 mounts.join(", ")
+            )));
+        }
+        let has_servers = record.coordinator().is_some() || !record.block_servers().is_empty();
+        let tool = state.sessions_of(record.node).find(|row| row.kind == SessionKind::Tool);
+        if let Some(tool) = tool.filter(|_| !has_servers && !force && !is_revoked) {
+            return Err(refusal(format!(
+                "{title} is running {}: stop that first, or pass --force",
+                tool.location
             )));
         }
         let check = state.check_removal(record).and_then(|()| state.check_copies(record));

@@ -8,11 +8,21 @@
 
 use std::sync::atomic::AtomicBool;
 
-use fs::{Caller, Error, Fs, Kind, Node, RenameMode, SetAttributes, quota::Limits};
+use fs::{
+    Caller, Error, Fs, Kind, Node, RenameMode, SetAttributes,
+    internal::{FileError, FilePath, Handle as Directory, Links, Removal, View, is_outage},
+    quota::Limits,
+};
 use tonic::Status;
 
-use super::{capacity::Capacity, directory::Directory, parameters::Settings, purge};
-use crate::handle::Handle;
+use super::capacity::Capacity;
+use crate::{
+    handle::Handle,
+    marker::{self, Settings},
+};
+
+/// The extended attribute that names the claim in Kubernetes. Only root sees it.
+const ORIGIN: &[u8] = b"trusted.plumeria.claim";
 
 /// The directories above a claim keep this mode. It shuts out the users of other mounts, to whom the
 /// claim itself is open.
@@ -27,6 +37,12 @@ enum Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Fs(error)
+    }
+}
+
+impl From<FileError> for Failure {
+    fn from(error: FileError) -> Self {
+        Self::Fs(error.into())
     }
 }
 
@@ -45,10 +61,8 @@ impl Failure {
         let message = format!("cannot {verb} {handle}: {error}");
         match error {
             _ if error.errno() == libc::ENOSPC => Status::resource_exhausted(message),
-            Error::Late(_) | Error::Expired | Error::Closed | Error::Disk(_) | Error::Lock(_) => {
-                Status::unavailable(message)
-            }
-            Error::Damaged(_) => Status::internal(message),
+            _ if is_outage(&error) => Status::unavailable(message),
+            Error::Damaged(_) | Error::Disk(_) => Status::internal(message),
             _ => Status::failed_precondition(message),
         }
     }
@@ -57,44 +71,51 @@ impl Failure {
 /// The entries of one claim in its parent directory.
 struct Claim<'a> {
     handle: &'a Handle,
-    parent: Directory<'a>,
+    parent: Directory,
     name: &'a [u8],
     marker: Vec<u8>,
     deleted: Vec<u8>,
 }
 
 impl<'a> Claim<'a> {
-    fn new(handle: &'a Handle, parent: Directory<'a>, name: &'a str) -> Self {
-        let (marker, deleted) =
-            (format!(".{name}.claim").into(), format!(".{name}.deleted").into());
+    fn new(handle: &'a Handle, parent: Directory, name: &'a str) -> Self {
+        let (marker, deleted) = (marker::name_for(name).into(), format!(".{name}.deleted").into());
         Self { handle, parent, name: name.as_bytes(), marker, deleted }
     }
 
     /// Returns `None` if the parent directory does not exist.
-    async fn find(fs: &'a Fs, handle: &'a Handle) -> Result<Option<Self>, Failure> {
+    async fn find(fs: &Fs, handle: &'a Handle) -> Result<Option<Self>, Failure> {
         let split = handle.names.split_last().filter(|_| !handle.has_label);
         let (name, above) = split.ok_or_else(|| not_provisioned(handle))?;
-        Ok(Directory::find(fs, above).await?.map(|parent| Self::new(handle, parent, name)))
+        Ok(find_directory(fs, above).await?.map(|parent| Self::new(handle, parent, name)))
     }
 
     /// Creates the missing directories above the claim.
-    async fn prepare(fs: &'a Fs, handle: &'a Handle) -> Result<Self, Failure> {
+    async fn prepare(fs: &Fs, handle: &'a Handle) -> Result<Self, Failure> {
         let (name, above) = handle.names.split_last().ok_or(Error::Invalid)?;
-        let mut parent = Directory::root(fs);
+        let mut parent = Directory::root(fs).await?;
         check_may_hold_claims(&parent, handle).await?;
         for name in above {
-            parent = make_directory(&parent, name.as_bytes()).await?;
+            parent = view(fs).make_directory(&parent, name.as_bytes(), INITIAL_MODE).await?;
             check_may_hold_claims(&parent, handle).await?;
         }
         Ok(Self::new(handle, parent, name))
     }
 
+    /// Fails if an entry of another kind has the claim's name.
+    async fn directory(&self) -> Result<Option<Directory>, Error> {
+        match self.parent.child(self.name).await? {
+            Some(other) if !other.is_directory() => Err(Error::NotDirectory),
+            found => Ok(found),
+        }
+    }
+
     async fn has_entry(&self, name: &[u8]) -> Result<bool, Error> {
-        Ok(self.parent.fs.resolve_name(self.parent.ino, name).await?.is_some())
+        Ok(self.parent.fs.resolve_name(self.parent.ino(), name).await?.is_some())
     }
 
     async fn read_marker(&self) -> Result<Option<Vec<u8>>, Error> {
-        match self.parent.fs.resolve_name(self.parent.ino, &self.marker).await {
+        match self.parent.fs.resolve_name(self.parent.ino(), &self.marker).await {
             Ok(Some((ino, Kind::Symlink))) => {
                 Ok(Some(self.parent.fs.readlink(ino).await?.to_vec()))
             }
@@ -103,8 +124,13 @@ impl<'a> Claim<'a> {
         }
     }
 
-    async fn create(&self, settings: Settings, capacity: Capacity) -> Result<Option<u64>, Failure> {
-        let (fs, handle) = (self.parent.fs, self.handle);
+    async fn create(
+        &self,
+        settings: Settings,
+        capacity: Capacity,
+        origin: Option<&str>,
+    ) -> Result<Option<u64>, Failure> {
+        let (fs, handle) = (&self.parent.fs, self.handle);
         let conflict = |what: &str| Status::already_exists(format!("{handle} exists {what}"));
         if self.has_entry(&self.deleted).await? {
             return Err(
@@ -118,28 +144,29 @@ impl<'a> Claim<'a> {
             None if self.has_entry(self.name).await? => {
                 return Err(conflict("and is not a claim").into());
             }
-            None => make(&self.parent, &self.marker, Node::symlink(text.into())).await?,
+            None => view(fs).make(&self.parent, &self.marker, Node::symlink(text.into())).await?,
         }
-        let directory = make_directory(&self.parent, self.name).await?;
+        let directory = view(fs).make_directory(&self.parent, self.name, INITIAL_MODE).await?;
         let mut limits = Limits { bytes: capacity.bytes(), inodes: settings.inodes };
-        match fs.quota(directory.ino).await? {
+        match fs.quota(directory.ino()).await? {
             Some(quota) if capacity.contains(quota.limits.bytes) => limits = quota.limits,
             Some(_) => return Err(conflict("with another capacity").into()),
             None => {
                 let Settings { mode, uid, gid, .. } = settings;
                 let (mode, uid, gid) = (Some(mode), Some(uid), Some(gid));
                 let attributes = SetAttributes { mode, uid, gid, ..SetAttributes::default() };
-                fs.setattr(directory.ino, attributes).await?;
+                fs.setattr(directory.ino(), attributes).await?;
+                directory.put_xattr(ORIGIN, origin.map(str::as_bytes)).await?;
             }
         }
         // This also completes an interrupted quota, and makes all steps durable.
-        fs.set_quota(directory.ino, limits, |_| {}).await?;
+        fs.set_quota(directory.ino(), limits, |_| {}).await?;
         Ok(limits.bytes)
     }
 
     /// Removes what a refused creation has left. Kubernetes does not delete such a claim.
     async fn undo_creation(&self) -> Result<(), Error> {
-        let (fs, parent) = (self.parent.fs, self.parent.ino);
+        let (fs, parent) = (&self.parent.fs, self.parent.ino());
         if self.read_marker().await?.is_none() || self.has_entry(&self.deleted).await? {
             return Ok(());
         }
@@ -153,13 +180,18 @@ impl<'a> Claim<'a> {
     }
 
     async fn expand(&self, capacity: Capacity) -> Result<u64, Failure> {
-        let (fs, handle) = (self.parent.fs, self.handle);
-        let directory = self.parent.child(self.name).await?.ok_or_else(|| handle.not_found())?;
-        if self.read_marker().await?.is_none() {
-            return Err(not_provisioned(handle).into());
-        }
-        let limits = fs.quota(directory.ino).await?.map(|quota| quota.limits).unwrap_or_default();
+        let (fs, handle) = (&self.parent.fs, self.handle);
+        let directory = self.directory().await?.ok_or_else(|| handle.not_found())?;
+        let marker = self.read_marker().await?.ok_or_else(|| not_provisioned(handle))?;
         let wanted = capacity.bytes().unwrap_or(0);
+        let limits = match fs.quota(directory.ino()).await? {
+            Some(quota) => quota.limits,
+            // The directory was replaced by a copy.
+            None => {
+                let inodes = Settings::parse(&marker).and_then(|settings| settings.inodes);
+                Limits { bytes: capacity.bytes(), inodes }
+            }
+        };
         let bytes = limits.bytes.map(|current| current.max(wanted));
         if !capacity.contains(bytes) {
             return Err(
@@ -167,19 +199,21 @@ impl<'a> Claim<'a> {
             );
         }
         if bytes.is_some() {
-            fs.set_quota(directory.ino, Limits { bytes, ..limits }, |_| {}).await?;
+            fs.set_quota(directory.ino(), Limits { bytes, ..limits }, |_| {}).await?;
         }
         Ok(bytes.unwrap_or(wanted))
     }
 
     async fn delete(&self, is_stopping: &AtomicBool) -> Result<(), Failure> {
-        let (fs, parent) = (self.parent.fs, self.parent.ino);
+        let (fs, parent) = (&self.parent.fs, self.parent.ino());
         if self.read_marker().await?.is_some() {
-            if self.parent.child(self.name).await?.is_some() {
+            if self.directory().await?.is_some() {
                 fs.rename(parent, self.name, parent, &self.deleted, RenameMode::NoReplace).await?;
                 fs.sync_metadata().await?;
             }
-            purge::remove_tree(&self.parent, &self.deleted, is_stopping).await?;
+            // A pod may have made files immutable.
+            let removal = Removal { clears_flags: true, is_stopping: Some(is_stopping) };
+            view(fs).remove_tree(&self.parent, &self.deleted, removal).await?;
             fs.unlink(parent, &self.marker).await?;
         } else if self.has_entry(self.name).await? {
             return Err(not_provisioned(self.handle).into());
@@ -194,10 +228,11 @@ pub(super) async fn create(
     handle: &Handle,
     settings: Settings,
     capacity: Capacity,
+    origin: Option<&str>,
 ) -> Result<Option<u64>, Status> {
     let failed = |failure: Failure| failure.into_status("create", handle);
     let claim = Claim::prepare(fs, handle).await.map_err(failed)?;
-    let created = claim.create(settings, capacity).await;
+    let created = claim.create(settings, capacity, origin).await;
     if matches!(created, Err(Failure::Fs(_)))
         && let Err(error) = claim.undo_creation().await
     {
@@ -233,7 +268,7 @@ pub(super) async fn delete(
 
 /// Checks that `handle` names a directory, which need not be a claim.
 pub(super) async fn check_exists(fs: &Fs, handle: &Handle) -> Result<(), Status> {
-    match Directory::find(fs, &handle.names).await {
+    match find_directory(fs, &handle.names).await {
         Ok(found) => found.map(drop).ok_or_else(|| handle.not_found()),
         Err(error) => Err(Failure::Fs(error).into_status("find", handle)),
     }
@@ -246,8 +281,8 @@ fn not_provisioned(handle: &Handle) -> Status {
     ))
 }
 
-async fn check_may_hold_claims(directory: &Directory<'_>, handle: &Handle) -> Result<(), Failure> {
-    if directory.fs.quota_root(directory.ino).await?.is_some() {
+async fn check_may_hold_claims(directory: &Directory, handle: &Handle) -> Result<(), Failure> {
+    if directory.fs.quota_root(directory.ino()).await?.is_some() {
         return Err(Status::invalid_argument(format!(
             "{handle} would be inside a quota: change the parameter `directory`"
         ))
@@ -256,19 +291,14 @@ async fn check_may_hold_claims(directory: &Directory<'_>, handle: &Handle) -> Re
     Ok(())
 }
 
-async fn make(parent: &Directory<'_>, name: &[u8], node: Node) -> Result<(), Error> {
-    let entry = parent.fs.make(parent.ino, name, node, Caller::default()).await?;
-    parent.fs.forget(entry.attributes.ino, 1);
-    Ok(())
+fn view(fs: &Fs) -> View<'_> {
+    View::unchecked(fs, Caller::default())
 }
 
-/// Opens the directory `name`, and creates it first if it is missing.
-async fn make_directory<'a>(parent: &Directory<'a>, name: &[u8]) -> Result<Directory<'a>, Error> {
-    if let Some(existing) = parent.child(name).await? {
-        return Ok(existing);
-    }
-    match make(parent, name, Node::directory(INITIAL_MODE)).await {
-        Ok(()) | Err(Error::Exists) => parent.child(name).await?.ok_or(Error::NotFound),
-        Err(error) => Err(error),
+/// The directory at the path `names`, or `None` if that is missing or no directory.
+async fn find_directory(fs: &Fs, names: &[String]) -> Result<Option<Directory>, Error> {
+    match view(fs).find(&FilePath::of(names), Links::Never).await.map_err(Error::from) {
+        Err(Error::NotFound | Error::NotDirectory) => Ok(None),
+        found => Ok(Some(found?).filter(Directory::is_directory)),
     }
 }

@@ -1,12 +1,13 @@
 //! Derives the directory and the settings of a new claim from its name and its storage class.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use wire::rights::MAIN_VOLUME;
 
 use crate::{
     capability::is_kubernetes_key,
     handle::{Handle, hashed_name},
+    marker::Settings,
 };
 
 const DEFAULT_DIRECTORY: &str = "/kubernetes";
@@ -17,19 +18,21 @@ const DEFAULT_MODE: u32 = 0o777;
 /// A longer name is replaced by its hash.
 const MAX_PLAIN_NAME_BYTES: usize = 100;
 
+const CLAIM_NAME: &str = "csi.storage.k8s.io/pvc/name";
+const CLAIM_NAMESPACE: &str = "csi.storage.k8s.io/pvc/namespace";
+/// The variables of the parameter `directory`, and the keys of their values.
+const VARIABLES: [(&str, &str); 3] = [
+    ("${pvc.metadata.namespace}", CLAIM_NAMESPACE),
+    ("${pvc.metadata.name}", CLAIM_NAME),
+    ("${pv.metadata.name}", "csi.storage.k8s.io/pv/name"),
+];
+
 /// A claim to create.
 pub(crate) struct Parameters {
     pub(crate) handle: Handle,
     pub(super) settings: Settings,
-}
-
-/// The initial attributes of a claim's directory.
-#[derive(Clone, Copy)]
-pub(super) struct Settings {
-    pub(super) mode: u32,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-    pub(super) inodes: Option<u64>,
+    /// `NAMESPACE/NAME` of the claim in Kubernetes, if the provisioner sends that.
+    pub(super) origin: Option<String>,
 }
 
 impl Parameters {
@@ -64,21 +67,34 @@ impl Parameters {
             }
         }
         let invalid = |rule: String| format!("invalid parameter volume or directory: {rule}");
-        let parent = Handle::new(volume, directory).map_err(invalid)?;
+        let directory = expand(directory, parameters)?;
+        let parent = Handle::new(volume, &directory).map_err(invalid)?;
         if parent.names.first().is_some_and(|name| name == SNAPSHOTS) {
             return Err(invalid(format!("/{SNAPSHOTS} is reserved for snapshots")));
         }
         let path = format!("{directory}/{}", directory_name(name));
-        Ok(Self { handle: Handle::new(volume, &path).map_err(invalid)?, settings })
+        let names = parameters.get(CLAIM_NAMESPACE).zip(parameters.get(CLAIM_NAME));
+        let origin = names.map(|(namespace, name)| format!("{namespace}/{name}"));
+        Ok(Self { handle: Handle::new(volume, &path).map_err(invalid)?, settings, origin })
     }
 }
 
-/// The text of a claim's marker, which a repeated request must match. It must never change.
-impl fmt::Display for Settings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { mode, uid, gid, inodes } = self;
-        write!(f, "mode={mode:o},uid={uid},gid={gid},inodes={}", inodes.unwrap_or(0))
+/// Replaces the variables in `directory` with the names that the provisioner has sent.
+fn expand(directory: &str, parameters: &BTreeMap<String, String>) -> Result<String, String> {
+    let mut expanded = directory.to_owned();
+    for (variable, key) in VARIABLES {
+        if let Some(value) = parameters.get(key) {
+            expanded = expanded.replace(variable, &directory_name(value));
+        }
     }
+    if expanded.contains("${") {
+        return Err(format!(
+            "invalid parameter directory={directory:?}: the variables are {}, and need a \
+             provisioner with --extra-create-metadata",
+            VARIABLES.map(|(variable, _)| variable).join(", ")
+        ));
+    }
+    Ok(expanded)
 }
 
 /// One path component for each name. It never starts with a dot, as the driver's own entries do.
@@ -99,7 +115,8 @@ mod tests {
 
     #[test]
     fn defaults_apply() {
-        let Parameters { handle, settings } = parse("pvc-1", "csi.storage.k8s.io/a", "").unwrap();
+        let Parameters { handle, settings, .. } =
+            parse("pvc-1", "csi.storage.k8s.io/a", "").unwrap();
         assert_eq!(handle.to_string(), "main:/kubernetes/pvc-1");
         assert_eq!(settings.to_string(), "mode=777,uid=0,gid=0,inodes=0");
     }
@@ -118,6 +135,7 @@ mod tests {
             ("directory", ""),
             ("directory", "/a/.."),
             ("directory", "/a#b"),
+            ("directory", "/${pvc.metadata.name}"),
             ("directory", "//.snapshots/a"),
             ("volume", "a:b"),
             ("mode", "17777"),

@@ -37,6 +37,19 @@ impl MountTable {
         self.0.contains_key(path)
     }
 
+    /// The kubelet's own bind mounts from `target`, for containers with a `subPath`. It makes a missing
+    /// one again when the container restarts, but fails on a dead one.
+    fn sub_paths(&self, target: &Path) -> impl Iterator<Item = &Path> {
+        // A target is POD/volumes/PLUGIN/VOLUME/mount.
+        let (volume, pod) = (target.parent().and_then(Path::file_name), target.ancestors().nth(4));
+        let top = pod.zip(volume).map(|(pod, volume)| pod.join("volume-subpaths").join(volume));
+        let own = self.0.iter().filter(move |(path, mounts)| {
+            top.as_ref().is_some_and(|top| path.starts_with(top))
+                && mounts.iter().all(Mounted::is_plumeria)
+        });
+        own.map(|(path, _)| path.as_path())
+    }
+
     /// Whether `target` has a mount of another file system than the newest one on `mountpoint`.
     pub(super) fn is_stale(&self, target: &Path, mountpoint: &Path) -> bool {
         let current = self.on(mountpoint).last().map(|shared| shared.connection);
@@ -53,24 +66,21 @@ pub(super) fn open_beneath(mountpoint: &Path, names: &[String]) -> Result<OwnedF
     openat2(&root, format!("./{}", names.join("/")), flags, Mode::empty(), resolve)
 }
 
-/// Mounts `directory`, which is in the mount on `mountpoint`, on `target`. Replaces stale mounts there,
-/// from Linux 6.5 on without exposing the directory underneath.
-pub(super) fn attach(
-    directory: &OwnedFd,
-    mountpoint: &Path,
-    target: &Path,
-    flags: BindFlags,
-) -> io::Result<()> {
+/// Mounts `directory` on `target`. Replaces the mounts there, from Linux 6.5 on without exposing the
+/// directory underneath.
+pub(super) fn attach(directory: &OwnedFd, target: &Path, flags: BindFlags) -> io::Result<()> {
     let how = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     let tree = clone_tree(directory, flags)?;
-    if MountTable::read()?.is_mounted(target)
-        && let Err(error) =
-            move_mount(&tree, "", CWD, target, how | MoveMountFlags::MOVE_MOUNT_BENEATH)
-    {
-        tracing::debug!(?target, %error, "cannot mount beneath a stale mount");
-    }
-    while MountTable::read()?.is_stale(target, mountpoint) {
-        detach(target)?;
+    let table = MountTable::read()?;
+    if table.is_mounted(target) {
+        table.sub_paths(target).try_for_each(detach_all)?;
+        let beneath = move_mount(&tree, "", CWD, target, how | MoveMountFlags::MOVE_MOUNT_BENEATH);
+        if let Err(error) = beneath {
+            tracing::debug!(?target, %error, "cannot mount beneath a stale mount");
+        }
+        while MountTable::read()?.on(target).len() > usize::from(beneath.is_ok()) {
+            detach(target)?;
+        }
     }
     if !MountTable::read()?.is_mounted(target) {
         move_mount(clone_tree(directory, flags)?, "", CWD, target, how)?;

@@ -16,6 +16,7 @@ use world::{World, mount_table::Mounted};
 
 use super::{
     bind::{self, MountTable},
+    claim,
     daemon::{Daemons, Health},
     records::{Publication, SharedMount, Source, StateDir, ignore_missing},
 };
@@ -42,6 +43,7 @@ impl Mounts {
         target: &Path,
         source: &Source,
         wanted: Publication,
+        group: Option<u32>,
     ) -> Result<(), Status> {
         let target = self.resolve(target)?.ok_or_else(|| {
             Status::failed_precondition(format!("the parent of {} is missing", target.display()))
@@ -51,7 +53,7 @@ impl Mounts {
             self.lock(&other)?;
         }
         let mut shared = self.lock(source)?;
-        let result = self.add_target(&mut shared, &target, wanted);
+        let result = self.add_target(&mut shared, &target, wanted, group);
         if result.is_err() {
             self.release_if_unused(shared);
         }
@@ -63,8 +65,10 @@ impl Mounts {
         shared: &mut SharedMount,
         target: &Path,
         wanted: Publication,
+        group: Option<u32>,
     ) -> Result<(), Status> {
-        let table = MountTable::read()?;
+        let (table, handle) = (MountTable::read()?, Handle::parse(&wanted.volume_id)?);
+        let group = group.filter(|_| !wanted.flags.read_only);
         let shown = target.display();
         if table.is_mounted(target) {
             let is_same = |found: &Publication| {
@@ -86,6 +90,14 @@ impl Mounts {
             Health::Waiting(cause) => return Err(Status::unavailable(cause)),
             Health::Down(_) => self.start_daemon(shared)?,
         }
+        if let Some(group) = group {
+            let (mountpoint, own) = (shared.mountpoint.clone(), handle.clone());
+            self.ask(&handle, move || match claim::share_with(&mountpoint, &own, group) {
+                // The options of the node make all its mounts read-only.
+                Err(Errno::ROFS) => Ok(()),
+                result => result,
+            })?;
+        }
         self.bind(shared, target)
     }
 
@@ -104,16 +116,16 @@ impl Mounts {
         }
     }
 
-    /// Makes the recorded `target` a bind mount of the current shared mount, unless it is one.
+    /// Makes the recorded `target` a bind mount of its directory in the current shared mount, unless it
+    /// is one.
     fn bind(&self, shared: &mut SharedMount, target: &Path) -> Result<(), Status> {
-        let table = MountTable::read()?;
-        let is_stale = table.is_stale(target, &shared.mountpoint);
         let Some(publication) = shared.record.targets.get_mut(target) else { return Ok(()) };
-        if table.is_mounted(target) && !is_stale {
-            return Ok(());
-        }
         let (handle, flags) = (Handle::parse(&publication.volume_id)?, publication.flags);
-        if is_stale {
+        let is_repair = MountTable::read()?.is_mounted(target);
+        if is_repair {
+            if !self.is_outdated(&shared.mountpoint, target, &handle)? {
+                return Ok(());
+            }
             publication.was_interrupted = true;
             shared.save()?;
         }
@@ -121,12 +133,44 @@ impl Mounts {
         let cannot = |error: io::Error| {
             Status::internal(format!("cannot mount {handle} on {}: {error}", target.display()))
         };
-        if !is_stale {
+        if !is_repair {
             std::fs::create_dir_all(target).map_err(cannot)?;
         }
-        bind::attach(&directory, &shared.mountpoint, target, flags).map_err(cannot)?;
-        tracing::info!(claim = %handle, ?target, is_repair = is_stale, "claim published");
+        bind::attach(&directory, target, flags).map_err(cannot)?;
+        tracing::info!(claim = %handle, ?target, is_repair, "claim published");
         Ok(())
+    }
+
+    /// Whether `target` shows an earlier shared mount, or a directory that another has replaced.
+    fn is_outdated(
+        &self,
+        mountpoint: &Path,
+        target: &Path,
+        handle: &Handle,
+    ) -> Result<bool, Status> {
+        if MountTable::read()?.is_stale(target, mountpoint) {
+            return Ok(true);
+        }
+        let (directory, target) = (self.open_directory(mountpoint, handle)?, target.to_owned());
+        self.ask(handle, move || claim::is_replaced(&directory, &target))
+    }
+
+    /// Returns whether `target` was outdated.
+    pub(super) fn rebind_if_outdated(
+        &self,
+        source: &Source,
+        target: &Path,
+        handle: &Handle,
+    ) -> Result<bool, Status> {
+        if !self.is_outdated(&self.state.mountpoint(source), target, handle)? {
+            return Ok(false);
+        }
+        // The claim may have been unpublished meanwhile.
+        let mut shared = self.lock(source)?;
+        let result =
+            self.bind(&mut shared, target).map(|()| shared.record.targets.contains_key(target));
+        self.release_if_unused(shared);
+        result
     }
 
     pub(super) fn open_directory(
@@ -135,8 +179,17 @@ impl Mounts {
         handle: &Handle,
     ) -> Result<OwnedFd, Status> {
         let (mountpoint, names) = (mountpoint.to_owned(), handle.names.clone());
-        match control::with_timeout(self.timeout, move || bind::open_beneath(&mountpoint, &names)) {
-            Ok(Ok(directory)) => Ok(directory),
+        self.ask(handle, move || bind::open_beneath(&mountpoint, &names))
+    }
+
+    /// Runs `call`, which sends requests about `handle` to a daemon, with a time limit.
+    pub(super) fn ask<T: Send + 'static>(
+        &self,
+        handle: &Handle,
+        call: impl FnOnce() -> Result<T, Errno> + Send + 'static,
+    ) -> Result<T, Status> {
+        match control::with_timeout(self.timeout, call) {
+            Ok(Ok(answer)) => Ok(answer),
             Ok(Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV)) => {
                 Err(handle.not_found())
             }
@@ -148,7 +201,7 @@ impl Mounts {
     pub(super) fn unpublish(&self, target: &Path, volume_id: &str) -> Result<(), Status> {
         let Some(target) = self.resolve(target)? else { return Ok(()) };
         let (table, shown) = (MountTable::read()?, target.display());
-        let found = self.state.find(&target)?;
+        let (found, mut written) = (self.state.find(&target)?, None);
         match &found {
             _ if !table.is_mounted(&target) => {}
             Some((_, publication)) if publication.volume_id != volume_id => {
@@ -156,7 +209,7 @@ impl Mounts {
             }
             Some((_, publication)) if publication.flags.read_only => {}
             Some((source, _)) if !table.is_stale(&target, &self.state.mountpoint(source)) => {
-                self.write_back(&self.state.mountpoint(source))?;
+                written = Some(self.write_back(&self.state.mountpoint(source)));
             }
             _ if table.on(&target).iter().all(Mounted::is_plumeria) => self.write_back(&target)?,
             _ => {
@@ -165,7 +218,10 @@ impl Mounts {
                 )));
             }
         }
-        let shared = found.map(|(source, _)| self.lock(&source)).transpose()?;
+        let mut shared = found.map(|(source, _)| self.lock(&source)).transpose()?;
+        if let Some((shared, written)) = shared.as_mut().zip(written) {
+            note_write_back(shared, &target, written)?;
+        }
         // `remove_dir` cannot remove files, even if a mount appears again.
         let removed =
             bind::detach_all(&target).and_then(|()| ignore_missing(std::fs::remove_dir(&target)));
@@ -253,7 +309,9 @@ impl Mounts {
     /// A failure is not the caller's, and [`Self::repair`] tries again.
     fn release_if_unused(&self, mut shared: SharedMount) {
         let result = match forget_unmounted_targets(&mut shared) {
-            Ok(()) if shared.record.targets.is_empty() => self.release(shared),
+            Ok(()) if shared.record.targets.is_empty() && !shared.record.has_unsaved_claim => {
+                self.release(shared)
+            }
             other => other.map_err(Status::from),
         };
         if let Err(status) = result {
@@ -297,6 +355,30 @@ impl Mounts {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Keeps a pod from ending only if the unsaved changes can be no other pod's. Otherwise the daemon goes
+/// on running, and writes them when it can.
+fn note_write_back(
+    shared: &mut SharedMount,
+    target: &Path,
+    written: Result<(), Status>,
+) -> Result<(), Status> {
+    let record = &mut shared.record;
+    let has_other_writer =
+        record.targets.iter().any(|(other, it)| other != target && !it.flags.read_only);
+    if let Err(status) = &written {
+        if !has_other_writer && !record.has_unsaved_claim {
+            return written;
+        }
+        tracing::warn!(
+            ?target,
+            error = status.message(),
+            "unpublishing a claim before its write-back"
+        );
+    }
+    record.has_unsaved_claim = written.is_err();
+    Ok(shared.save()?)
 }
 
 fn forget_unmounted_targets(shared: &mut SharedMount) -> io::Result<()> {

@@ -2,18 +2,15 @@
 
 use std::path::Path;
 
-use runtime::{control, mount_state::MountState};
+use runtime::control;
 use rustix::fs::{StatVfs, fstatvfs, statvfs};
 use tonic::Status;
 
-use super::{bind::MountTable, daemon::Health, mounts::Mounts, records::Publication};
+use super::{bind::MountTable, conditions::find_problem, daemon::Health, mounts::Mounts};
 use crate::{
     handle::Handle,
     proto::{StatsResponse, Unit, VolumeCondition, VolumeUsage},
 };
-
-const INTERRUPTED: &str = "the volume's mount has crashed or failed, and changes that were not \
-    synced may be lost: recreate the pod, whose running containers still have the old mount";
 
 /// `now` is in seconds since 1970.
 pub(super) fn report(
@@ -29,34 +26,19 @@ pub(super) fn report(
         .filter(|(_, found)| found.volume_id == volume_id && table.is_mounted(&target))
         .ok_or_else(missing)?;
     let (handle, mountpoint) = (Handle::parse(volume_id)?, mounts.state.mountpoint(&source));
-    let (usage, problem) = match Health::of(&table, &mountpoint) {
-        Health::Serving(state) => match measure(mounts, &mountpoint, &handle) {
-            Ok(usage) if publication.was_interrupted || table.is_stale(&target, &mountpoint) => {
-                (Some(usage), Some(INTERRUPTED.to_owned()))
-            }
-            Ok(usage) => (Some(usage), find_loss(&state, &handle, &publication, now)),
-            Err(cause) => (None, Some(cause)),
-        },
-        Health::Waiting(cause) | Health::Down(cause) => (None, Some(cause)),
+    let health = Health::of(&table, &mountpoint);
+    let problem = find_problem(mounts, &health, &source, (&target, &publication), now);
+    let measured =
+        matches!(health, Health::Serving(_)).then(|| measure(mounts, &mountpoint, &handle));
+    let (usage, problem) = match measured.transpose() {
+        Ok(usage) => (usage, problem),
+        Err(cause) => (None, problem.or(Some(cause))),
     };
     let abnormal = problem.is_some();
     let message = problem.unwrap_or_else(|| "the mount is serving".to_owned());
     // The kubelet discards a reply without usage, and its condition too.
     let usage = usage.unwrap_or_else(|| vec![usage_of(Unit::Bytes, 0, 0, 0)]);
     Ok(StatsResponse { usage, volume_condition: Some(VolumeCondition { abnormal, message }) })
-}
-
-/// Describes a file of the claim that has lost something with a session since it was published.
-fn find_loss(
-    state: &MountState,
-    handle: &Handle,
-    publication: &Publication,
-    now: i64,
-) -> Option<String> {
-    let age = u64::try_from(now.saturating_sub(publication.published_at)).unwrap_or(0);
-    let mut recent = state.lost_files.iter().filter(|file| file.seconds_ago <= age);
-    let file = recent.find(|file| Path::new("/").join(&file.path).starts_with(handle.path()))?;
-    Some(format!("the mount has lost its session, which affects {:?}: {}", file.path, file.loss))
 }
 
 fn measure(

@@ -37,7 +37,12 @@ spec:
             - /identity/node
             - --driver-name={{ .Values.driverName }}
             - --socket=/csi/csi.sock
-            - --http=0.0.0.0:7390
+            - --http=[$(POD_IP)]:7390
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
           {{- include "plumeria.probes" (dict "port" 7390) | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError
           resources:
@@ -53,6 +58,7 @@ spec:
           args:
             - --csi-address=/csi/csi.sock
             - --timeout=2m
+            - --extra-create-metadata
           {{- include "plumeria.sidecar" . | nindent 10 }}
         - name: resizer
           image: {{ .Values.controller.resizerImage | quote }}

@@ -7,6 +7,6 @@ metadata:
 spec:
   attachRequired: false
   podInfoOnMount: false
-  # Otherwise the kubelet changes the group of every file whenever a pod with an fsGroup starts.
+  # The driver applies a pod's fsGroup itself, without a walk through all files.
   fsGroupPolicy: None
   volumeLifecycleModes: [Persistent]

@@ -75,6 +75,14 @@ pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
     reporting(sessions).filter_map(finding).collect()
 }
 
+pub(super) fn of_csi_drivers(sessions: &[SessionRow]) -> Vec<Finding> {
+    let finding = |(row, report): (&SessionRow, &Report)| {
+        let count = number(report, &catalog::CSI_ABNORMAL_VOLUMES)? as u64;
+        (count > 0).then(|| Finding::AbnormalVolumes { driver: row.location.clone(), count })
+    };
+    reporting(sessions).filter_map(finding).collect()
+}
+
 /// At most one finding for each machine, and one for the CA. `own_ca_expiry` is that of this process.
 pub(super) fn of_certificates(
     answers: &[Answer<'_>],
