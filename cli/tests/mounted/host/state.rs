@@ -115,7 +115,7 @@ fn doctor_names_the_files_that_lost_changes() {
     // A container that has only a directory of the mount learns no names outside it.
     let state = |path: &str| {
         let mut value = [0; 4096];
-        let length = rustix::fs::getxattr(cluster.path(path), fs::control::STATE, &mut value);
+        let length = rustix::fs::getxattr(cluster.path(path), "system.plumeria.state", &mut value);
         String::from_utf8_lossy(&value[..length.unwrap()]).into_owned()
     };
     assert!(state("mnt2").contains("\"log\"") && !state("mnt2/dir").contains("\"log\""));
