@@ -114,7 +114,7 @@ impl Handle {
     }
 
     /// As [`Self::create_unnamed`], but the file counts against no quota until
-    /// [`Self::link_on_credit_if`] names it.
+    /// [`Changes::link_on_credit_if`] names it.
     pub async fn create_on_credit(&self, mode: u32, caller: Caller) -> Result<Self, FileError> {
         Ok(self
             .adopt(self.changes().create_orphan(self.ino(), mode, caller, false).await?.attributes))

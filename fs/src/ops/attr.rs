@@ -16,7 +16,6 @@ use crate::{
     types::{Entry, SetAttributes, SetTime},
 };
 
-#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
 impl Changes<'_> {
     /// See [`Fs::setattr`].
     #[world::internal::compile_once]

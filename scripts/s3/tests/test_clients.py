@@ -78,10 +78,12 @@ class Site(http.server.BaseHTTPRequestHandler):
 
 def browse(site, gateway, bucket, profile):
     sign, target = gateway.client().generate_presigned_url, {"Bucket": bucket, "Key": "a"}
-    site.page, site.results = PAGE % (sign("put_object", target), sign("get_object", target)), queue.Queue()
+    site.page = PAGE % (sign("put_object", target), sign("get_object", target))
+    site.results = queue.Queue()
     command = ["chromium", "--headless", "--disable-gpu", "--disable-quic", "--no-first-run"]
     command += ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
-    command += [f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {HOST}", f"--user-data-dir={profile}"]
+    command += [f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {HOST}"]
+    command += [f"--user-data-dir={profile}"]
     command += ["--no-sandbox"] if os.geteuid() == 0 else []
     command += [f"http://{HOST}:{site.server_port}/"]
     with subprocess.Popen(command, start_new_session=True) as browser:

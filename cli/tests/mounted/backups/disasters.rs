@@ -182,7 +182,7 @@ fn restore_that_fails_early_or_halfway_reaches_health() {
         echo one >mnt/file; $P backup create data repo; $P backup restore repo data --volume copy
         head -c 1M /dev/urandom >mnt/file; $P backup create data repo; cp -a repo good
         pack=$(ls -t $(find repo/packs -size +900k) | head -1)
-        printf XXXX | dd of=$pack bs=1 seek=500000 conv=notrunc status=none
+        printf junk | dd of=$pack bs=1 seek=500000 conv=notrunc status=none
         fails 4 . $P backup restore repo data --volume copy; test $(failed) = 1
         cp -a good/. repo; rm -f repo/damaged/*
         $P backup restore repo data --volume copy; test $(failed) = 0

@@ -118,7 +118,8 @@ fn doctor_names_the_files_that_lost_changes() {
         let length = rustix::fs::getxattr(cluster.path(path), "system.plumeria.state", &mut value);
         String::from_utf8_lossy(&value[..length.unwrap()]).into_owned()
     };
-    assert!(state("mnt2").contains("\"log\"") && !state("mnt2/dir").contains("\"log\""));
+    let (at_root, below) = (state("mnt2"), state("mnt2/dir"));
+    assert!(at_root.contains("log\"") && !below.contains("log\""), "{at_root} {below}");
 }
 
 #[test]

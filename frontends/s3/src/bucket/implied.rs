@@ -26,8 +26,8 @@ fn label_of(directory: &Attributes) -> Vec<u8> {
 impl Bucket {
     pub(super) async fn make_implied(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
         let (top, caller) = (self.root.ino(), self.user.caller());
-        let make = parent.make_labeled_directory(top, name.as_bytes(), caller, LABEL, label_of);
-        raced_unless(make.await?)?;
+        let (changes, entry) = (parent.changes(), (parent.ino(), name.as_bytes()));
+        raced_unless(changes.make_labeled_directory(top, entry, caller, LABEL, label_of).await?)?;
         let made = parent.subdirectory(name).await?.ok_or(Error::Raced)?;
         // Another directory may have taken the name already.
         made.require(&self.user, WRITE | SEARCH).await?;

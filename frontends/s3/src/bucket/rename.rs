@@ -41,11 +41,11 @@ impl Bucket {
         let directory = self.make_directories(key, &walk).await?;
         let (name, from) =
             (key.file_name().unwrap_or_default(), (parent.ino(), source.name.as_bytes()));
-        let rename =
-            directory.move_here_if(self.root.ino(), name.as_bytes(), from, |moved, now| {
-                wanted.still_hold(&source.attributes, moved)
-                    && conditions.allow_replacing(seen.as_ref(), now)
-            });
+        let (changes, to) = (directory.changes(), (directory.ino(), name.as_bytes()));
+        let rename = changes.move_if(self.root.ino(), to, from, |moved, now| {
+            wanted.still_hold(&source.attributes, moved)
+                && conditions.allow_replacing(seen.as_ref(), now)
+        });
         let moved = match rename.await {
             Err(FileError::CrossesQuota) => Err(reply(
                 Code::InvalidRequest,

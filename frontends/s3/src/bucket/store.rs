@@ -164,12 +164,8 @@ impl Bucket {
                 directory.change(&self.root, name, EntryChange::Link(file.ino()), accepts).await
             }
             Charge::WhenNamed => {
-                let link = directory.link_on_credit_if(
-                    self.root.ino(),
-                    name.as_bytes(),
-                    file.ino(),
-                    accepts,
-                );
+                let (changes, entry) = (directory.changes(), (directory.ino(), name.as_bytes()));
+                let link = changes.link_on_credit_if(self.root.ino(), entry, file.ino(), accepts);
                 link.await.map_err(Error::from).and_then(raced_unless)
             }
         };
