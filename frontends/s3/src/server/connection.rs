@@ -150,7 +150,7 @@ async fn call(
     let mut response = response.map_err(|_| S3Error::new(S3ErrorCode::InternalError))?;
     match (response.status(), condition) {
         (StatusCode::PRECONDITION_FAILED, Some(it)) => {
-            error_details::add(&mut response, "Condition", it)
+            error_details::add(&mut response, "Condition", it);
         }
         (StatusCode::FORBIDDEN, _) if exchange.key().is_none() => {
             let hint = "The signature is wrong. Check the secret key, and that no proxy changes the \
