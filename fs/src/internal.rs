@@ -8,9 +8,13 @@ pub use crate::{
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
     layout::restore_evidence::RestoreEvidence,
-    ops::Changes,
+    ops::{Changes, sync::is_saved},
     path::escaped_path,
 };
+
+/// An attribute like those of [`crate::control`], with an empty value. A directory has it only while
+/// it [is saved](is_saved).
+pub const SAVED: &str = "system.plumeria.saved";
 
 /// Makes the orphan sweeper discard the free extents of all dirty segments.
 ///

@@ -25,7 +25,7 @@ mod sharing;
 mod snapshot_tree;
 mod snapshots;
 mod statfs;
-mod sync;
+pub(crate) mod sync;
 mod xattr;
 
 use world::{Time, Wall};

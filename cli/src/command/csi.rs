@@ -91,7 +91,7 @@ pub(crate) async fn run(
     };
     let client = Client::find(&service.cluster)?;
     let services = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services;
-    let name = if settings.is_some() { "csi node" } else { "csi controller" };
+    let name = if settings.is_some() { "csi driver" } else { "csi controller" };
     let presence = Presence::new(world, services, name);
     let serve = async {
         match settings {

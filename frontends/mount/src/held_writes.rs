@@ -23,6 +23,10 @@ pub(crate) struct HeldWrites {
 }
 
 impl HeldWrites {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.latest.lock().is_empty()
+    }
+
     pub(crate) fn contains(&self, ino: Ino) -> bool {
         self.latest.lock().contains_key(&ino)
     }

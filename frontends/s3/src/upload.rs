@@ -5,6 +5,7 @@
 //! key is below one. The parts therefore count against the same quota as the object.
 
 mod complete;
+mod end;
 mod turns;
 
 use std::sync::Arc;
@@ -212,7 +213,11 @@ impl Upload {
         let owner = &self.directory.attributes;
         let owner = Caller { uid: owner.uid, gid: owner.gid, umask: 0 };
         let file = self.directory.create_unnamed(0o600, owner).await;
-        Ok(NewFile::new(&bucket.world, file.map_err(|error| as_gone(error.into()))?))
+        Ok(NewFile::new(
+            &bucket.world,
+            file.map_err(|error| as_gone(error.into()))?,
+            self.directory.ino(),
+        ))
     }
 
     /// Makes the finished `file` the part `number`, atomically and durably.
@@ -233,12 +238,6 @@ impl Upload {
             Some(file) if file.is_file() => Object::load(file, &bucket.user).await,
             _ => Ok(None),
         }
-    }
-
-    /// Removes the upload durably.
-    pub(crate) async fn remove(&self, bucket: &Bucket) -> Result<()> {
-        let directory = Arc::clone(&self.directory);
-        bucket.change_durably(async move { remove_upload(&directory).await.map(drop) }).await
     }
 }
 

@@ -4,7 +4,7 @@ use std::{mem::take, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{Allocate, internal::Handle};
+use fs::{Allocate, InodeNo, internal::Handle};
 use futures_util::future::join3;
 use world::World;
 
@@ -32,13 +32,14 @@ pub(crate) trait Source: Send {
 pub(crate) struct NewFile {
     world: World,
     node: Arc<Node>,
+    origin: InodeNo,
     size: u64,
 }
 
 impl NewFile {
-    /// `unnamed` is an empty file.
-    pub(crate) fn new(world: &World, unnamed: Handle) -> Self {
-        Self { world: world.clone(), node: Node::new(unnamed), size: 0 }
+    /// `unnamed` is an empty file that was created in the directory `origin`.
+    pub(crate) fn new(world: &World, unnamed: Handle, origin: InodeNo) -> Self {
+        Self { world: world.clone(), node: Node::new(unnamed), origin, size: 0 }
     }
 
     /// Fails unless the volume and the file's quota have space for `bytes` now.
@@ -78,13 +79,20 @@ impl NewFile {
         let record = Record::new(&attributes, headers, content);
         self.node.put_xattr(ATTRIBUTE, Some(&record::encode(&record))).await?;
         self.node.fs.write_back(self.node.ino()).await?;
-        Ok(Finished { node: self.node, mtime: attributes.mtime, content: record.content })
+        Ok(Finished {
+            node: self.node,
+            origin: self.origin,
+            mtime: attributes.mtime,
+            content: record.content,
+        })
     }
 }
 
 /// A file that is ready to get its name.
 pub(crate) struct Finished {
     pub(crate) node: Arc<Node>,
+    /// The directory from which the file has inherited its permissions.
+    pub(crate) origin: InodeNo,
     pub(crate) mtime: world::Wall,
     pub(crate) content: Content,
 }

@@ -10,7 +10,7 @@ pub(crate) mod inline;
 mod ledger;
 pub(crate) mod record;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blockstore::Offset;
 use bytes::Bytes;
@@ -58,6 +58,8 @@ pub(crate) struct JournalState {
     last_change: u64,
     /// All changes up to this sequence number are durable.
     committed: u64,
+    /// The last change that is not durable yet, for each quota number of a linked inode.
+    uncommitted_quotas: BTreeMap<u32, u64>,
     /// `last_change` at the last [`JournalState::audit`] that walked the cache.
     last_audit: u64,
     /// All changes up to this sequence number are checkpointed.
@@ -95,6 +97,9 @@ impl JournalState {
         let Some(cached) = cache.inode_mut(ino) else { return };
         self.update_ledger(|ledger| ledger.update_charge(cached));
         cached.needs_new_version = false;
+        if cached.inode.links > 0 {
+            self.uncommitted_quotas.insert(cached.inode.quota, self.last_change);
+        }
         if !cached.changed {
             cached.changed = true;
             self.changed_inodes.push(ino);
@@ -155,6 +160,12 @@ impl JournalState {
     pub(crate) fn mark_committed(&mut self, change: u64) {
         self.committed = self.committed.max(change);
         self.committing.clear();
+        self.uncommitted_quotas.retain(|_, last| *last > change);
+    }
+
+    /// The quota numbers of the inodes whose changes are not durable yet. 0 stands for no quota.
+    pub(crate) fn uncommitted_quotas(&self) -> impl Iterator<Item = u32> {
+        self.uncommitted_quotas.keys().copied()
     }
 
     /// Whether a change under `span` may not be durable yet. The answer is conservative: any

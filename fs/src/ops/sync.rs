@@ -5,6 +5,7 @@ use world::Time;
 
 use crate::{
     bug::{self, Bug},
+    cache::state::entry::CachedInode,
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
@@ -120,4 +121,20 @@ impl Fs {
         self.ctx.while_progressing(deadline, "the journal", self.journal.commit_for_sync()).await?;
         self.ctx.while_progressing(deadline, "another mount", self.sharing.commit_lenders()).await
     }
+}
+
+/// Whether all that `fs` has changed below `directory` is certainly durable. It goes by quota numbers,
+/// and takes no lock, so that it can answer in an outage.
+#[must_use]
+pub fn is_saved(fs: &Fs, directory: InodeNo) -> bool {
+    let state = fs.ctx.state.lock();
+    let own = state.cache.inode(directory).map_or(0, |cached| cached.inode.quota);
+    // The new files of a removed quota have no number.
+    let may_be_below = |quota: u32| own == 0 || quota == own || quota == 0;
+    let has_unsaved_data = |cached: &CachedInode| {
+        (cached.busy || cached.needs_write_back()) && may_be_below(cached.inode.quota)
+    };
+    !state.status.is_stopped()
+        && !state.journal.uncommitted_quotas().any(may_be_below)
+        && !state.cache.inodes_in(..).any(|(_, cached)| has_unsaved_data(cached))
 }

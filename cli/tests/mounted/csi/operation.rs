@@ -22,13 +22,12 @@ fn unsaved_claim_keeps_no_other_pod_from_ending() {
     }
     driver.terminate("node");
     driver.start("node", &["--timeout=2s"]);
-    driver.sh("echo unsaved > pods/a/file");
+    driver.sh("echo saved > pods/b/file; $P sync pods/b; echo unsaved > pods/a/file");
     let outage = Frozen::new(driver.cluster.pid("dev"));
-    for (id, target) in [(&a, "a"), (&b, "b")] {
-        driver.unpublish(id, target).unwrap();
-    }
-    assert_eq!(driver.shared_mounts(), ["main"]);
+    assert_eq!(driver.unpublish(&a, "a").unwrap_err().code(), Code::Unavailable);
+    driver.unpublish(&b, "b").unwrap();
     drop(outage);
+    wait_until("the write-back", || driver.unpublish(&a, "a").is_ok());
     wait_until("the mount to end", || driver.shared_mounts().is_empty());
     assert_eq!(driver.read("mnt/kubernetes/a/file"), "unsaved\n");
 }
@@ -85,7 +84,8 @@ fn restored_claim_works_or_is_reported() {
     driver.create("a", MIB, &[("inodes", "50")]).unwrap();
     driver.publish(CLAIM, "one", "").unwrap();
     driver.sh("echo old > pods/one/file; $P snapshot create data first; echo newer > pods/one/file
-        rsync -aHAX --delete --checksum mnt/.snapshots/first/kubernetes/a/ mnt/kubernetes/a/");
+        find mnt/kubernetes/a -mindepth 1 -delete
+        rsync -aHAXS -f '-x trusted.plumeria.*' mnt/.snapshots/first/kubernetes/a/ mnt/kubernetes/a/");
     assert_eq!(
         (driver.read("pods/one/file").as_str(), driver.problem(CLAIM, "one")),
         ("old\n", None)
@@ -139,8 +139,8 @@ fn claim_has_the_names_and_the_group_from_kubernetes() {
 fn driver_has_a_session_and_ends_without_its_socket() {
     let driver = Driver::new(&[]);
     let has_session = |name| driver.sh("$P sessions data").contains(name);
-    wait_until("both sessions", || has_session("csi controller") && has_session("csi node"));
+    wait_until("both sessions", || has_session("csi controller") && has_session("csi driver"));
     driver.sh("rm registry/*");
-    wait_until("the driver to end", || !has_session("csi node"));
+    wait_until("the driver to end", || !has_session("csi driver"));
     wait_until("its message", || driver.cluster.launcher.log("node").contains("was removed"));
 }

@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use runtime::{control, mount_state::MountState};
+use runtime::{
+    control,
+    mount_state::{LostFile, MountState},
+};
 use rustix::fs::{fstatvfs, statvfs};
 use tonic::Status;
 use world::World;
@@ -57,6 +60,9 @@ fn all_problems(mounts: &Mounts, now: i64) -> Result<BTreeMap<PathBuf, String>, 
             problems.extend(problem.map(|problem| (target.clone(), problem)));
         }
     }
+    // A claim may have been unpublished during its check.
+    let table = MountTable::read()?;
+    problems.retain(|target, _| table.is_mounted(target));
     Ok(problems)
 }
 
@@ -78,8 +84,7 @@ pub(super) fn find_problem(
         let is_rebound = mounts.rebind_if_outdated(source, target, &handle)?;
         if lacks_quota(mounts, &mounts.state.mountpoint(source), &handle)? {
             return Ok(Some(format!(
-                "{handle} has no quota, because its directory was replaced: expand the claim, or \
-                 run `plumeria quota set`"
+                "{handle} has lost its quota: expand the claim, or run `plumeria quota set`"
             )));
         }
         if is_rebound || publication.was_interrupted {
@@ -110,7 +115,40 @@ fn find_loss(
     now: i64,
 ) -> Option<String> {
     let age = u64::try_from(now.saturating_sub(publication.published_at)).unwrap_or(0);
-    let mut recent = state.lost_files.iter().filter(|file| file.seconds_ago <= age);
-    let file = recent.find(|file| Path::new("/").join(&file.path).starts_with(handle.path()))?;
-    Some(format!("the mount has lost its session, which affects {:?}: {}", file.path, file.loss))
+    let recent = || state.lost_files.iter().filter(|file| file.seconds_ago <= age);
+    let is_own = |file: &&LostFile| Path::new("/").join(&file.path).starts_with(handle.path());
+    if let Some(LostFile { path, loss, .. }) = recent().find(is_own) {
+        return Some(format!("the mount has lost its session, which affects {path:?}: {loss}"));
+    }
+    // The state names only the latest files.
+    let named = state.lost_files.len();
+    let may_be_hidden =
+        named > 0 && recent().count() == named && state.lost_files_total > named as u64;
+    let message = "the mount has lost its session, which affects many files, and may affect this \
+                   claim: see the mount's log";
+    may_be_hidden.then(|| message.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_of_a_neighbour_hide_no_other() {
+        let (mut state, mut file) = (MountState::default(), LostFile::default());
+        file.path = "k/b/file".to_owned();
+        state.lost_files.push(file);
+        let publication = Publication {
+            volume_id: "main:/k/a".to_owned(),
+            flags: crate::mount_options::BindFlags::default(),
+            is_exclusive: false,
+            published_at: 0,
+            was_interrupted: false,
+        };
+        let handle = Handle::parse(&publication.volume_id).unwrap();
+        for (total, is_abnormal) in [(1, false), (2, true)] {
+            state.lost_files_total = total;
+            assert_eq!(find_loss(&state, &handle, &publication, 10).is_some(), is_abnormal);
+        }
+    }
 }

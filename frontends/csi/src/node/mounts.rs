@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use client::mount_table::read_attribute;
 use parking_lot::Mutex;
 use runtime::control;
 use rustix::io::Errno;
@@ -201,7 +202,7 @@ impl Mounts {
     pub(super) fn unpublish(&self, target: &Path, volume_id: &str) -> Result<(), Status> {
         let Some(target) = self.resolve(target)? else { return Ok(()) };
         let (table, shown) = (MountTable::read()?, target.display());
-        let (found, mut written) = (self.state.find(&target)?, None);
+        let found = self.state.find(&target)?;
         match &found {
             _ if !table.is_mounted(&target) => {}
             Some((_, publication)) if publication.volume_id != volume_id => {
@@ -209,7 +210,9 @@ impl Mounts {
             }
             Some((_, publication)) if publication.flags.read_only => {}
             Some((source, _)) if !table.is_stale(&target, &self.state.mountpoint(source)) => {
-                written = Some(self.write_back(&self.state.mountpoint(source)));
+                if !self.can_leave_write_back(source, &target)? {
+                    self.write_back(&self.state.mountpoint(source))?;
+                }
             }
             _ if table.on(&target).iter().all(Mounted::is_plumeria) => self.write_back(&target)?,
             _ => {
@@ -218,10 +221,7 @@ impl Mounts {
                 )));
             }
         }
-        let mut shared = found.map(|(source, _)| self.lock(&source)).transpose()?;
-        if let Some((shared, written)) = shared.as_mut().zip(written) {
-            note_write_back(shared, &target, written)?;
-        }
+        let shared = found.map(|(source, _)| self.lock(&source)).transpose()?;
         // `remove_dir` cannot remove files, even if a mount appears again.
         let removed =
             bind::detach_all(&target).and_then(|()| ignore_missing(std::fs::remove_dir(&target)));
@@ -231,6 +231,15 @@ impl Mounts {
         removed.map_err(|error| Status::internal(format!("cannot remove {shown}: {error}")))?;
         tracing::info!(claim = volume_id, ?target, "claim unpublished");
         Ok(())
+    }
+
+    /// Whether the claim on `target` has no unsaved changes, and another keeps the mount. A write-back
+    /// would wait for the changes of that one, and take the error about its losses.
+    fn can_leave_write_back(&self, source: &Source, target: &Path) -> Result<bool, Status> {
+        let mut records = self.state.records()?.into_iter();
+        let is_shared = records.any(|it| it.source == *source && it.targets.len() > 1);
+        let is_saved = || read_attribute(target, fs::internal::SAVED, self.timeout);
+        Ok(is_shared && matches!(is_saved(), Some(Ok(_))))
     }
 
     /// Fails if the mount on `path` still has changes that it may write later.
@@ -309,9 +318,7 @@ impl Mounts {
     /// A failure is not the caller's, and [`Self::repair`] tries again.
     fn release_if_unused(&self, mut shared: SharedMount) {
         let result = match forget_unmounted_targets(&mut shared) {
-            Ok(()) if shared.record.targets.is_empty() && !shared.record.has_unsaved_claim => {
-                self.release(shared)
-            }
+            Ok(()) if shared.record.targets.is_empty() => self.release(shared),
             other => other.map_err(Status::from),
         };
         if let Err(status) = result {
@@ -355,30 +362,6 @@ impl Mounts {
             Err(error) => Err(error.into()),
         }
     }
-}
-
-/// Keeps a pod from ending only if the unsaved changes can be no other pod's. Otherwise the daemon goes
-/// on running, and writes them when it can.
-fn note_write_back(
-    shared: &mut SharedMount,
-    target: &Path,
-    written: Result<(), Status>,
-) -> Result<(), Status> {
-    let record = &mut shared.record;
-    let has_other_writer =
-        record.targets.iter().any(|(other, it)| other != target && !it.flags.read_only);
-    if let Err(status) = &written {
-        if !has_other_writer && !record.has_unsaved_claim {
-            return written;
-        }
-        tracing::warn!(
-            ?target,
-            error = status.message(),
-            "unpublishing a claim before its write-back"
-        );
-    }
-    record.has_unsaved_claim = written.is_err();
-    Ok(shared.save()?)
 }
 
 fn forget_unmounted_targets(shared: &mut SharedMount) -> io::Result<()> {

@@ -53,9 +53,6 @@ pub(super) struct Publication {
 pub(super) struct Record {
     pub(super) source: Source,
     pub(super) targets: BTreeMap<PathBuf, Publication>,
-    /// A claim was unpublished before the mount could write it back.
-    #[serde(default)]
-    pub(super) has_unsaved_claim: bool,
 }
 
 pub(super) struct StateDir {
@@ -101,7 +98,7 @@ impl StateDir {
 
     /// What is recorded for `target`.
     pub(super) fn find(&self, target: &Path) -> io::Result<Option<(Source, Publication)>> {
-        let take = |Record { source, mut targets, .. }| Some((source, targets.remove(target)?));
+        let take = |Record { source, mut targets }| Some((source, targets.remove(target)?));
         Ok(self.records()?.into_iter().find_map(take))
     }
 
@@ -117,11 +114,7 @@ impl StateDir {
             return Ok(None);
         }
         let record_path = self.file(source, "json");
-        let empty = || Record {
-            source: source.clone(),
-            targets: BTreeMap::new(),
-            has_unsaved_claim: false,
-        };
+        let empty = || Record { source: source.clone(), targets: BTreeMap::new() };
         let record = read(&record_path)?.unwrap_or_else(empty);
         let mountpoint = self.mountpoint(source);
         Ok(Some(SharedMount { record, mountpoint, lock, record_path, lock_path }))

@@ -82,6 +82,11 @@ impl MountedFs {
             }
             return Ok(describe(&status).into());
         }
+        if name == fs::internal::SAVED.as_bytes() {
+            let is_saved = self.sessions.held_writes.is_empty()
+                && fs::internal::is_saved(&self.fs(), ino_in(ino));
+            return is_saved.then(Bytes::new).ok_or(Errno::NODATA);
+        }
         if name == control::QUOTA.as_bytes() {
             return self.describe_quota(ino).await;
         }

@@ -17,6 +17,10 @@ use crate::{
 
 const LABEL: &[u8] = b"user.plumeria.s3.implied";
 
+/// The bits of a mode that let the group and all others list and enter a directory.
+const READABLE_BY_OTHERS: u32 = 0o055;
+const STICKY: u32 = 0o1000;
+
 /// The label fits no copy of the directory, and no longer fits after a `chmod` or a `chown`.
 fn label_of(directory: &Attributes) -> Vec<u8> {
     let Attributes { ino, generation, uid, gid, mode, .. } = directory;
@@ -65,15 +69,29 @@ impl Bucket {
 
 /// Whether a gateway has made `directory`, and it has no setting that it did not start with.
 async fn is_unchanged(directory: &Node, own: &Attributes) -> Result<bool> {
-    let Some(parent) = &directory.parent else { return Ok(false) };
-    if directory.xattr(LABEL).await?.is_none_or(|label| label != label_of(own)) {
-        return Ok(false);
-    }
-    let (fs, inherited) = (&directory.fs, parent.xattr(DEFAULT_ACL).await?);
-    let access = directory.xattr(ACCESS_ACL).await?;
     let is_initial = |name: &Vec<u8>| [LABEL, ACCESS_ACL, DEFAULT_ACL].contains(&name.as_slice());
-    Ok((access.is_none() || access == inherited)
-        && directory.xattr(DEFAULT_ACL).await? == inherited
-        && fs.listxattr(own.ino).await?.iter().all(is_initial)
-        && fs.quota_root(own.ino).await? != Some(own.ino))
+    Ok(has_label(directory, own).await?
+        && !has_own_acl_or_quota(directory).await?
+        && directory.fs.listxattr(own.ino).await?.iter().all(is_initial))
+}
+
+/// Whether a new directory in the place of `directory` could allow what that one forbids.
+pub(super) async fn has_restriction(directory: &Node) -> Result<bool> {
+    let Some(parent) = &directory.parent else { return Ok(true) };
+    let (own, above) = (&directory.attributes, parent.attributes.mode);
+    let is_private = above & !own.mode & READABLE_BY_OTHERS != 0 || own.mode & STICKY != 0;
+    Ok(is_private && !has_label(directory, own).await? || has_own_acl_or_quota(directory).await?)
+}
+
+async fn has_label(directory: &Node, own: &Attributes) -> Result<bool> {
+    Ok(directory.xattr(LABEL).await?.is_some_and(|label| label == label_of(own)))
+}
+
+async fn has_own_acl_or_quota(directory: &Node) -> Result<bool> {
+    let Some(parent) = &directory.parent else { return Ok(true) };
+    let (inherited, access) =
+        (parent.xattr(DEFAULT_ACL).await?, directory.xattr(ACCESS_ACL).await?);
+    Ok(access.is_some() && access != inherited
+        || directory.xattr(DEFAULT_ACL).await? != inherited
+        || directory.fs.quota_root(directory.ino()).await? == Some(directory.ino()))
 }

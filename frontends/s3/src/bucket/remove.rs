@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::Bucket;
+use super::{Bucket, implied::has_restriction};
 use crate::{
     conditions::Conditions,
-    error::{Error, Result, retry},
+    error::{Code, Error, Result, reply, retry},
     key::Key,
     node::Node,
     object::Object,
@@ -34,6 +34,11 @@ impl Bucket {
             return Ok(Some(node));
         }
         node.require_removal(&self.user).await?;
+        if node.is_directory() && has_restriction(&node).await? {
+            let message = "The directory has a quota or permissions of its own, which a later PUT \
+                           would not restore. Remove it through a mount.";
+            return Err(reply(Code::AccessDenied, message));
+        }
         match node.remove_if(&self.root, |now| conditions.still_hold(&node.attributes, now)).await {
             Err(Error::Fs(fs::Error::NotEmpty)) => Err(Error::Raced),
             removed => removed.map(|()| node.parent.clone()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fs::{
-    EntryChange,
+    EntryChange, InodeNo,
     internal::FileError,
     permissions::{SEARCH, WRITE},
 };
@@ -17,7 +17,7 @@ use crate::{
     node::{Node, raced_unless},
     object::Object,
     record::{self, ATTRIBUTE, Content, Record},
-    writer::NewFile,
+    writer::{Finished, NewFile},
 };
 
 /// The place of a new object.
@@ -30,7 +30,7 @@ pub(super) struct Target {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Charge {
     AsItGrows,
-    /// It is a copy of files in the same quota, which are deleted next.
+    /// It is a copy of files in the same quota, which are deleted just before that.
     WhenNamed,
 }
 
@@ -63,7 +63,7 @@ impl Bucket {
                 Charge::AsItGrows => directory.create_unnamed(0o666, self.user.caller()).await?,
                 Charge::WhenNamed => directory.create_on_credit(0o666, self.user.caller()).await?,
             };
-            Ok(NewFile::new(&self.world, file))
+            Ok(NewFile::new(&self.world, file, directory.ino()))
         })
         .await;
         // A client that repeats a request may take the object that refuses it for its own.
@@ -78,11 +78,12 @@ impl Bucket {
         &self,
         key: &Key,
         conditions: &Conditions,
-        file: Arc<Node>,
+        file: &Finished,
         charge: Charge,
     ) -> Result<()> {
         let (bucket, key, conditions) = (self.clone(), key.clone(), conditions.clone());
-        let initial = Permissions::of(&file).await?;
+        let initial = (file.origin, Permissions::of(&file.node).await?);
+        let file = Arc::clone(&file.node);
         self.change_durably(async move {
             retry(|| bucket.try_store(&key, &conditions, &file, &initial, charge)).await
         })
@@ -146,13 +147,18 @@ impl Bucket {
         key: &Key,
         conditions: &Conditions,
         file: &Node,
-        initial: &Permissions,
+        (origin, initial): &(InodeNo, Permissions),
         charge: Charge,
     ) -> Result<()> {
         let Target { walk, replaced } = self.target(key, conditions).await?;
         let permissions = match &replaced {
             Some(old) => Permissions::of(old).await?,
-            None => initial.clone(),
+            None if walk.directory.ino() == *origin => initial.clone(),
+            // A directory of the key has appeared since. A second file shows what it passes on.
+            None => {
+                let sample = walk.directory.create_unnamed(0o666, self.user.caller()).await?;
+                Permissions::of(&Node::new(sample)).await?
+            }
         };
         permissions.apply_to(file).await?;
         let directory = self.make_directories(key, &walk).await?;

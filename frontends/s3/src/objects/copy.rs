@@ -74,7 +74,7 @@ pub(super) async fn copy_object(
         let mut file = bucket.new_file(&key, &conditions, Charge::AsItGrows).await?;
         file.append(&mut reader, &mut digests).await?;
         let file = file.finish(headers, Content::from_digests(digests)).await?;
-        bucket.store(&key, &conditions, file.node, Charge::AsItGrows).await?;
+        bucket.store(&key, &conditions, &file, Charge::AsItGrows).await?;
         (file.content, file.mtime)
     };
     let result = dto::CopyObjectResult {

@@ -69,7 +69,7 @@ async fn store_object(
     let content = Content::from_digests(digests);
     expected.verify(&content)?;
     let file = file.finish(headers, content).await?;
-    bucket.store(&key, &conditions, file.node, Charge::AsItGrows).await?;
+    bucket.store(&key, &conditions, &file, Charge::AsItGrows).await?;
     Ok(file.content)
 }
 

@@ -3,10 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use crate::{
-    checksum::{Algorithm, Digests},
-    error::{Code, Result, reply},
-};
+use crate::error::{Code, Result, reply};
 
 /// The parameters of the signature, after `x-amz-`.
 const SIGNATURE: [&str; 7] =
@@ -32,15 +29,11 @@ pub(super) fn parse(query: &str, headers: &mut HeaderMap) -> Result<Vec<(String,
     Ok(parameters)
 }
 
-/// An SDK that presigns an upload has no data yet, and may add the hashes of an empty body.
+/// An SDK that presigns an upload has no data yet, and by default adds two hashes of an empty body.
 fn is_about_empty_body(name: &str, value: &str) -> bool {
-    let is_empty_checksum = |algorithm: Algorithm| {
-        let checksum = || Digests::without_md5(Some(algorithm)).finish().1;
-        algorithm.header() == name && checksum().is_some_and(|it| it.value == value)
-    };
     let empty_sha256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
     name == "x-amz-content-sha256" && ["UNSIGNED-PAYLOAD", empty_sha256].contains(&value)
-        || Algorithm::ALL.into_iter().any(is_empty_checksum)
+        || (name, value) == ("x-amz-checksum-crc32", "AAAAAA==")
 }
 
 fn add_header(headers: &mut HeaderMap, name: &str, value: &str) -> Result<()> {

@@ -4,7 +4,7 @@ use fs::permissions::READ;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::oneshot;
 
-use super::{Upload, no_such_upload};
+use super::{Upload, remove_upload};
 use crate::{
     bucket::{Bucket, Charge},
     checksum::{Algorithm, Checksum, Digests, md5_hex},
@@ -46,24 +46,38 @@ impl Completion {
         let content = match self.earlier_result().await? {
             Some(content) => content,
             None => match self.assemble(accept).await {
-                Ok(content) => content,
-                Err(error) => self.earlier_result().await?.ok_or(error)?,
+                Ok(content) => return Ok(content),
+                Err(error) => self.concurrent_result().await?.ok_or(error)?,
             },
         };
-        // If this fails, the parts expire.
+        // The gateway that made the object may have died. If this fails, the parts expire.
         if let Ok(upload) = Upload::open(&self.bucket, &self.key, &self.id).await {
             let _ = upload.remove(&self.bucket).await;
         }
         Ok(content)
     }
 
+    /// The object, if a request for the same parts has made it.
     async fn earlier_result(&self) -> Result<Option<Content>> {
-        let object = retry(|| self.bucket.object(&self.key)).await?;
-        let Some(object) = object.filter(|it| it.content.upload.as_ref() == Some(&self.id)) else {
-            return Ok(None);
+        let is_same = |object: &Object| {
+            let Content { upload, etag, checksum, .. } = &object.content;
+            upload.as_ref() == Some(&self.id)
+                && *etag == composite_etag(&self.parts)
+                && self.size.is_none_or(|size| u64::try_from(size) == Ok(object.size()))
+                && self.checksum.as_ref().is_none_or(|it| it.verify(checksum.as_ref()).is_ok())
         };
+        let object = retry(|| self.bucket.object(&self.key)).await?;
+        let Some(object) = object.filter(is_same) else { return Ok(None) };
         object.node.fs.fsync(object.node.ino()).await?;
         Ok(Some(object.content))
+    }
+
+    /// As [`Self::earlier_result`], after any other gateway has finished ending the upload.
+    async fn concurrent_result(&self) -> Result<Option<Content>> {
+        if let Ok(upload) = Upload::open(&self.bucket, &self.key, &self.id).await {
+            let _ = upload.end_with(&self.bucket, async { Ok(()) }).await;
+        }
+        self.earlier_result().await
     }
 
     async fn assemble(&self, accept: oneshot::Sender<()>) -> Result<Content> {
@@ -93,24 +107,45 @@ impl Completion {
             expected.verify(checksum.as_ref())?;
         }
         let mut content = Content {
-            etag: composite_etag(&parts),
+            etag: composite_etag(&self.parts),
             checksum,
             upload: Some(self.id.clone()),
             ..Content::default()
         };
         content.set_part_sizes(&sizes);
         let file = file.finish(upload.record.headers.clone(), content).await?;
-        if !upload.directory.is_in_place().await? {
-            return Err(no_such_upload());
-        }
-        bucket.store(&self.key, &self.conditions, file.node, charge).await?;
+        let end = async {
+            if charge == Charge::WhenNamed {
+                retry(|| bucket.check_store(&self.key, &self.conditions)).await?;
+                self.delete_parts(&upload, parts).await?;
+            }
+            bucket.store(&self.key, &self.conditions, &file, charge).await?;
+            // If this fails, the parts expire.
+            let _ = remove_upload(&upload.directory).await;
+            Ok(())
+        };
+        upload.end_with(bucket, end).await?;
         Ok(file.content)
+    }
+
+    /// Frees the quota for the copy. If both counted, another writer could be refused for no reason.
+    async fn delete_parts(&self, upload: &Upload, parts: Vec<Object>) -> Result<()> {
+        for (Object { node, .. }, wanted) in parts.into_iter().zip(&self.parts) {
+            node.try_remove(&upload.directory).await?;
+            if node.current_attributes().await?.nlink != 0 {
+                return Err(invalid_part(wanted.number));
+            }
+        }
+        Ok(())
     }
 
     /// The quota need not hold the object twice if deleting the parts frees as much in it.
     async fn charge(&self, parts: &[Object]) -> Result<Charge> {
         let (fs, names) = (&self.bucket.root.fs, self.key.directories());
         let quota = fs.quota_root(self.bucket.walk(&names).await?.directory.ino()).await?;
+        if quota.is_none() {
+            return Ok(Charge::AsItGrows);
+        }
         for Object { node, .. } in parts {
             if node.attributes.nlink != 1 || fs.quota_root(node.ino()).await? != quota {
                 return Ok(Charge::AsItGrows);
@@ -165,8 +200,8 @@ fn invalid_part(number: u32) -> Error {
 }
 
 /// The MD5 of the parts' MD5s, and their number.
-fn composite_etag(parts: &[Object]) -> String {
-    let md5 = |part: &Object| u128::from_str_radix(&part.content.etag, 16).unwrap_or_default();
+fn composite_etag(parts: &[WantedPart]) -> String {
+    let md5 = |part: &WantedPart| u128::from_str_radix(&part.etag, 16).unwrap_or_default();
     let md5s: Vec<u8> = parts.iter().map(md5).flat_map(u128::to_be_bytes).collect();
     format!("{}-{}", md5_hex(&md5s), parts.len())
 }

@@ -160,3 +160,30 @@ async fn quota_below_the_bucket_limits_a_put() {
     s3.put("/data/team/a/small", pattern(MIB)).await.ok();
     s3.put("/data/large", pattern(2 * MIB)).await.ok();
 }
+
+#[tokio::test]
+async fn directory_with_a_restriction_is_not_deleted() {
+    let (volume, s3) = Volume::new().await;
+    for (name, mode) in [("plain", 0o755), ("private", 0o700), ("sticky", 0o1777)] {
+        volume.mkdir(&format!("/data/{name}")).await;
+        volume.chmod(&format!("/data/{name}"), mode).await;
+    }
+    volume.set_quota("/data/limited", MIB).await;
+    for name in ["limited", "private", "sticky"] {
+        s3.delete(&format!("/data/{name}/")).await.fails(403, "AccessDenied");
+    }
+    s3.delete("/data/plain/").await.ok();
+    assert_eq!(volume.names("/data").await, ["limited", "private", "sticky"]);
+}
+
+#[tokio::test]
+async fn object_inherits_from_a_directory_that_appears_during_its_put() {
+    let (volume, s3) = Volume::new().await;
+    let prepare = async {
+        let change = fs::SetAttributes { gid: Some(55), mode: Some(0o2775), ..Default::default() };
+        volume.mount.setattr(volume.mkdir("/data/team").await, change).await.unwrap();
+    };
+    s3.put_during("/data/team/x", &[], prepare).await.ok();
+    let file = volume.mount.getattr(volume.ino("/data/team/x").await).await.unwrap();
+    assert_eq!(file.attributes.gid, 55);
+}

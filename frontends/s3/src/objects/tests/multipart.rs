@@ -164,3 +164,51 @@ async fn completion_outlives_its_request() {
     drop(s3.objects.completions.of(upload.split('=').nth(1).unwrap()).lock().await);
     assert_eq!(volume.read("/data/x").await, b"hello");
 }
+
+#[tokio::test]
+async fn only_the_same_completion_can_be_repeated() {
+    let (_volume, s3) = Volume::new().await;
+    let upload = begin(&s3, "x", &[]).await;
+    let head = put_part(&s3, &upload, 1, pattern(5 * MIB)).await;
+    let tail = put_part(&s3, &upload, 2, b"tail".into()).await;
+    complete(&s3, &upload, &[], &[&head]).await.ok();
+    complete(&s3, &upload, &[], &[&head]).await.ok();
+    complete(&s3, &upload, &[], &[&head, &tail]).await.fails(404, "NoSuchUpload");
+    let size = [("x-amz-mp-object-size", "1")];
+    complete(&s3, &upload, &size, &[&head]).await.fails(404, "NoSuchUpload");
+}
+
+#[tokio::test]
+async fn completion_never_counts_twice_in_its_quota() {
+    let (volume, s3) = Volume::new().await;
+    volume.set_quota("/data/team", 6 * MIB).await;
+    let upload = begin(&s3, "team/x", &[]).await;
+    let part = put_part(&s3, &upload, 1, pattern(4 * MIB)).await;
+    let path = format!("/data/team/.plumeria-uploads/{}/00001", upload.split('=').nth(1).unwrap());
+    let watch = async {
+        while fs::path::resolve(&volume.mount, "/data/team/x").await.is_err() {}
+        fs::path::resolve(&volume.mount, &path).await
+    };
+    let (reply, found) = join(complete(&s3, &upload, &[], &[&part]), watch).await;
+    reply.ok();
+    assert_eq!(found, Err(fs::Error::NotFound));
+}
+
+#[tokio::test]
+async fn abort_and_completion_do_not_both_succeed() {
+    let (volume, s3) = Volume::new().await;
+    let other = volume.gateway().await;
+    for delay in 0..40 {
+        let upload = begin(&s3, &format!("x{delay}"), &[]).await;
+        let part = put_part(&s3, &upload, 1, b"hello".into()).await;
+        let abort = async {
+            for _ in 0..delay * 5 {
+                tokio::task::yield_now().await;
+            }
+            other.delete(&upload).await
+        };
+        let (completed, aborted) = join(complete(&s3, &upload, &[], &[&part]), abort).await;
+        let exists = s3.get(&format!("/data/x{delay}")).await.status == 200;
+        assert_eq!((completed.status == 200, aborted.status == 204), (exists, !exists), "{delay}");
+    }
+}

@@ -33,6 +33,10 @@ async fn parameters_count_like_headers() {
     let (volume, s3) = Volume::new().await;
     volume.mkdir("/my_data").await;
     s3.put("/data/x?X-Amz-Meta-A=b%20c&x-amz-checksum-crc32=AAAAAA%3D%3D", "hello").await.ok();
+    let of_nothing = "x-amz-checksum-sha1=2jmj7l5rSw0yVb%2FvlWAYkK%2FYBwk%3D";
+    s3.put(&format!("/data/x?{of_nothing}"), "other").await.fails(400, "BadDigest");
+    let twice = "/data/x?x-amz-acl=private&x-amz-acl=public-read";
+    s3.put(twice, "other").await.fails(400, "InvalidArgument");
     s3.put("/data/x?x-amz-checksum-crc32=BBBBBB%3D%3D", "other").await.fails(400, "BadDigest");
     s3.send("PUT /data/x?x-amz-meta-a=1", &[("x-amz-meta-a", "2")], "")
         .await
