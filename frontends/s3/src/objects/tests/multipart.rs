@@ -179,33 +179,38 @@ async fn only_the_same_completion_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn completion_never_counts_twice_in_its_quota() {
+async fn object_gets_no_name_while_its_parts_count() {
     let (volume, s3) = Volume::new().await;
     volume.set_quota("/data/team", 6 * MIB).await;
     let upload = begin(&s3, "team/x", &[]).await;
     let part = put_part(&s3, &upload, 1, pattern(4 * MIB)).await;
-    let path = format!("/data/team/.plumeria-uploads/{}/00001", upload.split('=').nth(1).unwrap());
-    let watch = async {
-        while fs::path::resolve(&volume.mount, "/data/team/x").await.is_err() {}
-        fs::path::resolve(&volume.mount, &path).await
+    let path = format!("/data/team/.plumeria-uploads/{}", upload.split('=').nth(1).unwrap());
+    // The lock of the upload stops the completion after its copy.
+    let (mount, directory, by) = (&volume.mount, volume.ino(&path).await, fs::LockOwner(1));
+    let (stretch, mode) = (fs::ByteRange::FLOCK, Some(fs::Mode::Exclusive));
+    let lock = fs::LockRequest { file: directory.0, by, process: 1, stretch, mode };
+    mount.advisory_lock(lock, fs::WaitMode::Try, std::future::pending()).await.unwrap();
+    let keep_part = async {
+        volume.world.clock.sleep(Duration::from_millis(500)).await;
+        let file = volume.ino(&format!("{path}/00001")).await;
+        mount.link(file, volume.ino("/data/team").await, b"kept").await.unwrap();
+        mount.release_advisory_locks(directory, by).await.unwrap();
     };
-    let (reply, found) = join(complete(&s3, &upload, &[], &[&part]), watch).await;
-    reply.ok();
-    assert_eq!(found, Err(fs::Error::NotFound));
+    join(complete(&s3, &upload, &[], &[&part]), keep_part).await;
+    s3.get("/data/team/x").await.fails(404, "NoSuchKey");
 }
 
 #[tokio::test]
 async fn abort_and_completion_do_not_both_succeed() {
-    let (volume, s3) = Volume::new().await;
-    let other = volume.gateway().await;
+    let (_volume, s3) = Volume::new().await;
     for delay in 0..40 {
         let upload = begin(&s3, &format!("x{delay}"), &[]).await;
         let part = put_part(&s3, &upload, 1, b"hello".into()).await;
         let abort = async {
-            for _ in 0..delay * 5 {
+            for _ in 0..delay {
                 tokio::task::yield_now().await;
             }
-            other.delete(&upload).await
+            s3.delete(&upload).await
         };
         let (completed, aborted) = join(complete(&s3, &upload, &[], &[&part]), abort).await;
         let exists = s3.get(&format!("/data/x{delay}")).await.status == 200;

@@ -229,8 +229,10 @@ async fn delete_removes_only_implied_directories() {
     s3.send("DELETE /data/marked/x", &[("if-match", "other")], "")
         .await
         .fails(412, "PreconditionFailed");
-    for key in ["by-mount/a/", "by-mount/", "marked/", "marked/x", "private/", "quota/", "missing"]
-    {
+    for name in ["private", "quota"] {
+        volume.mount.rmdir(volume.ino("/data").await, name.as_bytes()).await.unwrap();
+    }
+    for key in ["by-mount/a/", "by-mount/", "marked/", "marked/x", "missing"] {
         s3.delete(&format!("/data/{key}")).await.ok();
     }
     s3.delete("/data").await.ok();
