@@ -14,6 +14,8 @@ pub(crate) mod memory;
 pub(crate) mod revocation;
 pub(crate) mod status;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use world::Time;
 
@@ -32,6 +34,7 @@ use crate::{
     layout::{
         geometry::{Extent, InodeNo},
         hash::HashKey,
+        quota::QuotaId,
     },
     prefetch::state::Prefetch,
     reclaim::state::ReclaimQueue,
@@ -97,6 +100,8 @@ pub(crate) struct State {
     pub advisory: AdvisoryLocks,
     pub prefetch: Prefetch,
     pub counters: Counters,
+    /// The directory of each quota that `statfs` has seen, which may have left the cache.
+    pub quota_roots: BTreeMap<QuotaId, InodeNo>,
 }
 
 impl State {
@@ -130,6 +135,7 @@ impl State {
             contention: Contention::default(),
             advisory: AdvisoryLocks::default(),
             prefetch: Prefetch::default(),
+            quota_roots: BTreeMap::new(),
             counters: Counters::default(),
         }
     }

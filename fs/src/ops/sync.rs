@@ -123,14 +123,17 @@ impl Fs {
     }
 }
 
-/// Whether all that `fs` has changed below `directory` is certainly durable. It goes by quota numbers,
-/// and takes no lock, so that it can answer in an outage.
+/// Whether all that `fs` has changed below `directory` is certainly durable. It takes no lock, so that it
+/// can answer in an outage. Other changes count too, unless `statfs` has found a quota on `directory`.
 #[must_use]
 pub fn is_saved(fs: &Fs, directory: InodeNo) -> bool {
     let state = fs.ctx.state.lock();
-    let own = state.cache.inode(directory).map_or(0, |cached| cached.inode.quota);
+    let roots = state.quota_roots.iter();
+    let own: Vec<u32> = roots.filter(|it| *it.1 == directory).map(|it| it.0.get()).collect();
+    let current = state.cache.inode(directory).map(|cached| cached.inode.quota);
     // The new files of a removed quota have no number.
-    let may_be_below = |quota: u32| own == 0 || quota == own || quota == 0;
+    let may_be_below =
+        |quota: u32| own.is_empty() || own.contains(&quota) || quota == 0 || Some(quota) == current;
     let has_unsaved_data = |cached: &CachedInode| {
         (cached.busy || cached.needs_write_back()) && may_be_below(cached.inode.quota)
     };

@@ -105,11 +105,12 @@ impl Quotas {
         ino: InodeNo,
         mut stat: Statfs,
     ) -> Result<Statfs, Error> {
-        let Some(quota) = self.quota_number(ino).await else { return Ok(stat) };
-        let read = self.published_quota(quota);
+        let Some(id) = self.quota_number(ino).await else { return Ok(stat) };
+        let read = self.published_quota(id);
         let quota =
             self.ctx.with_deadline(self.ctx.new_deadline(), "the virtual disk", read).await?;
         let Some(quota) = quota.filter(|quota| quota.is_complete) else { return Ok(stat) };
+        self.ctx.state.lock().quota_roots.insert(id, quota.root);
         if let Some(limit) = quota.limits.bytes {
             // `df` hides a file system without blocks.
             stat.blocks = (limit / PAGE).max(1);

@@ -22,7 +22,8 @@ fn unsaved_claim_keeps_no_other_pod_from_ending() {
     }
     driver.terminate("node");
     driver.start("node", &["--timeout=2s"]);
-    driver.sh("echo saved > pods/b/file; $P sync pods/b; echo unsaved > pods/a/file");
+    // The other mount takes the directory of `b` out of this node's cache.
+    driver.sh("df pods/a pods/b; echo saved > mnt/kubernetes/b/file; echo unsaved > pods/a/file");
     let outage = Frozen::new(driver.cluster.pid("dev"));
     assert_eq!(driver.unpublish(&a, "a").unwrap_err().code(), Code::Unavailable);
     driver.unpublish(&b, "b").unwrap();

@@ -99,7 +99,11 @@ impl Mounts {
                 result => result,
             })?;
         }
-        self.bind(shared, target)
+        self.bind(shared, target)?;
+        // From this the daemon learns the claim's quota, and can later tell whether it is saved.
+        let target = target.to_owned();
+        let _ = control::with_timeout(self.timeout, move || rustix::fs::statvfs(&target));
+        Ok(())
     }
 
     fn check_exclusive(&self, table: &MountTable, wanted: &Publication) -> Result<(), Status> {
