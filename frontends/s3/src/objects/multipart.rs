@@ -35,7 +35,10 @@ use crate::{
 
 /// A completion that has passed its checks and takes longer starts its reply, and sends spaces to keep
 /// the connection alive.
-const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(35);
+/// The same for Amazon's SDKs, some of which tolerate less silence. For other clients that would be too
+/// early: `object_store` gives up after 30 s, and repeats the request only if no reply has begun.
+const SDK_KEEP_ALIVE_AFTER: Duration = Duration::from_secs(5);
 
 /// Is in the extensions of such a reply, and is set if the completion then fails. Some clients take
 /// every complete reply with status 200 for a success.
@@ -102,6 +105,7 @@ pub(super) async fn complete_multipart_upload(
     request: S3Request<dto::CompleteMultipartUploadInput>,
 ) -> Result<S3Response<dto::CompleteMultipartUploadOutput>> {
     let bucket = objects.writer(&request)?.bucket(&request.input.bucket).await?;
+    let is_sdk = request.headers.contains_key("amz-sdk-invocation-id");
     let input = request.input;
     let parts = input.multipart_upload.and_then(|upload| upload.parts).unwrap_or_default();
     if parts.is_empty() {
@@ -124,7 +128,11 @@ pub(super) async fn complete_multipart_upload(
         Ok(describe(content, input.bucket, input.key))
     });
     let is_slow = async {
-        objects.world.clock.sleep(KEEP_ALIVE_AFTER).await;
+        objects
+            .world
+            .clock
+            .sleep(if is_sdk { SDK_KEEP_ALIVE_AFTER } else { KEEP_ALIVE_AFTER })
+            .await;
         if !is_repeated && accepted.await.is_err() {
             pending::<()>().await;
         }

@@ -145,7 +145,9 @@ async fn failure_after_status_200_breaks_the_reply() {
             s3.objects.completions.of(upload.split('=').nth(1).unwrap()).lock_owned().await;
         let part = format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
         let body = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
-        let started = s3.call(&format!("POST {upload}"), &[], body.into()).await;
+        let started = s3
+            .call(&format!("POST {upload}"), &[("amz-sdk-invocation-id", "1")], body.into())
+            .await;
         drop(running);
         let reply = Reply::of(started).await;
         assert_eq!(
@@ -216,4 +218,17 @@ async fn abort_and_completion_do_not_both_succeed() {
         let exists = s3.get(&format!("/data/x{delay}")).await.status == 200;
         assert_eq!((completed.status == 200, aborted.status == 204), (exists, !exists), "{delay}");
     }
+}
+
+#[tokio::test]
+async fn slow_completion_lets_other_clients_time_out_before_its_reply() {
+    let (volume, s3) = Volume::new().await;
+    let upload = begin(&s3, "x", &[]).await;
+    let (_, etag) = put_part(&s3, &upload, 1, b"hello".into()).await;
+    let _running = s3.objects.completions.of(upload.split('=').nth(1).unwrap()).lock_owned().await;
+    let part = format!("<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>");
+    let body = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
+    let (line, deadline) =
+        (format!("POST {upload}"), volume.world.clock.now() + Duration::from_secs(7));
+    assert!(volume.world.until(deadline, s3.call(&line, &[], body.into())).await.is_err());
 }
