@@ -154,6 +154,13 @@ impl Dispatcher {
         if let Some(failure) = response.extensions_mut().remove() {
             return Ok(response.map(|body| break_off_at(failure, body)));
         }
+        // Only this reply has an ETag without quotes.
+        if operation.name == "GetObjectAttributes"
+            && let Some(xml) = response.body().bytes()
+        {
+            let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>");
+            *response.body_mut() = xml.replace("\"</ETag>", "</ETag>").into();
+        }
         // The data of an object is a stream, and so is never rewritten.
         if let Some(escaped) = response.body().bytes().and_then(|xml| xml::escape_controls(&xml)) {
             *response.body_mut() = escaped.into();

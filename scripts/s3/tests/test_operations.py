@@ -51,5 +51,5 @@ def test_rename_and_attributes(cluster, s3, bucket):
     assert os.listdir(cluster.mount / bucket) == ["c"]
     wanted = ["ETag", "ObjectSize", "Checksum"]
     got = s3.get_object_attributes(Bucket=bucket, Key="c", ObjectAttributes=wanted)
-    assert (got["ETag"].strip('"'), got["ObjectSize"]) == (etag.strip('"'), 2)
+    assert (got["ETag"], got["ObjectSize"]) == (etag.strip('"'), 2)
     assert got["Checksum"]["ChecksumCRC32"] == "MiSwiA=="
