@@ -12,6 +12,8 @@ pub mod fuzz;
 mod grpc;
 mod handle;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 mod marker;
 mod mount_options;
 pub mod node;
