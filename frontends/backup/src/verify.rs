@@ -7,8 +7,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 
-pub(crate) use self::checker::{Checker, Depth};
-use self::rotation::{Rotation, Share};
+use self::rotation::Rotation;
+pub(crate) use self::{
+    checker::{Checker, Depth},
+    rotation::Share,
+};
 use crate::{
     damage::Damage,
     error::{Error, Result},

@@ -9,8 +9,9 @@ use crate::{
     format::{manifest::Manifest, names::Kind},
     lock::Lock,
     meter::Meter,
-    repository::{ManifestObject, Repository},
+    repository::{Backup, ManifestObject, Repository},
     scan::Packs,
+    verify::{Checker, Depth, Share},
 };
 
 /// Stores `manifest` as the successor of the revisions `old`, and deletes those.
@@ -54,8 +55,8 @@ pub(super) async fn settle(
     Ok(())
 }
 
-/// The greatest revision that has all its packs, or else the greatest that can be read. Returns
-/// `None` for a single revision.
+/// The greatest revision that has all its packs, or else the greatest that can be read. An earlier
+/// one must have intact data too. Returns `None` for a single revision.
 async fn best_revision(
     repository: &Repository,
     revisions: &[ManifestObject],
@@ -65,9 +66,17 @@ async fn best_revision(
     if revisions.len() == 1 {
         return Ok(None);
     }
-    for object in revisions.iter().rev() {
-        if packs_if_complete(repository, *object, packs, meter).await?.is_some() {
-            return repository.load(*object).await.map(Some);
+    for (age, object) in revisions.iter().rev().enumerate() {
+        if packs_if_complete(repository, *object, packs, meter).await?.is_none() {
+            continue;
+        }
+        let manifest = repository.load(*object).await?;
+        let backup =
+            Backup { id: object.name.id, summary: manifest.summary.clone(), object: *object };
+        // No check covers a replaced revision, and a repair has replaced it because of rot.
+        let mut checker = Checker::new(repository, packs, Depth::Data(Share::ALL), meter);
+        if age == 0 || checker.check(vec![backup]).await?.iter().all(|it| it.damage.bytes == 0) {
+            return Ok(Some(manifest));
         }
     }
     for object in revisions.iter().rev() {

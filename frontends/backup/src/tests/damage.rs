@@ -252,3 +252,24 @@ fn wrong_key_later_version_and_damage_are_distinguished() {
         assert!(refusal.contains("upgrade"), "{refusal}");
     });
 }
+
+#[test]
+fn prune_takes_no_rotten_revision_for_a_whole_one() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 12).await;
+        site.volume.write(1 << 30, 16);
+        let first = site.create().await.unwrap().backup.id;
+        let old = site.storage.objects.lock().clone();
+        let (name, bytes) = old.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap();
+        site.storage.objects.lock().insert(name.clone(), flip(bytes, 8));
+        let verify = async || site.repository.verify(None, true, &Meter::default()).await.unwrap();
+        assert!(!verify().await.is_intact());
+        assert_eq!(site.create().await.unwrap().repaired, [first]);
+        assert!(verify().await.is_intact());
+
+        // The repaired revision loses its packs. The earlier one has all of its own.
+        let is_new_pack = |name: &String| name.starts_with("packs") && !old.contains_key(name);
+        site.storage.objects.lock().retain(|name, _| !is_new_pack(name));
+        assert!(site.prune(&keep_last(9)).await.unwrap().damaged.contains(&first));
+    });
+}

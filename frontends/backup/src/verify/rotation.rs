@@ -23,7 +23,7 @@ pub(crate) struct Share {
 
 impl Share {
     pub(super) const NONE: Self = Self { start: 0, length: 0 };
-    pub(super) const ALL: Self = Self { start: 0, length: 1 << 32 };
+    pub(crate) const ALL: Self = Self { start: 0, length: 1 << 32 };
 
     pub(super) fn contains(self, PackId([a, b, c, d, ..]): PackId) -> bool {
         u64::from(u32::from_be_bytes([a, b, c, d]).wrapping_sub(self.start)) < self.length
