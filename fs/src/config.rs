@@ -17,8 +17,8 @@ pub struct Config {
     pub patience: Duration,
     /// The longest time for which the kernel may cache names and attributes.
     pub keep_at_most: Duration,
-    /// How long a process that locks, changes and unlocks a file in a tight loop keeps the advisory
-    /// lock ahead of other waiters.
+    /// The least time for which a process that locks, changes and unlocks a file in a tight loop keeps
+    /// the advisory lock ahead of other waiters.
     pub lock_turn: Duration,
     /// Refuse every change.
     pub read_only: bool,

@@ -37,8 +37,6 @@ use crate::{
 /// Retries for publishing a lock that conflicts at the service with an owner that is just closing
 /// the file.
 const MAX_PUBLISH_RETRIES: u32 = 25;
-/// Locking a file again within `lock_turn` divided by this number counts as a tight loop.
-const TIGHT_LOOP_DIVISOR: u32 = 16;
 /// How long to wait for another mount when probing whether it has a file open or still holds a
 /// lock.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -123,8 +121,7 @@ impl Advisory {
             outcome = self.try_lock(request, wait_mode, pending()).await?;
         }
         if outcome == LockOutcome::Done {
-            let until = self.ctx.world.clock.now() + self.ctx.config.lock_turn / TIGHT_LOOP_DIVISOR;
-            self.ctx.state.lock().advisory.on_granted(&request, until);
+            self.ctx.state.lock().advisory.turns.on_granted(&request, self.ctx.world.clock.now());
         }
         Ok(outcome)
     }
@@ -136,9 +133,10 @@ impl Advisory {
         cancel: impl Future<Output = ()> + Send,
     ) -> Result<LockOutcome, Error> {
         let ino = InodeNo(request.file);
-        let is_due = self.ctx.state.lock().advisory.is_turn_due(
+        let is_due = self.ctx.state.lock().advisory.turns.is_due(
             &request,
             wait_mode,
+            self.ctx.config.lock_turn,
             self.ctx.world.clock.now(),
         );
         let number = loop {
@@ -164,6 +162,10 @@ impl Advisory {
         let mut in_flight = InFlight { ctx: &self.ctx, request, number, granted: false };
         let outcome = self.ctx.locks.claim(request, wait_mode, Box::pin(cancel)).await?;
         in_flight.granted = outcome == LockOutcome::Done;
+        if in_flight.granted && request.mode.is_some() && wait_mode != WaitMode::Test {
+            let now = self.ctx.world.clock.now();
+            self.ctx.state.lock().advisory.turns.on_service_grant(&request, now);
+        }
         if in_flight.granted && is_due {
             self.begin_turn(&request, number);
         }
@@ -186,12 +188,21 @@ impl Advisory {
         self.ctx.state.lock().advisory.begin_turn(request, number);
         let weak = self.weak_self.clone();
         let ino = InodeNo(request.file);
-        let expiry = self.ctx.world.clock.sleep(self.ctx.config.lock_turn);
+        let (clock, shortest) = (Arc::clone(&self.ctx.world.clock), self.ctx.config.lock_turn);
         self.ctx.world.spawn("advisory lock turn", async move {
-            expiry.await;
-            let Some(this) = weak.upgrade() else { return };
-            if this.ctx.state.lock().advisory.end_turn(ino) {
-                this.publish_in(Span::one(ino.lock())).await;
+            let mut wake = clock.now() + shortest;
+            loop {
+                clock.sleep_until(wake).await;
+                let Some(this) = weak.upgrade() else { return };
+                let deadline = this.ctx.state.lock().advisory.turns.deadline(ino, shortest);
+                let Some(deadline) = deadline else { return };
+                wake = deadline.min(clock.now() + shortest);
+                if deadline <= clock.now() {
+                    if this.ctx.state.lock().advisory.end_turn(ino) {
+                        this.publish_in(Span::one(ino.lock())).await;
+                    }
+                    return;
+                }
             }
         });
     }

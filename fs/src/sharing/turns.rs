@@ -9,10 +9,12 @@ use crate::{
     sharing::{Sharing, state::loans::hints::Hint},
 };
 
-/// A turn ends after an interval of this length with fewer than [`MIN_TURN_USES`] of the lock. A
-/// program that pauses between its writes gains nothing from a turn, and its readers would wait.
-const TURN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// A turn ends after an interval with fewer than [`MIN_TURN_USES`] of the lock. A program that pauses
+/// between its writes gains nothing from a turn, and its readers would wait.
 const MIN_TURN_USES: u64 = 6;
+/// The intervals in a turn. They grow with it, so that a slow machine passes the check too.
+const CHECKS_PER_TURN: u32 = 8;
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Sharing {
     /// Precedes the revocation of the lock of `ino` alone, or its downgrade to `keep`.
@@ -36,7 +38,7 @@ impl Sharing {
         let first = self.ctx.state.lock().turns.uses(name);
         let mut seen = first;
         while clock.now() < end {
-            clock.sleep(TURN_CHECK_INTERVAL).await;
+            clock.sleep(MIN_CHECK_INTERVAL.max(turn / CHECKS_PER_TURN)).await;
             let turns = &mut self.ctx.state.lock().turns;
             let uses = turns.uses(name);
             if uses < first + MIN_TURN_USES {

@@ -1,16 +1,18 @@
 //! Advisory locks across mounts. Locks that a mount handles locally must behave like those in the
 //! lock service, and must cost no messages.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
+use blockstore::testing::MemoryDisk;
 use bytes::Bytes;
 use fs::{Config, InodeNo};
 use lockservice::{
     Locks, Mode,
     advisory::{ByteRange, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
+use world::testing::simulate;
 
-use crate::common::{Mount, ROOT, Rng, Volume, close, two};
+use crate::common::{Mount, ROOT, Rng, SlowPages, Volume, close, two};
 
 fn whole_file(file: InodeNo, by: u64, mode: Option<Mode>) -> LockRequest {
     LockRequest { file: file.0, by: LockOwner(by), process: 1, stretch: ByteRange::WHOLE, mode }
@@ -154,6 +156,36 @@ async fn waiter_gets_the_lock_after_a_turn() {
             () = tokio::time::sleep(Duration::from_secs(30)) => panic!("the turn never ended"),
         }
     }
+}
+
+/// Two mounts update a file under its lock, on a machine that is `slowness` times as slow as one that
+/// needs 2 ms to move the file.
+fn update_in_turns(slowness: u32) {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let mounts = [volume.mount().await, volume.mount().await];
+        let ino = mounts[0].file(ROOT, "counter", b"").await;
+        for mount in &mounts {
+            mount.fs.lookup(ROOT, b"counter").await.unwrap();
+            mount.fs.open(ino, false).await.unwrap();
+            let pages = SlowPages(world.clone(), Duration::from_millis(2) * slowness);
+            mount.fs.attach_kernel(Arc::new(pages));
+        }
+        let count = async |mount: &Mount| {
+            for _ in 0..500 {
+                mount.update(ino).await;
+                world.clock.sleep(Duration::from_micros(100) * slowness).await;
+            }
+        };
+        tokio::join!(count(&mounts[0]), count(&mounts[1]));
+        let moves: u64 = mounts.iter().map(|mount| mount.fs.stats().revocations).sum();
+        assert!(moves <= 100, "{moves} moves for 1000 updates, at a slowness of {slowness}");
+    });
+}
+
+#[test]
+fn turns_do_not_depend_on_the_speed_of_the_machine() {
+    [1, 3, 10].into_iter().for_each(update_in_turns);
 }
 
 #[tokio::test]

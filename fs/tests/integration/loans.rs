@@ -229,18 +229,26 @@ fn open_for_writing_moves_the_lock_once() {
 
 #[test]
 fn busy_writers_take_turns() {
+    [1, 10].into_iter().for_each(create_in_turns);
+}
+
+/// Two mounts fill one directory, on a machine whose every step takes `slowness` times as long.
+fn create_in_turns(slowness: u32) {
     simulate(|world| async move {
         const FILES: u64 = 400;
         let (volume, a, b) = lender_and_borrower(&world).await;
         let dir = a.dir(ROOT, "shared").await;
         b.find(ROOT, "shared").await.unwrap();
         for mount in [&a, &b] {
-            mount.fs.attach_kernel(Arc::new(SlowKernel(world.clone(), Duration::from_millis(2))));
+            mount.fs.attach_kernel(Arc::new(SlowKernel(
+                world.clone(),
+                Duration::from_millis(2) * slowness,
+            )));
         }
         let create = async |mount: &Mount, prefix: &str| {
             for number in 0..FILES {
                 mount.file(dir, &format!("{prefix}{number}"), b"").await;
-                world.clock.sleep(Duration::from_micros(100)).await;
+                world.clock.sleep(Duration::from_micros(100) * slowness).await;
             }
         };
         tokio::join!(create(&a, "a"), create(&b, "b"));

@@ -85,7 +85,7 @@ impl File {
 #[derive(Default)]
 pub(crate) struct AdvisoryLocks {
     files: BTreeMap<InodeNo, File>,
-    turns: Turns,
+    pub turns: Turns,
     /// The number of the last request to the service.
     last_request: u64,
     /// Open files for which this mount has tried to become the sole user, each with the time of the
@@ -175,21 +175,6 @@ impl AdvisoryLocks {
             file.remote.remove(&request.by);
             self.remove_if_idle(ino);
         }
-    }
-
-    /// See [`Turns::on_granted`].
-    pub(crate) fn on_granted(&mut self, request: &LockRequest, until: Time) {
-        self.turns.on_granted(request, until);
-    }
-
-    /// See [`Turns::is_due`].
-    pub(crate) fn is_turn_due(
-        &self,
-        request: &LockRequest,
-        wait_mode: WaitMode,
-        now: Time,
-    ) -> bool {
-        self.turns.is_due(request, wait_mode, now)
     }
 
     /// Ends the turn on `ino`. Returns whether that leaves an unlock to publish.
