@@ -10,6 +10,7 @@ pub(crate) mod outage;
 pub(crate) mod owner;
 mod retry;
 pub(crate) mod signals;
+mod state_mutex;
 pub(crate) mod wait;
 
 use std::{
@@ -26,7 +27,7 @@ use metrics::{Histogram, waits::Cause};
 use parking_lot::{Mutex, RwLock};
 use world::World;
 
-use self::{outage::Outage, signals::Signals};
+use self::{outage::Outage, signals::Signals, state_mutex::StateMutex};
 use crate::{
     config::Config, error::Error, kernel::KernelCache, layout::features::Features, state::State,
 };
@@ -44,7 +45,7 @@ pub(crate) struct Context {
     /// See [`Self::cache_capacity`].
     cache_capacity: AtomicU64,
     /// Never held across an await. The crate's documentation has the lock order.
-    pub state: Mutex<State>,
+    pub state: StateMutex,
     pub signals: Arc<Signals>,
     /// The kernel's caches, if the file system is mounted through the kernel.
     pub kernel: RwLock<Option<Arc<dyn KernelCache>>>,
@@ -84,12 +85,12 @@ impl Context {
         root: Weak<dyn Send + Sync>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            state: StateMutex::new(Arc::clone(&world.clock), State::new()),
             world,
             disk,
             locks,
             cache_capacity: AtomicU64::new(config.cache_bytes),
             config,
-            state: Mutex::new(State::new()),
             signals: Arc::default(),
             kernel: RwLock::new(None),
             features: Mutex::default(),

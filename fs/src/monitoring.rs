@@ -62,6 +62,7 @@ impl Fs {
         ] {
             into.set_labeled(&metric, label, value);
         }
+        into.set_seconds(&catalog::STATE_MUTEX_HELD, self.ctx.state.held().as_secs_f64());
         if let Some(lag) = self.lag() {
             into.set_seconds(&catalog::FOLLOW_LAG, lag.as_secs_f64());
         }

@@ -96,6 +96,8 @@ define! {
         "The configured size of the cache.";
     CACHE_DIRTY: Gauge "plumeria_cache_dirty_bytes" {kind}
         "Cached data or metadata that awaits write-back.";
+    STATE_MUTEX_HELD: Counter "plumeria_state_mutex_held_seconds_total"
+        "Time for which the file system's one mutex was held. A rate near 1 is the limit of a mount.";
     WAIT_DURATION: Histogram "plumeria_wait_duration_seconds" {cause}
         "Waits for a lock, a read, write-back, the journal, space or the kernel.";
     LOCK_REVOCATIONS: Counter "plumeria_lock_revocations_total"
