@@ -14,6 +14,7 @@ mod journal_store;
 mod map_cache;
 mod quorum_journal;
 mod read;
+mod read_queues;
 mod routing;
 mod send;
 mod snapshot_view;
@@ -41,6 +42,7 @@ use self::{
     group_state::{Content, GroupState, GroupTable, Part},
     hedge::Hedging,
     map_cache::MapCache,
+    read_queues::ReadQueues,
     send::Outcome,
 };
 use crate::{
@@ -132,6 +134,7 @@ struct ClientCore {
     /// Slow or unresponsive servers. Reads try each of them last until the given time.
     slow_servers: Mutex<BTreeMap<ServerId, Time>>,
     hedging: Mutex<Hedging>,
+    read_queues: ReadQueues,
     /// Bytes retained for replay, over all groups.
     retained: AtomicU64,
     /// A server reported that this session is fenced.
@@ -193,6 +196,7 @@ impl Client {
             services: Mutex::default(),
             slow_servers: Mutex::default(),
             hedging: Mutex::default(),
+            read_queues: ReadQueues::default(),
             retained: AtomicU64::new(0),
             fenced: AtomicBool::new(false),
             closed: AtomicBool::new(false),

@@ -15,7 +15,13 @@ use futures_util::{
 };
 use world::Time;
 
-use super::{ClientCore, detach::DetachOnDrop, group_state::GroupState, increment};
+use super::{
+    ClientCore,
+    detach::DetachOnDrop,
+    group_state::GroupState,
+    increment,
+    read_queues::{Place, STRIPE},
+};
 use crate::{
     disk::PAGE,
     error::Error,
@@ -32,8 +38,8 @@ use crate::{
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a server is tried last after it failed to answer or lost to a hedged read.
 const SLOW_SERVER_PENALTY: Duration = Duration::from_secs(2);
-/// Each stripe of this size is read from one member, so that the member's read-ahead is effective.
-const READ_STRIPE: u64 = 16 << 20;
+/// A read of this size or more [waits for its turn](super::read_queues).
+const LARGE_READ: u64 = 512 << 10;
 
 /// What to read: the client's volume or one of its snapshots.
 pub(super) type Source = (Volume, Freshness);
@@ -85,7 +91,11 @@ impl ClientCore {
                 continue;
             };
             let mut damaged = Vec::new();
-            let members = self.read_order(&chain, offset);
+            let place = match length >= LARGE_READ {
+                true => Box::pin(self.wait_for_turn(&chain, offset)).await,
+                false => None,
+            };
+            let members = self.read_order(&chain, offset, place.as_ref().map(|it| it.server));
             let mut next = members.iter().copied();
             let mut requests = Vec::new();
             let mut slow = None;
@@ -137,7 +147,7 @@ impl ClientCore {
                     }
                 }
             }
-            drop(requests);
+            drop((requests, place));
             if damaged.len() == members.len() && !damaged.is_empty() {
                 return self.read_halves(offset, length, &damaged, source).await;
             }
@@ -185,25 +195,37 @@ impl ClientCore {
         })
     }
 
+    async fn wait_for_turn(&self, chain: &Chain, offset: u64) -> Option<Place<'_>> {
+        let mut members = self.read_order(chain, offset, None);
+        let responsive = members.iter().take_while(|it| !self.is_slow(it.server)).count();
+        members.truncate(responsive.max(1));
+        let members: Vec<_> = members.iter().map(|it| (it.server, self.is_remote(it))).collect();
+        self.read_queues.enter(offset, &members).await
+    }
+
     /// The members of a chain in the order in which a read tries them.
-    fn read_order<'a>(&self, chain: &'a Chain, offset: u64) -> Vec<&'a Member> {
+    fn read_order<'a>(
+        &self,
+        chain: &'a Chain,
+        offset: u64,
+        assigned: Option<ServerId>,
+    ) -> Vec<&'a Member> {
         let mut members: Vec<&Member> = chain.serving().collect();
-        if !members.is_empty() {
-            let spread = (offset / READ_STRIPE).wrapping_add(self.writer.client) as usize;
-            let count = members.len();
-            members.rotate_left(spread % count);
-            if let Some(near) = &self.config.near {
-                members.sort_by_key(|member| member.address.host() != *near);
-            }
-            let slow_servers = self.slow_servers.lock();
-            if !slow_servers.is_empty() {
-                let now = self.world.clock.now();
-                members.sort_by_key(|member| {
-                    slow_servers.get(&member.server).is_some_and(|until| *until > now)
-                });
-            }
-        }
+        let spread = (offset / STRIPE).wrapping_add(self.writer.client) as usize;
+        let count = members.len().max(1);
+        members.rotate_left(spread % count);
+        members.sort_by_cached_key(|it| {
+            (self.is_slow(it.server), Some(it.server) != assigned, self.is_remote(it))
+        });
         members
+    }
+
+    fn is_remote(&self, member: &Member) -> bool {
+        self.config.near.as_ref().is_some_and(|near| member.address.host() != *near)
+    }
+
+    fn is_slow(&self, server: ServerId) -> bool {
+        self.slow_servers.lock().get(&server).is_some_and(|until| *until > self.world.clock.now())
     }
 
     async fn read_tagged(
@@ -284,9 +306,7 @@ impl ClientCore {
     /// Whether a read that waits for `current` may also be sent to `next`. Leaving a server that is
     /// known to be slow is free, so that all reads in flight to a frozen server move on.
     fn may_hedge(&self, current: ServerId, next: ServerId) -> bool {
-        let (slow_servers, now) = (self.slow_servers.lock(), self.world.clock.now());
-        let is_slow = |server| slow_servers.get(&server).is_some_and(|until| *until > now);
-        is_slow(current) && !is_slow(next) || self.hedging.lock().try_spend()
+        self.is_slow(current) && !self.is_slow(next) || self.hedging.lock().try_spend()
     }
 
     /// Makes reads try `server` last for a while.
