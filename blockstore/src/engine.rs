@@ -19,7 +19,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use metrics::{Histogram, Snapshot, catalog};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
-use world::{World, disk::Sharers, watch};
+use world::{Time, World, disk::Sharers, watch};
 
 use crate::{
     bug::{self, Bug},
@@ -68,6 +68,9 @@ use slots::Slots;
 
 #[doc(hidden)]
 pub use crate::compat::engine::*;
+
+/// How long checkpoints yield after one has met a sync of a journal replica.
+const CONTENTION_PERIOD: Duration = Duration::from_secs(1);
 
 /// The configuration of an [`Engine`].
 #[derive(Clone, Debug)]
@@ -205,6 +208,8 @@ struct EngineCore {
     dirty: watch::Sender<u64>,
     /// The time to write and sync each journal record.
     journal_syncs: Histogram,
+    /// Until then, checkpoints sync in small steps, because small syncs wait for the same device.
+    contended_until: Mutex<Time>,
     /// The time to sync the extent files at each checkpoint.
     extent_syncs: Histogram,
     /// Declared last, so that the directory is unlocked only after the index is closed.
@@ -291,6 +296,7 @@ impl Engine {
             queue: Queue::default(),
             dirty: watch::channel(0).0,
             journal_syncs: Histogram::default(),
+            contended_until: Mutex::default(),
             extent_syncs: Histogram::default(),
         });
         let mut checkpointer = Checkpointer::new(Arc::clone(&core));
@@ -495,6 +501,12 @@ impl Store for Engine {
 
     fn digests(&self, range: HashRange, level: DigestLevel) -> Result<Vec<(u64, u64)>, StoreError> {
         self.core.digests(range, level)
+    }
+
+    fn note_journal_sync(&self) {
+        if self.core.state.lock().checkpoint.is_some() {
+            *self.core.contended_until.lock() = self.core.world.clock.now() + CONTENTION_PERIOD;
+        }
     }
 
     fn journal_directory(&self) -> Option<PathBuf> {

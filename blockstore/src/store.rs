@@ -166,6 +166,10 @@ pub trait Store: Send + Sync {
         Ok(digests.into_iter().collect())
     }
 
+    /// Notes that a program waits for a sync of a journal replica on this disk. No part of the API.
+    #[doc(hidden)]
+    fn note_journal_sync(&self) {}
+
     /// The directory for replicas of clients' journals. Without one, the server stores none.
     fn journal_directory(&self) -> Option<std::path::PathBuf> {
         None

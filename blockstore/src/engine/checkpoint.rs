@@ -30,6 +30,9 @@ use crate::{
 
 /// Limit on the pages of one write call: 4 MiB.
 const MAX_WRITE_PAGES: usize = 1024;
+/// While small syncs contend for the device, a checkpoint syncs after this many pages. Any sync waits
+/// for all that the device has cached.
+const STEP_PAGES: usize = 256;
 
 /// Runs checkpoints, one at a time.
 pub(super) struct Checkpointer {
@@ -41,6 +44,7 @@ pub(super) struct Checkpointer {
 
 /// The writes of one checkpoint.
 struct CheckpointWrites<'a> {
+    core: &'a EngineCore,
     batch: Batch,
     digests: DigestChanges,
     writer: Writer<'a>,
@@ -51,6 +55,8 @@ struct CheckpointWrites<'a> {
     buffer: Vec<Bytes>,
     /// The slot and page where `buffer` starts.
     buffer_start: Option<(Slot, usize)>,
+    /// The pages since the last sync.
+    unsynced: usize,
 }
 
 impl Checkpointer {
@@ -86,7 +92,7 @@ impl Checkpointer {
 
     /// Writes the changes to slots and index. Recovery then starts at `generation`.
     fn write_checkpoint(&self, changes: &Layer, generation: Generation) -> Result<(), StoreError> {
-        let mut writes = CheckpointWrites::new(&self.core.files);
+        let mut writes = CheckpointWrites::new(&self.core);
         for (key, dirty) in &changes.blocks {
             self.write_block(&mut writes, *key, dirty)?;
         }
@@ -210,10 +216,7 @@ impl Checkpointer {
 
     /// Makes the checkpoint durable, and then visible to readers.
     fn finish(&self, mut writes: CheckpointWrites<'_>) -> Result<(), StoreError> {
-        writes.flush()?;
-        let started = self.core.world.clock.now();
-        writes.writer.sync().map_err(|error| disk_error(&error))?;
-        self.core.extent_syncs.record(self.core.world.clock.now().since(started));
+        writes.sync()?;
         self.core.files.uncache(&writes.installed).map_err(|error| disk_error(&error))?;
         for (unit, bits) in self.core.slots.lock().rows() {
             writes.batch.put(&rows::unit_key(unit), rows::unit_value(&bits).to_vec());
@@ -306,21 +309,28 @@ impl State {
 }
 
 impl<'a> CheckpointWrites<'a> {
-    fn new(files: &'a Files) -> Self {
-        let (batch, writer) = (Batch::default(), Writer::new(files));
+    fn new(core: &'a EngineCore) -> Self {
+        let (batch, writer) = (Batch::default(), Writer::new(&core.files));
         let digests = DigestChanges::default();
         Self {
+            core,
             batch,
             digests,
             writer,
             installed: Vec::new(),
             buffer: Vec::new(),
             buffer_start: None,
+            unsynced: 0,
         }
     }
 
     /// Buffers a page, so that adjacent pages are written with one call.
     fn put(&mut self, (slot, page): (Slot, usize), bytes: Bytes) -> Result<(), StoreError> {
+        let is_step_done = self.unsynced > 0 && self.unsynced.is_multiple_of(STEP_PAGES);
+        if is_step_done && self.core.world.clock.now() < *self.core.contended_until.lock() {
+            self.sync()?;
+        }
+        self.unsynced += 1;
         let page_number = |(slot, page): (Slot, usize)| slot.0 * PAGES as u64 + page as u64;
         let buffered = self.buffer.len() as u64;
         let next = self.buffer_start.is_some_and(|first| {
@@ -332,6 +342,15 @@ impl<'a> CheckpointWrites<'a> {
             self.buffer_start = Some((slot, page));
         }
         self.buffer.push(bytes);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StoreError> {
+        self.flush()?;
+        let started = self.core.world.clock.now();
+        self.writer.sync().map_err(|error| disk_error(&error))?;
+        self.core.extent_syncs.record(self.core.world.clock.now().since(started));
+        self.unsynced = 0;
         Ok(())
     }
 

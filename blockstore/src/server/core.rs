@@ -237,6 +237,9 @@ impl ServerCore {
         if is_change {
             self.prober.note_write(started);
         }
+        if let ServerRequest::Journal(_, JournalOp::Append { .. }) = request {
+            self.context.store.note_journal_sync();
+        }
         let answer = self.dispatch(request, verify, deadline).await;
         if is_change {
             self.stamps.note_change();
