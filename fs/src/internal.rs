@@ -8,7 +8,11 @@ pub use crate::{
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
     layout::restore_evidence::RestoreEvidence,
-    ops::{Changes, sync::is_saved},
+    ops::{
+        Changes,
+        lookup::{add_reference, cache_limit},
+        sync::is_saved,
+    },
     path::escaped_path,
 };
 

@@ -11,7 +11,7 @@ mod file;
 mod flags;
 mod handle;
 mod lifecycle;
-mod lookup;
+pub(crate) mod lookup;
 mod open_files;
 mod outage;
 mod readdir;

@@ -7,6 +7,7 @@
 
 mod read_around;
 mod region;
+mod small_files;
 pub(crate) mod state;
 
 use std::{sync::Arc, time::Duration};
@@ -17,7 +18,7 @@ use lockservice::{Mode, Name, Span};
 
 use crate::{
     cache::{
-        load::{CacheAs, Loader, MAX_CONCURRENT_LOADS, MAX_INODES_PER_READ},
+        load::{Loader, MAX_CONCURRENT_LOADS, MAX_INODES_PER_READ},
         state::entry::CachedInode,
     },
     context::{Context, owner::WeakOwner},
@@ -53,13 +54,6 @@ const MAX_PAGES_PER_READ: usize = 32;
 const ENTRIES_PER_INODE: usize = 4;
 /// The number of directories, going up from the starting one, whose trees are prefetched.
 const MAX_ANCESTORS: usize = 4;
-/// The largest file whose data is prefetched, the most files in one prefetch, and their largest
-/// distance in inode numbers.
-const MAX_SMALL_FILE_BYTES: u64 = 64 << 10;
-const MAX_SMALL_FILES: usize = 128;
-const MAX_SMALL_FILE_DISTANCE: u64 = 64;
-/// One prefetch of small files fills at most the cache's capacity divided by this value.
-const SMALL_FILES_DIVISOR: u64 = 4;
 
 /// Takes locks and loads objects before an operation needs them.
 pub(crate) struct Prefetcher {
@@ -359,51 +353,6 @@ impl Prefetcher {
         let loads: Vec<_> =
             groups.flat_map(|nearby| nearby.chunks(MAX_PAGES_PER_READ)).map(load).collect();
         stream::iter(loads).for_each_concurrent(MAX_CONCURRENT_LOADS, |load| load).await;
-    }
-
-    /// The data of `ino` is being loaded. If that has happened for one small file after another,
-    /// loads the data of its small neighbours in the background.
-    fn prefetch_small_files(&self, ino: InodeNo) {
-        let nearby: Vec<(InodeNo, u64)> = {
-            let mut state = self.ctx.state.lock();
-            let is_small = |cached: &CachedInode| {
-                cached.is_regular() && (1..=MAX_SMALL_FILE_BYTES).contains(&cached.size)
-            };
-            if !state.cache.inode(ino).is_some_and(is_small) {
-                return;
-            }
-            let window = state
-                .prefetch
-                .small_files
-                .record_nearby(ino, MAX_SMALL_FILE_DISTANCE, self.ctx.world.clock.now())
-                .min(MAX_SMALL_FILES)
-                .min(
-                    (self.ctx.cache_capacity() / SMALL_FILES_DIVISOR / MAX_SMALL_FILE_BYTES)
-                        as usize,
-                );
-            if window <= 1 {
-                return;
-            }
-            let range = InodeNo(ino.0.saturating_sub(MAX_SMALL_FILE_DISTANCE))
-                ..InodeNo(ino.0 + MAX_SMALL_FILE_DISTANCE);
-            state.cache.unpack_in(range.clone(), FileType::Regular);
-            let is_unread = |(other, cached): &(InodeNo, &CachedInode)| {
-                *other != ino && is_small(cached) && cached.data.bytes() == 0
-            };
-            let unread = state.cache.inodes_in(range).filter(is_unread);
-            unread.take(window).map(|(ino, cached)| (ino, cached.size.div_ceil(PAGE))).collect()
-        };
-        let Some(this) = self.weak_self.upgrade() else { return };
-        self.ctx.world.spawn("prefetch small files", async move {
-            let read = |(ino, pages)| {
-                let this = &this;
-                // An error recurs for the read that needs the data.
-                async move {
-                    this.loader.load_data(ino, 0..pages, CacheAs::Pages).await.unwrap_or_default();
-                }
-            };
-            stream::iter(nearby).for_each_concurrent(MAX_CONCURRENT_LOADS, read).await;
-        });
     }
 
     /// Up to [`MAX_CANDIDATES`] inodes of the directory of `found`, starting at that entry and

@@ -5,6 +5,7 @@
 //! drops its result still succeeds: the transaction's next attempt misses again.
 
 mod allocation;
+mod small_files;
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
@@ -330,8 +331,6 @@ impl Loader {
             self.load_inline(&mut state, ino, pages.clone());
             if cache_as == CacheAs::Pages {
                 state.cache.copy_from_buffer(ino, first);
-            } else {
-                state.cache.read_ahead_limit.record_stream(ino, started);
             }
             let was_idle = !state.cache.has_loads();
             let Some(cached) = state.cache.inode(ino) else { return Ok(()) };

@@ -7,7 +7,7 @@ use crate::{
     cache::state::{
         entry::CachedInode,
         file_pages::{ZEROS, slice},
-        stream::MIN_READ_AHEAD,
+        read_ahead_limit::MIN_READ_AHEAD,
     },
     layout::geometry::InodeNo,
     txn::{Need, Stop},
@@ -39,7 +39,7 @@ pub(crate) fn gather(
             slice(&found.bytes, from, want, &mut pieces);
         } else if cached.on_disk(page) {
             let last = (end - 1) / PAGE;
-            let sequential = cached.data.cursor.is_at(offset) || offset == 0;
+            let sequential = cached.data.cursors.on_miss(&(offset..end)) || offset == 0;
             let window = if sequential { MIN_READ_AHEAD } else { 0 };
             return Err(Need::Data(ino, page, last - page + 1 + window).into());
         } else {

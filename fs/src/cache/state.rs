@@ -2,6 +2,7 @@
 
 pub(crate) mod allocation;
 pub(crate) mod allocation_map;
+pub(crate) mod cursors;
 pub(crate) mod entry;
 pub(crate) mod evict;
 mod file_data;

@@ -1,7 +1,7 @@
 //! Reads and writes of regular files. A write never loads a page that it overwrites entirely or
 //! that is a hole.
 
-use std::ops::Range;
+use std::{mem::take, ops::Range};
 
 use blockstore::{BLOCK, PAGE};
 use bytes::Bytes;
@@ -12,7 +12,13 @@ use crate::{
     cache::{
         load::CacheAs,
         read::gather,
-        state::{entry::CachedInode, file_pages::patch, write_data::WriteData},
+        state::{
+            cursors::ReadAhead,
+            entry::CachedInode,
+            file_pages::{bytes_of, patch},
+            read_ahead_limit::WindowLimit,
+            write_data::WriteData,
+        },
     },
     error::{Error, FileError},
     fs::Fs,
@@ -99,11 +105,19 @@ impl Fs {
                     return Ok(Vec::new());
                 }
                 let pieces = gather(cached, ino, offset, end)?;
+                let (size, was_prefetched) = (cached.size, take(&mut cached.data.is_prefetched));
                 prefetch = read_ahead(cached, offset..end, limit, self.ctx.cache_capacity());
+                if let Some((ahead, CacheAs::Buffers)) = &prefetch {
+                    let now = self.ctx.world.clock.now();
+                    tx.state.cache.read_ahead_limit.record_stream((ino, ahead.stream), now);
+                }
+                if was_prefetched {
+                    tx.state.prefetch.small_file_debt.on_use(size);
+                }
                 Ok(pieces)
             })
             .await?;
-        if let Some((pages, cache_as)) = prefetch
+        if let Some((ReadAhead { pages, .. }, cache_as)) = prefetch
             && let Some(fs) = self.weak_self.upgrade()
         {
             // An error recurs for the read that needs the data.
@@ -125,11 +139,8 @@ impl Fs {
         }
         let mut state = self.ctx.state.lock();
         let Ok(ino) = state.replica_files.current(ino) else { return };
-        let is_streaming = |cached: &CachedInode| {
-            cached.data.cursor.is_streaming(offset, self.ctx.cache_capacity())
-        };
-        if state.cache.inode(ino).is_some_and(is_streaming) {
-            let bytes = offset..offset.saturating_add(length);
+        let (bytes, capacity) = (offset..offset.saturating_add(length), self.ctx.cache_capacity());
+        if state.cache.inode(ino).is_some_and(|it| it.data.cursors.is_streaming(&bytes, capacity)) {
             state.cache.update_pages(ino, |pages| pages.drop_consumed(bytes));
         }
     }
@@ -163,15 +174,22 @@ impl Fs {
 fn read_ahead(
     cached: &mut CachedInode,
     bytes: Range<u64>,
-    limit: u64,
+    limit: WindowLimit,
     capacity: u64,
-) -> Option<(Range<u64>, CacheAs)> {
-    let pages = cached.data.cursor.advance(bytes, limit)?;
-    let pages = pages.start..pages.end.min(cached.size.div_ceil(PAGE));
-    let is_streaming = cached.data.cursor.is_streaming(pages.start * PAGE, capacity);
-    let is_missing =
-        !pages.is_empty() && (cached.is_missing(pages.start) || cached.is_missing(pages.end - 1));
-    is_missing.then_some((pages, if is_streaming { CacheAs::Buffers } else { CacheAs::Pages }))
+) -> Option<(ReadAhead, CacheAs)> {
+    if bytes == (0..cached.size) {
+        return None;
+    }
+    let mut ahead = cached.data.cursors.advance(bytes, limit)?;
+    let pages = &mut ahead.pages;
+    pages.end = pages.end.min(cached.size.div_ceil(PAGE));
+    if pages.start >= pages.end
+        || !(cached.is_missing(pages.start) || cached.is_missing(pages.end - 1))
+    {
+        return None;
+    }
+    let is_streaming = cached.data.cursors.is_streaming(&bytes_of(pages.clone()), capacity);
+    Some((ahead, if is_streaming { CacheAs::Buffers } else { CacheAs::Pages }))
 }
 
 impl Tx<'_> {
@@ -224,9 +242,7 @@ impl Tx<'_> {
         if length == 0 {
             return Ok(offset);
         }
-        if !self.admitted
-            && self.state.exceeds_dirty_limit(ino, length, self.ctx.config.cache_bytes)
-        {
+        if !self.admitted && !self.state.admit_write(ino, length, self.ctx.config.cache_bytes) {
             return Err(Need::Admission.into());
         }
         self.need_allocation_map(ino)?;

@@ -1,5 +1,7 @@
 //! Lookups, attributes, symlink targets and opens.
 
+use std::time::Duration;
+
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 use lockservice::Mode;
@@ -213,4 +215,26 @@ impl Fs {
             opened => opened,
         }
     }
+}
+
+/// How long the kernel may keep what the lock of `ino` protects, if nothing but an invalidation
+/// precedes a change while the session lasts. `None` for what ends with time, such as a loan.
+#[must_use]
+pub fn cache_limit(fs: &Fs, ino: InodeNo) -> Option<Duration> {
+    let is_locked = !ino.is_in_snapshots()
+        && !fs.is_follower()
+        && fs.ctx.state.lock().borrowed.get(ino).is_none()
+        && fs.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
+    is_locked.then_some(fs.ctx.config.keep_at_most)
+}
+
+/// Counts another kernel reference to `ino`, which may be free by now; see [`Fs::forget`]. Returns
+/// `false`, and counts nothing, in a read replica and below `.snapshots`.
+#[must_use]
+pub fn add_reference(fs: &Fs, ino: InodeNo) -> bool {
+    let is_counted = !ino.is_in_snapshots() && !fs.is_follower();
+    if is_counted {
+        fs.ctx.state.lock().open_files.add_lookup(ino);
+    }
+    is_counted
 }

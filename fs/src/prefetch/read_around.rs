@@ -3,10 +3,14 @@
 
 use std::ops::Range;
 
+use blockstore::PAGE;
 use lockservice::Mode;
 
 use crate::{
-    cache::{load::CacheAs, state::file_pages::bytes_of},
+    cache::{
+        load::CacheAs,
+        state::{entry::CachedInode, file_pages::bytes_of},
+    },
     error::Error,
     layout::geometry::InodeNo,
     prefetch::Prefetcher,
@@ -24,7 +28,13 @@ impl Prefetcher {
     ) -> Result<(), Error> {
         self.prefetch_small_files(ino);
         if !(1..=MAX_SMALL_READ_PAGES).contains(&(pages.end - pages.start)) {
-            return self.loader.load_data(ino, pages, CacheAs::Pages).await;
+            let (bytes, capacity) = (bytes_of(pages.clone()), self.ctx.cache_capacity());
+            self.read_expected_run(ino, &bytes);
+            let is_streaming = |it: &CachedInode| it.data.cursors.is_streaming(&bytes, capacity);
+            let is_streaming = self.ctx.state.lock().cache.inode(ino).is_some_and(is_streaming);
+            let cache_as =
+                if is_streaming && !pages.is_empty() { CacheAs::Buffers } else { CacheAs::Pages };
+            return self.loader.load_data(ino, pages, cache_as).await;
         }
         self.read_around(ino, pages.start);
         let started = self.ctx.world.clock.now();
@@ -32,6 +42,26 @@ impl Prefetcher {
         let took = self.ctx.world.clock.now().since(started);
         self.ctx.state.lock().prefetch.random_reads.record_wait(ino, took);
         Ok(())
+    }
+
+    /// Loads what probably follows a miss of `bytes` in the background.
+    fn read_expected_run(&self, ino: InodeNo, bytes: &Range<u64>) {
+        let Some(this) = self.weak_self.upgrade().filter(|_| !bytes.is_empty()) else { return };
+        let pages = {
+            let cache = &mut self.ctx.state.lock().cache;
+            let limit = cache.read_ahead_limit.pages(self.ctx.cache_capacity());
+            let Some(cached) = cache.inode_mut(ino) else { return };
+            let Some(ahead) = cached.data.cursors.begin_run(bytes, limit) else { return };
+            let end = ahead.pages.end.min(cached.size.div_ceil(PAGE));
+            cache.read_ahead_limit.record_stream((ino, ahead.stream), self.ctx.world.clock.now());
+            ahead.pages.start..end
+        };
+        if !pages.is_empty() {
+            // An error recurs for the read that needs the data.
+            self.ctx.world.spawn("read-ahead", async move {
+                let _ = this.loader.load_data(ino, pages, CacheAs::Buffers).await;
+            });
+        }
     }
 
     /// Records a miss of `page`, and loads its region in the background if that is due.

@@ -1,12 +1,13 @@
 //! Detects sequences of cache and lock misses, and sizes the prefetch window for them.
 
+mod debt;
 pub(crate) mod random_reads;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use world::Time;
 
-use self::random_reads::RandomReads;
+use self::{debt::Debt, random_reads::RandomReads};
 use crate::layout::geometry::{InodeNo, SegmentNo};
 
 /// The most inodes that are prefetched after one miss.
@@ -29,6 +30,7 @@ pub(crate) struct Prefetch {
     pub metadata: MissTracker,
     /// Small files whose data was not cached.
     pub small_files: MissTracker,
+    pub small_file_debt: Debt,
     /// Single pages that were not cached.
     pub random_reads: RandomReads,
 }

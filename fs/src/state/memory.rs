@@ -14,7 +14,7 @@ use crate::{
     writeback::state::throttle::hard_limit,
 };
 
-/// The dirty bytes of a synced file up to which its writes pass the throttle.
+/// The dirty bytes of a file up to which its writes may pass the throttle.
 const MAX_UNTHROTTLED_BYTES: u64 = 2 << 20;
 
 /// The bytes of a mount that are outside its cache and its journal, but count against the capacity.
@@ -62,16 +62,17 @@ impl State {
         self.dirty_cost() > self.throttle.background_threshold(self.available(capacity))
     }
 
-    /// Whether a write of `length` bytes to `ino` must wait for the throttle. A file that has been
+    /// Whether a write of `length` bytes to `ino` need not wait for the throttle. A file that has been
     /// synced may pass, because its data can leave through the journal while write-back is stalled.
-    pub(crate) fn exceeds_dirty_limit(&self, ino: InodeNo, length: u64, capacity: u64) -> bool {
+    pub(crate) fn admit_write(&mut self, ino: InodeNo, length: u64, capacity: u64) -> bool {
         let (dirty, available) = (self.dirty_cost() + length, self.available(capacity));
-        let is_exempt = |cached: &CachedInode| {
-            cached.was_synced
-                && cached.data.dirty_bytes() + length <= MAX_UNTHROTTLED_BYTES
-                && dirty < hard_limit(available)
-        };
-        !self.throttle.has_room(dirty, available) && !self.cache.inode(ino).is_some_and(is_exempt)
+        if self.throttle.has_room(dirty, available) {
+            return true;
+        }
+        let is_small = |it: &&CachedInode| it.data.dirty_bytes() + length <= MAX_UNTHROTTLED_BYTES;
+        let Some(cached) = self.cache.inode(ino).filter(is_small) else { return false };
+        dirty < hard_limit(available)
+            && (cached.was_synced || self.throttle.admit_small_write(length + INODE_COST))
     }
 
     /// Whether changes must wait for a commit and a checkpoint. They never wait on a full disk,

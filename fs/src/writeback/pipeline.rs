@@ -2,7 +2,9 @@
 //! written. Servers acknowledge writes from memory, so only a flush shows real progress; each one
 //! is reported to the throttle, which admits writers.
 
-use blockstore::Durability;
+use std::collections::BTreeSet;
+
+use blockstore::{CHUNK, Durability};
 use futures_util::{TryStreamExt, future::try_join, stream};
 use world::Time;
 
@@ -13,6 +15,21 @@ use crate::{
     error::Error,
     writeback::{Writeback, state::throttle::RELIABLE_SAMPLE},
 };
+
+/// The most chunks that are written at once. Each is on one chain of servers.
+const MAX_CONCURRENT_CHUNKS: usize = 8;
+
+/// Orders `writes`, which are sorted by address, so that consecutive ones go to different chunks.
+fn interleave(writes: &[DiskWrite]) -> Vec<&DiskWrite> {
+    let chunks: Vec<_> = writes.chunk_by(|one, next| one.0.0 / CHUNK == next.0.0 / CHUNK).collect();
+    let mut ordered = Vec::with_capacity(writes.len());
+    for group in chunks.chunks(MAX_CONCURRENT_CHUNKS) {
+        let rounds = group.iter().map(|chunk| chunk.len()).max().unwrap_or(0);
+        ordered
+            .extend((0..rounds).flat_map(|it| group.iter().filter_map(move |chunk| chunk.get(it))));
+    }
+    ordered
+}
 
 fn length((_, data): &DiskWrite) -> u64 {
     data.iter().map(|bytes| bytes.len() as u64).sum()
@@ -87,7 +104,8 @@ impl Writeback {
             progress.report(length(write));
             return Ok(());
         }
-        let mut rest = writes;
+        let writes = interleave(writes);
+        let mut rest = &writes[..];
         let mut unflushed = self.write_window(&mut rest).await?;
         while !rest.is_empty() {
             let flush = self.flush_window(&mut progress, unflushed);
@@ -97,19 +115,21 @@ impl Writeback {
     }
 
     /// Takes one window from the front of `writes` and writes it. Returns its length.
-    async fn write_window(&self, writes: &mut &[DiskWrite]) -> Result<u64, Error> {
-        let size = self.ctx.state.lock().throttle.window();
+    async fn write_window(&self, writes: &mut &[&DiskWrite]) -> Result<u64, Error> {
+        let first = writes.iter().take(MAX_CONCURRENT_CHUNKS);
+        let chunks = first.map(|(at, _)| at.0 / CHUNK).collect::<BTreeSet<_>>().len().max(1);
+        let size = self.ctx.state.lock().throttle.window(chunks as u64);
         let mut count = 0;
         let mut taken = 0;
         while count < writes.len() && taken < size {
-            taken += length(&writes[count]);
+            taken += length(writes[count]);
             count += 1;
         }
         let (window, rest) = writes.split_at(count);
         *writes = rest;
         stream::iter((0..count).map(Ok))
-            .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |index| async move {
-                let (at, data) = &window[index];
+            .try_for_each_concurrent(MAX_CONCURRENT_WRITES * chunks, |index| async move {
+                let (at, data) = window[index];
                 self.ctx
                     .retry_io(|| self.ctx.disk.write(*at, data.clone(), Durability::Later))
                     .await

@@ -2,8 +2,9 @@
 //! written.
 
 use fs::{Config, InodeNo};
+use futures_util::FutureExt as _;
 
-use crate::common::{Mount, ROOT, Volume};
+use crate::common::{ME, Mount, ROOT, Volume};
 
 const CACHE_LIMIT: u64 = 1 << 20;
 
@@ -100,4 +101,28 @@ async fn frontend_memory_counts_against_the_limit() {
     }
     small.fs.set_frontend_memory(0);
     assert!(small.fs.stats().cached_bytes < CACHE_LIMIT / 4 * 3);
+}
+
+#[tokio::test]
+async fn small_file_does_not_wait_behind_a_large_write() {
+    const MIB: usize = 1 << 20;
+    let volume = Volume::new().await;
+    let (mount, disk) = volume.mount_faulty(0, 0).await;
+    let large = mount.file(ROOT, "large", b"").await;
+    mount.fs.sync().await.unwrap();
+    let flushes = disk.flush_replies.lock().await;
+    let append = |ino, length| mount.fs.append(ino, vec![1; length].into()).now_or_never();
+    let written = (0..1000).take_while(|_| append(large, MIB).is_some()).count();
+    assert!(written < 200, "{written} MiB");
+    while append(large, 4096).is_some() {}
+    let mut saved = 0;
+    while saved < 1000 {
+        let file = mount.fs.create(ROOT, saved.to_string().as_bytes(), 0o644, ME).await.unwrap();
+        if append(file.attributes.ino, 20_000).is_none() {
+            break;
+        }
+        saved += 1;
+    }
+    assert!((50..200).contains(&saved), "{saved} small files have passed the limit");
+    drop(flushes);
 }

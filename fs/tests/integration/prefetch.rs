@@ -6,9 +6,9 @@ use std::{collections::VecDeque, time::Duration};
 use blockstore::testing::MemoryDisk;
 use fs::{Config, InodeNo, Kind};
 use lockservice::Locks as _;
-use world::World;
+use world::{World, testing::simulate};
 
-use crate::common::{Mount, ROOT, Volume, close, seeded, two};
+use crate::common::{Mount, ROOT, Rng, Volume, close, seeded, two};
 
 const DIRECTORIES: u64 = 12;
 const FILES: u64 = 10;
@@ -235,4 +235,120 @@ async fn cold_walk_locks_and_reads_by_region() {
     let (messages, reads) = (other.clerk.messages() - messages, other.disk.traffic().reads - reads);
     assert!(messages <= 9 && reads <= 50, "{messages} lock messages, {reads} reads");
     other.fs.close().await.unwrap();
+}
+
+const SMALL_FILE: usize = 16 << 10;
+
+fn content_of(number: u64) -> Vec<u8> {
+    number.to_le_bytes().repeat(SMALL_FILE / 8)
+}
+
+/// A volume with `count` small files, and a new mount that has looked them up.
+async fn data_set(world: &World, count: u64, cache_bytes: u64) -> (Volume, Mount, Vec<InodeNo>) {
+    let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+    let (creator, mut files) = (volume.mount().await, Vec::new());
+    for number in 0..count {
+        files.push(creator.file(ROOT, &number.to_string(), &content_of(number)).await);
+    }
+    creator.fs.close().await.unwrap();
+    let reader = volume.mount_with(Config { cache_bytes, ..Config::default() }).await;
+    reader.fs.readdir(ROOT, 0, count as usize + 2, true).await.unwrap();
+    (volume, reader, files)
+}
+
+/// Reads the first `count` files of a random order. Returns the reads and the bytes that this took.
+async fn shuffled_epoch(
+    world: &World,
+    reader: &Mount,
+    files: &[InodeNo],
+    count: usize,
+) -> [u64; 2] {
+    let (before, mut rng) = (reader.disk.traffic(), Rng::new(1));
+    let mut order: Vec<u64> = (0..files.len() as u64).collect();
+    order.sort_by_cached_key(|_| rng.below(u64::MAX));
+    for number in order.into_iter().take(count) {
+        assert!(reader.content(files[number as usize]).await == content_of(number));
+        world.clock.sleep(Duration::from_micros(200)).await;
+    }
+    let after = reader.disk.traffic();
+    [after.reads - before.reads, after.read_bytes - before.read_bytes]
+}
+
+#[test]
+fn shuffled_small_files_share_reads() {
+    for (count, most_reads) in [(100, 400), (2000, 600)] {
+        simulate(|world| async move {
+            let (_volume, reader, files) = data_set(&world, 2000, 512 << 20).await;
+            let [reads, bytes] = shuffled_epoch(&world, &reader, &files, count).await;
+            assert!(reads < most_reads, "{reads} reads for {count} files");
+            assert!(bytes < 2 * 2000 * SMALL_FILE as u64, "{bytes} bytes for {count} files");
+        });
+    }
+}
+
+#[test]
+fn prefetching_stops_for_a_data_set_beyond_the_cache() {
+    simulate(|world| async move {
+        const SET_BYTES: u64 = 4000 * SMALL_FILE as u64;
+        let (_volume, reader, files) = data_set(&world, 4000, SET_BYTES / 4).await;
+        let [_, bytes] = shuffled_epoch(&world, &reader, &files, files.len()).await;
+        assert!(bytes < 2 * SET_BYTES, "{bytes} bytes for a set of {SET_BYTES}");
+    });
+}
+
+#[test]
+fn neighbour_that_changes_during_a_prefetch_is_not_cached() {
+    simulate(|world| async move {
+        let (volume, first, files) = data_set(&world, 64, 512 << 20).await;
+        let (reader, disk) = volume.mount_faulty(0, 0).await;
+        reader.fs.readdir(ROOT, 0, 100, true).await.unwrap();
+        reader.content(files[30]).await;
+        let replies = disk.read_replies.lock().await;
+        let change = async {
+            world.clock.sleep(Duration::from_millis(10)).await;
+            first.fs.write(files[32], 0, content_of(99).into()).await.unwrap();
+            first.fs.close().await.unwrap();
+            // Has the lock and the inode again before the prefetch ends.
+            drop(replies);
+            reader.fs.getattr(files[32]).await.unwrap();
+        };
+        tokio::join!(reader.content(files[31]), change);
+        let reads = reader.disk.traffic().reads;
+        assert!(reader.content(files[33]).await == content_of(33));
+        assert_eq!(reader.disk.traffic().reads, reads, "the neighbours were prefetched");
+        assert!(reader.content(files[32]).await == content_of(99));
+    });
+}
+
+/// Reads the MiB of a file of 64 MiB in `order`, as the kernel does. Each must be fetched once.
+fn read_in_order(order: Vec<u64>, most_waits: u64) {
+    const MIB: u64 = 1 << 20;
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let creator = volume.mount().await;
+        let ino = creator.file(ROOT, "large", &vec![7; 64 << 20]).await;
+        creator.fs.close().await.unwrap();
+        let reader = volume.mount().await;
+        reader.fs.getattr(ino).await.unwrap();
+        let (waits, bytes) = (reader.fs.stats().waits, reader.disk.traffic().read_bytes);
+        for mib in order {
+            reader.fs.read(ino, mib * MIB, MIB).await.unwrap();
+            reader.fs.drop_behind(ino, mib * MIB, MIB);
+            world.clock.sleep(Duration::from_millis(1)).await;
+        }
+        let waits = reader.fs.stats().waits - waits;
+        let mib = (reader.disk.traffic().read_bytes - bytes) / MIB;
+        assert!(waits <= most_waits && mib == 64, "{waits} waits, {mib} MiB");
+    });
+}
+
+#[test]
+fn each_stream_in_a_file_gets_read_ahead() {
+    read_in_order((0..64).map(|step| step % 4 * 16 + step / 4).collect(), 8);
+}
+
+#[test]
+fn parts_in_any_order_are_read_once() {
+    let parts = [5, 4, 7, 1, 6, 3, 0, 2].into_iter();
+    read_in_order(parts.flat_map(|part| 8 * part..8 * part + 8).collect(), 10);
 }

@@ -10,10 +10,7 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
-    cache::state::{
-        allocation_map::CachedMap,
-        stream::{ReadCursor, StreamBuffers},
-    },
+    cache::state::{allocation_map::CachedMap, cursors::ReadCursors, stream::StreamBuffers},
     layout::{
         geometry::{extent_start, locate},
         inode::Inode,
@@ -79,7 +76,9 @@ pub(crate) struct FilePages {
     dirty_bytes: u64,
     /// Clean pages in stream buffers. If `pages` has one of them too, the two are equal.
     buffers: StreamBuffers,
-    pub cursor: ReadCursor,
+    pub cursors: ReadCursors,
+    /// The pages were loaded for a neighbouring file, and no read has used them yet.
+    pub is_prefetched: bool,
     /// The number of pages that are marked as unallocated.
     unallocated: u64,
     /// Counted in `bytes`, and evicted only with the inode.

@@ -1,16 +1,28 @@
-//! The largest read-ahead window of a stream, which grows with the latency of the disk.
+//! The limits of a stream's read-ahead window, from the latency of the disk and the size of the cache.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use blockstore::PAGE;
 use world::Time;
 
-use crate::{cache::state::stream::base_window, layout::geometry::InodeNo};
+use crate::layout::geometry::InodeNo;
 
-/// The window covers one latency at this rate, which is 2 GiB/s.
+/// The smallest read-ahead window, and the usual limit on a disk with low latency, in pages.
+pub(crate) const MIN_READ_AHEAD: u64 = 32;
+const BASE_READ_AHEAD: u64 = 2048;
+/// The usual window covers one latency at this rate, which is 2 GiB/s.
 const PAGES_PER_MILLISECOND: u128 = 512;
 /// A stream shares the memory for read-ahead until it has been idle for this long.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The limits of one window, in pages.
+#[derive(Clone, Copy)]
+pub(crate) struct WindowLimit {
+    /// What a reader gets at once.
+    pub usual: u64,
+    /// What a reader that keeps waiting can get.
+    pub most: u64,
+}
 
 /// What a mount knows about its disk's latency and its streams.
 #[derive(Default)]
@@ -19,7 +31,7 @@ pub(crate) struct ReadAheadLimit {
     /// mount's own read-ahead, so the window would grow because it had grown.
     latency: Duration,
     /// The time of each stream's last read-ahead.
-    streams: BTreeMap<InodeNo, Time>,
+    streams: BTreeMap<(InodeNo, u64), Time>,
 }
 
 impl ReadAheadLimit {
@@ -28,18 +40,18 @@ impl ReadAheadLimit {
         self.latency = if self.latency.is_zero() { took } else { (3 * self.latency + took) / 4 };
     }
 
-    /// Records that `ino` is being read as a stream.
-    pub(crate) fn record_stream(&mut self, ino: InodeNo, now: Time) {
-        if self.streams.insert(ino, now).is_none() || self.streams.len() > 1 {
+    /// Records a read-ahead for a stream, which is a file and the start of a run in it.
+    pub(crate) fn record_stream(&mut self, stream: (InodeNo, u64), now: Time) {
+        if self.streams.insert(stream, now).is_none() || self.streams.len() > 1 {
             self.streams.retain(|_, last| now.since(*last) < STREAM_TIMEOUT);
         }
     }
 
-    /// The limit in pages. Windows above the base size share an eighth of the cache.
-    pub(crate) fn pages(&self, capacity: u64) -> u64 {
-        let wanted = self.latency.as_micros() * PAGES_PER_MILLISECOND / 1000;
-        let share = capacity / 8 / PAGE / self.streams.len().max(1) as u64;
-        (wanted.min(u128::from(share)) as u64).max(base_window(capacity))
+    /// Each usual window takes at most an eighth of the cache, and all windows share half of it.
+    pub(crate) fn pages(&self, capacity: u64) -> WindowLimit {
+        let wanted = (self.latency.as_micros() * PAGES_PER_MILLISECOND / 1000) as u64;
+        let usual = wanted.max(BASE_READ_AHEAD).min(capacity / 8 / PAGE);
+        WindowLimit { usual, most: capacity / 2 / PAGE / self.streams.len().max(1) as u64 }
     }
 }
 
@@ -52,17 +64,18 @@ mod tests {
     #[test]
     fn limit_follows_latency_within_a_shared_budget() {
         let mut limit = ReadAheadLimit::default();
-        let mib = |limit: &ReadAheadLimit| limit.pages(512 * MIB) * PAGE / MIB;
-        assert_eq!(mib(&limit), 8);
+        let mib = |limit: &ReadAheadLimit| {
+            let WindowLimit { usual, most } = limit.pages(512 * MIB);
+            [usual, most].map(|pages| pages * PAGE / MIB)
+        };
+        assert_eq!(mib(&limit), [8, 256]);
         limit.record_latency(Duration::from_millis(10));
-        assert_eq!(mib(&limit), 20);
+        assert_eq!(mib(&limit), [20, 256]);
         limit.record_latency(Duration::from_secs(1));
-        assert_eq!(mib(&limit), 64);
-        (1..=4).for_each(|ino| limit.record_stream(InodeNo(ino), Time::ZERO));
-        assert_eq!(mib(&limit), 16);
-        limit.record_stream(InodeNo(1), Time::ZERO + STREAM_TIMEOUT);
-        assert_eq!(mib(&limit), 64);
+        (1..=8).for_each(|start| limit.record_stream((InodeNo(1), start), Time::ZERO));
+        assert_eq!(mib(&limit), [64, 32]);
+        limit.record_stream((InodeNo(1), 1), Time::ZERO + STREAM_TIMEOUT);
         (0..30).for_each(|_| limit.record_latency(Duration::from_millis(1)));
-        assert_eq!(mib(&limit), 8);
+        assert_eq!(mib(&limit), [8, 256]);
     }
 }

@@ -17,8 +17,10 @@ pub(crate) const RELIABLE_SAMPLE: Duration = Duration::from_millis(500);
 const MIN_LIMIT: u64 = 8 << 20;
 /// The limit before the first measurement, which lets a first burst of writes run at full speed.
 const INITIAL_LIMIT: u64 = 96 << 20;
-/// The largest window. A block server commits this much at a time.
-const MAX_WINDOW: u64 = 32 << 20;
+/// The most bytes of one chunk in a window. A block server commits this much at a time.
+const MAX_WINDOW_PER_CHUNK: u64 = 32 << 20;
+/// The bytes that small files may add beyond the limit, between two admissions of waiting writers.
+const SMALL_WRITE_CREDIT: u64 = 2 << 20;
 
 /// The dirty limit of a mount, and the writers that wait for it. Sizes are bytes of cache memory.
 pub(crate) struct Throttle {
@@ -38,6 +40,8 @@ pub(crate) struct Throttle {
     has_waiters: bool,
     /// Counts the times that all waiting writers were admitted.
     round: u64,
+    /// What is left of [`SMALL_WRITE_CREDIT`].
+    small_write_credit: u64,
 }
 
 impl Default for Throttle {
@@ -52,6 +56,7 @@ impl Default for Throttle {
             last_progress: None,
             has_waiters: false,
             round: 0,
+            small_write_credit: SMALL_WRITE_CREDIT,
         }
     }
 }
@@ -104,6 +109,16 @@ impl Throttle {
     pub(crate) fn admit_waiters(&mut self) {
         self.has_waiters = false;
         self.round += 1;
+        self.small_write_credit = SMALL_WRITE_CREDIT;
+    }
+
+    /// Lets a write to a small file pass the limit, so that it need not wait for a large file's
+    /// window. Returns whether it may. Many such writes wait like any other.
+    pub(crate) fn admit_small_write(&mut self, cost: u64) -> bool {
+        self.small_write_credit
+            .checked_sub(cost)
+            .map(|left| self.small_write_credit = left)
+            .is_some()
     }
 
     /// How long the disk should need for `bytes`.
@@ -111,10 +126,10 @@ impl Throttle {
         TARGET_BACKLOG.mul_f64(bytes as f64 / self.limit.max(self.target) as f64)
     }
 
-    /// The bytes that write-back sends between two flushes.
-    pub(crate) fn window(&self) -> u64 {
+    /// The bytes that write-back sends to `chunks` chunks between two flushes.
+    pub(crate) fn window(&self, chunks: u64) -> u64 {
         let backlog = if self.shrinking.is_some() { self.limit } else { self.target };
-        (self.target.min(backlog) / 2).min(MAX_WINDOW)
+        (self.target.min(backlog) / 2).min(MAX_WINDOW_PER_CHUNK * chunks)
     }
 
     /// Lets the limit fall with each flush before `until`, so that little is left to write when a
@@ -191,7 +206,7 @@ mod tests {
         throttle.start_shrinking(end);
         let mut flush = |now| {
             let before = throttle.limit;
-            let bytes = throttle.window();
+            let bytes = throttle.window(1);
             throttle.record_flush(bytes, before, now);
             throttle.end_job(bytes);
             assert!(throttle.has_room(before - bytes, CAPACITY), "writers continue");

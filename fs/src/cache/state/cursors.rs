@@ -1,0 +1,228 @@
+//! Finds the sequential readers of a file by their offsets, and gives each a read-ahead window.
+
+use std::ops::Range;
+
+use blockstore::{CHUNK, PAGE};
+
+use crate::cache::state::read_ahead_limit::{MIN_READ_AHEAD, WindowLimit};
+
+/// This many pages justify a request, even if most of the window is already requested.
+const MIN_REQUEST_PAGES: u64 = 256;
+/// The pages by which a full window grows when its reader has to wait.
+const GROWTH_PER_WAIT: u64 = 2048;
+/// Runs of this many bytes predict the length of the next one.
+const MIN_LONG_RUN: u64 = 2 << 20;
+/// The most cursors of a file, and the most that have seen only one read.
+const MAX_CURSORS: usize = 256;
+const MAX_NEW_CURSORS: usize = 32;
+
+/// One run of sequential reads.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    /// The offsets at which the run began, and at which it would continue.
+    start: u64,
+    next: u64,
+    /// The read-ahead window, in pages. Zero until a read has continued the run.
+    window: u64,
+    /// The pages that waits have added to the limit of the window.
+    growth: u64,
+    /// The page up to which read-ahead was requested.
+    requested: u64,
+}
+
+impl Cursor {
+    /// The kernel has several reads in flight for one reader, so they may arrive out of order.
+    const fn is_continued_by(&self, bytes: &Range<u64>) -> bool {
+        bytes.start.abs_diff(self.next) <= 2 * (bytes.end - bytes.start)
+    }
+
+    /// The window exceeds its usual limit only in a long run, so a reader that stops wastes at most
+    /// half as much as it has read.
+    fn limit(&self, limit: WindowLimit) -> u64 {
+        let earned = (self.next - self.start).saturating_sub(CHUNK) / 2 / PAGE;
+        (limit.usual + self.growth.min(earned)).min(limit.most)
+    }
+}
+
+/// Pages to read ahead.
+pub(crate) struct ReadAhead {
+    pub pages: Range<u64>,
+    /// Identifies the reader within the file.
+    pub stream: u64,
+}
+
+/// The runs of reads in one file, the most recent last.
+#[derive(Default)]
+pub(crate) struct ReadCursors(Vec<Cursor>);
+
+impl ReadCursors {
+    /// Records that a read of `bytes` has to wait. Returns whether it exactly continues a run.
+    pub(crate) fn on_miss(&mut self, bytes: &Range<u64>) -> bool {
+        let Some(index) = self.position(bytes) else { return false };
+        let cursor = &mut self.0[index];
+        cursor.growth = (cursor.growth + GROWTH_PER_WAIT).min(cursor.next / PAGE);
+        cursor.next == bytes.start
+    }
+
+    /// Records a miss of `bytes` that begins a run. If the last two runs were long, expects another
+    /// such run, and returns the pages to read ahead.
+    pub(crate) fn begin_run(
+        &mut self,
+        bytes: &Range<u64>,
+        limit: WindowLimit,
+    ) -> Option<ReadAhead> {
+        let lengths = self.0.last_chunk::<2>()?.map(|it| it.next - it.start);
+        let expected = lengths[0].min(lengths[1]);
+        if expected < MIN_LONG_RUN.max(2 * (bytes.end - bytes.start))
+            || self.position(bytes).is_some()
+        {
+            return None;
+        }
+        let window = (expected / PAGE).min(limit.usual).min(limit.most);
+        let end = self.end_before_later_runs(bytes.end, bytes.start / PAGE + window);
+        let (start, pages) = (bytes.start, bytes.end.div_ceil(PAGE)..end);
+        self.add(Cursor { start, next: start, window, growth: 0, requested: end });
+        (!pages.is_empty()).then_some(ReadAhead { pages, stream: start })
+    }
+
+    /// Limits `end`, a page, to the start of the first run from the offset `from` on.
+    fn end_before_later_runs(&self, from: u64, end: u64) -> u64 {
+        let later = self.0.iter().filter(|other| other.window > 0 && other.start >= from);
+        later.map(|other| other.start.div_ceil(PAGE)).fold(end, u64::min)
+    }
+
+    /// Records a read of `bytes`, and returns the pages to read ahead. The window doubles with each
+    /// read, and ends where an earlier run began.
+    pub(crate) fn advance(&mut self, bytes: Range<u64>, limit: WindowLimit) -> Option<ReadAhead> {
+        let length = bytes.end - bytes.start;
+        let known = self.position(&bytes).map(|index| self.0.remove(index));
+        let Some(mut cursor) =
+            known.or(Some(Cursor::default()).filter(|it| it.is_continued_by(&bytes)))
+        else {
+            self.add(Cursor { start: bytes.start, next: bytes.end, ..Cursor::default() });
+            return None;
+        };
+        cursor.next = cursor.next.max(bytes.end);
+        cursor.window =
+            (2 * cursor.window.max(length / PAGE)).min(cursor.limit(limit)).max(MIN_READ_AHEAD);
+        let from = cursor.next.div_ceil(PAGE);
+        let mut pages = cursor.requested.max(from)..from + cursor.window;
+        if cursor.window >= 2 * MIN_REQUEST_PAGES {
+            // Reads are split at these boundaries, so any other end would cost a request.
+            pages.end -= pages.end % MIN_REQUEST_PAGES;
+        }
+        // A small read at the start of a file does not indicate a sequential reader.
+        let is_sequential = bytes.start > 0 || length >= MIN_READ_AHEAD * PAGE;
+        let is_due = pages.start + MIN_REQUEST_PAGES.min(cursor.window / 2) <= pages.end;
+        // A reader that enters another run shows that nobody caches that part.
+        self.0.retain(|other| !(cursor.start..cursor.next).contains(&other.start));
+        pages.end = self.end_before_later_runs(cursor.next, pages.end);
+        let is_wanted = is_sequential && is_due && !pages.is_empty();
+        if is_wanted {
+            cursor.requested = pages.end;
+        }
+        self.add(cursor);
+        is_wanted.then_some(ReadAhead { pages, stream: cursor.start })
+    }
+
+    /// Whether `bytes`, which were just read, are part of a stream: large reads, or a long run, so far
+    /// into the file that they would displace other cached data.
+    pub(crate) fn is_streaming(&self, bytes: &Range<u64>, capacity: u64) -> bool {
+        let is_large = |pages: u64| pages >= MIN_REQUEST_PAGES.min(capacity / 8 / PAGE);
+        let is_in_run = |it: &Cursor| {
+            is_large(it.window) && (it.start..=it.requested * PAGE).contains(&bytes.start)
+        };
+        bytes.start >= capacity / 64
+            && (is_large(2 * (bytes.end - bytes.start) / PAGE) || self.0.iter().any(is_in_run))
+    }
+
+    fn position(&self, bytes: &Range<u64>) -> Option<usize> {
+        self.0.iter().rposition(|cursor| cursor.is_continued_by(bytes))
+    }
+
+    /// Random reads displace only each other.
+    fn add(&mut self, cursor: Cursor) {
+        let is_new = |cursor: &Cursor| cursor.window == 0;
+        if self.0.iter().filter(|it| is_new(it)).count() >= MAX_NEW_CURSORS {
+            self.0.iter().position(is_new).map(|oldest| self.0.remove(oldest));
+        } else if self.0.len() >= MAX_CURSORS {
+            self.0.remove(0);
+        }
+        self.0.push(cursor);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const LIMIT: WindowLimit = WindowLimit { usual: 8 * MIB / PAGE, most: 256 * MIB / PAGE };
+
+    /// Reads one MiB, and returns the MiB to read ahead.
+    fn read(cursors: &mut ReadCursors, mib: u64) -> Option<Range<u64>> {
+        let pages = cursors.advance(mib * MIB..(mib + 1) * MIB, LIMIT)?.pages;
+        Some(pages.start * PAGE / MIB..pages.end * PAGE / MIB)
+    }
+
+    #[test]
+    fn reordered_reads_request_pages_once() {
+        let cursors = &mut ReadCursors::default();
+        let requested =
+            [Some(1..3), Some(3..6), Some(6..11), Some(11..13), None, Some(13..14), None];
+        assert_eq!([0, 1, 2, 4, 3, 5, 90].map(|mib| read(cursors, mib)), requested);
+    }
+
+    #[test]
+    fn large_windows_end_at_whole_requests() {
+        let mut cursors = ReadCursors::default();
+        let ends = (0..99).filter_map(|read| {
+            Some(cursors.advance(read * 300_000..(read + 1) * 300_000, LIMIT)?.pages.end)
+        });
+        let ends: Vec<u64> = ends.skip(2).collect();
+        assert!(ends.len() > 20 && ends.iter().all(|end| end % MIN_REQUEST_PAGES == 0), "{ends:?}");
+    }
+
+    #[test]
+    fn window_ends_at_a_part_that_was_read_until_the_reader_enters_it() {
+        let cursors = &mut ReadCursors::default();
+        (104..108).for_each(|mib| _ = read(cursors, mib));
+        let requested = [None, Some(102..104), None, None, Some(105..113)];
+        assert_eq!([100, 101, 102, 103, 104].map(|mib| read(cursors, mib)), requested);
+    }
+
+    #[test]
+    fn long_runs_predict_the_next_until_one_is_short() {
+        let cursors = &mut ReadCursors::default();
+        let run = |cursors: &mut ReadCursors, mibs: Range<u64>| {
+            let ahead = cursors.begin_run(&(mibs.start * MIB..(mibs.start + 1) * MIB), LIMIT);
+            mibs.for_each(|mib| _ = read(cursors, mib));
+            ahead.map_or(0, |it| (it.pages.end - it.pages.start) * PAGE / MIB)
+        };
+        let runs = [100..106, 200..204, 300..320, 297..300, 400..401, 500..501];
+        assert_eq!(runs.map(|mibs| run(cursors, mibs)), [0, 0, 3, 2, 2, 0]);
+    }
+
+    #[test]
+    fn stream_outlasts_random_reads() {
+        let cursors = &mut ReadCursors::default();
+        read(cursors, 0);
+        (1..1000).for_each(|number| assert_eq!(read(cursors, 100 * number), None));
+        assert_eq!(read(cursors, 1), Some(3..6));
+        assert!(cursors.0.len() <= MAX_NEW_CURSORS + 1);
+    }
+
+    #[test]
+    fn window_grows_only_for_a_long_run_that_waits() {
+        let window_after = |length: u64, waits: bool| {
+            let cursors = &mut ReadCursors::default();
+            let ends = (0..length).filter_map(|mib| {
+                assert!(!waits || cursors.on_miss(&(mib * MIB..(mib + 1) * MIB)) || mib == 0);
+                read(cursors, mib)
+            });
+            ends.fold(0, |_, pages| pages.end) - length
+        };
+        assert_eq!([64, 164, 1000].map(|length| window_after(length, true)), [8, 58, 256]);
+        assert_eq!(window_after(1000, false), 8);
+    }
+}
