@@ -24,7 +24,7 @@ use world::{Task, Time, World};
 use crate::{
     cluster::{Cluster, open_volume},
     error::{Context as _, Error, map_error},
-    hooks::{Hooks, NoHooks},
+    hooks::{Hooks, NoHooks, SnapshotCache},
     outage::OutagePolicy,
     status::{self, abort_if_suspended},
     volume,
@@ -71,6 +71,7 @@ pub struct Connector {
     pub(crate) outage_policy: Option<OutagePolicy>,
     /// The client through which the snapshots below `.snapshots` are read, while one is open.
     pub(crate) snapshot_reader: Arc<parking_lot::Mutex<Weak<Client>>>,
+    pub(crate) snapshot_cache: Option<Arc<dyn SnapshotCache>>,
 }
 
 impl Connector {
@@ -88,6 +89,7 @@ impl Connector {
             quorum: Some(Quorum::default()),
             outage_policy: None,
             snapshot_reader: Arc::default(),
+            snapshot_cache: None,
         }
     }
 

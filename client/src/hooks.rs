@@ -45,6 +45,14 @@ pub trait Hooks: Send + Sync {
     fn schedule_checked(&self, _failure: Option<&str>) {}
 }
 
+/// Keeps the blocks of disks that never change.
+#[async_trait]
+pub trait SnapshotCache: Send + Sync {
+    /// Returns the disk to read in place of `source`. `identity` is a file name, and no other bytes
+    /// ever have it.
+    async fn wrap(&self, identity: String, source: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk>;
+}
+
 /// The default [`Hooks`].
 #[derive(Clone, Copy, Debug)]
 pub struct NoHooks;

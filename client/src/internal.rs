@@ -1,12 +1,15 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
+use std::sync::Arc;
+
 use world::World;
 
-pub use crate::history::History;
 use crate::{
     config::{Client, Peer},
+    connect::Connector,
     coordinators::members_file,
 };
+pub use crate::{history::History, hooks::SnapshotCache};
 
 /// Gives those of the stored coordinators that are in `moved` their new addresses. Returns whether
 /// that changed any.
@@ -25,4 +28,11 @@ pub async fn move_stored_coordinators(
         return Ok(false);
     }
     members_file::store(world, file, client.cluster, new).await.map(|()| true)
+}
+
+/// Makes the file systems of `connector` read snapshots through `cache`.
+#[must_use]
+pub fn with_snapshot_cache(mut connector: Connector, cache: Arc<dyn SnapshotCache>) -> Connector {
+    connector.snapshot_cache = Some(cache);
+    connector
 }

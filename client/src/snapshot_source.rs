@@ -14,6 +14,7 @@ use fs::{Fs, SnapshotSource};
 use crate::{
     connect::Connector,
     error::{Context as _, Error},
+    history::History,
     take_snapshot::find,
 };
 
@@ -37,6 +38,16 @@ impl Connector {
         snapshot: &Snapshot,
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
         Ok(self.open_waiting_reader(snapshot.handle).await?)
+    }
+
+    /// `disk`, which is that of `snapshot`, behind the snapshot cache if there is one.
+    async fn cached(
+        &self,
+        snapshot: &Snapshot,
+        disk: Arc<dyn VirtualDisk>,
+    ) -> Result<Arc<dyn VirtualDisk>, Error> {
+        let Some(cache) = &self.snapshot_cache else { return Ok(disk) };
+        Ok(cache.wrap(History::read(self).await?.identify(snapshot), disk).await)
     }
 
     /// Opens a disk without a session. Its reads wait for as long as the outage policy says.
@@ -78,7 +89,7 @@ impl Connector {
         self.volume.require_file_system()?;
         let catalog = self.catalog().await?;
         let snapshot = find(&catalog, self.volume.handle, name)?;
-        let disk = self.open_snapshot_disk(snapshot).await?;
+        let disk = self.cached(snapshot, self.open_snapshot_disk(snapshot).await?).await?;
         let open = Fs::open_snapshot(self.world.clone(), disk, self.config.fs.clone());
         let open = async { open.await.or_failed("cannot open the snapshot") };
         let fs = self.start_reader(open).await?;
@@ -117,7 +128,7 @@ impl SnapshotSource for Connector {
             None => self.open_waiting_reader(self.volume.handle).await.map_err(unreachable)?,
         };
         *self.snapshot_reader.lock() = Arc::downgrade(&reader);
-        Ok(reader.view_snapshot(snapshot.handle))
+        self.cached(snapshot, reader.view_snapshot(snapshot.handle)).await.map_err(unreachable)
     }
 
     fn list_lifetime(&self) -> Duration {

@@ -24,6 +24,8 @@ Mount options (-o):
   snapshot=NAME          mount a snapshot, read-only
   follow[=D]             a read replica: read-only, without locks, at most D behind (default 1m)
   keep_deleted=D         with follow: an open file stays readable for D after its deletion (default 1h)
+  disk_cache=DIR         keep what is read from snapshots and backups in this local directory
+  disk_cache_size=SIZE   the most space that it takes (default 10GiB)
   http=ADDRESS           serve /metrics, /livez and /readyz there
   log_slow=D             log operations that take D or longer (default 1s), or `off`
   remount                replace the flags of an existing mount with the given ones

@@ -2,6 +2,7 @@
 
 pub(crate) mod attachment;
 pub mod crash;
+pub(crate) mod disk_cache;
 pub(crate) mod handover;
 mod job_proxy;
 mod kernel_monitor;

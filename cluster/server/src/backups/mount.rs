@@ -8,6 +8,7 @@ use std::{
 use backup::{Backup, Repository};
 use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
+    internal::SnapshotCache as _,
     mount_table::Origin,
 };
 use fs::Fs;
@@ -15,7 +16,9 @@ use runtime::{parent, signals::Shutdown};
 use world::World;
 
 use super::failure;
-use crate::mounts::{attachment::Attachment, options::MountOptions, watchdog};
+use crate::mounts::{
+    attachment::Attachment, disk_cache::DiskCache, options::MountOptions, watchdog,
+};
 
 /// With the repository's own caches, the process stays below 512 MiB.
 const CACHE_BYTES: u64 = 160 << 20;
@@ -54,7 +57,11 @@ pub async fn serve(
     on_ready: impl FnOnce(),
 ) -> Outcome {
     world::raise_descriptor_limit();
-    let disk = repository.open_disk(backup).await.map_err(failure)?;
+    let mut disk = repository.open_disk(backup).await.map_err(failure)?;
+    if let Some(cache) = DiskCache::open(world, options, mountpoint).await? {
+        // Backups have random ids.
+        disk = cache.wrap(format!("backup-{}", backup.id), disk).await;
+    }
     let cache_bytes = options.cache_mib.map_or(CACHE_BYTES, |mib| mib << 20);
     let config = fs::Config { cache_bytes, ..fs::Config::default() };
     let opened = Fs::open_snapshot(world.clone(), disk, config).await;

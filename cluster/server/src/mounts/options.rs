@@ -1,6 +1,10 @@
 //! Parses mount options in the syntax of `mount(8)` and `/etc/fstab`.
 
-use std::{ops::RangeInclusive, path::Path, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::{
     OutagePolicy,
@@ -24,6 +28,9 @@ const KEEP_DELETED_RANGE: RangeInclusive<Duration> =
 
 /// The range of the option `cache`, in bytes.
 const CACHE_RANGE: RangeInclusive<u64> = 16 << 20..=64 << 40;
+
+/// The default of the option `disk_cache_size`, in bytes. Its range is that of `cache`.
+const DISK_CACHE_BYTES: u64 = 10 << 30;
 
 /// The least value of the option `outage_timeout`.
 const MIN_OUTAGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,6 +65,9 @@ pub struct MountOptions {
     pub keep_deleted: Option<Duration>,
     /// The size of the cache in MiB, instead of the configuration's.
     pub cache_mib: Option<u64>,
+    /// The local directory that caches snapshots and backups, and the size of that cache.
+    pub(crate) disk_cache: Option<PathBuf>,
+    pub(crate) disk_cache_bytes: u64,
     /// The directory of the volume to mount instead of its root.
     pub(crate) subdir: Option<String>,
     /// How long calls wait through an outage; `None` with the option `soft`.
@@ -85,6 +95,8 @@ impl Default for MountOptions {
             follow: None,
             keep_deleted: None,
             cache_mib: None,
+            disk_cache: None,
+            disk_cache_bytes: DISK_CACHE_BYTES,
             subdir: None,
             outage_timeout: Some(OutagePolicy::DEFAULT_TIMEOUT),
             without: Vec::new(),
@@ -108,6 +120,10 @@ impl MountOptions {
                     "unknown mount option {option:?}; `plumeria mount --help` lists the options, and -s ignores unknown ones"
                 )));
             }
+        }
+        if read.disk_cache.is_none() && options.iter().any(|it| it.starts_with("disk_cache_size="))
+        {
+            return Err(Failure::usage("disk_cache_size needs a cache: add disk_cache=DIRECTORY"));
         }
         Ok(read)
     }
@@ -179,6 +195,10 @@ impl MountOptions {
     /// Returns whether `option` is one that has a value.
     fn apply_value(&mut self, option: &str) -> Outcome<bool> {
         let invalid = || format!("invalid mount option {option:?}");
+        let cache_bytes = |size: &str| {
+            let bytes = client::units::parse_bytes(size).ok().filter(|it| CACHE_RANGE.contains(it));
+            bytes.ok_or_else(|| Failure::usage(format!("{}: use 16MiB to 64TiB", invalid())))
+        };
         match option.split_once('=') {
             Some(("http", address)) => {
                 self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
@@ -210,12 +230,13 @@ impl MountOptions {
                 }
                 self.outage_timeout = Some(limit.min(CENTURY));
             }
-            Some(("cache", size)) => {
-                let bytes =
-                    client::units::parse_bytes(size).ok().filter(|it| CACHE_RANGE.contains(it));
-                let bytes = bytes
-                    .ok_or_else(|| Failure::usage(format!("{}: use 16MiB to 64TiB", invalid())))?;
-                self.cache_mib = Some(bytes >> 20);
+            Some(("cache", size)) => self.cache_mib = Some(cache_bytes(size)? >> 20),
+            Some(("disk_cache_size", size)) => self.disk_cache_bytes = cache_bytes(size)?,
+            Some(("disk_cache", path)) if path.starts_with('/') => {
+                self.disk_cache = Some(path.into())
+            }
+            Some(("disk_cache", _)) => {
+                return Err(Failure::usage(format!("{}: use an absolute path", invalid())));
             }
             Some(("subdir", "")) => {
                 return Err(Failure::usage(format!(
@@ -275,6 +296,8 @@ mod tests {
         assert_eq!(read("keep_deleted=2h").unwrap().keep_deleted, Some(Duration::from_secs(7200)));
         assert_eq!(read("keep_deleted=0s"), None);
         assert_eq!((read("cache=2GiB").unwrap().cache_mib, read("cache=512")), (Some(2048), None));
+        assert_eq!(read("disk_cache=/d,disk_cache_size=1TiB").unwrap().disk_cache_bytes, 1 << 40);
+        assert_eq!((read("disk_cache=relative"), read("disk_cache_size=1TiB")), (None, None));
         assert_eq!(read("log_slow=off,log_slow=1s"), Some(MountOptions::default()));
         assert_eq!((read("log_slow=5"), read("http=9100")), (None, None));
     }
