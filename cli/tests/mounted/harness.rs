@@ -97,6 +97,14 @@ impl Cluster {
         self.pid("mount-mnt2")
     }
 
+    /// As [`Self::mount_second`], with mount options. Returns the address of the mount's metrics.
+    pub(crate) fn mount_second_with_metrics(&self, options: &str) -> String {
+        let [port] = launcher::free_ports(std::net::Ipv4Addr::LOCALHOST).unwrap();
+        let options = format!("{options},http=127.0.0.1:{port}");
+        self.run(&["mount", &self.text("data"), &self.text("mnt2"), "--detach", "-o", &options]);
+        format!("127.0.0.1:{port}")
+    }
+
     pub(crate) fn pid(&self, name: &str) -> u32 {
         self.launcher.detached_process_id("data", name).unwrap()
     }

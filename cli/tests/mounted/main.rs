@@ -13,7 +13,9 @@ mod backups;
 mod bad_input;
 mod cluster;
 mod configuration;
+mod copy_range;
 mod csi;
+mod disk_cache;
 mod escapes;
 #[path = "../support/examples.rs"]
 mod examples;

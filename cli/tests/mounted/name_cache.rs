@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, python};
+use crate::{
+    harness::{Cluster, kernel_is_at_least, python},
+    linux_calls::run_case,
+};
 
 /// Runs `script` with two mounts of a new cluster as `a` and `b`.
 fn on_two_mounts(script: &str) {
@@ -144,4 +147,51 @@ fn unchanged_names_stay_cached() {
     }
     let requests = reads(daemon) - before;
     assert!(requests < WALKS / 2, "{requests} reads for {WALKS} walks");
+}
+
+/// Runs a case of `calls/name_cache.py`, and returns the log of the second mount.
+fn run(case: &str) -> String {
+    let cluster = Cluster::new();
+    cluster.start(&["--lease", "2s"]);
+    let metrics = cluster.mount_second_with_metrics("log_slow=2500ms");
+    run_case("name_cache", case, &[cluster.text("mnt"), cluster.text("mnt2"), metrics]);
+    fs::read_to_string(cluster.path("data/run/mount-mnt2.log")).unwrap()
+}
+
+fn has_long_lifetimes() -> bool {
+    kernel_is_at_least(6, 2) && std::env::var_os("PLUMERIA_KERNEL").is_none()
+}
+
+#[test]
+fn closed_files_stay_cached_beyond_the_lease() {
+    if has_long_lifetimes() {
+        run("closed_files_stay_cached_beyond_the_lease");
+    }
+}
+
+#[test]
+fn reading_one_file_after_another_costs_no_extra_request() {
+    run("reading_one_file_after_another_costs_no_extra_request");
+}
+
+#[test]
+fn a_walk_gets_attributes_with_the_listing() {
+    // Older kernels take only 25 entries with each request.
+    if kernel_is_at_least(6, 16) {
+        run("a_walk_gets_attributes_with_the_listing");
+    }
+}
+
+#[test]
+fn changed_names_go_while_a_call_holds_the_directory() {
+    let log = run("changed_names_go_while_a_call_holds_the_directory");
+    assert!(!log.contains("the kernel's cache (2"), "a call waited for a name to time out: {log}");
+}
+
+#[test]
+fn an_unreachable_mount_refuses_instead_of_waiting() {
+    if has_long_lifetimes() {
+        let log = run("an_unreachable_mount_refuses_instead_of_waiting");
+        assert!(log.contains("cannot remove changed names"), "{log}");
+    }
 }

@@ -58,6 +58,11 @@ fn silent_mount_forfeits_what_it_has_read() {
 }
 
 #[test]
+fn cached_files_are_not_used_after_the_lease() {
+    run("cached_files_are_not_used_after_the_lease", "defaults");
+}
+
+#[test]
 fn silent_mount_loses_its_session_with_an_open_file() {
     let log = run("a_silent_mount_loses_an_open_file", "defaults");
     assert!(log.contains("still needed was taken") && !log.contains("session resumed"), "{log}");

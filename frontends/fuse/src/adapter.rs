@@ -25,7 +25,7 @@ use crate::{
         allocate_in, flags_in, kind_in, lock_in, new_node, owner_in, time_in, whence_in,
         write_options_in, xattr_mode_in,
     },
-    filesystem::FileSystem,
+    filesystem::{CopyRange, FileSystem},
     init::{Negotiated, negotiate},
     ioctl::Command,
     lock_waits::LockWaits,
@@ -221,8 +221,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
-        let (ino, flags) = (Ino(ino.0), flags_in(flags.0));
-        self.run(Op::Open, ino.0, request, reply, |fs| async move {
+        let ino = Ino(ino.0);
+        self.run_open(Op::Open, ino.0, request, flags.0, reply, |fs, flags| async move {
             Ok(OpenFile(ino, fs.open(ino, flags).await?, flags))
         });
     }
@@ -232,9 +232,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate,
     ) {
         let parent = self.root.resolve(parent);
-        let (name, flags) = (name.as_bytes().to_vec(), flags_in(flags));
+        let name = name.as_bytes().to_vec();
         let new = new_node(owner, Kind::File, mode, umask, 0);
-        self.run(Op::Create, parent.0, request, reply, |fs| async move {
+        self.run_open(Op::Create, parent.0, request, flags, reply, |fs, flags| async move {
             Ok(Created(fs.create(Ino(parent.0), &name, new, flags).await?, flags))
         });
     }
@@ -244,8 +244,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate,
     ) {
         let parent = self.root.resolve(parent);
-        let (new, flags) = (new_node(owner, Kind::File, mode, umask, 0), flags_in(flags));
-        self.run(Op::Create, parent.0, request, reply, |fs| async move {
+        let new = new_node(owner, Kind::File, mode, umask, 0);
+        self.run_open(Op::Create, parent.0, request, flags, reply, |fs, flags| async move {
             Ok(Created(fs.create_unnamed(Ino(parent.0), new, flags).await?, flags))
         });
     }
@@ -467,6 +467,24 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         self.run(Op::Fallocate, ino.0, request, reply, |fs| async move {
             fs.check_handle(Ino(ino.0), handle.0)?;
             fs.allocate_by(Ino(ino.0), offset, length, operation, process).await
+        });
+    }
+
+    fn copy_file_range(
+        &self, request: &Request, source: INodeNo, source_handle: FileHandle, source_offset: u64,
+        target: INodeNo, target_handle: FileHandle, target_offset: u64, length: u64,
+        _: fuser::CopyFileRangeFlags, reply: ReplyWrite,
+    ) {
+        let copy = CopyRange {
+            source: (Ino(source.0), source_handle.0),
+            source_offset,
+            target: (Ino(target.0), target_handle.0),
+            target_offset,
+            length: u32::try_from(length).unwrap_or(u32::MAX),
+            process: process(request),
+        };
+        self.run(Op::CopyRange, target.0, request, reply, |fs| async move {
+            fs.copy_range(copy).await.map(Written)
         });
     }
 

@@ -13,6 +13,8 @@ pub struct Call {
     pub operation: Operation,
     /// The file, or the directory of the name, that the request is about.
     pub ino: Ino,
+    /// Whether the request opens a file with `O_SYNC` or `O_DSYNC`.
+    pub opens_synchronous: bool,
 }
 
 tokio::task_local! {

@@ -12,6 +12,23 @@ use crate::{
     },
 };
 
+/// A request of `copy_file_range`.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyRange {
+    /// The inode and the handle to read.
+    pub source: (Ino, u64),
+    /// Where to start reading.
+    pub source_offset: u64,
+    /// The inode and the handle to write.
+    pub target: (Ino, u64),
+    /// Where to start writing.
+    pub target_offset: u64,
+    /// The most bytes to copy.
+    pub length: u32,
+    /// The caller.
+    pub process: Process,
+}
+
 /// The operations that the kernel requests. Methods fail with an errno. A request that is pending
 /// for longer than [`crate::Options::answer_within`] fails with `EIO`, and one whose caller is
 /// killed fails with `EINTR`. See [`FileSystem::poll_cancelled`] for what then happens to the
@@ -420,6 +437,13 @@ pub trait FileSystem: Send + Sync + 'static {
     ) -> impl Future<Output = Result<()>> + Send {
         let _ = process;
         self.allocate(ino, offset, length, mode)
+    }
+
+    /// Copies a range, or a first part of it, and returns its length. After `ENOSYS` or `EOPNOTSUPP`
+    /// the kernel copies by itself. No part of the API.
+    #[doc(hidden)]
+    fn copy_range(&self, _copy: CopyRange) -> impl Future<Output = Result<u32>> + Send {
+        std::future::ready(Err(Errno::NOSYS))
     }
 
     /// Finds the first data or hole at or after `offset`; `ENXIO` if there is none.

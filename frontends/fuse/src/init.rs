@@ -28,7 +28,6 @@ pub(crate) fn background_limit() -> u16 {
 const WANTED: &[InitFlags] = &[
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
-    InitFlags::FUSE_READDIRPLUS_AUTO,
     // Cached reads check the attributes first, so cached data also expires with the lease.
     InitFlags::FUSE_AUTO_INVAL_DATA,
     InitFlags::FUSE_CACHE_SYMLINKS,
@@ -50,6 +49,10 @@ const WANTED: &[InitFlags] = &[
     // FUSE_SETXATTR_EXT is left out: fuser would refuse every ACL change by an owner who is not
     // in the file's group.
 ];
+
+/// Earlier releases requested this too. The kernel then asks for the attributes of only the first
+/// entries of a directory, unless the program uses them before it lists the next ones.
+const FORMERLY_WANTED: InitFlags = InitFlags::FUSE_READDIRPLUS_AUTO;
 
 /// The outcome of FUSE_INIT, which holds for the life of the connection. Later releases read this
 /// message.
@@ -74,7 +77,7 @@ impl Negotiated {
     /// The capabilities to offer so that [`negotiate`] has this outcome again. `None` if the connection
     /// has one that this release does not handle.
     pub(crate) fn offer_to_repeat(&self) -> Option<u64> {
-        let wanted = WANTED.iter().fold(0, |all, flag| all | flag.bits());
+        let wanted = WANTED.iter().fold(FORMERLY_WANTED.bits(), |all, flag| all | flag.bits());
         (self.requested & !wanted == 0).then_some(self.offered & !wanted | self.requested)
     }
 }

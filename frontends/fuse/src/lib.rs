@@ -46,6 +46,7 @@ mod runner;
 mod session;
 mod standby;
 mod types;
+mod walker;
 pub mod watchdog;
 
 pub use attach::remount;
@@ -82,7 +83,11 @@ pub mod internal {
     pub use crate::{
         current_call::{Call, current_call},
         file_users::FileUsers,
+        filesystem::CopyRange,
         killed_daemon::has_killed_daemon,
+        notify::{can_expire_names, expire_attributes},
+        session::walkers,
+        walker::{WalkedDirectory, Walker, Walkers, thread_of},
     };
 }
 

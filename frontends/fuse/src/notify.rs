@@ -22,7 +22,10 @@ use std::{
 use rustix::io::Errno;
 use world::{Time, World};
 
-pub use self::{invalidation::Invalidation, names::StaleName};
+pub use self::{
+    invalidation::Invalidation,
+    names::{StaleName, can_expire_names},
+};
 use self::{
     invalidation::{MergeClass, MergedInvalidation},
     names::Batches,
@@ -334,6 +337,15 @@ impl Notifier {
     }
 }
 
+/// Invalidates the attributes of an inode that a pending request keeps in the kernel. This never
+/// blocks, so the request itself may call it. The kernel discards the attributes in the replies to
+/// earlier GETATTR, LOOKUP and READDIRPLUS requests, but not those in others.
+pub fn expire_attributes(notifier: &Notifier, ino: Ino) {
+    if let Some(device) = notifier.shared.readers.device() {
+        report("attributes", notifier.shared.invalidate_inode(device, ino, -1, 0));
+    }
+}
+
 impl Shared {
     fn serve_pages(&self, device: &OwnedFd) {
         let thread = rustix::thread::gettid().as_raw_nonzero().get();
@@ -348,14 +360,23 @@ impl Shared {
                 }
             };
             merged.report_start(thread);
-            let mut payload = [0; 24];
-            payload[..8].copy_from_slice(&self.root.node(*ino).0.to_ne_bytes());
-            payload[8..16].copy_from_slice(&offset.to_ne_bytes());
-            payload[16..].copy_from_slice(&length.to_ne_bytes());
-            let sent = send(device, NOTIFY_INVAL_INODE, &payload);
+            let sent = self.invalidate_inode(device, *ino, offset, length);
             merged.report_end(sent == Err(Errno::NOENT));
             report("inode", sent);
         });
+    }
+
+    /// With a negative `offset`, invalidates only the attributes.
+    fn invalidate_inode(
+        &self,
+        device: &OwnedFd,
+        ino: Ino,
+        offset: i64,
+        length: i64,
+    ) -> Result<(), Errno> {
+        let words =
+            [self.root.node(ino).0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()];
+        send(device, NOTIFY_INVAL_INODE, words.as_flattened())
     }
 
     fn serve_sizes(&self, device: &OwnedFd) {

@@ -62,6 +62,7 @@ operations! {
     Fallocate "fallocate",
     Ioctl "ioctl",
     Unmount "unmount",
+    CopyRange "copy_range",
 }
 
 /// A request whose reply has been sent.

@@ -35,6 +35,8 @@ pub(crate) struct OwnMount {
     abort_file: Option<File>,
     /// Unset while another process is responsible for the mount.
     is_served: AtomicBool,
+    /// Whether there was a [visible path](Self::visible_path) at the last change of the mount table.
+    is_visible: AtomicBool,
 }
 
 impl OwnMount {
@@ -44,7 +46,8 @@ impl OwnMount {
         let row =
             mount_table::topmost(&rows, path).filter(|row| row.mounted.kind.starts_with("fuse"));
         let abort_file = row.and_then(|row| watchdog::open_abort_file(row.mounted.connection).ok());
-        let own = Self { row: row.cloned(), device, abort_file, is_served: true.into() };
+        let (is_served, is_visible) = (true.into(), row.is_some().into());
+        let own = Self { row: row.cloned(), device, abort_file, is_served, is_visible };
         Ok(if own.is_connected() { own } else { Self { row: None, abort_file: None, ..own } })
     }
 
@@ -67,9 +70,15 @@ impl OwnMount {
 
     /// The path that leads to this mount, unless it is detached or covered by another.
     pub(crate) fn visible_path(&self) -> Result<Option<PathBuf>, Error> {
-        let rows = mount_table::rows()?;
-        let is_topmost = |row: &&Row| mount_table::topmost(&rows, &row.mounted.path) == Some(*row);
-        Ok(self.current(&rows).filter(is_topmost).map(|row| row.mounted.path.clone()))
+        Ok(self.visible(&mount_table::rows()?).map(|row| row.mounted.path.clone()))
+    }
+
+    pub(crate) fn is_visible(&self) -> bool {
+        self.is_visible.load(Ordering::Relaxed)
+    }
+
+    fn visible<'a>(&self, rows: &'a [Row]) -> Option<&'a Row> {
+        self.current(rows).filter(|row| mount_table::topmost(rows, &row.mounted.path) == Some(*row))
     }
 
     /// Whether the kernel's connection is alive. Its number cannot be reused while it is.
@@ -144,6 +153,7 @@ fn follow_flags(
 ) {
     loop {
         if let Ok(rows) = mount_table::rows() {
+            own.is_visible.store(own.visible(&rows).is_some(), Ordering::Relaxed);
             let flags = own.current(&rows).map(|row| row.flags);
             sender.send_if_modified(|known| std::mem::replace(known, flags) != flags);
         }

@@ -42,6 +42,11 @@ pub(crate) fn ignore_thread_ids() {
     HAS_FOREIGN_IDS.store(true, Ordering::Relaxed);
 }
 
+/// Whether requests name their callers as this process does.
+pub(crate) fn has_own_thread_ids() -> bool {
+    !HAS_FOREIGN_IDS.load(Ordering::Relaxed)
+}
+
 /// The thread that made a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
@@ -66,7 +71,11 @@ impl Process {
 
     /// The caller of a request that names `thread`.
     pub(crate) fn of_request(caller: Caller, thread: u32) -> Self {
-        Self::new(caller, if HAS_FOREIGN_IDS.load(Ordering::Relaxed) { 0 } else { thread })
+        Self::new(caller, if has_own_thread_ids() { thread } else { 0 })
+    }
+
+    pub(crate) const fn thread(self) -> u32 {
+        self.thread
     }
 
     /// The user and group of the request. Both are `u32::MAX` if it has none.

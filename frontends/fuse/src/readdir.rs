@@ -68,13 +68,13 @@ pub(crate) fn reply_plus(
         // The kernel ignores the attributes of `.` and `..`.
         let entry = dirent.entry.unwrap_or_else(|| placeholder(dirent));
         let name = std::ffi::OsStr::from_bytes(&dirent.name);
-        let ttl = entry.name_for.min(entry.attributes_for);
         full = full
-            || reply.add(
+            || reply.add_with_ttls(
                 INodeNo(dirent.ino.0),
                 dirent.cookie,
                 name,
-                &ttl,
+                &entry.attributes_for,
+                &entry.name_for,
                 &attributes_out(&entry.attributes),
                 Generation(entry.attributes.generation),
             );
@@ -106,9 +106,6 @@ fn placeholder(dirent: &DirEntry) -> Entry {
     Entry { attributes, name_for: Duration::ZERO, attributes_for: Duration::ZERO }
 }
 
-/// The smallest buffer that the kernel uses for a listing. fuser does not expose the actual size.
-const MIN_BUFFER_BYTES: usize = 4096;
-
 /// Replies directly through the device, for a listing in which some entries lack attributes.
 fn reply_raw(
     reply: ReplyDirectoryPlus,
@@ -117,7 +114,7 @@ fn reply_raw(
     unique: u64,
     forget: impl Fn(Ino),
 ) {
-    let (payload, count) = pack(dirents);
+    let (payload, count) = pack(dirents, reply.remaining_capacity());
     for dirent in &dirents[count..] {
         if dirent.entry.is_some() && !is_dots(&dirent.name) {
             forget(dirent.ino);
@@ -133,10 +130,10 @@ fn reply_raw(
 
 /// Encodes the entries that fit and returns their count. Stops at the first entry that does not
 /// fit, even if a later one would, because the kernel resumes after the last entry it received.
-fn pack(dirents: &[DirEntry]) -> (Vec<u8>, usize) {
-    let mut payload = Vec::with_capacity(MIN_BUFFER_BYTES);
+fn pack(dirents: &[DirEntry], capacity: usize) -> (Vec<u8>, usize) {
+    let mut payload = Vec::new();
     for (count, dirent) in dirents.iter().enumerate() {
-        if payload.len() + (152 + dirent.name.len()).next_multiple_of(8) > MIN_BUFFER_BYTES {
+        if payload.len() + (152 + dirent.name.len()).next_multiple_of(8) > capacity {
             return (payload, count);
         }
         encode(dirent, &mut payload);
@@ -150,13 +147,11 @@ fn encode(dirent: &DirEntry, payload: &mut Vec<u8>) {
         None => payload.extend_from_slice(&[0; 128]),
         Some(entry) => {
             let attributes = &entry.attributes;
-            let ttl = entry.name_for.min(entry.attributes_for);
+            let lifetimes = [entry.name_for, entry.attributes_for];
             payload.extend_from_slice(&attributes.ino.0.to_ne_bytes());
             payload.extend_from_slice(&attributes.generation.to_ne_bytes());
-            payload.extend_from_slice(&ttl.as_secs().to_ne_bytes());
-            payload.extend_from_slice(&ttl.as_secs().to_ne_bytes());
-            payload.extend_from_slice(&ttl.subsec_nanos().to_ne_bytes());
-            payload.extend_from_slice(&ttl.subsec_nanos().to_ne_bytes());
+            payload.extend(lifetimes.iter().flat_map(|it| it.as_secs().to_ne_bytes()));
+            payload.extend(lifetimes.iter().flat_map(|it| it.subsec_nanos().to_ne_bytes()));
             encode_attributes(attributes, payload);
         }
     }
@@ -213,7 +208,7 @@ mod tests {
 
     use world::Wall;
 
-    use super::{MIN_BUFFER_BYTES, encode, pack};
+    use super::{encode, pack};
     use crate::{Attributes, DirEntry, Entry, Ino, Kind};
 
     #[test]
@@ -228,10 +223,10 @@ mod tests {
         // When the long name arrives, there is still space for an 8-byte name.
         let mut dirents: Vec<DirEntry> = (0..24).map(|cookie| dirent(8, cookie)).collect();
         dirents.extend([dirent(255, 24), dirent(8, 25)]);
-        let (payload, count) = pack(&dirents);
+        let (payload, count) = pack(&dirents, 4096);
         assert_eq!((payload.len(), count), (24 * 160, 24));
-        assert!(payload.len() + 160 <= MIN_BUFFER_BYTES, "the short name would have fit");
-        assert_eq!(pack(&dirents[24..]).1, 2);
+        assert!(payload.len() + 160 <= 4096, "the short name would have fit");
+        assert_eq!(pack(&dirents[24..], 4096).1, 2);
     }
 
     #[test]

@@ -30,6 +30,7 @@ use crate::{
     reply_barrier::ReplyBarrier,
     root::Root,
     runner::{PendingOperations, Runner},
+    walker::Walkers,
 };
 
 /// How long a forced unmount lets remaining users finish before it aborts the connection.
@@ -95,6 +96,12 @@ pub async fn serve_with<F: FileSystem>(
         set_read_ahead(mounted, options.read_ahead);
     }
     Session::start(world, path, parts, session, own)
+}
+
+/// Starts threads that look up names in the mount of `session`.
+#[must_use]
+pub fn walkers(session: &Session) -> Walkers {
+    Walkers::new(&session.world, &session.own, session.parts.root)
 }
 
 /// What a session shares with its event-loop threads.

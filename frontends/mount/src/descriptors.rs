@@ -20,6 +20,9 @@ use crate::status::{LossKind, Losses, LostFile};
 pub(crate) const DIRECT: u64 = 1 << 63;
 /// Set in the handle of a file that was opened for writing.
 pub(crate) const WRITABLE: u64 = 1 << 62;
+/// Set in the handle of a file that was opened without `O_SYNC` and `O_DSYNC`, unless by an earlier
+/// release.
+pub(crate) const NOT_SYNCHRONOUS: u64 = 1 << 61;
 
 /// The number of affected files that are remembered for [`Losses::files`].
 const MAX_LISTED_FILES: usize = 1000;

@@ -1,6 +1,7 @@
 //! Implements [`fuse::FileSystem`] on top of [`Fs`].
 
 mod attributes;
+mod copy;
 mod links;
 mod locks;
 mod names;
@@ -9,6 +10,7 @@ mod pages;
 mod read;
 mod size;
 mod sync;
+mod verify;
 mod write;
 
 use std::{
@@ -26,8 +28,8 @@ use fs::{
 };
 use fuse::{
     Allocate, Attributes, Caller, DirEntry, Entry, Errno, FileLock, FileSystem, Found, Ino,
-    Interrupted, NewNode, Notifier, OpenFlags, Opened, Process, RenameFlags, Result, SetAttributes,
-    Space, Whence, WriteOptions, XattrMode,
+    Interrupted, NewNode, Notifier, OpenFlags, Opened, Operation, Process, RenameFlags, Result,
+    SetAttributes, Space, Whence, WriteOptions, XattrMode, internal::CopyRange,
 };
 use parking_lot::{Mutex, RwLock};
 use world::{Time, Wall, World};
@@ -37,7 +39,9 @@ use crate::{
     convert::{
         attributes_out, caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out,
     },
-    in_flight::InFlightIo,
+    in_flight::{ALL, InFlightIo},
+    lifetimes::Lifetimes,
+    listings::Listings,
     lock_owners::LockOwners,
     lookups::{CachedInode, LookupCounts},
     monitoring::Monitor,
@@ -46,6 +50,7 @@ use crate::{
     sessions::Sessions,
     size_hints::SizeHints,
     teardown::Teardown,
+    walks::Walks,
 };
 
 /// The state of a mount that kernel requests use.
@@ -67,6 +72,9 @@ pub(crate) struct MountedFs {
     pub(crate) attached: AtomicBool,
     /// The names that the kernel caches.
     pub(crate) names: Arc<Mutex<Names>>,
+    pub(crate) lifetimes: Lifetimes,
+    pub(crate) listings: Mutex<Listings>,
+    pub(crate) walks: Walks,
     pub(crate) monitor: Arc<Monitor>,
     /// Every change is made durable before its reply.
     pub(crate) synchronous: bool,
@@ -126,7 +134,8 @@ impl MountedFs {
         if self.lookups.is_reused(ino, entry.attributes.generation) {
             return self.check_stale(Err(fs::Error::Stale));
         }
-        Ok(self.attributes(entry))
+        let (attributes, lifetime) = self.attributes(entry);
+        Ok((attributes, self.extend_lifetime(entry, lifetime)))
     }
 
     /// As [`Sessions::retry`], for a change. On a synchronous mount, also makes the change durable.
@@ -164,7 +173,9 @@ impl FileSystem for MountedFs {
     }
 
     fn failing_early(&self, call: fuse::internal::Call) {
-        if let Some(range) = self.in_flight.take_write(call.ino, call.id) {
+        // The kernel assumes that a failed copy has changed nothing.
+        let copied = (call.operation == Operation::CopyRange).then_some(ALL);
+        if let Some(range) = self.in_flight.take_write(call.ino, call.id).or(copied) {
             drop(pages::Pages::new(self, call.ino, range).drop_refused_write(&self.world));
         }
     }
@@ -174,11 +185,16 @@ impl FileSystem for MountedFs {
     }
 
     async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found> {
+        if let Some(entry) = self.walks.on_lookup().and_then(|it| verify::expiring_entry(self, it))
+        {
+            return Ok(Found::Entry(entry));
+        }
+        self.listings.lock().note_lookup(parent);
         let request = self.name_request(parent, name);
         Ok(match self.lookup_name(parent, name).await? {
             fs::Lookup::Found(mut entry) => {
                 self.announce(&mut entry).await;
-                Found::Entry(self.named_entry(request, &entry))
+                Found::Entry(self.found_entry(request, &entry))
             }
             fs::Lookup::Absent { valid_until } => {
                 Found::Nothing(self.name_lifetime(request, Target::Absent, valid_until))
@@ -448,7 +464,7 @@ impl FileSystem for MountedFs {
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
         let open = |fs: Arc<Fs>| async move { fs.open(ino_in(ino), false).await };
         let (fs, _) = self.check_stale(self.sessions.retry_on(&[ino], open).await)?;
-        Ok(self.new_handle(&fs, ino, false, false))
+        Ok(self.new_handle(&fs, ino, 0))
     }
 
     async fn readdir(
@@ -459,6 +475,7 @@ impl FileSystem for MountedFs {
         attributes: bool,
     ) -> Result<Vec<DirEntry>> {
         let request = self.name_request(ino, b"");
+        let attributes = attributes && self.listings.lock().wants_attributes(ino, cookie);
         let read =
             |fs: Arc<Fs>| async move { fs.readdir(ino_in(ino), cookie, max, attributes).await };
         let mut entries = self.sessions.retry(&[ino], read).await.map_err(error_out)?;
@@ -469,7 +486,7 @@ impl FileSystem for MountedFs {
             cookie: dirent.cookie,
             entry: dirent
                 .entry
-                .map(|entry| self.named_entry(request.with_name(&dirent.name), &entry)),
+                .map(|entry| self.found_entry(request.with_name(&dirent.name), &entry)),
             name: dirent.name.into(),
         };
         Ok(entries.into_iter().map(dirent).collect())
@@ -564,6 +581,10 @@ impl FileSystem for MountedFs {
         process: Process,
     ) -> Result<()> {
         self.allocate_range(ino, offset, length, mode, process).await
+    }
+
+    async fn copy_range(&self, copy: CopyRange) -> Result<u32> {
+        copy::copy_range(self, copy).await
     }
 
     async fn seek(&self, ino: Ino, offset: u64, whence: Whence) -> Result<u64> {

@@ -28,7 +28,9 @@ fn handover(input: &[u8]) -> Option<()> {
     lookups.restore(&saved.inodes);
     lookups.all().into_iter().for_each(|ino| lookups.forget(ino, 1));
     LockOwners::default().restore(saved.last_handle, &saved.lock_records);
-    Names::restore(&saved.directories).all_revoked(Time::ZERO);
+    let mut names = Names::new(0);
+    names.restore(&saved.directories);
+    names.all_revoked(Time::ZERO);
     let mut paths = Paths::restore(&saved.paths);
     saved.paths.iter().for_each(|it| drop(paths.path(fuse::Ino(it.ino))));
     let descriptors = Descriptors::default();

@@ -20,7 +20,7 @@ use crate::{
     filesystem::MountedFs,
     in_flight::ALL,
     lifecycle::{Mount, new_mounted_fs},
-    names::{Names, REPLY_DELAY},
+    names::REPLY_DELAY,
     paths::Paths,
     saved::{SavedMount, SavedRange},
 };
@@ -100,7 +100,7 @@ impl<'a> Pause<'a> {
         session.pause_notifications().await;
         let (device, connection) = session.save();
         let (last_handle, lock_records) = mounted.lock_owners.save();
-        let directories = mounted.names.lock().save(mounted.world.clock.now());
+        let directories = mounted.names.lock().save();
         let paths = mounted.monitor.paths.lock().save();
         let estale_retry_until = mounted.estale_retry_until.lock().0;
         let saved = SavedMount {
@@ -160,7 +160,7 @@ pub async fn take_over(
     mounted.sessions.descriptors.import(state.descriptors.clone());
     mounted.sessions.lost_locks.restore(&saved.lost_locks);
     mounted.lock_owners.restore(saved.last_handle, &saved.lock_records);
-    *mounted.names.lock() = Names::restore(&saved.directories);
+    mounted.names.lock().restore(&saved.directories);
     *mounted.monitor.paths.lock() = Paths::restore(&saved.paths);
     *mounted.estale_retry_until.lock() = Time(saved.estale_retry_until);
     let connection = (device, &state.connection);

@@ -58,7 +58,10 @@ impl Invalidator {
     /// Invalidates the attributes and pages of `ino`, except pages that pending requests have
     /// locked.
     async fn invalidate_inode(&self, ino: Ino, size: fs::CurrentSize<'_>) {
-        self.lookups.with(ino, |inode| inode.sharing.note_shared(self.world.clock.now()));
+        self.lookups.with(ino, |inode| {
+            inode.sharing.note_shared(self.world.clock.now());
+            inode.has_long_attributes = false;
+        });
         let pending = self.in_flight.overlapping(ino, ALL);
         self.size_hints.send(&self.notifier, ino, size, &pending).await;
         for range in subtract(ALL, &pending) {

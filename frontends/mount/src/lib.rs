@@ -1,8 +1,8 @@
 //! Serves a file system of the `fs` crate to the kernel through the `fuse` crate.
 //!
-//! This crate converts between the types of the two, sets how long the kernel may cache each reply
-//! (at most until the lease ends, minus its margin), and tracks what the kernel has cached so that
-//! it can be invalidated. It does no network or disk I/O.
+//! This crate converts between the types of the two, sets how long the kernel may cache each reply,
+//! and tracks what the kernel has cached so that it can be invalidated. It does no network or disk
+//! I/O.
 
 mod cached_file;
 mod compat;
@@ -15,8 +15,12 @@ pub mod fuzz;
 pub mod handover;
 mod held_writes;
 mod in_flight;
+#[doc(hidden)]
+pub mod internal;
 mod invalidate;
 mod lifecycle;
+mod lifetimes;
+mod listings;
 mod lock_owners;
 mod lookups;
 mod lost_locks;
@@ -32,6 +36,7 @@ mod size_hints;
 mod status;
 mod subdir;
 mod teardown;
+mod walks;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -9,15 +9,15 @@ use std::{
 
 use fs::Fs;
 use fuse::{Ended, ExtraOptions, MountFlags, Options, Session};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use world::World;
 
 use crate::{
     convert::ino_in, error::Error, filesystem::MountedFs, in_flight::InFlightIo,
-    invalidate::Invalidator, lock_owners::LockOwners, lookups::LookupCounts, memory,
-    monitoring::Monitor, retry_handles::RetryHandles, sessions::Sessions, size_hints::SizeHints,
-    status::Status, teardown::Teardown,
+    invalidate::Invalidator, lifetimes::Lifetimes, lock_owners::LockOwners, lookups::LookupCounts,
+    memory, monitoring::Monitor, names::Names, retry_handles::RetryHandles, sessions::Sessions,
+    size_hints::SizeHints, status::Status, teardown::Teardown, walks::Walks,
 };
 
 /// An invalidation can only be blocked by a request, so it gets this much longer than a request.
@@ -96,7 +96,10 @@ pub(crate) fn new_mounted_fs(
         invalidate_timeout: options.answer_within.saturating_add(INVALIDATE_MARGIN),
         estale_retry_until: world.clock.now().into(),
         attached: false.into(),
-        names: Arc::default(),
+        names: Arc::new(Names::new(fs.cache_capacity()).into()),
+        lifetimes: Lifetimes::default(),
+        listings: Mutex::default(),
+        walks: Walks::default(),
         monitor,
         notifier: None.into(),
         connection,
@@ -150,6 +153,7 @@ impl Mount {
         if let Some(connection) = session.connection() {
             mounted.connection.get_or_init(|| connection);
         }
+        mounted.walks.walkers.get_or_init(|| fuse::internal::walkers(&session));
         let notifier = session.notifier();
         let supervise =
             memory::supervise(world.clone(), Arc::downgrade(&mounted), notifier.clone());

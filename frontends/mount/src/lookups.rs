@@ -44,11 +44,17 @@ pub(crate) struct CachedInode {
     handles: u64,
     /// Whether the file is open, and a read or a seek may use the kernel's size.
     uses_size: bool,
+    /// Whether the kernel may cache the attributes [beyond the lease](crate::lifetimes).
+    pub(crate) has_long_attributes: bool,
     pub(crate) file: CachedFile,
     pub(crate) sharing: Sharing,
 }
 
 impl CachedInode {
+    pub(crate) const fn is_closed(&self) -> bool {
+        self.handles == 0
+    }
+
     pub(crate) const fn note_open(&mut self, reads_pages: bool) {
         self.handles += 1;
         self.uses_size |= reads_pages;
@@ -175,6 +181,11 @@ impl LookupCounts {
         inodes.entries().filter(|(_, inode)| inode.handles > 0).map(|(ino, _)| Ino(ino.0)).collect()
     }
 
+    pub(crate) fn with_long_attributes(&self) -> Vec<Ino> {
+        let inodes = self.inodes.lock();
+        inodes.entries().filter(|it| it.1.has_long_attributes).map(|(ino, _)| Ino(ino.0)).collect()
+    }
+
     pub(crate) fn save(&self) -> Vec<SavedInode> {
         let save = |(InodeNo(ino), inode): (InodeNo, &CachedInode)| {
             let CachedInode { lookups, generation, read, handles, uses_size, .. } = *inode;
@@ -208,6 +219,7 @@ impl LookupCounts {
                     referenced,
                     handles,
                     uses_size,
+                    has_long_attributes: false,
                     file,
                     sharing,
                 },

@@ -44,7 +44,7 @@ pub(crate) fn is_serving_change() -> bool {
         matches!(operation, Op::Create | Op::Mknod | Op::Mkdir | Op::Symlink | Op::Link)
             || matches!(operation, Op::Unlink | Op::Rmdir | Op::Rename)
             || matches!(operation, Op::Setattr | Op::Setxattr | Op::Removexattr)
-            || matches!(operation, Op::Write | Op::Fallocate)
+            || matches!(operation, Op::Write | Op::Fallocate | Op::CopyRange)
     })
 }
 

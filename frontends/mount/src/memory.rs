@@ -31,7 +31,8 @@ pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: 
         let Some(mounted) = mounted.upgrade() else { return };
         // A reconnect holds the write lock.
         let Some(fs) = mounted.fs.try_read().map(|fs| fs.clone()) else { continue };
-        let names = mounted.names.lock().memory(world.clock.now());
+        mounted.names.lock().sweep(world.clock.now(), |ino| mounted.lookups.contains(ino));
+        let names = mounted.names.lock().memory();
         let paths = mounted.monitor.paths.lock().memory();
         let references = mounted.lookups.memory();
         fs.set_frontend_memory(names + paths + references);

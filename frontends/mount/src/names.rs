@@ -18,10 +18,10 @@ use world::Time;
 
 use crate::saved::{SavedDirectory, SavedName};
 
-/// The longest lifetime of a name. Also the longest wait of a call that blocks the removal of a
-/// changed name, because that call waits for the name to time out.
-const MAX_LIFETIME: Duration = Duration::from_secs(3);
-/// The lifetime of names in a directory that this mount has just modified.
+/// The lifetime of a name that gets no [long one](crate::lifetimes). A changed name that cannot be
+/// removed has timed out by then.
+pub(crate) const SHORT_LIFETIME: Duration = Duration::from_secs(3);
+/// The short lifetime in a directory that this mount has just modified.
 const MIN_LIFETIME: Duration = Duration::from_millis(200);
 /// The time allowed for the kernel to apply a reply, from which it counts the lifetime.
 pub(crate) const REPLY_DELAY: Duration = Duration::from_millis(100);
@@ -33,7 +33,14 @@ const CONTENTION_PERIOD: Duration = Duration::from_secs(10);
 /// Each revocation makes the mount verify all cached names.
 const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits the memory of the records. Names of directories may use as many again.
+/// How often a sweep visits records that are not due, to find those of forgotten inodes.
+const VISIT_INTERVAL: Duration = Duration::from_secs(30);
+/// After this many verifications, a directory's long lifetimes are ended. Each verification
+/// compares all its names, so it would be slow for as long as those last.
+const MAX_VERIFICATIONS: u32 = 4;
+/// Long lifetimes are given while the records take less than the cache size divided by this value.
+const CACHE_DIVISOR: u64 = 16;
+/// The further records for short lifetimes. Names of directories may use as many again.
 const MAX_RECORDS: usize = 100_000;
 /// Approximate bytes of memory for a record, and for a directory.
 const RECORD_COST: usize = 128;
@@ -64,7 +71,7 @@ impl Target {
 }
 
 /// One name in the kernel's cache.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) target: Target,
     /// When the latest reply for the name was sent.
@@ -100,13 +107,18 @@ pub(crate) struct Reply<'a> {
     pub(crate) target: Target,
     /// When the request arrived.
     pub(crate) received: Time,
-    /// The remaining time of the lease; the name may not outlive it.
+    /// The remaining time of the lease, which limits a short lifetime.
     pub(crate) lease: Duration,
+    /// The long lifetime, if the name may have one.
+    pub(crate) long: Option<Duration>,
 }
+
+/// Some names of one directory.
+pub(crate) type Records = Vec<(Box<[u8]>, Record)>;
 
 /// The names of an unverified directory at one moment.
 pub(crate) struct Snapshot {
-    pub(crate) names: Vec<(Box<[u8]>, Record)>,
+    pub(crate) names: Records,
     revision: u64,
 }
 
@@ -120,16 +132,24 @@ struct Directory {
     modified: Option<Time>,
     contended_until: Time,
     busy_until: Time,
-    /// Serializes verifications, so that a blocked directory occupies one notifier thread.
-    verification: Arc<tokio::sync::Mutex<()>>,
+    /// When a sweep must visit `names`.
+    next_visit: Time,
+    /// The verifications since the long lifetimes were last ended.
+    verifications: u32,
+    verification: Verification,
 }
 
+/// Serializes the verifications of a directory, so that a blocked one occupies one notifier thread.
+/// Holds the time at which one last failed to remove its names.
+pub(crate) type Verification = Arc<tokio::sync::Mutex<Time>>;
+
 /// The names that the kernel caches, by directory.
-#[derive(Default)]
 pub(crate) struct Names {
     directories: BTreeMap<u64, Directory>,
     /// An upper bound of the number of records; exact after a sweep.
     records: usize,
+    /// The number of records from which names get no long lifetime.
+    long_limit: usize,
     /// Counts the events that make directories unverified.
     revision: u64,
     /// When all locks were lost last.
@@ -138,9 +158,20 @@ pub(crate) struct Names {
 }
 
 impl Names {
+    /// The records of a mount whose cache has `capacity` bytes.
+    pub(crate) fn new(capacity: u64) -> Self {
+        Self {
+            directories: BTreeMap::new(),
+            records: 0,
+            long_limit: (capacity / CACHE_DIVISOR) as usize / RECORD_COST,
+            revision: 0,
+            all_revoked: None,
+            next_sweep: Time::ZERO,
+        }
+    }
+
     /// Records a reply and returns the lifetime to give the name.
     pub(crate) fn record(&mut self, reply: Reply<'_>, now: Time) -> Duration {
-        self.sweep(now);
         let directory = self.directories.entry(reply.directory.0).or_default();
         // The result may predate a revocation, and old revocations are no longer recorded.
         let overtaken = directory.revoked.max(self.all_revoked) >= Some(reply.received)
@@ -148,7 +179,7 @@ impl Names {
         if overtaken || directory.unverified.is_some() {
             return Duration::ZERO;
         }
-        let lifetime = directory.lifetime(now).min(reply.lease);
+        let lifetime = directory.lifetime(&reply, self.records < self.long_limit, now);
         let mut record =
             Record { target: reply.target, replied: now, deadline: now + lifetime + REPLY_DELAY };
         if let Some(known) = directory.names.get_mut(reply.name) {
@@ -160,24 +191,23 @@ impl Names {
         // them.
         let limit = if reply.target.is_directory() { 2 * MAX_RECORDS } else { MAX_RECORDS };
         let is_busy = now < directory.busy_until && !reply.target.is_directory();
-        if lifetime.is_zero() || is_busy || self.records >= limit {
+        if lifetime.is_zero() || is_busy || self.records >= self.long_limit + limit {
             return Duration::ZERO;
         }
-        directory.names.insert(reply.name.into(), record);
+        directory.insert(reply.name, record);
         self.records += 1;
         lifetime
     }
 
-    /// Approximate bytes of memory, after the records that have timed out are dropped.
-    pub(crate) fn memory(&mut self, now: Time) -> u64 {
-        self.sweep(now);
+    /// Approximate bytes of memory.
+    pub(crate) fn memory(&self) -> u64 {
         (self.records * RECORD_COST + self.directories.len() * DIRECTORY_COST) as u64
     }
 
     /// Notes that this mount changed `directory`.
     pub(crate) fn modified(&mut self, directory: Ino, now: Time) {
-        self.sweep(now);
-        self.directories.entry(directory.0).or_default().modified = Some(now);
+        let modified = &mut self.directories.entry(directory.0).or_default().modified;
+        *modified = Some(now).max(*modified);
     }
 
     /// Notes that this mount removed a name, which the kernel then drops by itself.
@@ -202,9 +232,9 @@ impl Names {
         for ((directory, name), record) in [(to, source), (from, target)] {
             let Some(mut record) = record else { continue };
             // A concurrent lookup of the old name may have renewed the lifetime.
-            record.deadline = now + MAX_LIFETIME + REPLY_DELAY;
+            record.deadline = record.deadline.max(now + SHORT_LIFETIME + REPLY_DELAY);
             let directory = self.directories.entry(directory.0).or_default();
-            directory.names.insert(name.into(), record);
+            directory.insert(name, record);
             self.records += 1;
             // The rename invalidates the attributes of both directories in the kernel.
             if is_suspect {
@@ -216,7 +246,6 @@ impl Names {
 
     /// Notes that the lock of `directory` is being released.
     pub(crate) fn revoked(&mut self, directory: Ino, now: Time) {
-        self.sweep(now);
         self.revision += 1;
         let directory = self.directories.entry(directory.0).or_default();
         if directory.revoked.replace(now).is_some_and(|last| now.since(last) < BUSY_PERIOD) {
@@ -244,7 +273,7 @@ impl Names {
     }
 
     /// The lock to hold while verifying `directory`; `None` if it needs no verification.
-    pub(crate) fn verification(&self, directory: Ino) -> Option<Arc<tokio::sync::Mutex<()>>> {
+    pub(crate) fn verification(&self, directory: Ino) -> Option<Verification> {
         let directory = self.directories.get(&directory.0)?;
         directory.unverified.map(|_| Arc::clone(&directory.verification))
     }
@@ -258,24 +287,47 @@ impl Names {
     }
 
     /// Ends a verification. `changed` is the snapshot reduced to the names that had changed, all of
-    /// which the kernel has dropped by now.
-    pub(crate) fn verified(&mut self, directory: Ino, changed: &Snapshot, now: Time) {
-        let Some(directory) = self.directories.get_mut(&directory.0) else { return };
+    /// which the kernel has dropped by now. Returns the unchanged names that it should expire.
+    pub(crate) fn verified(&mut self, directory: Ino, changed: &Snapshot, now: Time) -> Records {
+        let Some(directory) = self.directories.get_mut(&directory.0) else { return Vec::new() };
         if !changed.names.is_empty() {
             directory.contended_until = now + CONTENTION_PERIOD;
         }
         for (name, dropped) in &changed.names {
             // A rename may have moved another record to the name meanwhile.
-            if directory.names.get(name).is_some_and(|known| known.deadline == dropped.deadline) {
+            if directory.names.get(name) == Some(dropped) {
                 directory.names.remove(name);
             }
         }
         directory.unverified.take_if(|revision| *revision == changed.revision);
+        directory.verifications = (directory.verifications + 1) % MAX_VERIFICATIONS;
+        if directory.verifications > 0 {
+            return Vec::new();
+        }
+        // A reply that the kernel applies late would undo the expiry.
+        let mut names = directory.long_names(now);
+        names.retain(|(_, record)| now >= record.replied + SHORT_LIFETIME + RETENTION);
+        names
     }
 
-    /// Lists the records that still matter. No request may be in flight.
-    pub(crate) fn save(&mut self, now: Time) -> Vec<SavedDirectory> {
-        self.sweep(now);
+    /// The names that have a long lifetime, by directory.
+    pub(crate) fn long_names(&self, now: Time) -> Vec<(Ino, Records)> {
+        let all = self.directories.iter().map(|(ino, it)| (Ino(*ino), it.long_names(now)));
+        all.filter(|(_, names)| !names.is_empty()).collect()
+    }
+
+    /// Notes that the kernel has expired `names`. Those that were used again meanwhile stay.
+    pub(crate) fn expired(&mut self, directory: Ino, names: &Records, now: Time) {
+        let Some(directory) = self.directories.get_mut(&directory.0) else { return };
+        for (name, record) in names {
+            if directory.names.get(name) == Some(record) {
+                directory.insert(name, Record { deadline: now, ..*record });
+            }
+        }
+    }
+
+    /// Lists the records. No request may be in flight.
+    pub(crate) fn save(&self) -> Vec<SavedDirectory> {
         let save = |(&ino, directory): (&u64, &Directory)| SavedDirectory {
             ino,
             names: directory.names.iter().map(|(name, record)| record.save(name)).collect(),
@@ -287,7 +339,7 @@ impl Names {
     }
 
     /// The inverse of [`Self::save`].
-    pub(crate) fn restore(directories: &[SavedDirectory]) -> Self {
+    pub(crate) fn restore(&mut self, directories: &[SavedDirectory]) {
         let restore = |saved: &SavedDirectory| {
             let names = saved.names.iter().map(|it| (it.name[..].into(), Record::restore(it)));
             let directory = Directory {
@@ -299,19 +351,28 @@ impl Names {
             };
             (saved.ino, directory)
         };
-        let records = directories.iter().map(|directory| directory.names.len()).sum();
-        Self { directories: directories.iter().map(restore).collect(), records, ..Self::default() }
+        self.records = directories.iter().map(|directory| directory.names.len()).sum();
+        self.directories = directories.iter().map(restore).collect();
     }
 
-    /// Drops the records that have timed out and the directories that need no state.
-    fn sweep(&mut self, now: Time) {
+    /// Drops the records that have timed out or whose inodes the kernel has forgotten, and the
+    /// directories that need no state.
+    pub(crate) fn sweep(&mut self, now: Time, is_referenced: impl Fn(Ino) -> bool) {
         if now < self.next_sweep {
             return;
         }
         self.next_sweep = now + SWEEP_INTERVAL;
         self.directories.retain(|_, directory| {
-            directory.names.retain(|_, record| now < record.deadline + RETENTION);
-            let is_recent = |event: Time| now < event + MAX_LIFETIME.max(RETENTION);
+            if now >= directory.next_visit {
+                directory.names.retain(|_, record| match record.target {
+                    _ if now >= record.deadline + RETENTION => false,
+                    Target::Inode(ino, _) => is_referenced(ino),
+                    Target::Absent => true,
+                });
+                let ends = directory.names.values().map(|record| record.deadline + RETENTION);
+                directory.next_visit = ends.fold(now + VISIT_INTERVAL, Time::min);
+            }
+            let is_recent = |event: Time| now < event + SHORT_LIFETIME.max(RETENTION);
             !directory.names.is_empty()
                 || now < directory.contended_until
                 || directory.revoked.max(directory.modified).is_some_and(is_recent)
@@ -321,13 +382,29 @@ impl Names {
 }
 
 impl Directory {
-    /// Only a call that modifies the directory can block a removal for long, so names in a
-    /// directory that is being modified get a short lifetime.
-    fn lifetime(&self, now: Time) -> Duration {
-        if now < self.contended_until {
+    fn insert(&mut self, name: &[u8], record: Record) {
+        self.next_visit = self.next_visit.min(record.deadline + RETENTION);
+        self.names.insert(name.into(), record);
+    }
+
+    fn long_names(&self, now: Time) -> Records {
+        let long =
+            self.names.iter().filter(|it| it.1.deadline > now + SHORT_LIFETIME + REPLY_DELAY);
+        long.map(|(name, record)| (name.clone(), *record)).collect()
+    }
+
+    fn lifetime(&self, reply: &Reply<'_>, has_room: bool, now: Time) -> Duration {
+        if now < self.contended_until || reply.lease.is_zero() {
             return Duration::ZERO;
         }
-        let idle = self.modified.map_or(MAX_LIFETIME, |modified| now.since(modified));
-        idle.clamp(MIN_LIFETIME, MAX_LIFETIME)
+        let is_quiet = self.revoked.is_none_or(|revoked| now >= revoked + SHORT_LIFETIME);
+        // A rename during the request may have moved the name away from its record.
+        let is_in_place = self.modified <= Some(reply.received);
+        if let Some(long) = reply.long.filter(|_| has_room && is_quiet && is_in_place) {
+            return long;
+        }
+        // A call that modifies the directory is the most likely to block a removal.
+        let idle = self.modified.map_or(SHORT_LIFETIME, |modified| now.since(modified));
+        idle.clamp(MIN_LIFETIME, SHORT_LIFETIME).min(reply.lease)
     }
 }

@@ -127,6 +127,35 @@ def a_silent_mount_resumes(a, b, daemon, _coordinator):
     assert is_locked(f"{a}/dirty")
 
 
+def cached_files_are_not_used_after_the_lease(a, b, daemon, _coordinator):
+    """The kernel may keep their names and attributes for longer. Here the session is lost."""
+    os.mkdir(f"{a}/dir")
+    names = ["opened", "changed", "deleted"]
+    for name in names:
+        write(f"{a}/dir/{name}", b"old")
+    take_shared_locks(b, [f"dir/{name}" for name in names])
+    # By then the files count as settled, and reads use the page cache.
+    os.utime(f"{b}/dir/opened", (0, 0))
+    read(f"{b}/dir/opened")
+    time.sleep(2 * LEASE)
+    for name in names:
+        os.stat(f"{b}/dir/{name}")
+    directory = os.open(f"{b}/dir", os.O_PATH)
+    opened = os.open(f"{b}/dir/opened", os.O_RDONLY)
+    equal(os.pread(opened, 9, 0), b"old")
+    with ThreadPoolExecutor() as pool, silent(daemon):
+        for name in "opened", "changed":
+            write(f"{a}/dir/{name}", b"newer")
+        os.unlink(f"{a}/dir/deleted")
+        results = [
+            pool.submit(os.pread, opened, 9, 0),
+            pool.submit(lambda: os.stat("changed", dir_fd=directory).st_size),
+            pool.submit(error_of, lambda: os.stat("deleted", dir_fd=directory)),
+        ]
+        time.sleep(0.2)
+    equal([result.result() for result in results], [b"newer", 5, "ENOENT"])
+
+
 def a_silent_mount_forfeits_what_it_has_read(a, b, daemon, _coordinator):
     os.mkdir(f"{b}/own")
     os.mkdir(f"{a}/busy")

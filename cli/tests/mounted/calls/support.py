@@ -9,6 +9,7 @@ import sys
 import termios
 import time
 import traceback
+from http.client import HTTPConnection
 
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
@@ -111,6 +112,24 @@ def wait_until_blocked(thread):
         return before == switches() and before[0].split()[1] in (b"S", b"D")
 
     eventually(is_blocked, f"thread {thread} blocks")
+
+
+def metric(address, name, *labels):
+    """The sum of a mount's series that have one of the label values, or of all."""
+    connection = HTTPConnection(address, timeout=TIMEOUT)
+    connection.request("GET", "/metrics")
+    lines = connection.getresponse().read().decode().splitlines()
+    series = [line for line in lines if line.startswith(name)]
+    wanted = [it for it in series if not labels or any(f'"{label}"' in it for label in labels)]
+    return sum(float(line.split()[-1]) for line in wanted)
+
+
+def requests(address, call, *operations):
+    """The number of requests that the kernel sends during `call`."""
+    name = "plumeria_operation_duration_seconds_count"
+    before = metric(address, name, *operations)
+    call()
+    return metric(address, name, *operations) - before
 
 
 def flock_struct(kind, start=0, length=0):

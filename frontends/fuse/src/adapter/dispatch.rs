@@ -6,8 +6,9 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyEntry, Request};
 
 use super::Adapter;
 use crate::{
-    Errno, FileLock, FileSystem, Ino, Interrupted, Kind, NewNode, Operation, Process, Result,
-    convert::{caller, lock_kind_out},
+    Errno, FileLock, FileSystem, Ino, Interrupted, Kind, NewNode, OpenFlags, Operation, Process,
+    Result,
+    convert::{caller, flags_in, lock_kind_out},
     current_call::Call,
     lock_waits::LockWait,
     response::{Destroyed, Reply as _, Response},
@@ -24,6 +25,11 @@ pub(super) fn process(request: &Request) -> Process {
     Process::of_request(caller(request), request.pid())
 }
 
+fn call(operation: Operation, ino: u64, request: &Request) -> Call {
+    let (id, process) = (request.request_id().0, process(request));
+    Call { id, process, operation, ino: Ino(ino), opens_synchronous: false }
+}
+
 impl<F: FileSystem> Adapter<F> {
     /// Runs `work`, which serves a request about the inode number `ino`.
     pub(super) fn run<T: Response, W: Future<Output = Result<T>> + Send + 'static>(
@@ -34,9 +40,23 @@ impl<F: FileSystem> Adapter<F> {
         reply: T::Reply,
         work: impl FnOnce(Arc<F>) -> W,
     ) {
-        let (id, process) = (request.request_id().0, process(request));
-        let call = Call { id, process, operation, ino: Ino(ino) };
-        self.runner.run(&self.fs, call, reply, work(self.fs.clone()));
+        self.runner.run(&self.fs, call(operation, ino, request), reply, work(self.fs.clone()));
+    }
+
+    /// As [`Self::run`], for a request that opens a file with `flags`.
+    pub(super) fn run_open<T: Response, W: Future<Output = Result<T>> + Send + 'static>(
+        &self,
+        operation: Operation,
+        ino: u64,
+        request: &Request,
+        flags: i32,
+        reply: T::Reply,
+        work: impl FnOnce(Arc<F>, OpenFlags) -> W,
+    ) {
+        // `O_SYNC` includes this bit.
+        let opens_synchronous = flags & libc::O_DSYNC != 0;
+        let call = Call { opens_synchronous, ..call(operation, ino, request) };
+        self.runner.run(&self.fs, call, reply, work(self.fs.clone(), flags_in(flags)));
     }
 
     pub(super) fn make(
@@ -113,6 +133,7 @@ impl<F: FileSystem> Adapter<F> {
             process: Process::UNKNOWN,
             operation: Operation::Unmount,
             ino: Ino::ROOT,
+            opens_synchronous: false,
         };
         let fs = self.fs.clone();
         let destroy = async move { fs.destroy().await.map(|()| Destroyed) };

@@ -32,6 +32,12 @@ pub struct StaleName {
 /// cancels the names that were not sent yet.
 pub(super) type Batches = Vec<Weak<[StaleName]>>;
 
+/// Whether the kernel supports [`StaleName::expire_only`].
+#[must_use]
+pub fn can_expire_names(notifier: &Notifier) -> bool {
+    notifier.shared.kernel >= EXPIRE_SINCE
+}
+
 impl Notifier {
     /// Removes `names` of `directory` from the kernel's name cache.
     ///

@@ -6,7 +6,7 @@ use fs::{Fs, internal::Changes};
 use fuse::{Attributes, Errno, Ino, Notifier, Process, Result, SetAttributes, XattrMode};
 use world::{Time, Wall};
 
-use super::MountedFs;
+use super::{MountedFs, verify};
 use crate::{
     convert::{error_out, ino_in, set_in, xattr_mode_in},
     names::REPLY_DELAY,
@@ -22,14 +22,13 @@ impl MountedFs {
         handle: Option<u64>,
         process: Process,
     ) -> Result<(Attributes, Duration)> {
-        // The kernel checks the permissions of a directory before it uses any cached name in it.
-        self.verify_names(ino).await?;
         let get = |fs: Arc<Fs>| async move {
             let Some(handle) = handle else { return fs.getattr(ino_in(ino)).await };
             self.sessions.check_descriptor(ino, handle)?;
             fs.getattr_for_read(ino_in(ino)).await
         };
-        let mut entry = self.check_stale(self.sessions.retry(&[], get).await)?;
+        let get = || async move { self.check_stale(self.sessions.retry(&[], get).await) };
+        let mut entry = verify::attributes(self, ino, get).await?;
         let is_lowering = self.lookups.with(ino, |inode| {
             if handle.is_some() {
                 inode.note_size_use();
@@ -47,9 +46,9 @@ impl MountedFs {
         &self,
         ino: Ino,
     ) -> Result<(Attributes, Option<Wall>, Duration)> {
-        self.verify_names(ino).await?;
-        let found = self.sessions.retry(&[], |fs| async move { fs.statx(ino_in(ino)).await }).await;
-        let fs::Statx { mut entry, btime, .. } = self.check_stale(found)?;
+        let get = |fs: Arc<Fs>| async move { fs.statx(ino_in(ino)).await };
+        let get = || async move { self.check_stale(self.sessions.retry(&[], get).await) };
+        let fs::Statx { mut entry, btime, .. } = verify::attributes(self, ino, get).await?;
         self.announce(&mut entry).await;
         let (attributes, lifetime) = self.current_attributes(ino, &entry)?;
         Ok((attributes, Some(btime), lifetime))

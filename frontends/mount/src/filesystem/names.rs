@@ -1,21 +1,18 @@
-//! Keeps the kernel's name cache coherent: records the names in replies, and removes changed names
-//! before the kernel resolves a path through a directory whose lock was revoked.
+//! Sets how long the kernel may cache the names and attributes in replies, and records the names.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use fs::{Fs, internal::FileError};
-use fuse::{Entry, Ino, Result, StaleName};
-use metrics::waits::Cause;
+use fuse::{
+    Entry, Ino,
+    internal::{can_expire_names, expire_attributes},
+};
 use world::Time;
 
 use super::MountedFs;
 use crate::{
-    convert::{ino_in, ino_out, kind_out},
-    names::{REPLY_DELAY, Reply, Snapshot, Target},
+    convert::{ino_in, ino_out},
+    names::{Reply, Target},
 };
-
-/// The least time given to a removal, even of names that should have timed out already.
-const MIN_REMOVAL_WAIT: Duration = Duration::from_millis(20);
 
 /// The name that a request is about, and when the request arrived.
 #[derive(Clone, Copy)]
@@ -38,8 +35,13 @@ impl MountedFs {
         NameRequest { directory, name, received: self.world.clock.now() }
     }
 
-    /// The reply for a name that exists.
-    pub(super) fn named_entry(&self, request: NameRequest<'_>, found: &fs::Entry) -> Entry {
+    /// The reply for a name that was looked up or listed.
+    pub(super) fn found_entry(&self, request: NameRequest<'_>, found: &fs::Entry) -> Entry {
+        let entry = self.named_entry(request, found);
+        Entry { attributes_for: self.extend_lifetime(found, entry.attributes_for), ..entry }
+    }
+
+    fn named_entry(&self, request: NameRequest<'_>, found: &fs::Entry) -> Entry {
         let mut entry = self.entry(found);
         let target = Target::Inode(entry.attributes.ino, entry.attributes.kind);
         let name = (request.directory, request.name);
@@ -71,8 +73,10 @@ impl MountedFs {
         if name == b"." || name == b".." {
             return Duration::ZERO;
         }
-        let reply =
-            Reply { directory, name, target, received, lease: self.cache_lifetime(valid_until) };
+        let lease = self.cache_lifetime(valid_until);
+        let is_file = target != Target::Absent && !target.is_directory();
+        let long = is_file.then(|| self.long_lifetime(directory)).flatten();
+        let reply = Reply { directory, name, target, received, lease, long };
         self.names.lock().record(reply, self.world.clock.now())
     }
 
@@ -89,64 +93,40 @@ impl MountedFs {
         }
     }
 
-    /// Returns once the kernel trusts no name in `directory` that changed before this call.
-    pub(super) async fn verify_names(&self, directory: Ino) -> Result<()> {
-        let Some(verification) = self.names.lock().verification(directory) else { return Ok(()) };
-        // Boxed, to keep the future of the common case small.
-        Box::pin(async {
-            let _exclusive = verification.lock().await;
-            let Some(mut snapshot) = self.names.lock().snapshot(directory) else { return Ok(()) };
-            self.keep_changed(directory, &mut snapshot).await?;
-            let started = self.world.clock.now();
-            self.remove_names(directory, &snapshot).await;
-            metrics::waits::record(Cause::Kernel, self.world.clock.now().since(started), None);
-            self.names.lock().verified(directory, &snapshot, self.world.clock.now());
-            Ok(())
-        })
-        .await
+    /// The [long lifetime](crate::lifetimes) of what the lock of `ino` protects, if it may have one.
+    fn long_lifetime(&self, ino: Ino) -> Option<Duration> {
+        let can_end = self.walks.reach_everything()
+            && self.notifier.read().as_ref().is_some_and(can_expire_names)
+            && !self.lifetimes.is_suspended();
+        can_end.then(|| fs::internal::cache_limit(&self.fs.read(), ino_in(ino))).flatten()
     }
 
-    /// Reduces `snapshot` to the names that now resolve differently.
-    async fn keep_changed(&self, directory: Ino, snapshot: &mut Snapshot) -> Result<()> {
-        for (name, record) in std::mem::take(&mut snapshot.names) {
-            let looked_up = &*name;
-            let resolve =
-                |fs: Arc<Fs>| async move { fs.resolve_name(ino_in(directory), looked_up).await };
-            let found = match self.sessions.retry(&[], resolve).await {
-                // The directory was removed. The caller reports that.
-                Err(FileError::Fs(fs::Error::Stale | fs::Error::NotDirectory)) => None,
-                found => self.check_stale(found)?,
-            };
-            let current = found.map(|(ino, kind)| Target::Inode(ino_out(ino), kind_out(kind)));
-            if current.unwrap_or(Target::Absent) != record.target {
-                snapshot.names.push((name, record));
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes the names from the kernel, or else waits until they have timed out there.
-    ///
-    /// The kernel revalidates an existing name without the directory's lock, so a reply that is
-    /// applied late could renew a name that was only expired. Names of files are therefore
-    /// unhashed. Names of directories are expired after a delay instead, so that mounts below a
-    /// renamed directory can move with it.
-    async fn remove_names(&self, directory: Ino, changed: &Snapshot) {
-        let records = || changed.names.iter().map(|(_, record)| record);
-        let Some(timeout) = records().map(|record| record.deadline).max() else { return };
-        let Some(notifier) = self.notifier.read().clone() else { return };
-        let clock = &self.world.clock;
-        let directories = records().filter(|record| record.target.is_directory());
-        if let Some(replied) = directories.map(|record| record.replied).max() {
-            clock.sleep((replied + REPLY_DELAY).since(clock.now())).await;
-        }
-        let names = changed.names.iter().map(|(name, record)| StaleName {
-            name: name.clone(),
-            expire_only: record.target == Target::Absent || record.target.is_directory(),
+    /// Extends the `lifetime` of the attributes of a closed file. Only for the replies that
+    /// [`expire_attributes`] can overtake.
+    pub(super) fn extend_lifetime(&self, entry: &fs::Entry, lifetime: Duration) -> Duration {
+        let ino = ino_out(entry.attributes.ino);
+        let is_useful = !lifetime.is_zero()
+            && entry.attributes.kind != fs::Kind::Directory
+            && !self.fs.read().is_snapshot()
+            && !self.lifetimes.expects_open(self.world.clock.now());
+        let Some(long) = is_useful.then(|| self.long_lifetime(ino)).flatten() else {
+            return lifetime;
+        };
+        let is_closed = self.lookups.with(ino, |inode| {
+            inode.has_long_attributes |= inode.is_closed();
+            inode.is_closed()
         });
-        let deadline = timeout.max(clock.now() + MIN_REMOVAL_WAIT);
-        if notifier.invalidate_names(directory, names.collect(), deadline).await.is_err() {
-            tracing::debug!(?directory, "the directory stayed locked until its names timed out");
+        if is_closed == Some(true) { long } else { lifetime }
+    }
+
+    /// Makes the attributes of a file that has just been opened end with the lease.
+    pub(super) fn shorten_lifetime(&self, ino: Ino) {
+        self.lifetimes.note_open(self.world.clock.now());
+        if self.lookups.with(ino, |inode| inode.has_long_attributes) == Some(true)
+            && let Some(notifier) = &*self.notifier.read()
+        {
+            expire_attributes(notifier, ino);
+            self.lookups.with(ino, |inode| inode.has_long_attributes = false);
         }
     }
 }

@@ -11,12 +11,12 @@ use fs::{
     Fs,
     internal::{Changes, FileError},
 };
-use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result};
+use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result, internal::current_call};
 
 use super::MountedFs;
 use crate::{
     convert::{creator_in, error_out, ino_in, ino_out},
-    descriptors::{DIRECT, WRITABLE},
+    descriptors::{DIRECT, NOT_SYNCHRONOUS, WRITABLE},
     in_flight::ALL,
     retry_handles::ESTALE_RETRY_WINDOW,
 };
@@ -57,23 +57,18 @@ impl MountedFs {
                 inode.sharing.note_own_change(self.world.clock.now());
             }
         });
-        self.new_handle(fs, ino, direct, flags.write)
+        let is_deferred = current_call().is_some_and(|call| !call.opens_synchronous);
+        let bits = [(direct, DIRECT), (flags.write, WRITABLE), (is_deferred, NOT_SYNCHRONOUS)];
+        self.new_handle(fs, ino, bits.iter().map(|(is_set, bit)| u64::from(*is_set) * bit).sum())
     }
 
     /// Allocates a handle for an inode that was opened on `fs`.
-    pub(super) fn new_handle(
-        &self,
-        fs: &Arc<Fs>,
-        ino: Ino,
-        direct: bool,
-        is_writable: bool,
-    ) -> Opened {
-        let handle_flags = if direct { DIRECT } else { 0 } | if is_writable { WRITABLE } else { 0 };
+    pub(super) fn new_handle(&self, fs: &Arc<Fs>, ino: Ino, handle_flags: u64) -> Opened {
         let handle = self.lock_owners.next_handle() | handle_flags;
         let current = self.fs.read();
         self.sessions.descriptors.add(ino, handle, !Arc::ptr_eq(&current, fs));
         // Every close must be reported, since closing any descriptor ends a process's POSIX locks.
-        Opened { handle, keep_cache: true, direct, skip_flush: false }
+        Opened { handle, keep_cache: true, direct: is_direct(handle), skip_flush: false }
     }
 
     /// Whether a file is changing behind the page cache, and the kernel can do without that cache.
@@ -133,7 +128,9 @@ impl MountedFs {
             if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await }
         };
         let (fs, ()) = self.check_stale(self.sessions.retry_on(&[ino], open).await)?;
-        Ok(self.opened(&fs, ino, flags, false))
+        let opened = self.opened(&fs, ino, flags, false);
+        self.shorten_lifetime(ino);
+        Ok(opened)
     }
 
     pub(super) async fn create_unnamed_file(

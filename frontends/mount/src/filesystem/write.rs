@@ -58,7 +58,7 @@ impl MountedFs {
     }
 
     /// Notes the arrival of a write by a program. Returns the size that the kernel has for certain.
-    fn note_write(&self, ino: Ino, options: WriteOptions) -> u64 {
+    pub(super) fn note_write(&self, ino: Ino, options: WriteOptions) -> u64 {
         let clock = &self.world.clock;
         let known = self.lookups.with(ino, |inode| {
             inode.file.note_serialized_request();
@@ -132,7 +132,24 @@ impl MountedFs {
         {
             return Ok(at);
         }
-        let mode_changed = if options.strip {
+        self.remove_privileges(ino, options.strip, process).await?;
+        let at = self.write_to_fs(file, offset, bytes, options).await?;
+        // The kernel dropped the pages at `offset` before the request, but a read may have cached
+        // them again.
+        if self.lookups.take_read(ino) || at != offset || !self.drops_before_writing() {
+            self.invalidate_pages(ino, (at, at + length)).await;
+        }
+        Ok(at)
+    }
+
+    /// Removes file capabilities, and with `strips` the setuid and setgid bits.
+    pub(super) async fn remove_privileges(
+        &self,
+        ino: Ino,
+        strips: bool,
+        process: Process,
+    ) -> Result<()> {
+        let mode_changed = if strips {
             self.clear_set_id(ino, process).await?
         } else {
             let kill = |fs: Arc<Fs>| async move { fs.kill_privileges(ino_in(ino), false).await };
@@ -142,13 +159,7 @@ impl MountedFs {
             // With its cached mode, the kernel would still execute the new contents as setuid.
             self.invalidate_pages(ino, ALL).await;
         }
-        let at = self.write_to_fs(file, offset, bytes, options).await?;
-        // The kernel dropped the pages at `offset` before the request, but a read may have cached
-        // them again.
-        if self.lookups.take_read(ino) || at != offset || !self.drops_before_writing() {
-            self.invalidate_pages(ino, (at, at + length)).await;
-        }
-        Ok(at)
+        Ok(())
     }
 
     /// Has the mount with the file's lock append. This kernel has no pages to invalidate then, since
@@ -251,7 +262,7 @@ impl MountedFs {
         }
     }
 
-    async fn write_to_fs(
+    pub(super) async fn write_to_fs(
         &self,
         (ino, handle): OpenFile,
         offset: u64,

@@ -9,7 +9,11 @@ use client::{
     Handover, Outgoing,
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
-use mount::{Mount, handover::Pause};
+use mount::{
+    Mount,
+    handover::Pause,
+    internal::{Suspension, end_long_lifetimes},
+};
 use world::{Time, World};
 
 /// The limit on the first attempt, which doubles up to the second value.
@@ -26,6 +30,7 @@ pub(super) struct Paused<'a> {
     pub(super) since: Time,
     /// The longest pause of the attempts that were given up.
     pub(super) longest_earlier: Duration,
+    _lifetimes: Suspension<'a>,
 }
 
 /// Makes attempts until `deadline`.
@@ -37,6 +42,8 @@ pub(super) async fn pause<'a>(
 ) -> Outcome<Paused<'a>> {
     let (clock, mut limit, mut longest_earlier) = (&world.clock, FIRST_ATTEMPT, Duration::ZERO);
     let cannot_write = || "cannot write the changes back".to_owned();
+    let lifetimes = end_long_lifetimes(mount, deadline).await;
+    let _lifetimes = lifetimes.or_fail(Kind::Failed, || "cannot expire the cached names".into())?;
     loop {
         let mut handover = outgoing.begin();
         let prepared = world.until(deadline, handover.prepare()).await;
@@ -56,7 +63,15 @@ pub(super) async fn pause<'a>(
         };
         if let Ok(saved) = world.until(clock.now() + limit, attempt).await {
             let (device, state) = saved?;
-            return Ok(Paused { handover, pause, device, state, since, longest_earlier });
+            return Ok(Paused {
+                handover,
+                pause,
+                device,
+                state,
+                since,
+                longest_earlier,
+                _lifetimes,
+            });
         }
         drop((handover, pause));
         longest_earlier = longest_earlier.max(clock.now().since(since));
