@@ -8,6 +8,7 @@ mod tcp;
 
 use std::{
     fs,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
@@ -19,10 +20,11 @@ use anyhow::{Context as _, Result, bail};
 use launcher::{Launcher, Process, detach, is_mounted};
 use rustix::process::{Pid, Signal, kill_process};
 
-use self::tcp::Layout;
+pub(crate) use self::tcp::Layout;
 use crate::{
     measure::scratch_in,
     network::{Host, Network, wait_for},
+    user,
 };
 
 /// The number of lines of each server's log that a failed start shows.
@@ -84,23 +86,14 @@ pub(crate) struct ColdDir {
 }
 
 impl Cluster {
-    /// Starts and mounts a file system, in a new directory in `parent`.
-    pub(crate) fn start(parent: &Path, backend: Backend, network: Arc<Network>) -> Result<Self> {
-        Self::start_with(parent, backend, network, Layout::ThreeCoordinators)
-    }
-
     /// Starts and mounts Plumeria with one coordinator on loopback, in a new directory in `parent`.
     pub(crate) fn start_tcp(parent: &Path, program: PathBuf, tls: bool) -> Result<Self> {
-        let network = Arc::new(Network::loopback());
-        Self::start_with(
-            parent,
-            Backend::Plumeria(program),
-            network,
-            Layout::OneCoordinator { tls },
-        )
+        let layout = Layout { coordinators: 1, tls, ..Layout::USUAL };
+        Self::start(parent, Backend::Plumeria(program), Arc::new(Network::loopback()), layout)
     }
 
-    fn start_with(
+    /// Starts and mounts a file system, in a new directory in `parent`.
+    pub(crate) fn start(
         parent: &Path,
         backend: Backend,
         network: Arc<Network>,
@@ -117,6 +110,7 @@ impl Cluster {
         }
         let mut cluster = Self { backend, first_mount: None, launcher, network };
         cluster.launch(layout).inspect_err(|_| cluster.print_logs())?;
+        fs::set_permissions(cluster.mounted(), fs::Permissions::from_mode(0o777))?;
         Ok(cluster)
     }
 
@@ -131,7 +125,7 @@ impl Cluster {
             Backend::Bindfs => {}
             Backend::Local => return Ok(()),
         }
-        self.first_mount = Some(self.mount_on(&client, "mnt")?);
+        self.first_mount = Some(self.mount_on(&client, "mnt", "")?);
         if let Backend::MooseFs = self.backend {
             moosefs::require_three_copies(&client, &self.mounted())?;
         }
@@ -145,13 +139,14 @@ impl Cluster {
 
     /// Writes everything that the first mount and the servers have cached to the disk.
     pub(crate) fn sync(&self) -> Result<()> {
+        let _root = user::root()?;
         if let Backend::Plumeria(program) = &self.backend {
             let output = Command::new(program).arg("sync").arg(self.mounted()).output()?;
             if output.status.code() == Some(USAGE_ERROR) {
                 // Release 0.1.0 has no `sync` command, and writes everything back only at unmount.
                 let mut umount = Command::new(program);
                 run_checked(umount.arg("umount").arg(self.mounted()).stdout(Stdio::null()))?;
-                self.start_daemon(&self.network.clients()[0], "mnt")?;
+                self.start_daemon(&self.network.clients()[0], "mnt", "")?;
             } else if !output.status.success() {
                 bail!("plumeria sync: {}", String::from_utf8_lossy(&output.stderr));
             }
@@ -161,7 +156,8 @@ impl Cluster {
 
     /// Suspends one of Plumeria's block servers for `duration`. Its connections stay open.
     pub(crate) fn freeze_block_server(&self, duration: Duration) -> Result<()> {
-        let id = self.launcher.process_id(&format!("block-{}", tcp::BLOCK_SERVERS[0]))?;
+        let _root = user::root()?;
+        let id = self.launcher.process_id(&format!("block-{}", tcp::FIRST_BLOCK_SERVER))?;
         let pid = Pid::from_raw(id.cast_signed()).context("the block server has no process")?;
         kill_process(pid, Signal::STOP)?;
         thread::sleep(duration);
@@ -175,16 +171,35 @@ impl Cluster {
 
     /// Creates an additional mount, on the second client host.
     pub(crate) fn mount(&self, name: &str) -> Result<Mount> {
-        self.mount_on(&self.network.clients()[1], name)
+        self.mount_with(name, "")
     }
 
-    fn mount_on(&self, host: &Host, name: &str) -> Result<Mount> {
+    /// As [`Self::mount`], with mount options for Plumeria.
+    pub(crate) fn mount_with(&self, name: &str, options: &str) -> Result<Mount> {
+        self.mount_on(&self.network.clients()[1], name, options)
+    }
+
+    /// A path on the local disk, which is removed with the cluster.
+    pub(crate) fn local_path(&self, name: &str) -> PathBuf {
+        self.launcher.path(name)
+    }
+
+    /// Takes a snapshot of Plumeria.
+    pub(crate) fn create_snapshot(&self, name: &str) -> Result<()> {
+        let _root = user::root()?;
+        let mut create = self.network.clients()[0].command(self.program()?);
+        create.args(["snapshot", "create"]).arg(self.launcher.path("data")).arg(name);
+        run_checked(create.stdout(Stdio::null()))
+    }
+
+    fn mount_on(&self, host: &Host, name: &str, options: &str) -> Result<Mount> {
+        let _root = user::root()?;
         let path = self.launcher.path(name);
         fs::create_dir_all(&path).with_context(|| format!("create {}", path.display()))?;
         let log = path.with_extension("log");
         let process = match &self.backend {
             Backend::Plumeria(program) => {
-                self.start_daemon(host, name)?;
+                self.start_daemon(host, name, options)?;
                 let mut mount = Mount { path, pid: 0, daemon: Daemon::Plumeria(program.clone()) };
                 mount.pid = self.launcher.detached_process_id("data", &format!("mount-{name}"))?;
                 return Ok(mount);
@@ -202,20 +217,24 @@ impl Cluster {
     }
 
     /// Mounts Plumeria with a detached daemon.
-    fn start_daemon(&self, host: &Host, name: &str) -> Result<()> {
-        let mount = self.launcher.mount_command(self.launcher.path("data"), name);
+    fn start_daemon(&self, host: &Host, name: &str, options: &str) -> Result<()> {
+        let mut mount = self.launcher.mount_command(self.launcher.path("data"), name);
+        if !options.is_empty() {
+            mount.args(["-o", options]);
+        }
         run_checked(host.wrap(&mount).stdout(Stdio::null()))
     }
 
     fn program(&self) -> Result<&Path> {
         match &self.backend {
             Backend::Plumeria(program) => Ok(program),
-            _ => bail!("only Plumeria reports its counters"),
+            _ => bail!("only Plumeria has counters and snapshots"),
         }
     }
 
     /// Returns the output of `plumeria status --json`.
     fn status(&self) -> Result<serde_json::Value> {
+        let _root = user::root()?;
         let output = self.network.clients()[0]
             .command(self.program()?)
             .args(["status", "--json"])
@@ -240,6 +259,7 @@ impl Cluster {
 
 impl Drop for Mount {
     fn drop(&mut self) {
+        let _root = user::root();
         let result = match &mut self.daemon {
             Daemon::Plumeria(program) => {
                 let umount = |flags: &[&str]| {
@@ -279,23 +299,26 @@ impl<'a> TestDir<'a> {
         run_checked(Command::new("sync").arg("-f").arg(self.dir()))?;
         let is_distributed = !matches!(self.cluster.backend, Backend::Bindfs | Backend::Local);
         let mount = is_distributed.then(|| self.cluster.mount("cold")).transpose()?;
-        run_checked(&mut Command::new("sync"))?;
-        fs::write("/proc/sys/vm/drop_caches", "3")
-            .context("drop the kernel caches (needs root)")?;
+        drop_kernel_caches()?;
         let dir = mount.as_ref().map_or_else(|| self.dir(), |mount| mount.path.join(&self.name));
         Ok(ColdDir { dir, mount })
     }
 
     /// Takes a snapshot, and returns the directory in it with cold caches. Only Plumeria has one.
     pub(crate) fn cold_snapshot(&self) -> Result<Option<ColdDir>> {
-        let Backend::Plumeria(program) = &self.cluster.backend else { return Ok(None) };
-        let mut create = self.cluster.network.clients()[0].command(program);
-        create.args(["snapshot", "create"]).arg(self.cluster.launcher.path("data")).arg(&self.name);
-        run_checked(create.stdout(Stdio::null()))?;
+        let Backend::Plumeria(_) = &self.cluster.backend else { return Ok(None) };
+        self.cluster.create_snapshot(&self.name)?;
         let mount = self.cold()?.mount.context("Plumeria has no mount")?;
         let dir = mount.path.join(".snapshots").join(&self.name).join(&self.name);
         Ok(Some(ColdDir { dir, mount: Some(mount) }))
     }
+}
+
+/// Syncs, and drops all that the kernel caches.
+pub(crate) fn drop_kernel_caches() -> Result<()> {
+    let _root = user::root()?;
+    run_checked(&mut Command::new("sync"))?;
+    fs::write("/proc/sys/vm/drop_caches", "3").context("drop the kernel caches (needs root)")
 }
 
 /// Returns the `plumeria` binary beside this program.

@@ -4,9 +4,11 @@ mod chart;
 mod data_set;
 mod databases;
 mod large_file;
+mod limits;
 mod multi_mount;
 mod page;
 pub(crate) mod paired;
+mod pauses;
 mod results;
 mod runner;
 mod sections;
@@ -38,8 +40,8 @@ pub(crate) struct Options {
     /// Runs of each workload on each file system; the median is reported.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Number of files in the small-file workloads. `loader` uses 20 times as many, and `many-files`
-    /// 100 times.
+    /// Number of files in the small-file workloads. `loader` uses 2.4 times as many, and
+    /// `many-files` 60 times.
     #[arg(long, default_value_t = 5_000)]
     files: usize,
     /// Size of the sequentially written and read file, in MiB.
@@ -77,6 +79,9 @@ pub(crate) struct CompareOptions {
     /// Add a column for another `plumeria` binary, such as the last release.
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
+    /// Run Plumeria without TLS, which release 0.1.0 lacks.
+    #[arg(long)]
+    no_tls: bool,
     /// Leave out these file systems, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "SYSTEMS")]
     without: Vec<System>,

@@ -21,6 +21,7 @@ mod scale;
 mod script;
 mod supervisor;
 mod tree;
+mod user;
 
 use std::{path::PathBuf, process::ExitCode};
 

@@ -23,19 +23,44 @@ pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().ok().context("a workload thread panicked")?
 }
 
+/// A read-only mapping of a whole file, which must not be empty and must not change.
+pub(crate) struct Mapping {
+    address: *mut libc::c_void,
+    length: usize,
+}
+
+#[expect(unsafe_code, reason = "rustix has no safe mappings")]
+impl Mapping {
+    pub(crate) fn new(file: &fs::File) -> Result<Self> {
+        let length = usize::try_from(file.metadata()?.len())?;
+        // SAFETY: the kernel chooses the address.
+        let address =
+            unsafe { mmap(ptr::null_mut(), length, ProtFlags::READ, MapFlags::PRIVATE, file, 0)? };
+        Ok(Self { address, length })
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        // SAFETY: the range is mapped until the drop, and the benchmark does not change the file.
+        unsafe { std::slice::from_raw_parts(self.address.cast(), self.length) }
+    }
+}
+
+impl Drop for Mapping {
+    #[expect(unsafe_code, reason = "rustix has no safe mappings")]
+    fn drop(&mut self) {
+        // SAFETY: nothing borrows the mapping any more.
+        let _ = unsafe { munmap(self.address, self.length) };
+    }
+}
+
 /// Whether every page of `file`, which must not be empty, is in the kernel's page cache.
-#[expect(unsafe_code, reason = "`mincore` needs a mapping, and rustix has no safe call for either")]
+#[expect(unsafe_code, reason = "rustix has no `mincore`")]
 pub(crate) fn is_resident(file: &fs::File) -> Result<bool> {
-    let length = usize::try_from(file.metadata()?.len())?;
-    let mut pages = vec![0_u8; length.div_ceil(rustix::param::page_size())];
-    // SAFETY: the kernel chooses the address, nothing accesses the mapping, and `pages` has one
-    // byte for each of its pages.
-    unsafe {
-        let address = mmap(ptr::null_mut(), length, ProtFlags::READ, MapFlags::PRIVATE, file, 0)?;
-        let failed = libc::mincore(address, length, pages.as_mut_ptr()) != 0;
-        let error = failed.then(std::io::Error::last_os_error);
-        munmap(address, length)?;
-        error.map_or(Ok(()), Err).context("mincore")?;
+    let mapping = Mapping::new(file)?;
+    let mut pages = vec![0_u8; mapping.length.div_ceil(rustix::param::page_size())];
+    // SAFETY: `pages` has one byte for each page of the mapping.
+    if unsafe { libc::mincore(mapping.address, mapping.length, pages.as_mut_ptr()) } != 0 {
+        return Err(std::io::Error::last_os_error()).context("mincore");
     }
     Ok(pages.iter().all(|page| page & 1 == 1))
 }

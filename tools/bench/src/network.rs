@@ -76,10 +76,29 @@ impl Host {
         thread::scope(|scope| scope.spawn(run).join()).map_err(|_| anyhow!("a thread panicked"))?
     }
 
+    /// Limits each of `ports` to `rate` bytes per second in each direction.
+    pub(crate) fn limit_ports(&self, ports: &[u16], rate: u64) -> Result<()> {
+        ensure!(self.member.is_some(), "only a private network can be limited");
+        self.run("tc", "qdisc add dev lo root handle 1: htb")?;
+        let flows = ports.iter().flat_map(|port| [("sport", port), ("dport", port)]);
+        for ((field, port), class) in flows.zip(1..) {
+            let limit = format!("htb rate {rate}bps burst 256k cburst 256k quantum 65536");
+            self.run("tc", &format!("class add dev lo parent 1: classid 1:{class} {limit}"))?;
+            let filter = format!("u32 match ip {field} {port} 0xffff flowid 1:{class}");
+            self.run("tc", &format!("filter add dev lo parent 1: protocol ip {filter}"))?;
+        }
+        Ok(())
+    }
+
     fn ip(&self, arguments: &str) -> Result<()> {
-        let output = self.command("ip").args(arguments.split(' ')).output().context("start ip")?;
+        self.run("ip", arguments)
+    }
+
+    fn run(&self, program: &str, arguments: &str) -> Result<()> {
+        let output = self.command(program).args(arguments.split(' ')).output();
+        let output = output.with_context(|| format!("start {program}"))?;
         let message = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "ip {arguments}: {}", message.trim());
+        ensure!(output.status.success(), "{program} {arguments}: {}", message.trim());
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use launcher::{Process, Scratch};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-use crate::{cluster::run_checked, measure::scratch_in, network::wait_for};
+use crate::{cluster::run_checked, measure::scratch_in, network::wait_for, user};
 
 /// Debian has a directory for each major version here.
 const INSTALLATIONS: &str = "/usr/lib/postgresql";
@@ -70,6 +70,7 @@ impl Programs {
 impl Postgres {
     /// Creates a database in the new directory `data`, and starts its server.
     pub(crate) fn start(data: &Path) -> Result<Self> {
+        let _root = user::root()?;
         let programs =
             Programs { dir: find_programs()?, state: scratch_in(&std::env::temp_dir())? };
         let state = programs.state.path();
@@ -95,7 +96,8 @@ impl Postgres {
     }
 
     /// Runs pgbench's default transactions without pauses, and returns the latency of each.
-    pub(crate) fn run_pgbench(self, duration: Duration) -> Result<Vec<Duration>> {
+    pub(crate) fn run_pgbench(&self, duration: Duration) -> Result<Vec<Duration>> {
+        let _root = user::root()?;
         let time = format!("--time={}", duration.as_secs());
         let arguments = ["-n", "--client", CLIENTS, &time, "--log", "--log-prefix=latencies"];
         self.programs.run("pgbench", &arguments)?;
@@ -114,9 +116,12 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
+        let _root = user::root();
         // SIGQUIT ends the server's children too, which SIGKILL would leave on the mount.
         let _ = kill_process(Pid::from_child(&self.server), Signal::QUIT);
         let _ = self.server.wait_for_exit(STOP_TIMEOUT);
+        // The fields are dropped without root's rights.
+        let _ = fs::remove_dir_all(self.programs.state.path());
     }
 }
 

@@ -16,7 +16,7 @@ use launcher::{detach, mount_points};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::measure::scratch_in;
+use crate::{measure::scratch_in, user};
 
 /// The environment variable that passes the scratch directory to the worker.
 const SCRATCH_VARIABLE: &str = "PLUMERIA_BENCH_SCRATCH";
@@ -42,6 +42,7 @@ pub(crate) fn heartbeat(scratch: &Path, activity: &str) -> Result<()> {
 /// Restarts [`RUN_TIMEOUT`] within a long run, if this process is the worker.
 pub(crate) fn extend_deadline() -> Result<()> {
     let Some(scratch) = worker_scratch() else { return Ok(()) };
+    let _root = user::root()?;
     Ok(fs::File::open(scratch.join(HEARTBEAT_FILE))?.set_modified(SystemTime::now())?)
 }
 

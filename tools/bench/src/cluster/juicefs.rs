@@ -54,7 +54,7 @@ pub(super) fn start(launcher: &mut Launcher, host: &Host) -> Result<()> {
         host.enter(|| Ok(TcpStream::connect((Ipv4Addr::LOCALHOST, REDIS_PORT)).is_ok()))
     })?;
     let mut format = command(host);
-    format.args(["format", "--storage", "file", "--trash-days", "0", "--bucket"]);
+    format.args(["format", "--storage", "file", "--trash-days", "0", "--enable-acl", "--bucket"]);
     format.arg(data.join("objects/")).args([&metadata_url(), "bench"]);
     let output = format.output().context("start juicefs")?;
     ensure!(output.status.success(), "juicefs format: {}", String::from_utf8_lossy(&output.stderr));
@@ -64,7 +64,14 @@ pub(super) fn start(launcher: &mut Launcher, host: &Host) -> Result<()> {
 /// Starts a mount's daemon. The mount appears shortly afterwards.
 pub(super) fn mount(host: &Host, path: &Path, log: &Path) -> Result<Process> {
     let mut mount = command(host);
-    mount.args(["mount", "--no-usage-report", "--no-syslog", "--backup-meta", "0"]);
+    mount.args([
+        "mount",
+        "--no-usage-report",
+        "--no-syslog",
+        "--enable-xattr",
+        "--backup-meta",
+        "0",
+    ]);
     // A disk cache would be a second copy on the same disk, and would outlive a cold mount.
     mount.args(["--cache-size", "0", "--metrics", "127.0.0.1:0", &metadata_url()]).arg(path);
     Ok(Process::start(&mut mount, log)?)

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::Write as _,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -18,18 +18,22 @@ use rand_xoshiro::{
 use super::{
     Input, large_file,
     results::NOT_MEASURED,
-    single_mount::{SMALL_FILE, backdate, rate, timed},
+    single_mount::{backdate, rate, timed},
 };
 use crate::{
-    cluster::{Cluster, TestDir, run_checked},
+    cluster::{Cluster, TestDir, drop_kernel_caches, run_checked},
     measure::{join, peak_memory_of},
     supervisor,
 };
 
 /// The number of the data loader's files, in percent of `--files`.
-pub(super) const LOADER_FILES: u64 = 2_000;
+pub(super) const LOADER_FILES: u64 = 240;
+/// The size of each.
+pub(super) const SAMPLE_BYTES: usize = 32 << 10;
 /// The number of files in the memory workload, in percent of `--files`.
-pub(super) const MANY_FILES: u64 = 10_000;
+pub(super) const MANY_FILES: u64 = 6_000;
+/// The size of each.
+const TINY_BYTES: usize = 1000;
 const FILES_PER_DIRECTORY: u64 = 1_000;
 /// The number of threads that create or read the files.
 const WORKERS: usize = 8;
@@ -45,8 +49,8 @@ fn path_of(root: &Path, number: u64) -> PathBuf {
 }
 
 /// Each file starts with its number, so that reads can be checked.
-fn content_of(number: u64) -> [u8; SMALL_FILE.len()] {
-    let mut content = SMALL_FILE;
+fn content_of(number: u64, size: usize) -> Vec<u8> {
+    let mut content = vec![0x5a; size];
     content[..8].copy_from_slice(&number.to_le_bytes());
     content
 }
@@ -65,12 +69,12 @@ fn in_parallel<T: Sync, R: Send>(
 }
 
 /// Creates and syncs `count` files below `root`. Calls `finish` on each after its write.
-fn create(root: &Path, count: u64, finish: fn(&fs::File) -> Result<()>) -> Result<()> {
+fn create(root: &Path, count: u64, size: usize, finish: fn(&fs::File) -> Result<()>) -> Result<()> {
     let fill_directory = |first: &u64| {
         fs::create_dir_all(directory_of(root, *first))?;
         for number in *first..count.min(first + FILES_PER_DIRECTORY) {
             let mut file = fs::File::create_new(path_of(root, number))?;
-            file.write_all(&content_of(number))?;
+            file.write_all(&content_of(number, size))?;
             finish(&file)?;
         }
         supervisor::extend_deadline()
@@ -90,7 +94,11 @@ fn read_epoch(root: &Path, mut numbers: Vec<u64>, seed: u64) -> Result<(f64, Vec
         let mut read = Vec::with_capacity(part.len());
         for (number, path) in part {
             let content = fs::read(path).with_context(|| format!("read {}", path.display()))?;
-            ensure!(content == content_of(*number), "read wrong data from {}", path.display());
+            ensure!(
+                content == content_of(*number, SAMPLE_BYTES),
+                "read wrong data from {}",
+                path.display()
+            );
             read.push(*number);
             if started.elapsed() > MAX_EPOCH_TIME {
                 break;
@@ -106,7 +114,7 @@ fn read_epoch(root: &Path, mut numbers: Vec<u64>, seed: u64) -> Result<(f64, Vec
 pub(super) fn loader(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
     let count = input.percent_of_files(LOADER_FILES);
     // The writer's mount is gone before the reads, so that they revoke none of its locks.
-    create(&test_dir.cold()?.dir, count, backdate)?;
+    create(&test_dir.cold()?.dir, count, SAMPLE_BYTES, backdate)?;
     let live = test_dir.cold()?;
     let (cold, read) = read_epoch(&live.dir, (0..count).collect(), 1)?;
     let (warm, _) = read_epoch(&live.dir, read, 2)?;
@@ -118,11 +126,26 @@ pub(super) fn loader(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     Ok(vec![cold, warm, from_snapshot])
 }
 
+/// Reads a snapshot of the data set on two mounts in turn, which have the same disk cache.
+pub(super) fn disk_cache(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+    let count = input.percent_of_files(LOADER_FILES);
+    create(&cluster.mounted().join(name), count, SAMPLE_BYTES, backdate)?;
+    cluster.create_snapshot(name)?;
+    let options = format!("snapshot={name},disk_cache={}", cluster.local_path("cache").display());
+    let epoch = |numbers: Vec<u64>, seed: u64| {
+        let mount = cluster.mount_with("cached", &options)?;
+        drop_kernel_caches()?;
+        read_epoch(&mount.path.join(name), numbers, seed)
+    };
+    let (_, read) = epoch((0..count).collect(), 1)?;
+    Ok(vec![epoch(read, 2)?.0])
+}
+
 /// Stats every file below `root`, and returns files per second.
 fn walk(root: &Path, count: u64) -> Result<f64> {
     supervisor::extend_deadline()?;
     let mut find = Command::new("find");
-    find.arg(root).args(["-type", "f", "-size", &format!("{}c", SMALL_FILE.len()), "-printf", "."]);
+    find.current_dir(root).args(["-type", "f", "-size", &format!("{TINY_BYTES}c"), "-printf", "."]);
     rate(count as usize, || {
         let found = find.output().context("start find")?.stdout.len() as u64;
         ensure!(found == count, "the walk found {found} of {count} files");
@@ -141,14 +164,16 @@ fn walk_and_remove(root: &Path, count: u64) -> Result<[f64; 2]> {
 }
 
 /// Creates, walks and removes a small and a large set of files on one mount. While the large set
-/// exists, the mount also writes and reads the large file.
+/// exists, the mount also writes and reads a large file, and another mount runs `du`.
 pub(super) fn many_files(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
     let mount = cluster.mount("many")?;
     let (root, count) = (mount.path.join(name), input.percent_of_files(MANY_FILES));
-    create(&root, count / 10, |_| Ok(()))?;
+    create(&root, count / 10, TINY_BYTES, |_| Ok(()))?;
     let [few_walk, few_removal] = walk_and_remove(&root, count / 10)?;
-    create(&root, count, |_| Ok(()))?;
-    large_file::write_and_read(&mount.path, input.mib)?;
+    create(&root, count, TINY_BYTES, |_| Ok(()))?;
+    large_file::write_and_read(&mount.path, 2 * input.mib)?;
+    let mut du = Command::new("du");
+    run_checked(du.arg("-s").arg(cluster.mounted().join(name)).stdout(Stdio::null()))?;
     let [all_walk, all_removal] = walk_and_remove(&root, count)?;
     let peak = peak_memory_of(mount.pid)? as f64 / f64::from(1 << 20);
     Ok(vec![peak, few_walk, all_walk, few_removal, all_removal])

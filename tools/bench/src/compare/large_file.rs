@@ -1,6 +1,14 @@
-//! Workloads on one large file of incompressible data: sequential I/O and random reads.
+//! Workloads on one large file of incompressible data.
 
-use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path};
+use std::{
+    fs,
+    io::Write as _,
+    os::unix::fs::FileExt as _,
+    path::Path,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, ensure};
 use rand_xoshiro::{
@@ -15,8 +23,8 @@ use super::{
     single_mount::{backdate, timed},
 };
 use crate::{
-    cluster::TestDir,
-    measure::{is_resident, system_cpu_time},
+    cluster::{TestDir, run_checked},
+    measure::{Mapping, is_resident, join, median, system_cpu_time},
 };
 
 const FILE_NAME: &str = "large";
@@ -32,9 +40,22 @@ pub(super) const MAX_RANDOM_FILE_MIB: u64 = 512;
 const RANDOM_READS: u64 = 200;
 /// This part of the random reads is also timed alone. It is too sparse for any prefetching to pay.
 const FIRST_READS_DIVISOR: usize = 20;
+/// The size of the parts in which a mapped file is read.
+const PART_SIZE: usize = 8 << 20;
+/// What is saved beside a large write, and the pause after each save.
+const NOTE: [u8; 20_000] = [b'x'; 20_000];
+const SAVE_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) fn open(dir: &Path) -> Result<fs::File> {
+    Ok(fs::File::open(dir.join(FILE_NAME))?)
+}
+
+fn megabytes_per_second(input: &Input, seconds: f64) -> f64 {
+    (input.mib << 20) as f64 / 1e6 / seconds
+}
 
 /// Writes and syncs the file, and returns the duration in seconds.
-fn write(dir: &Path, mib: u64) -> Result<f64> {
+pub(super) fn write(dir: &Path, mib: u64) -> Result<f64> {
     let mut data = vec![0; RANDOM_DATA_MIB * IO_SIZE];
     SplitMix64::seed_from_u64(1).fill_bytes(&mut data);
     let mut file = fs::File::create_new(dir.join(FILE_NAME))?;
@@ -60,7 +81,7 @@ fn check_offset(buffer: &[u8], offset: u64) -> Result<()> {
 }
 
 /// Reads and checks the whole file.
-fn read(file: &fs::File, mib: u64) -> Result<()> {
+pub(super) fn read(file: &fs::File, mib: u64) -> Result<()> {
     let mut buffer = vec![0; IO_SIZE];
     (0..mib).try_for_each(|number| {
         file.read_exact_at(&mut buffer, number << 20)?;
@@ -78,24 +99,77 @@ fn timed_with_cpu(work: impl FnOnce() -> Result<()>) -> Result<(f64, f64)> {
 /// Passes the file through the daemon of the mount in both directions.
 pub(super) fn write_and_read(dir: &Path, mib: u64) -> Result<()> {
     write(dir, mib)?;
-    let file = fs::File::open(dir.join(FILE_NAME))?;
+    let file = open(dir)?;
     fadvise(&file, 0, None, Advice::DontNeed)?;
     read(&file, mib)
 }
 
 pub(super) fn stream(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
-    let rate = |seconds: f64| (input.mib << 20) as f64 / 1e6 / seconds;
+    let rate = |seconds: f64| megabytes_per_second(input, seconds);
     let written = write(&test_dir.dir(), input.mib)?;
     let cold = test_dir.cold()?;
-    let open = || fs::File::open(cold.dir.join(FILE_NAME));
-    let (seconds, cpu) = timed_with_cpu(|| read(&open()?, input.mib))?;
+    let (seconds, cpu) = timed_with_cpu(|| read(&open(&cold.dir)?, input.mib))?;
     // The check follows the open, at which some file systems drop the cached pages.
-    let file = open()?;
+    let file = open(&cold.dir)?;
     let warm =
         if is_resident(&file)? { rate(timed(|| read(&file, input.mib))?) } else { NOT_MEASURED };
     drop((file, cold));
     fs::remove_file(test_dir.dir().join(FILE_NAME))?;
     Ok(vec![rate(written), rate(seconds), cpu * 1e3 / input.mib as f64, warm])
+}
+
+pub(super) fn write_and_cold_read(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let written = write(&test_dir.dir(), input.mib)?;
+    let cold = test_dir.cold()?;
+    let seconds = timed(|| read(&open(&cold.dir)?, input.mib))?;
+    Ok([written, seconds].map(|seconds| megabytes_per_second(input, seconds)).to_vec())
+}
+
+/// Reads the file through a mapping, as a program that loads a model does, and then copies it.
+pub(super) fn mapped(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    write(&test_dir.dir(), input.mib)?;
+    let cold = test_dir.cold()?;
+    let mapping = Mapping::new(&open(&cold.dir)?)?;
+    let mut rng = SplitMix64::seed_from_u64(3);
+    let mut parts: Vec<_> =
+        mapping.bytes().chunks(PART_SIZE).zip((0..).step_by(PART_SIZE)).collect();
+    parts.sort_by_cached_key(|_| rng.next_u64());
+    let mut buffer = vec![0; PART_SIZE];
+    let loaded = timed(|| {
+        parts.into_iter().try_for_each(|(part, offset)| {
+            buffer[..part.len()].copy_from_slice(part);
+            check_offset(std::hint::black_box(&buffer), offset)
+        })
+    })?;
+    drop((mapping, cold));
+    let (source, copy) = (test_dir.dir().join(FILE_NAME), test_dir.dir().join("copy"));
+    let copied = timed(|| {
+        run_checked(Command::new("cp").arg(&source).arg(&copy))?;
+        Ok(fs::File::open(&copy)?.sync_all()?)
+    })?;
+    read(&fs::File::open(&copy)?, input.mib)?;
+    Ok([loaded, copied].map(|seconds| megabytes_per_second(input, seconds)).to_vec())
+}
+
+/// Writes, syncs and renames a small file again and again while the large one is written.
+pub(super) fn neighbour(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let (dir, mut times) = (test_dir.dir(), Vec::new());
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| write(&dir, input.mib));
+        while times.is_empty() || !writer.is_finished() {
+            let started = Instant::now();
+            let mut file = fs::File::create(dir.join("note.new"))?;
+            file.write_all(&NOTE)?;
+            file.sync_all()?;
+            drop(file);
+            fs::rename(dir.join("note.new"), dir.join("note"))?;
+            times.push(started.elapsed());
+            thread::sleep(SAVE_INTERVAL);
+        }
+        join(writer)
+    })?;
+    let longest = times.iter().max().copied().unwrap_or_default();
+    Ok([median(times), longest].map(|time| time.as_secs_f64() * 1e3).to_vec())
 }
 
 pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
@@ -106,7 +180,7 @@ pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     offsets.sort_by_cached_key(|_| rng.next_u64());
     offsets.truncate(input.percent_of_files(RANDOM_READS) as usize);
     let cold = test_dir.cold()?;
-    let file = fs::File::open(cold.dir.join(FILE_NAME))?;
+    let file = open(&cold.dir)?;
     let mut block = [0; BLOCK_SIZE];
     let mut read = |offsets: &[u64]| {
         offsets.iter().try_for_each(|offset| {

@@ -4,14 +4,14 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     os::unix::fs::FileExt as _,
-    path::Path,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
 use super::{Input, single_mount};
 use crate::{
@@ -62,7 +62,7 @@ pub(super) fn samples(count: u64) -> impl Iterator<Item = u64> {
 }
 
 /// Creates a directory through the first mount.
-pub(super) fn directory(cluster: &Cluster, name: &str) -> Result<std::path::PathBuf> {
+pub(super) fn directory(cluster: &Cluster, name: &str) -> Result<PathBuf> {
     let dir = cluster.mounted().join(name);
     fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
     Ok(dir)
@@ -202,41 +202,51 @@ fn line_timestamp(line: &[u8], number: u64) -> Option<Duration> {
     (has_number && fields.next()? == "x".repeat(60)).then(|| Duration::from_nanos(nanos))
 }
 
-/// Increments the counter file under `flock` until `stop` is set. Returns the number of increments.
-fn count(path: &Path, stop: &AtomicBool) -> Result<u64> {
+type Lock = fn(&fs::File, FlockOperation) -> rustix::io::Result<()>;
+
+/// Increments the counter file under `lock` until `stop` is set. Returns the number of increments.
+fn count(path: &Path, lock: Lock, stop: &AtomicBool) -> Result<u64> {
     let file = fs::File::options().read(true).write(true).open(path)?;
     let mut counted = 0;
     while !stop.load(Relaxed) {
-        flock(&file, FlockOperation::LockExclusive)?;
+        lock(&file, FlockOperation::LockExclusive)?;
         let mut number = [0; 8];
         file.read_exact_at(&mut number, 0)?;
         file.write_all_at(&(u64::from_le_bytes(number) + 1).to_le_bytes(), 0)?;
-        flock(&file, FlockOperation::Unlock)?;
+        lock(&file, FlockOperation::Unlock)?;
         counted += 1;
     }
     Ok(counted)
 }
 
 pub(super) fn counter(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let first_path = directory(cluster, name)?.join("number");
-    let other = cluster.mount("other")?;
-    let second_path = other.path.join(name).join("number");
-    fs::write(&first_path, 0_u64.to_le_bytes())?;
+    let (dir, other) = (directory(cluster, name)?, cluster.mount("other")?);
+    let dirs = [dir, other.path.join(name)];
+    let run =
+        |file: &str, lock: Lock| count_on_both(&dirs.each_ref().map(|it| it.join(file)), lock);
+    let whole = run("flock", |file, operation| flock(file, operation))?;
+    let posix = run("fcntl", |file, operation| fcntl_lock(file, operation))?;
+    Ok(vec![whole.0, posix.0, whole.1 + posix.1])
+}
+
+/// Returns the increments per second, and the number of lost ones.
+fn count_on_both([first_path, second_path]: &[PathBuf; 2], lock: Lock) -> Result<(f64, f64)> {
+    fs::write(first_path, 0_u64.to_le_bytes())?;
     let stop = AtomicBool::new(false);
     let started = Instant::now();
     let counted = thread::scope(|scope| {
-        let both = [&first_path, &second_path].map(|path| scope.spawn(|| count(path, &stop)));
+        let both = [first_path, second_path].map(|path| scope.spawn(|| count(path, lock, &stop)));
         thread::sleep(COUNTER_DURATION);
         stop.store(true, Relaxed);
         both.into_iter().map(join).sum::<Result<u64>>()
     })?;
     let took = started.elapsed();
-    let number = fs::read(&first_path)?
+    let number = fs::read(first_path)?
         .try_into()
         .ok()
         .map(u64::from_le_bytes)
         .context("read the counter")?;
-    Ok(vec![counted as f64 / took.as_secs_f64(), counted as f64 - number as f64])
+    Ok((counted as f64 / took.as_secs_f64(), counted as f64 - number as f64))
 }
 
 pub(super) fn scale(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {

@@ -88,7 +88,8 @@ fn describe_run(report: &Report, options: &CompareOptions) -> Result<String> {
     };
     let versions = System::ALL.into_iter().filter_map(describe).collect::<Vec<_>>().join(", ");
     let machine = describe_machine(&options.shared.dir);
-    Ok(format!("Measured on {date} in {rounds}, on {machine}.\nVersions: {versions}.\n"))
+    let tls = if options.no_tls { ", without TLS" } else { "" };
+    Ok(format!("Measured on {date} in {rounds}{tls}, on {machine}.\nVersions: {versions}.\n"))
 }
 
 /// Describes the processor, the kernel and the file system of `dir`.

@@ -13,17 +13,17 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use super::{
     CompareOptions, Input, Series, add,
-    data_set::{LOADER_FILES, MANY_FILES},
+    data_set::{LOADER_FILES, MANY_FILES, SAMPLE_BYTES},
     large_file::MAX_RANDOM_FILE_MIB,
     results::{Measurement, Row, System},
     sections::{ROUND_TRIP, SECTIONS, Section},
     table::{self, Report},
-    workloads::{self, OWN_SERVERS, POSTGRES, Run, Workload},
+    workloads::{self, POSTGRES, Run, Workload},
 };
 use crate::{
-    cluster::{Backend, Cluster, TestDir, juicefs, moosefs},
+    cluster::{Backend, Cluster, Layout, TestDir, juicefs, moosefs},
     network::Network,
-    postgres, supervisor, tree,
+    postgres, supervisor, tree, user,
 };
 
 /// The least number of files in the source tree.
@@ -105,12 +105,16 @@ impl<'a> Runner<'a> {
 
     fn check_space(&self, workloads: &[&Workload], input: &Input) -> Result<()> {
         let data_mib = |workload: &&Workload| match workload.name {
-            "stream" => input.mib,
+            "stream" | "one-copy" | "neighbour" | "six-servers" | "mutex" => input.mib,
+            "mapped" => input.mib.saturating_mul(2),
             "random" => input.mib.min(MAX_RANDOM_FILE_MIB),
-            "loader" => input.percent_of_files(LOADER_FILES) / FILES_PER_MIB,
-            "many-files" => {
-                input.mib.saturating_add(input.percent_of_files(MANY_FILES) / FILES_PER_MIB)
+            "loader" | "disk-cache" => {
+                (input.percent_of_files(LOADER_FILES) * SAMPLE_BYTES as u64) >> 20
             }
+            "many-files" => input
+                .mib
+                .saturating_mul(2)
+                .saturating_add(input.percent_of_files(MANY_FILES) / FILES_PER_MIB),
             _ => 0,
         };
         let needed = workloads.iter().map(data_mib).max().unwrap_or(0).saturating_mul(3);
@@ -208,16 +212,18 @@ impl<'a> Runner<'a> {
             format!("{} on {}{delay}, round {}", workload.name, system.name(), round + 1);
         supervisor::heartbeat(self.scratch, &activity)?;
         self.progress.set_message(activity);
-        let is_shared = !OWN_SERVERS.contains(&workload.name);
+        let is_shared = workload.own_servers().is_none();
         let cluster = match self.clusters.entry(system) {
             Entry::Occupied(entry) if is_shared => entry.remove(),
-            _ => self.start(system)?,
+            _ => self.start(system, workload.own_servers().unwrap_or(Layout::USUAL))?,
         };
         let name = format!("{}-{round}", workload.name);
+        let ordinary_user = user::nobody()?;
         let results = match workload.run {
             Run::Everywhere(run) => run(input, &TestDir::new(&cluster, &name)?),
             Run::Mounts(run) => run(input, &cluster, &name),
         };
+        drop(ordinary_user);
         let results = results.inspect_err(|_| self.progress.suspend(|| cluster.print_logs()))?;
         if is_shared {
             // Otherwise this system's write-back would slow the next one.
@@ -230,7 +236,7 @@ impl<'a> Runner<'a> {
         Ok(results)
     }
 
-    fn start(&self, system: System) -> Result<Cluster> {
+    fn start(&self, system: System, layout: Layout) -> Result<Cluster> {
         let backend = match system {
             System::Plumeria => Backend::Plumeria(self.options.shared.program()?),
             System::Baseline => Backend::Plumeria(
@@ -245,12 +251,15 @@ impl<'a> Runner<'a> {
             Some(network) => Arc::clone(network),
             // The MooseFS master rejects chunk servers at 127.0.0.0/8, and JuiceFS must not reach
             // other machines.
-            None if matches!(system, System::MooseFs | System::JuiceFs) => {
+            None if matches!(system, System::MooseFs | System::JuiceFs)
+                || layout.server_rate.is_some() =>
+            {
                 Arc::new(Network::private_loopback()?)
             }
             None => Arc::new(Network::loopback()),
         };
-        let cluster = Cluster::start(self.scratch, backend, network)
+        let layout = Layout { tls: !self.options.no_tls, ..layout };
+        let cluster = Cluster::start(self.scratch, backend, network, layout)
             .with_context(|| format!("start {}", system.name()))?;
         // The first write allocates space and opens connections, which is not measured.
         let mut file = std::fs::File::create_new(cluster.mounted().join("warm-up"))?;

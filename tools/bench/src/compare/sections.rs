@@ -4,6 +4,7 @@ use super::{
     Input,
     data_set::{LOADER_FILES, MANY_FILES},
     large_file::MAX_RANDOM_FILE_MIB,
+    pauses::TREES,
     results::group_digits,
 };
 
@@ -29,9 +30,15 @@ pub(super) const SECTIONS: &[Section] = &[
         sizes: files_and_tree,
     },
     Section {
+        name: "pauses",
+        title: "After a pause",
+        workloads: &["pause", "long-pause"],
+        sizes: |input| format!("There are {} files.", number(TREES * input.tree.files as u64)),
+    },
+    Section {
         name: "large-file",
         title: "A large file",
-        workloads: &["stream", "random"],
+        workloads: &["stream", "one-copy", "random", "mapped", "neighbour"],
         sizes: |input| {
             let [stream, random] = [input.mib, input.mib.min(MAX_RANDOM_FILE_MIB)].map(number);
             format!("The file has {stream} MiB, and {random} MiB for random reads.")
@@ -40,9 +47,12 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "data-loader",
         title: "A data loader",
-        workloads: &["loader"],
+        workloads: &["loader", "disk-cache"],
         sizes: |input| {
-            format!("The data set has {} files.", number(input.percent_of_files(LOADER_FILES)))
+            format!(
+                "The data set has {} files of 32 KiB.",
+                number(input.percent_of_files(LOADER_FILES))
+            )
         },
     },
     Section {
@@ -50,9 +60,15 @@ pub(super) const SECTIONS: &[Section] = &[
         title: "Many files",
         workloads: &["many-files"],
         sizes: |input| {
-            let [files, mib] = [input.percent_of_files(MANY_FILES), input.mib].map(number);
+            let [files, mib] = [input.percent_of_files(MANY_FILES), 2 * input.mib].map(number);
             format!("There are {files} files, and the large file has {mib} MiB.")
         },
+    },
+    Section {
+        name: "limits",
+        title: "The limits of one mount",
+        workloads: &["six-servers", "mutex"],
+        sizes: |input| format!("{} The large file has {} MiB.", files(input), number(input.mib)),
     },
     Section {
         name: "databases",
@@ -75,7 +91,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "listing",
         title: "Listing another mount's files",
-        workloads: &["listing", "stat"],
+        workloads: &["listing", "stat", "changed-name"],
         sizes: files,
     },
     Section {

@@ -80,6 +80,7 @@ fn git(dir: &Path, arguments: &[&str]) -> Result<()> {
     let mut git = Command::new("git");
     git.arg("-C").arg(dir).args(["-c", "safe.directory=*", "-c", "gc.auto=0"]).args(arguments);
     git.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_NOSYSTEM", "1");
+    git.env_remove("HOME").env_remove("XDG_CONFIG_HOME");
     for role in ["AUTHOR", "COMMITTER"] {
         git.env(format!("GIT_{role}_NAME"), "bench");
         git.env(format!("GIT_{role}_EMAIL"), "bench@localhost");

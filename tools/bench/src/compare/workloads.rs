@@ -4,14 +4,14 @@ use anyhow::Result;
 
 pub(super) use super::results::Row;
 use super::{
-    Input, data_set, databases, large_file, multi_mount,
+    Input, data_set, databases, large_file, limits, multi_mount, pauses,
     results::{
         Kind,
         System::{self, Baseline, Bindfs, JuiceFs, Local, MooseFs, Plumeria},
     },
     shared_files, single_mount,
 };
-use crate::cluster::{Cluster, TestDir};
+use crate::cluster::{Cluster, Layout, TestDir};
 
 /// How a workload runs. The function returns one value per row.
 pub(super) enum Run {
@@ -30,20 +30,33 @@ pub(super) struct Workload {
 
 impl Workload {
     pub(super) fn runs_on(&self, system: System) -> bool {
-        match system {
-            Plumeria | Baseline => true,
-            MooseFs | JuiceFs => !PLUMERIA_ONLY.contains(&self.name),
-            Bindfs | Local => matches!(self.run, Run::Everywhere(_)),
+        match (self.name, system) {
+            // Earlier releases lack the option and the metric.
+            ("disk-cache" | "mutex", _) => system == Plumeria,
+            (_, Plumeria | Baseline) => true,
+            ("one-copy", _) => system == JuiceFs,
+            (name, _) if PLUMERIA_ONLY.contains(&name) => false,
+            (_, MooseFs | JuiceFs) => true,
+            (_, Bindfs | Local) => matches!(self.run, Run::Everywhere(_)),
+        }
+    }
+
+    /// The servers that each run gets, if it needs others than the usual ones, or leaves work in the
+    /// background that would slow the next run.
+    pub(super) fn own_servers(&self) -> Option<Layout> {
+        match self.name {
+            "one-copy" => Some(Layout { copies: 1, ..Layout::USUAL }),
+            "six-servers" => Some(limits::SIX_SERVERS),
+            "stream" | "random" | "mapped" | "neighbour" | "loader" | "disk-cache"
+            | "many-files" | "mutex" | "pgbench" | "frozen" => Some(Layout::USUAL),
+            _ => None,
         }
     }
 }
 
-/// The workloads that measure Plumeria's own servers or daemon, or that `listing` covers for peers.
-const PLUMERIA_ONLY: [&str; 6] = ["messages", "stat", "scale", "idle", "frozen", "many-files"];
-/// The workloads that get new servers for each run, because they leave work in the background that
-/// would slow the next one.
-pub(super) const OWN_SERVERS: [&str; 6] =
-    ["stream", "random", "loader", "many-files", "pgbench", "frozen"];
+/// The workloads that measure Plumeria's own servers or daemon, or that others cover for peers.
+const PLUMERIA_ONLY: [&str; 8] =
+    ["messages", "stat", "scale", "idle", "frozen", "many-files", "long-pause", "six-servers"];
 /// The workloads that run PostgreSQL.
 pub(super) const POSTGRES: [&str; 2] = ["pgbench", "frozen"];
 
@@ -107,6 +120,20 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: Run::Everywhere(single_mount::append),
     },
     Workload {
+        name: "pause",
+        rows: &[
+            cost("stat of every file, at once, s"),
+            cost("stat of every file, after 5 s, s"),
+            cost("ls -lR, after 5 s, s"),
+        ],
+        run: Run::Everywhere(pauses::short),
+    },
+    Workload {
+        name: "long-pause",
+        rows: &[cost("stat of every file, after 40 s, s")],
+        run: Run::Everywhere(pauses::long),
+    },
+    Workload {
         name: "stream",
         rows: &[
             rate("sequential write and fsync, MB/s"),
@@ -115,6 +142,45 @@ pub(super) const WORKLOADS: &[Workload] = &[
             rate("sequential read, warm, MB/s"),
         ],
         run: Run::Everywhere(large_file::stream),
+    },
+    Workload {
+        name: "one-copy",
+        rows: &[
+            rate("sequential write and fsync, one copy, MB/s"),
+            rate("sequential read, cold, one copy, MB/s"),
+        ],
+        run: Run::Everywhere(large_file::write_and_cold_read),
+    },
+    Workload {
+        name: "mapped",
+        rows: &[rate("mapped, in shuffled parts of 8 MiB, cold, MB/s"), rate("cp and fsync, MB/s")],
+        run: Run::Everywhere(large_file::mapped),
+    },
+    Workload {
+        name: "neighbour",
+        rows: &[
+            cost("save 20 KB beside a large write, median, ms"),
+            cost("save 20 KB beside a large write, longest, ms"),
+        ],
+        run: Run::Everywhere(large_file::neighbour),
+    },
+    Workload {
+        name: "six-servers",
+        rows: &[
+            rate("write one file to six servers, % of their sum"),
+            rate("read one file from six servers, % of their sum"),
+        ],
+        run: Run::Everywhere(limits::six_servers),
+    },
+    Workload {
+        name: "mutex",
+        rows: &[
+            cost("state mutex held for a MiB written, us"),
+            cost("state mutex held for a MiB read, cold, us"),
+            cost("state mutex held for a call, creating files, us"),
+            cost("state mutex held for a call, reading files, us"),
+        ],
+        run: Run::Mounts(limits::mutex),
     },
     Workload {
         name: "random",
@@ -152,6 +218,11 @@ pub(super) const WORKLOADS: &[Workload] = &[
             rate("data loader, from a snapshot, cold, files/s"),
         ],
         run: Run::Everywhere(data_set::loader),
+    },
+    Workload {
+        name: "disk-cache",
+        rows: &[rate("data loader, from a disk cache, cold, files/s")],
+        run: Run::Mounts(data_set::disk_cache),
     },
     Workload {
         name: "many-files",
@@ -200,6 +271,11 @@ pub(super) const WORKLOADS: &[Workload] = &[
             errors("stale or missing entries in ls -l"),
         ],
         run: Run::Mounts(shared_files::listing),
+    },
+    Workload {
+        name: "changed-name",
+        rows: &[cost("list a directory after a removal on another mount, longest, ms")],
+        run: Run::Mounts(pauses::changed_name),
     },
     Workload {
         name: "reopen",
@@ -255,7 +331,11 @@ pub(super) const WORKLOADS: &[Workload] = &[
     },
     Workload {
         name: "counter",
-        rows: &[rate("counter under flock from two mounts, 1/s"), errors("lost updates")],
+        rows: &[
+            rate("counter under flock from two mounts, 1/s"),
+            rate("counter under fcntl from two mounts, 1/s"),
+            errors("lost updates"),
+        ],
         run: Run::Mounts(multi_mount::counter),
     },
     Workload {
