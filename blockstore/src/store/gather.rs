@@ -75,7 +75,10 @@ impl Gather {
     pub(crate) fn buffer_mut(&mut self, pages: Range<usize>) -> &mut [u8] {
         let bytes = pages.start * PAGE_BYTES..pages.end * PAGE_BYTES;
         if self.body.is_empty() {
-            self.body = Buffer::new(self.sums.len() * PAGE_BYTES);
+            // A pooled buffer need not be cleared, and suits direct I/O.
+            let length = self.sums.len() * PAGE_BYTES;
+            self.body =
+                Buffer::pooled(length.next_power_of_two()).unwrap_or_else(|| Buffer::new(length));
         }
         &mut self.body[bytes]
     }
