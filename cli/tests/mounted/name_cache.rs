@@ -189,9 +189,6 @@ fn changed_names_go_while_a_call_holds_the_directory() {
 }
 
 #[test]
-fn an_unreachable_mount_refuses_instead_of_waiting() {
-    if has_long_lifetimes() {
-        let log = run("an_unreachable_mount_refuses_instead_of_waiting");
-        assert!(log.contains("cannot remove changed names"), "{log}");
-    }
+fn an_unreachable_mount_ends_its_long_lifetimes() {
+    run("an_unreachable_mount_ends_its_long_lifetimes");
 }

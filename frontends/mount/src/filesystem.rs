@@ -4,6 +4,7 @@ mod attributes;
 mod copy;
 mod links;
 mod locks;
+mod long_lifetime;
 mod names;
 mod open;
 mod pages;
@@ -135,7 +136,7 @@ impl MountedFs {
             return self.check_stale(Err(fs::Error::Stale));
         }
         let (attributes, lifetime) = self.attributes(entry);
-        Ok((attributes, self.extend_lifetime(entry, lifetime)))
+        Ok((attributes, long_lifetime::extend(self, entry, lifetime)))
     }
 
     /// As [`Sessions::retry`], for a change. On a synchronous mount, also makes the change durable.

@@ -57,7 +57,9 @@ mod tests {
         owners.restore(saved.last_handle, &saved.lock_records);
         assert_eq!(owners.save(), (saved.last_handle, saved.lock_records));
         assert_eq!(owners.next_handle(), 8);
-        assert_eq!(Names::restore(&saved.directories).save(Time::ZERO), saved.directories);
+        let mut names = Names::new(0);
+        names.restore(&saved.directories);
+        assert_eq!(names.save(), saved.directories);
         assert_eq!(Paths::restore(&saved.paths).save(), saved.paths);
         let descriptors = Descriptors::default();
         descriptors.import(table);

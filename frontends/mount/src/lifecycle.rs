@@ -3,25 +3,40 @@
 
 use std::{
     path::Path,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use fs::Fs;
-use fuse::{Ended, ExtraOptions, MountFlags, Options, Session};
+use fuse::{Ended, ExtraOptions, MountFlags, Notifier, Options, Session};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    convert::ino_in, error::Error, filesystem::MountedFs, in_flight::InFlightIo,
-    invalidate::Invalidator, lifetimes::Lifetimes, lock_owners::LockOwners, lookups::LookupCounts,
-    memory, monitoring::Monitor, names::Names, retry_handles::RetryHandles, sessions::Sessions,
-    size_hints::SizeHints, status::Status, teardown::Teardown, walks::Walks,
+    convert::ino_in,
+    error::Error,
+    filesystem::MountedFs,
+    in_flight::InFlightIo,
+    invalidate::Invalidator,
+    lifetimes::{Expiry, Lifetimes},
+    lock_owners::LockOwners,
+    lookups::LookupCounts,
+    memory,
+    monitoring::Monitor,
+    names::{Names, SHORT_LIFETIME},
+    retry_handles::RetryHandles,
+    sessions::Sessions,
+    size_hints::SizeHints,
+    status::Status,
+    teardown::Teardown,
+    walks::Walks,
 };
 
 /// An invalidation can only be blocked by a request, so it gets this much longer than a request.
 const INVALIDATE_MARGIN: Duration = Duration::from_secs(60);
+/// How often a mount checks whether a path still leads to it.
+const REACH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
 pub struct Mount {
@@ -155,6 +170,9 @@ impl Mount {
         }
         mounted.walks.walkers.get_or_init(|| fuse::internal::walkers(&session));
         let notifier = session.notifier();
+        let expire =
+            expire_while_unreachable(world.clone(), Arc::downgrade(&mounted), notifier.clone());
+        world.spawn("expire names while unreachable", expire);
         let supervise =
             memory::supervise(world.clone(), Arc::downgrade(&mounted), notifier.clone());
         world.spawn("mount memory", supervise);
@@ -328,4 +346,21 @@ pub struct Stats {
     pub epochs: u64,
     /// Inodes that the kernel references.
     pub known: u64,
+}
+
+/// Ends the long lifetimes of names whenever no path leads to the mount, as when only a bind mount is
+/// left. A changed name could then not be [removed from a locked directory](crate::walks).
+async fn expire_while_unreachable(world: World, mounted: Weak<MountedFs>, notifier: Notifier) {
+    loop {
+        world.clock.sleep(REACH_CHECK_INTERVAL).await;
+        let Some(mounted) = mounted.upgrade() else { return };
+        let (is_reachable, names) = (mounted.walks.reach_everything(), Arc::clone(&mounted.names));
+        // A notification may wait, and must not keep the mount alive.
+        drop(mounted);
+        if !is_reachable {
+            let kernel = Expiry { world: &world, notifier: &notifier, names: &names };
+            // After a timeout, the remaining names are found again.
+            let _ = kernel.expire_long_names(world.clock.now() + SHORT_LIFETIME).await;
+        }
+    }
 }

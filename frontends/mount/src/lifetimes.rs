@@ -79,13 +79,7 @@ impl Lifetimes {
         };
         // An invalidation waits for the replies that are being computed.
         invalidate(Ino::ROOT).await?;
-        clock.sleep(REPLY_DELAY).await;
-        let directories = kernel.names.lock().long_names(clock.now());
-        let expire = |(directory, names)| kernel.expire(directory, names, deadline);
-        stream::iter(directories)
-            .map(Ok)
-            .try_for_each_concurrent(MAX_CONCURRENT_EXPIRIES, expire)
-            .await?;
+        kernel.expire_long_names(deadline).await?;
         stream::iter(lookups.with_long_attributes())
             .map(Ok)
             .try_for_each_concurrent(MAX_CONCURRENT_EXPIRIES, invalidate)
@@ -102,6 +96,24 @@ pub(crate) struct Expiry<'a> {
 }
 
 impl Expiry<'_> {
+    /// Expires the names that have a long lifetime now.
+    pub(crate) async fn expire_long_names(
+        &self,
+        deadline: Time,
+    ) -> Result<(), InvalidationTimeout> {
+        let directories = self.names.lock().long_names(self.world.clock.now());
+        if directories.is_empty() {
+            return Ok(());
+        }
+        // A reply that the kernel applies late would undo the expiry.
+        self.world.clock.sleep(REPLY_DELAY).await;
+        let expire = |(directory, names)| self.expire(directory, names, deadline);
+        stream::iter(directories)
+            .map(Ok)
+            .try_for_each_concurrent(MAX_CONCURRENT_EXPIRIES, expire)
+            .await
+    }
+
     pub(crate) async fn expire(
         &self,
         directory: Ino,

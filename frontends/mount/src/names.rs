@@ -150,6 +150,8 @@ pub(crate) struct Names {
     records: usize,
     /// The number of records from which names get no long lifetime.
     long_limit: usize,
+    /// Unset if no name has a long lifetime.
+    may_have_long: bool,
     /// Counts the events that make directories unverified.
     revision: u64,
     /// When all locks were lost last.
@@ -164,6 +166,7 @@ impl Names {
             directories: BTreeMap::new(),
             records: 0,
             long_limit: (capacity / CACHE_DIVISOR) as usize / RECORD_COST,
+            may_have_long: false,
             revision: 0,
             all_revoked: None,
             next_sweep: Time::ZERO,
@@ -180,6 +183,7 @@ impl Names {
             return Duration::ZERO;
         }
         let lifetime = directory.lifetime(&reply, self.records < self.long_limit, now);
+        self.may_have_long |= lifetime > SHORT_LIFETIME;
         let mut record =
             Record { target: reply.target, replied: now, deadline: now + lifetime + REPLY_DELAY };
         if let Some(known) = directory.names.get_mut(reply.name) {
@@ -311,9 +315,14 @@ impl Names {
     }
 
     /// The names that have a long lifetime, by directory.
-    pub(crate) fn long_names(&self, now: Time) -> Vec<(Ino, Records)> {
+    pub(crate) fn long_names(&mut self, now: Time) -> Vec<(Ino, Records)> {
+        if !self.may_have_long {
+            return Vec::new();
+        }
         let all = self.directories.iter().map(|(ino, it)| (Ino(*ino), it.long_names(now)));
-        all.filter(|(_, names)| !names.is_empty()).collect()
+        let found: Vec<_> = all.filter(|(_, names)| !names.is_empty()).collect();
+        self.may_have_long = !found.is_empty();
+        found
     }
 
     /// Notes that the kernel has expired `names`. Those that were used again meanwhile stay.

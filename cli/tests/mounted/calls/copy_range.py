@@ -25,9 +25,11 @@ def data_stays_in_the_daemon_and_holes_stay_holes(a, b, metrics):
         for offset in 0, 4500 * MIB:
             os.pwrite(file.fileno(), data, offset)
         file.truncate(size)
-    source, target = os.open(f"{b}/source", os.O_RDONLY), os.open(f"{b}/copy", os.O_RDWR | os.O_CREAT)
+    source = os.open(f"{b}/source", os.O_RDONLY)
+    target = os.open(f"{b}/copy", os.O_RDWR | os.O_CREAT)
     os.pwrite(target, b"replaced by a hole" * 1000, 10 * MIB)
-    equal(requests(metrics, lambda: equal(copy(source, target, 2 * size), size), "read", "write"), 0)
+    count = requests(metrics, lambda: equal(copy(source, target, 2 * size), size), "read", "write")
+    equal(count, 0)
     for fd in target, os.open(f"{a}/copy", os.O_RDONLY):
         equal((os.fstat(fd).st_size, os.fstat(fd).st_blocks * 512), (size, 6 * MIB))
         assert os.pread(fd, 11 * MIB, 0) == data + bytes(8 * MIB)
@@ -45,7 +47,8 @@ def copies_match_a_model_beside_mappings_and_another_mount(a, b, _metrics):
         one, other = rng.randrange(2), rng.randrange(2)
         start, to, length = rng.randrange(size), rng.randrange(size), rng.randrange(1, size // 2)
         stored = rng.randbytes(min(rng.randrange(9000), size - start))
-        mappings[one][start : start + len(stored)] = models[one][start : start + len(stored)] = stored
+        part = slice(start, start + len(stored))
+        mappings[one][part] = models[one][part] = stored
         start = max(0, start - rng.randrange(20000))
         if one == other and abs(start - to) < length:
             continue

@@ -6,7 +6,19 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from support import checked, equal, error_of, libc, main, read, requests, spawn, wait, write
+from support import (
+    checked,
+    equal,
+    error_of,
+    eventually,
+    libc,
+    main,
+    read,
+    requests,
+    spawn,
+    wait,
+    write,
+)
 
 # Longer than the lease and than the lifetime of a directory's name.
 PAUSE = 3.5
@@ -120,16 +132,21 @@ def listed(fd):
     return checked(libc.getdents64(fd, buffer, len(buffer))) > 0
 
 
-def an_unreachable_mount_refuses_instead_of_waiting(a, b, _metrics):
-    (path,) = fill(a, b, "top", 1)
-    os.stat(path)
+def an_unreachable_mount_ends_its_long_lifetimes(a, b, metrics):
+    paths = fill(a, b, "top", 2)
+    for path in paths:
+        os.stat(path)
     fd = os.open(f"{b}/top", os.O_RDONLY)
     subprocess.run(["mount", "-t", "tmpfs", "none", b], check=True)
+
+    def is_looked_up():
+        return requests(metrics, lambda: os.stat("1", dir_fd=fd), "lookup") > 0
+
     try:
+        eventually(is_looked_up, "the names are expired")
         os.unlink(f"{a}/top/0")
-        equal(error_of(listed, fd), "ESTALE")
-        equal(error_of(lambda: os.stat("0", dir_fd=fd)), "ENOENT")
         assert listed(fd)
+        equal(error_of(lambda: os.stat("0", dir_fd=fd)), "ENOENT")
     finally:
         subprocess.run(["umount", b], check=True)
 

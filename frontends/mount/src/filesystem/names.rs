@@ -2,17 +2,12 @@
 
 use std::time::Duration;
 
-use fuse::{
-    Entry, Ino,
-    internal::{can_expire_names, expire_attributes},
-};
+use fuse::{Entry, Ino};
 use world::Time;
 
-use super::MountedFs;
-use crate::{
-    convert::{ino_in, ino_out},
-    names::{Reply, Target},
-};
+use super::{MountedFs, long_lifetime};
+use crate::convert::ino_out;
+use crate::names::{Reply, Target};
 
 /// The name that a request is about, and when the request arrived.
 #[derive(Clone, Copy)]
@@ -38,7 +33,7 @@ impl MountedFs {
     /// The reply for a name that was looked up or listed.
     pub(super) fn found_entry(&self, request: NameRequest<'_>, found: &fs::Entry) -> Entry {
         let entry = self.named_entry(request, found);
-        Entry { attributes_for: self.extend_lifetime(found, entry.attributes_for), ..entry }
+        Entry { attributes_for: long_lifetime::extend(self, found, entry.attributes_for), ..entry }
     }
 
     fn named_entry(&self, request: NameRequest<'_>, found: &fs::Entry) -> Entry {
@@ -75,7 +70,7 @@ impl MountedFs {
         }
         let lease = self.cache_lifetime(valid_until);
         let is_file = target != Target::Absent && !target.is_directory();
-        let long = is_file.then(|| self.long_lifetime(directory)).flatten();
+        let long = is_file.then(|| long_lifetime::of(self, directory)).flatten();
         let reply = Reply { directory, name, target, received, lease, long };
         self.names.lock().record(reply, self.world.clock.now())
     }
@@ -90,43 +85,6 @@ impl MountedFs {
             Duration::ZERO
         } else {
             self.cache_lifetime(entry.valid_until)
-        }
-    }
-
-    /// The [long lifetime](crate::lifetimes) of what the lock of `ino` protects, if it may have one.
-    fn long_lifetime(&self, ino: Ino) -> Option<Duration> {
-        let can_end = self.walks.reach_everything()
-            && self.notifier.read().as_ref().is_some_and(can_expire_names)
-            && !self.lifetimes.is_suspended();
-        can_end.then(|| fs::internal::cache_limit(&self.fs.read(), ino_in(ino))).flatten()
-    }
-
-    /// Extends the `lifetime` of the attributes of a closed file. Only for the replies that
-    /// [`expire_attributes`] can overtake.
-    pub(super) fn extend_lifetime(&self, entry: &fs::Entry, lifetime: Duration) -> Duration {
-        let ino = ino_out(entry.attributes.ino);
-        let is_useful = !lifetime.is_zero()
-            && entry.attributes.kind != fs::Kind::Directory
-            && !self.fs.read().is_snapshot()
-            && !self.lifetimes.expects_open(self.world.clock.now());
-        let Some(long) = is_useful.then(|| self.long_lifetime(ino)).flatten() else {
-            return lifetime;
-        };
-        let is_closed = self.lookups.with(ino, |inode| {
-            inode.has_long_attributes |= inode.is_closed();
-            inode.is_closed()
-        });
-        if is_closed == Some(true) { long } else { lifetime }
-    }
-
-    /// Makes the attributes of a file that has just been opened end with the lease.
-    pub(super) fn shorten_lifetime(&self, ino: Ino) {
-        self.lifetimes.note_open(self.world.clock.now());
-        if self.lookups.with(ino, |inode| inode.has_long_attributes) == Some(true)
-            && let Some(notifier) = &*self.notifier.read()
-        {
-            expire_attributes(notifier, ino);
-            self.lookups.with(ino, |inode| inode.has_long_attributes = false);
         }
     }
 }

@@ -13,7 +13,7 @@ use fs::{
 };
 use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result, internal::current_call};
 
-use super::MountedFs;
+use super::{MountedFs, long_lifetime};
 use crate::{
     convert::{creator_in, error_out, ino_in, ino_out},
     descriptors::{DIRECT, NOT_SYNCHRONOUS, WRITABLE},
@@ -129,7 +129,7 @@ impl MountedFs {
         };
         let (fs, ()) = self.check_stale(self.sessions.retry_on(&[ino], open).await)?;
         let opened = self.opened(&fs, ino, flags, false);
-        self.shorten_lifetime(ino);
+        long_lifetime::shorten(self, ino);
         Ok(opened)
     }
 

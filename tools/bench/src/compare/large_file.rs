@@ -43,7 +43,7 @@ const FIRST_READS_DIVISOR: usize = 20;
 /// The size of the parts in which a mapped file is read.
 const PART_SIZE: usize = 8 << 20;
 /// What is saved beside a large write, and the pause after each save.
-const NOTE: [u8; 20_000] = [b'x'; 20_000];
+static NOTE: [u8; 20_000] = [b'x'; 20_000];
 const SAVE_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn open(dir: &Path) -> Result<fs::File> {

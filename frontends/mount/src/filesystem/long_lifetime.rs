@@ -1,0 +1,48 @@
+//! Gives replies their [long lifetimes](crate::lifetimes), and ends that of a file when it is opened.
+
+use std::time::Duration;
+
+use fuse::{
+    Ino,
+    internal::{can_expire_names, expire_attributes},
+};
+
+use super::MountedFs;
+use crate::convert::{ino_in, ino_out};
+
+/// The long lifetime of what the lock of `ino` protects, if it may have one.
+pub(super) fn of(mount: &MountedFs, ino: Ino) -> Option<Duration> {
+    let can_end = mount.walks.reach_everything()
+        && mount.notifier.read().as_ref().is_some_and(can_expire_names)
+        && !mount.lifetimes.is_suspended();
+    can_end.then(|| fs::internal::cache_limit(&mount.fs.read(), ino_in(ino))).flatten()
+}
+
+/// Extends the `lifetime` of the attributes of a closed file. Only for the replies that
+/// [`expire_attributes`] can overtake.
+pub(super) fn extend(mount: &MountedFs, entry: &fs::Entry, lifetime: Duration) -> Duration {
+    let ino = ino_out(entry.attributes.ino);
+    let is_useful = !lifetime.is_zero()
+        && entry.attributes.kind != fs::Kind::Directory
+        && !mount.fs.read().is_snapshot()
+        && !mount.lifetimes.expects_open(mount.world.clock.now());
+    let Some(long) = is_useful.then(|| of(mount, ino)).flatten() else {
+        return lifetime;
+    };
+    let is_closed = mount.lookups.with(ino, |inode| {
+        inode.has_long_attributes |= inode.is_closed();
+        inode.is_closed()
+    });
+    if is_closed == Some(true) { long } else { lifetime }
+}
+
+/// Makes the attributes of a file that has just been opened end with the lease.
+pub(super) fn shorten(mount: &MountedFs, ino: Ino) {
+    mount.lifetimes.note_open(mount.world.clock.now());
+    if mount.lookups.with(ino, |inode| inode.has_long_attributes) == Some(true)
+        && let Some(notifier) = &*mount.notifier.read()
+    {
+        expire_attributes(notifier, ino);
+        mount.lookups.with(ino, |inode| inode.has_long_attributes = false);
+    }
+}
