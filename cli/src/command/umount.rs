@@ -24,6 +24,8 @@ use crate::{
 const FORCE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Even when write-back has used up the timeout, the unmount call gets this long.
 const MIN_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the last threads of a daemon may take to exit.
+const EXIT_GRACE: Duration = Duration::from_secs(3);
 /// How long to wait for other mounts of the file system to go. Short-lived mount namespaces, such
 /// as those of starting services, hold a copy of every mount.
 const OTHER_MOUNTS_GRACE: Duration = Duration::from_secs(2);
@@ -60,7 +62,7 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     let returned = unmount_within(&mounted, left().max(MIN_UNMOUNT_TIMEOUT))?;
     let still_in_use =
         returned && !launch::wait(left().min(OTHER_MOUNTS_GRACE), || !superblock.is_alive());
-    if !returned || !(still_in_use || launch::wait(left(), || !pid.is_some_and(launch::is_alive))) {
+    if !returned || !(still_in_use || pid.is_none_or(|pid| wait_for_daemon(pid, left()))) {
         return Err(Failure::new(
             Kind::Failed,
             format!(
@@ -97,6 +99,17 @@ fn daemon_pid(mounted: &Mounted, daemon: &Result<control::Daemon, control::Error
         }
         Err(_) => None,
     }
+}
+
+/// Returns whether the daemon has finished. It may be unable to exit if its disk cache hangs.
+fn wait_for_daemon(pid: u32, timeout: Duration) -> bool {
+    let has_finished = launch::wait(timeout, || server::internal::has_finished(pid));
+    if has_finished && !launch::wait(EXIT_GRACE, || !launch::is_alive(pid)) {
+        output::notice(&format!(
+            "warning: process {pid} has finished, but a local disk keeps it from exiting"
+        ));
+    }
+    has_finished
 }
 
 fn abort_and_detach(mounted: &Mounted) -> Outcome {

@@ -48,3 +48,33 @@ fn second_epoch_of_a_backup_needs_no_pack() {
     sh(&cluster, &format!("$P umount mnt2; {mount}; mv repo/packs gone"));
     epoch(&cluster, "mnt2/set");
 }
+
+#[test]
+fn copy_of_a_cluster_shares_no_cached_snapshot() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let images = sh(
+        &cluster,
+        "echo 1 > mnt/file; $P snapshot create data first >/dev/null; $P stop data >/dev/null
+        read_snapshot() {
+            $P dev $1 mnt --detach; $P mount $1 mnt2 --detach -o snapshot=first,disk_cache=$PWD/cache
+            cat mnt2/file; $P umount mnt2; $P stop $1
+        } >/dev/null
+        read_snapshot data; cp -a data copy; read_snapshot copy; ls cache/* | wc -l",
+    );
+    assert_eq!(images, "2");
+}
+
+#[test]
+fn hung_cache_blocks_neither_reads_nor_the_unmount() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    sh(
+        &cluster,
+        "seq 500000 > mnt/file; $P snapshot create data first
+        truncate -s 64M disk; mkfs.ext4 -q disk; mkdir cache; mount -o loop disk cache
+        trap 'fsfreeze -u cache; umount -l cache' EXIT
+        $P mount data mnt2 --detach -o snapshot=first,disk_cache=$PWD/cache
+        fsfreeze -f cache; cmp mnt/file mnt2/file; $P umount mnt2",
+    );
+}

@@ -33,4 +33,10 @@ pub mod shell;
 pub mod internal {
     pub use crate::admin::remaining::check_without_coordinator;
     pub use crate::session::export::{lock_for_export, pause_for_snapshots, sole_writer};
+
+    /// Whether a process has done its work. A thread that waits for a hung disk may keep it alive.
+    #[must_use]
+    pub fn has_finished(pid: u32) -> bool {
+        crate::process::launch::main_thread_and_count(pid).is_none_or(|(is_running, _)| !is_running)
+    }
 }

@@ -24,15 +24,17 @@ use blockstore::{
 };
 use bytes::Bytes;
 use client::{
+    Connector,
     failure::{Failure, Outcome},
     internal::SnapshotCache,
 };
+use crc_fast::CrcAlgorithm;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use world::{Time, World};
 
 use self::store::{Image, OpenError, Store};
-use super::options::MountOptions;
+use super::{Plan, options::MountOptions};
 
 /// After a call of the cache's disk has taken this long, the cache is bypassed for [`BYPASS_PERIOD`].
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,6 +48,9 @@ const READ_ONLY: Error = Error::Invalid("a cached disk cannot be changed");
 pub(crate) struct DiskCache {
     store: Arc<Store>,
     calls: Arc<Calls>,
+    /// Follows each identity. Two copies of a cluster can give one to different snapshots, but only
+    /// while both run, and so at different addresses.
+    suffix: String,
 }
 
 /// Runs the calls of the cache's disk, which may fail or hang.
@@ -105,27 +110,30 @@ impl DiskCache {
             }
         });
         let store = opened.await.transpose().map_err(Failure::usage)?;
-        Ok(store.map(|store| Self { store: Arc::new(store), calls }))
+        Ok(store.map(|store| Self { store: Arc::new(store), calls, suffix: String::new() }))
     }
 
-    /// `connector`, with the cache that `options` name.
+    /// `connector`, with the cache of the mount `plan`.
     pub(crate) async fn attach(
         world: &World,
-        connector: client::Connector,
-        options: &MountOptions,
-        mountpoint: &Path,
-    ) -> Outcome<client::Connector> {
-        Ok(match Self::open(world, options, mountpoint).await? {
-            Some(cache) => client::internal::with_snapshot_cache(connector, Arc::new(cache)),
-            None => connector,
-        })
+        connector: Connector,
+        plan: &Plan,
+    ) -> Outcome<Connector> {
+        let Some(cache) = Self::open(world, &plan.options, &plan.mountpoint).await? else {
+            return Ok(connector);
+        };
+        let addresses: Vec<_> =
+            plan.client.coordinators.iter().map(|peer| peer.address.to_string()).collect();
+        let sum = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, addresses.join(" ").as_bytes());
+        let cache = Self { suffix: format!("-{sum:016x}"), ..cache };
+        Ok(client::internal::with_snapshot_cache(connector, Arc::new(cache)))
     }
 }
 
 #[async_trait]
 impl SnapshotCache for DiskCache {
     async fn wrap(&self, identity: String, source: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
-        let store = Arc::clone(&self.store);
+        let (store, identity) = (Arc::clone(&self.store), identity + &self.suffix);
         match self.calls.run(move || Image::open(store, identity)).await {
             Some(image) => {
                 Arc::new(CachedDisk { source, image: Arc::new(image), calls: self.calls.clone() })

@@ -129,7 +129,7 @@ impl Mounted {
             options.read_only && !predecessor.as_ref().is_some_and(Predecessor::is_writable);
         let connector = identity.connector(world, access, read_only, timeout).await?;
         let connector = connector.with_outage_policy(options.outage_policy());
-        let connector = DiskCache::attach(world, connector, options, &plan.mountpoint).await?;
+        let connector = DiskCache::attach(world, connector, plan).await?;
         let subject = Subject::new(&plan.client, connector.volume(), Content::Volume, options);
         let connection = connector.connect().await?;
         let inherited = predecessor.as_ref().map(Predecessor::connection);

@@ -233,7 +233,7 @@ impl MountOptions {
             Some(("cache", size)) => self.cache_mib = Some(cache_bytes(size)? >> 20),
             Some(("disk_cache_size", size)) => self.disk_cache_bytes = cache_bytes(size)?,
             Some(("disk_cache", path)) if path.starts_with('/') => {
-                self.disk_cache = Some(path.into())
+                self.disk_cache = Some(path.into());
             }
             Some(("disk_cache", _)) => {
                 return Err(Failure::usage(format!("{}: use an absolute path", invalid())));

@@ -125,12 +125,17 @@ pub fn signal(pid: u32, signal: Signal) {
 
 /// Whether the process is running, or is exiting and still has open files. A zombie is not alive.
 pub fn is_alive(pid: u32) -> bool {
-    let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
-    // The format is `pid (name) state ...`, and the name may contain any character.
-    let Some((_, rest)) = stat.rsplit_once(") ") else { return false };
     // The main thread may exit first, but files are closed only when the last thread exits.
+    main_thread_and_count(pid).is_some_and(|(is_running, threads)| is_running || threads > 1)
+}
+
+/// Whether the main thread of a process runs, and the number of its threads.
+pub(crate) fn main_thread_and_count(pid: u32) -> Option<(bool, u32)> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The format is `pid (name) state ...`, and the name may contain any character.
+    let (_, rest) = stat.rsplit_once(") ")?;
     let threads = rest.split(' ').nth(17).and_then(|count| count.parse().ok()).unwrap_or(1);
-    !rest.starts_with(['Z', 'X']) || threads > 1
+    Some((!rest.starts_with(['Z', 'X']), threads))
 }
 
 /// Reads a pid file.
