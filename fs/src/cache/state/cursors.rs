@@ -133,7 +133,7 @@ impl ReadCursors {
             is_large(it.window) && (it.start..=it.requested * PAGE).contains(&bytes.start)
         };
         bytes.start >= capacity / 64
-            && (is_large(2 * (bytes.end - bytes.start) / PAGE) || self.0.iter().any(is_in_run))
+            && (is_large((bytes.end - bytes.start) / PAGE * 2) || self.0.iter().any(is_in_run))
     }
 
     fn position(&self, bytes: &Range<u64>) -> Option<usize> {
