@@ -1,4 +1,4 @@
-//! Writes the blocks of a backup into a volume. See `docs/internals/restore.md`.
+//! Writes the blocks of a backup into a volume. See `docs/internals/snapshots.md#a-restore`.
 //!
 //! A *label* identifies a backup. Each restore ends with the snapshot `restore-LABEL`, so the next
 //! one can find out in which blocks the volume differs from that backup.

@@ -1,5 +1,5 @@
 //! Directory quotas: limits on the bytes and inodes of a tree. The design is in
-//! `docs/decisions/0047-directory-quotas.md`.
+//! `docs/internals/write-path.md#quotas`.
 //!
 //! | Module | Role |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! What a copy of a volume's blocks needs to become a file system in another cluster. See
-//! `docs/internals/restore.md`.
+//! `docs/internals/snapshots.md#a-restore`.
 //!
 //! While the blocks are written, the superblock has the feature bit [`Features::RESTORING`]. No
 //! release supports that bit, so none mounts, checks or formats the volume.

@@ -1,4 +1,4 @@
-//! The objects of a repository, as `docs/internals/backup-format.md` describes them. No I/O.
+//! The objects of a repository, as `docs/internals/formats.md#backup-repository` describes them. No I/O.
 
 pub(crate) mod ancestry;
 pub(crate) mod block;

@@ -1,7 +1,7 @@
 //! Threads that look up names in the daemon's own mount.
 //!
 //! A lookup is the only way to make the kernel check one cached name without the lock of its
-//! directory (`docs/decisions/0035-name-cache.md`). The file system recognizes such a thread's
+//! directory (`docs/internals/kernel-caches.md#names`). The file system recognizes such a thread's
 //! requests, and decides what the lookup does.
 
 use std::{

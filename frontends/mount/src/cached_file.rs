@@ -1,4 +1,4 @@
-//! What the kernel may have cached of one regular file (`docs/decisions/0017-file-size-notifications.md`).
+//! What the kernel may have cached of one regular file (`docs/internals/kernel-caches.md#file-sizes`).
 //!
 //! The kernel pads a short READ with zeros, and a `read` copies from cached pages up to the cached
 //! size. So that size must never exceed the offset from which a cached page differs from the file:

@@ -1,5 +1,5 @@
 //! Long lifetimes: the kernel may cache the names of files, and the attributes of closed ones, beyond
-//! the lease (`docs/decisions/0035-name-cache.md`).
+//! the lease (`docs/internals/kernel-caches.md#names`).
 //!
 //! Every path to such a file checks the permissions of its directory, whose attributes end with the
 //! lease. An open file is used without a path, so an open ends its long lifetime.

@@ -1,4 +1,4 @@
-//! Keeps the daemon's memory within the cache size (`docs/decisions/0065-memory-budget.md`).
+//! Keeps the daemon's memory within the cache size (`docs/internals/cache.md#memory`).
 //!
 //! A periodic task counts this crate's tables against the file system's cache, limits the inodes
 //! that the kernel references, and returns free memory to the operating system.

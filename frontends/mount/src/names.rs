@@ -3,7 +3,7 @@
 //! A revocation does not remove names from the kernel. It marks the directory *unverified* and
 //! invalidates the directory's attributes. The kernel must fetch those attributes before it
 //! resolves any name in the directory, and that request compares the recorded names with the
-//! directory and removes the ones that changed (`docs/decisions/0035-name-cache.md`).
+//! directory and removes the ones that changed (`docs/internals/kernel-caches.md#names`).
 //!
 //! Invariant: every name that the kernel may still trust has a record with its target and a
 //! deadline. A name that cannot be recorded gets a lifetime of zero. Time is an argument.

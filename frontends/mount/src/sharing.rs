@@ -1,5 +1,5 @@
 //! Decides whether a file is changing behind the kernel's page cache: through another mount, or by
-//! appends, which bypass that cache (`docs/decisions/0031-direct-io-for-appends.md`).
+//! appends, which bypass that cache (`docs/internals/kernel-caches.md#direct-io`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Sends size hints to the kernel, ordered with truncations (`docs/decisions/0017-file-size-notifications.md`).
+//! Sends size hints to the kernel, ordered with truncations (`docs/internals/kernel-caches.md#file-sizes`).
 //! The kernel accepts any size larger than its own, so a size read before a truncation must not
 //! arrive after the truncation's reply.
 

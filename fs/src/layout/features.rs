@@ -1,5 +1,5 @@
 //! Feature bits: which format extensions a volume uses, and the locks that keep an extension from
-//! being enabled while a program that does not know it is connected. See `docs/internals/on-disk-format.md`.
+//! being enabled while a program that does not know it is connected. See `docs/internals/formats.md#volume`.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
 //! Directory quotas on the disk: the index, one record per quota, and one ledger per journal slot.
-//! See `docs/decisions/0047-directory-quotas.md`.
+//! See `docs/internals/write-path.md#quotas`.
 //!
 //! All of them are pages of one reserved metadata extent, so a program that does not know quotas
 //! can still replay a journal that changes them.

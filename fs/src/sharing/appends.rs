@@ -1,4 +1,4 @@
-//! Record append, as `docs/internals/record-append.md` describes it.
+//! Record append, as `docs/internals/sharing.md#record-append` describes it.
 
 mod forward;
 mod serve;

@@ -1,4 +1,4 @@
-//! Loans between mounts, as `docs/internals/loans.md` describes them.
+//! Loans between mounts, as `docs/internals/sharing.md#loans` describes them.
 
 mod borrow;
 mod lend;

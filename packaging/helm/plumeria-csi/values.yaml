@@ -25,7 +25,7 @@ storageClass:
   # Delete removes a claim's files with the claim. Retain keeps them. To change this, the parameters
   # or the name after the installation, delete the storage class first; its claims stay.
   reclaimPolicy: Delete
-  # volume, directory, inodes, mode, uid and gid; see docs/reference/csi.md. Quote numbers.
+  # volume, directory, inodes, mode, uid and gid; see docs/guide/kubernetes.md. Quote numbers.
   parameters: {}
   mountOptions: []
 

@@ -1,4 +1,4 @@
-//! flock, POSIX and OFD locks as on Linux (`docs/decisions/0018-advisory-locks.md`).
+//! flock, POSIX and OFD locks as on Linux (`docs/internals/sharing.md#advisory-locks`).
 
 use std::{future::pending, sync::Arc, time::Duration};
 

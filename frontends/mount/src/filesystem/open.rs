@@ -1,5 +1,5 @@
 //! Opens files, and chooses between the page cache and direct I/O for each
-//! (`docs/decisions/0031-direct-io-for-appends.md`).
+//! (`docs/internals/kernel-caches.md#direct-io`).
 //!
 //! The kernel opens a file with two requests: a lookup, then an open or a create. Another mount may
 //! remove or create the file in between. On `ESTALE` the kernel starts over, but only once, so the

@@ -1,4 +1,4 @@
-//! Prepares the kernel for each reply that carries a file's size (`docs/decisions/0017-file-size-notifications.md`).
+//! Prepares the kernel for each reply that carries a file's size (`docs/internals/kernel-caches.md#file-sizes`).
 //!
 //! The reply waits until the kernel has dropped the invalid ranges below that size. If the file's
 //! pages are in use, a larger size is also sent ahead as a hint. The kernel may discard the reply,

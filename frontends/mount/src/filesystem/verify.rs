@@ -1,5 +1,5 @@
 //! Removes changed names from the kernel before it resolves a path through a directory whose lock was
-//! revoked (`docs/decisions/0035-name-cache.md`).
+//! revoked (`docs/internals/kernel-caches.md#names`).
 
 use std::{future::pending, sync::Arc, time::Duration};
 

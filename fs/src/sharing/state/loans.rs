@@ -1,5 +1,5 @@
 //! Loans: short read leases on inodes whose exclusive lock stays with another mount.
-//! `docs/internals/loans.md` has the protocol, and `sharing::loans` performs its I/O.
+//! `docs/internals/sharing.md#loans` has the protocol, and `sharing::loans` performs its I/O.
 
 pub(crate) mod borrowed;
 pub(crate) mod hints;

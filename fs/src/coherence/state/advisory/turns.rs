@@ -1,4 +1,4 @@
-//! Turns at a contended advisory lock (`docs/decisions/0032-advisory-lock-time-slices.md`). An owner that
+//! Turns at a contended advisory lock (`docs/internals/sharing.md#time-slices`). An owner that
 //! locks a whole file again right after unlocking it may continue to do so locally for a short
 //! time. To the lock service it holds the lock throughout. The caller ends the turn.
 //!
