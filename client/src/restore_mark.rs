@@ -12,6 +12,10 @@ use crate::{
     volume_ref::VolumeRef,
 };
 
+/// The parts around the label in the name of a restore's snapshot.
+pub(crate) const PREFIX: &str = "restore-";
+pub(crate) const PENDING_SUFFIX: &str = ".pending";
+
 /// What a volume or a snapshot has recorded about its last restore.
 #[derive(Clone, Debug)]
 pub struct Record {
@@ -56,6 +60,22 @@ pub(crate) async fn is_set(volume: &VolumeRef, disk: &dyn VirtualDisk) -> Result
 /// Fails while the mark [is set](is_set).
 pub(crate) async fn require_unset(volume: &VolumeRef, disk: &dyn VirtualDisk) -> Result<(), Error> {
     if is_set(volume, disk).await? { Err(refusal()) } else { Ok(()) }
+}
+
+/// The label in a name of the form that restores give their snapshots.
+pub(crate) fn label_in(name: &str) -> Option<&str> {
+    name.strip_suffix(PENDING_SUFFIX).unwrap_or(name).strip_prefix(PREFIX)
+}
+
+/// Fails if a snapshot of `disk` with this name would pass for the backup that was restored there.
+pub(crate) async fn require_unreserved(disk: &dyn VirtualDisk, name: &str) -> Result<(), Error> {
+    let Some(label) = label_in(name) else { return Ok(()) };
+    if read_record(disk).await?.is_none_or(|record| record.label != label) {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "the name {name} is reserved for the backup that was restored into this volume; choose another"
+    )))
 }
 
 /// The error for a use of a volume that has the mark.

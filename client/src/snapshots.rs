@@ -200,6 +200,7 @@ impl SnapshotSession {
             let remedy = "choose another name, or delete it first";
             return Err(Error::Refused(format!("snapshot {name} exists; {remedy}")));
         }
+        restore_mark::require_unreserved(&*self.disk, name).await?;
         // A raw disk has one writer, so the wait for the lease of a dead one stops nobody.
         let lease = self.connector.volume.size.map_or(Duration::ZERO, |_| self.clerk.lease());
         let (world, deadline) = (self.connector.world.clone(), self.pause_deadline() + lease);

@@ -1,5 +1,6 @@
 //! The `backup` commands on a directory. `scripts/backups` covers S3 and random trees.
 
+mod damage;
 mod disasters;
 mod memory;
 

@@ -7,11 +7,8 @@ use blockstore::{client::Client, snapshot::Snapshot};
 use crate::{
     connect::Connector,
     error::Error,
-    restore_mark::{self, Record},
+    restore_mark::{self, PENDING_SUFFIX, PREFIX, Record},
 };
-
-const PREFIX: &str = "restore-";
-const PENDING_SUFFIX: &str = ".pending";
 
 /// The name of the snapshot with which the restore of `label` ends.
 pub(super) fn finished_name(label: &str) -> String {
@@ -56,8 +53,7 @@ impl Earlier {
     ) -> Result<Self, Error> {
         let (catalog, mut snapshots) = (connector.catalog().await?, Vec::new());
         for snapshot in catalog.snapshots(connector.volume.handle) {
-            let Some(label) = snapshot.name.strip_prefix(PREFIX) else { continue };
-            let label = label.strip_suffix(PENDING_SUFFIX).unwrap_or(label);
+            let Some(label) = restore_mark::label_in(&snapshot.name) else { continue };
             // A user's snapshot may have a similar name, but not the record.
             if snapshot.is_complete
                 && let Some(record) =

@@ -20,6 +20,9 @@ pub(crate) struct Record {
     pub(crate) last: Option<LastBackup>,
     /// The number of damaged backups that the last check has found.
     pub(crate) damaged: u64,
+    /// That check could not mark the damage in the repository.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unmarked: bool,
     /// The chores whose last runs have not succeeded.
     pub(crate) unfinished: BTreeMap<Chore, Unfinished>,
     /// Set while the volume follows the repository.

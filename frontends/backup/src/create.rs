@@ -9,7 +9,7 @@ mod source;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use blockstore::PAGE;
+use blockstore::{BLOCK, PAGE};
 
 pub use self::source::Source;
 use self::{copy::Copier, plan::Plan};
@@ -17,6 +17,7 @@ use crate::{
     error::{Error, Result},
     format::{
         ancestry::Point,
+        first_block::FirstBlock,
         manifest::{Manifest, Origin, SnapshotInfo, Summary},
         names::{BackupId, Kind, ManifestName, random},
     },
@@ -64,6 +65,8 @@ pub struct Created {
     pub sent_bytes: u64,
     /// The earlier backups in which damaged parts were replaced.
     pub repaired: Vec<BackupId>,
+    /// Their repair has failed. The next backup needs their snapshots to try again.
+    pub is_repair_unfinished: bool,
 }
 
 impl Repository {
@@ -210,9 +213,8 @@ impl BackupSession {
         let (repository, rng) = (&self.repository, self.repository.world.rng());
         let markers = held::markers(repository).await.unwrap_or_default();
         let chosen = self.base(|snapshot| source.has_snapshot(snapshot));
-        let with_snapshot = chosen.filter(|(_, exists)| *exists).map(|(backup, _)| backup);
         let base = self.load(chosen.filter(|_| !self.is_full).map(|(backup, _)| backup)).await?;
-        let is_incremental = base.is_some() && with_snapshot.is_some();
+        let is_incremental = base.is_some() && chosen.is_some_and(|(_, exists)| exists);
         let checkpoint = self.load(self.checkpoint.as_ref()).await?;
         let is_resumed = checkpoint.is_some();
         summary.is_full = base.is_none() && checkpoint.as_ref().is_none_or(|it| it.summary.is_full);
@@ -225,9 +227,13 @@ impl BackupSession {
         let (old, reader) = (self.old_checkpoints.clone(), Arc::clone(&source));
         let mut copier = Copier::new(repository, &self.lock, reader, meter, summary, name, old);
         let table = copier.run(plan).await?;
+        let mut summary = copier.summary();
+        if summary.volume.raw_bytes.is_none() {
+            let block = source.read(&summary.snapshot, 0, BLOCK).await;
+            summary.first_block = block.ok().and_then(|block| FirstBlock::new(&block));
+        }
         source.confirm().await?;
 
-        let mut summary = copier.summary();
         summary.size_bytes = table.chunks.iter().map(|it| u64::from(it.pages) * PAGE).sum();
         let name = ManifestName::first(Kind::Backup, BackupId(random(rng)), rng);
         let object = copier.publish(Manifest { name, summary: summary.clone(), table }).await?;
@@ -246,14 +252,15 @@ impl BackupSession {
             read_bytes: copier.read_bytes,
             sent_bytes: copier.sent_bytes(),
             repaired: Vec::new(),
+            is_repair_unfinished: false,
         };
         let suspects_damage = self.is_full || copier.has_met_damage;
         drop(copier);
         if suspects_damage
-            && let Err(error) =
-                repair::run(self, &*source, with_snapshot, &mut created, meter).await
+            && let Err(error) = repair::run(self, &*source, &mut created, meter).await
         {
             tracing::warn!(%error, "the new backup is complete, but earlier ones were not repaired");
+            created.is_repair_unfinished = true;
         }
         Ok(created)
     }

@@ -4,6 +4,7 @@ pub(crate) mod ancestry;
 pub(crate) mod block;
 pub(crate) mod config;
 mod cursor;
+pub(crate) mod first_block;
 pub(crate) mod held;
 pub(crate) mod hex;
 pub(crate) mod index;

@@ -1,9 +1,10 @@
 //! The content of one backup.
 //!
 //! A reader takes no lock, so it needs no right to write. If a prune moves what it is about to read,
-//! it finds the manifest's new revision, which describes the same content.
+//! it finds the manifest's new revision, which describes the same content. It marks damaged packs if
+//! it may, so that the next backup does not build on them.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -13,8 +14,10 @@ use crate::{
     error::{Error, Result},
     format::{
         BLOCKS_PER_CHUNK,
+        block::BLOCK_BYTES,
         index::{Index, Location},
         manifest::Manifest,
+        names::PackId,
     },
     pack_reader,
     repository::{Backup, Repository},
@@ -30,6 +33,8 @@ pub(crate) struct Image {
     /// Held while a new revision is looked for, so that it is read once.
     reloading: tokio::sync::Mutex<()>,
     indexes: Cache<Location, Arc<Index>>,
+    /// Held while a marker is written, so that no read fails before that.
+    marked: tokio::sync::Mutex<BTreeSet<PackId>>,
 }
 
 impl Image {
@@ -39,6 +44,7 @@ impl Image {
             manifest: Mutex::new(Arc::new(repository.load(backup.object).await?)),
             reloading: tokio::sync::Mutex::new(()),
             indexes: Cache::new(INDEX_CACHE_BYTES),
+            marked: tokio::sync::Mutex::default(),
         })
     }
 
@@ -75,6 +81,9 @@ impl Image {
         };
         let load = async {
             let index = pack_reader::read_index(&self.repository, chunk, at).await?;
+            if index.is_none() {
+                self.mark(manifest, at.pack).await?;
+            }
             index.map(Arc::new).ok_or_else(|| self.repository.damage(at.pack))
         };
         let entries = pages.min(BLOCKS_PER_CHUNK);
@@ -85,10 +94,28 @@ impl Image {
         let index = self.index_in(manifest, chunk).await?;
         let entries = blocks.iter().map(|block| (*block, index.0.get(block).cloned())).collect();
         let read = pack_reader::read_blocks(&self.repository, chunk, entries).await?;
-        match read.damaged.first() {
-            None => Ok(read.bytes),
-            Some((_, pack)) => Err(self.repository.damage(pack)),
+        for (_, pack) in &read.damaged {
+            self.mark(manifest, *pack).await?;
         }
+        match (&read.damaged[..], &manifest.summary.first_block) {
+            ([], _) => Ok(read.bytes),
+            ([(0, _)], Some(copy)) if chunk == 0 && blocks[0] == 0 => {
+                Ok([&copy.to_bytes()[..], &read.bytes[BLOCK_BYTES..]].concat().into())
+            }
+            ([.., (_, pack)], _) => Err(self.repository.damage(pack)),
+        }
+    }
+
+    /// Marks `pack` as damaged, unless a prune may have deleted it with the manifest that was `used`.
+    async fn mark(&self, used: &Manifest, pack: PackId) -> Result<()> {
+        let mut marked = self.marked.lock().await;
+        if !marked.contains(&pack)
+            && self.repository.find(used.name).await?.is_some_and(|it| it.name == used.name)
+        {
+            self.repository.mark_damaged([pack].into()).await;
+            marked.insert(pack);
+        }
+        Ok(())
     }
 
     /// Whether `error` is damage, and a prune has replaced the manifest that was `used`.

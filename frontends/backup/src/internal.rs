@@ -19,6 +19,12 @@ pub fn ancestry(summary: &Summary) -> Ancestry {
     summary.ancestry()
 }
 
+/// Whether the manifest has a copy of the volume's first block.
+#[must_use]
+pub const fn has_first_block(summary: &Summary) -> bool {
+    summary.first_block.is_some()
+}
+
 /// The backups that were finished when `session` got its lock.
 #[must_use]
 pub fn earlier_backups(session: &BackupSession) -> &[Backup] {

@@ -65,6 +65,8 @@ pub struct Newest<'a> {
     /// The last backups of other lineages that have gone on after its own began. Two volumes were
     /// then in use at once, and the later time does not show which is the right one.
     pub rivals: Vec<&'a Backup>,
+    /// The newest backup whose data this one has not grown from.
+    pub abandoned: Option<&'a Backup>,
 }
 
 /// Finds the newest of `backups`, which are in the order in which they were made.
@@ -74,6 +76,7 @@ pub fn newest<'a>(backups: &[&'a Backup]) -> Option<Newest<'a>> {
     let mut heads = heads(&all);
     heads.sort_by_key(|head| all[*head].point.moment());
     let newest = heads.pop()?;
+    let abandoned = heads.last().map(|head| backups[*head]);
     heads.retain(|other| match all[newest].first {
         Some(first) => all[*other].point.moment() > first.moment(),
         None => all[*other].first.is_some(),
@@ -82,5 +85,5 @@ pub fn newest<'a>(backups: &[&'a Backup]) -> Option<Newest<'a>> {
     let last = all.len() - 1;
     heads.extend((all[last].is_step_back && all[last].point != all[newest].point).then_some(last));
     let rivals = heads.into_iter().map(|head| backups[head]).collect();
-    Some(Newest { backup: backups[newest], rivals })
+    Some(Newest { backup: backups[newest], rivals, abandoned })
 }

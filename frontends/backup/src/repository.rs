@@ -2,7 +2,12 @@
 
 mod folder;
 
-use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::Path,
+    sync::Arc,
+};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use world::World;
@@ -15,7 +20,10 @@ use crate::{
         hex,
         key::Key,
         manifest::{Manifest, SUMMARY_BYTES, Summary, open_summary},
-        names::{BackupId, CHECKS, CONFIG, DAMAGED, Kind, LOCKS, ManifestName, random},
+        names::{
+            BackupId, CHECKS, CONFIG, DAMAGED, DamageMarker, Kind, LOCKS, ManifestName, PackId,
+            random,
+        },
     },
     key_file,
     store::{Place, Store},
@@ -248,6 +256,19 @@ impl Repository {
             "{object} in {self} is missing or damaged: `plumeria backup verify --data` shows what \
              is affected"
         ))
+    }
+
+    /// Leaves the markers from which later commands know of damage. Returns whether it could.
+    pub(crate) async fn mark_damaged(&self, packs: BTreeSet<PackId>) -> bool {
+        for pack in packs {
+            let marker = DamageMarker(pack).to_string();
+            if let Err(error) = self.store.put(&marker, bytes::Bytes::new()).await {
+                let remedy = "the next backup replaces altered data only with --full";
+                tracing::warn!(%error, "cannot record the damage; {remedy}");
+                return false;
+            }
+        }
+        true
     }
 
     /// The error for an object that is missing just after it was written.

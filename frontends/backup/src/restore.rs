@@ -180,6 +180,12 @@ impl Restorer {
                 saved_bytes = restored.written_bytes;
             }
         }
+        // The index of the first chunk is lost.
+        if restored.lost.ranges.first().is_some_and(|lost| lost.start == 0)
+            && let Some(copy) = &self.image.manifest().summary.first_block
+        {
+            self.target.write(0, copy.to_bytes().into()).await?;
+        }
         Ok(restored)
     }
 

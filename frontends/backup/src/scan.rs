@@ -171,20 +171,37 @@ impl Packs {
         self.has_sound(scanned.location) && scanned.index.as_ref().is_some_and(is_sound)
     }
 
-    /// The chunks of `table` that are not [sound](Self::has_sound_chunk).
+    /// The chunks of `table` that are not [sound](Self::has_sound_chunk). A pack that is missing or
+    /// too short becomes a suspect, because the rest of it may be altered too.
     pub(crate) async fn damaged_chunks(
-        &self,
+        &mut self,
         repository: &Repository,
         table: &Table,
         meter: &Meter,
     ) -> Result<BTreeSet<u64>> {
-        let (window, mut damaged) = (Window::of(table), BTreeSet::new());
-        meter.progress.begin(Step::Scan, window.len());
-        let mut indexes = window.scan(repository);
-        while let Some(scanned) = indexes.try_next().await? {
-            damaged.extend((!self.has_sound_chunk(&scanned)).then_some(scanned.chunk));
-            meter.progress.advance(1);
+        loop {
+            let (mut damaged, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
+            let window = Window::of(table);
+            meter.progress.begin(Step::Scan, window.len());
+            let mut indexes = window.scan(repository);
+            while let Some(scanned) = indexes.try_next().await? {
+                if !self.has_sound_chunk(&scanned) {
+                    damaged.insert(scanned.chunk);
+                    incomplete.extend(self.incomplete_packs(&scanned));
+                }
+                meter.progress.advance(1);
+            }
+            incomplete.retain(|pack| self.suspects.insert(*pack));
+            if incomplete.is_empty() {
+                return Ok(damaged);
+            }
+            repository.mark_damaged(incomplete).await;
         }
-        Ok(damaged)
+    }
+
+    fn incomplete_packs(&self, scanned: &Scanned) -> Vec<PackId> {
+        let Some(index) = &scanned.index else { return vec![scanned.location.pack] };
+        let frames = index.frames().map(|frame| frame.location);
+        frames.filter(|frame| self.holding(*frame).is_none()).map(|frame| frame.pack).collect()
     }
 }

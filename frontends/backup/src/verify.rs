@@ -5,8 +5,6 @@ mod rotation;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bytes::Bytes;
-
 use self::rotation::Rotation;
 pub(crate) use self::{
     checker::{Checker, Depth},
@@ -38,6 +36,8 @@ pub struct Verified {
     pub read_bytes: u64,
     /// There are packs, but no backup is finished or begun: the manifests may be lost.
     pub lacks_manifests: bool,
+    /// The damage could not be marked, so only a check of all data is sure to find it again.
+    pub has_unmarked_damage: bool,
 }
 
 /// The result for one backup.
@@ -105,7 +105,7 @@ impl Repository {
         meter: &Meter,
     ) -> Result<Verified> {
         for _ in 0..MAX_ATTEMPTS {
-            let attempt = match self.verify_once(only, share, meter).await {
+            let mut attempt = match self.verify_once(only, share, meter).await {
                 Err(Error::Removed(_)) if only.is_none() => continue,
                 attempt => attempt?,
             };
@@ -113,7 +113,7 @@ impl Repository {
             let objects = current(&self.manifest_objects(Kind::Backup).await?);
             let is_current = |it: &Checked| objects.contains(&it.backup.object);
             if attempt.verified.is_intact() || attempt.verified.backups.iter().all(is_current) {
-                self.update_markers(&attempt, only.is_none()).await;
+                self.update_markers(&mut attempt, only.is_none()).await;
                 return Ok(attempt.verified);
             }
         }
@@ -144,19 +144,22 @@ impl Repository {
         let backups = checker.check(backups).await?;
         let (damaged, read_bytes) = (checker.damaged_packs, checker.read_bytes);
         let damaged_objects = damaged.iter().map(PackId::to_string).collect();
-        let verified =
-            Verified { backups, unreadable, damaged_objects, read_bytes, lacks_manifests };
+        let verified = Verified {
+            backups,
+            unreadable,
+            damaged_objects,
+            read_bytes,
+            lacks_manifests,
+            has_unmarked_damage: false,
+        };
         Ok(Attempt { verified, damaged, suspects: packs.suspects })
     }
 
     /// Only a check of all backups shows that a marked pack is no longer a problem.
-    async fn update_markers(&self, attempt: &Attempt, is_of_all: bool) {
-        for pack in attempt.damaged.difference(&attempt.suspects) {
-            if let Err(error) = self.store.put(&DamageMarker(*pack).to_string(), Bytes::new()).await
-            {
-                let remedy = "the next backup replaces altered data only with --full";
-                return tracing::warn!(%error, "cannot record the damage; {remedy}");
-            }
+    async fn update_markers(&self, attempt: &mut Attempt, is_of_all: bool) {
+        if !self.mark_damaged(&attempt.damaged - &attempt.suspects).await {
+            attempt.verified.has_unmarked_damage = true;
+            return;
         }
         if is_of_all && attempt.verified.unreadable.is_empty() {
             self.delete_markers(attempt.suspects.difference(&attempt.damaged).copied().collect())

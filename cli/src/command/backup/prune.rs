@@ -7,7 +7,7 @@ use client::failure::{Failure, Outcome};
 use runtime::signals::Shutdown;
 use serde_json::json;
 use server::{
-    backups::internal::Chore,
+    backups::internal::{Chore, Found},
     backups::{failure, until_signal},
 };
 use world::World;
@@ -21,8 +21,9 @@ use crate::{
 pub(super) async fn run(world: &World, args: &Prune, timeout: Duration, output: Output) -> Outcome {
     let (cluster, volume) = (args.report.as_deref(), args.volume.as_deref());
     let report = Report { world, cluster, volume, place: &args.repository, timeout };
-    let work = async |repository: &Repository| prune(world, repository, args, output).await;
-    let pruned = report.run(Chore::Prune, work, |it| it.damaged.len() as u64).await?;
+    let work = async |repository: &Repository, _| prune(world, repository, args, output).await;
+    let found = |it: &Pruned| Found { damaged: it.damaged.len() as u64, is_unmarked: false };
+    let pruned = report.run(Chore::Prune, work, found).await?;
     print_pruned(&pruned, args.dry_run, output);
     if pruned.damaged.is_empty() {
         return Ok(());

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use backup::Repository;
 use client::{config::Client, failure::Outcome};
 use server::{
-    backups::internal::{Chore, Recorder},
+    backups::internal::{Chore, Found, Known, Recorder},
     session::snapshots::Target,
 };
 use world::World;
@@ -22,41 +22,45 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// Opens the repository and runs `work`, also if the cluster is down. `damaged` counts the damaged
-    /// backups in its result.
+    /// Opens the repository and runs `work`, also if the cluster is down. `found` sums its result up.
     pub(super) async fn run<T>(
         &self,
         chore: Chore,
-        work: impl AsyncFnOnce(&Repository) -> Outcome<T>,
-        damaged: impl FnOnce(&T) -> u64,
+        work: impl AsyncFnOnce(&Repository, Known) -> Outcome<T>,
+        found: impl FnOnce(&T) -> Found,
     ) -> Outcome<T> {
         let opened = open(self.world, self.place, self.timeout).await;
-        let Some(cluster) = self.cluster else { return work(&opened?).await };
+        let Some(cluster) = self.cluster else { return work(&opened?, Known::default()).await };
         let client = Client::find(cluster)?.on_volume(self.volume);
         let id = opened.as_ref().ok().map(|repository| repository.id().to_owned());
         let record = async |step: Step| {
             let target = Target::open(self.world, client.clone(), self.timeout).await?;
             let recorder = Recorder::new(&target, &place(self.place, self.timeout));
-            let known = if id.is_none() { recorder.known_id().await? } else { id.clone() };
-            match (known, step) {
-                (None, _) => Ok(()),
-                (Some(id), Step::Start) => recorder.record_chore_start(&id, chore).await,
-                (Some(id), Step::End { damaged }) => {
-                    recorder.record_chore_end(&id, chore, damaged).await
+            let id = if id.is_none() { recorder.known_id().await? } else { id.clone() };
+            match (id, step) {
+                (None, _) => {}
+                (Some(id), Step::Start) => return recorder.record_chore_start(&id, chore).await,
+                (Some(id), Step::End(found)) => {
+                    recorder.record_chore_end(&id, chore, found).await?;
                 }
-                (Some(id), Step::Failure) => recorder.record_chore_failure(&id, chore).await,
+                (Some(id), Step::Failure) => recorder.record_chore_failure(&id, chore).await?,
             }
+            Ok(Known::default())
         };
-        // The second attempt reports why the cluster cannot be reached.
-        let _ = record(Step::Start).await;
-        let result = async { work(&opened?).await }.await;
-        let step = result.as_ref().map_or(Step::Failure, |it| Step::End { damaged: damaged(it) });
-        match record(step).await {
-            Err(failure) if matches!(step, Step::End { damaged: 0 }) => {
+        let started = record(Step::Start).await;
+        let known = started.as_ref().cloned().unwrap_or_default();
+        let result = async { work(&opened?, known).await }.await;
+        let step = result.as_ref().map_or(Step::Failure, |it| Step::End(found(it)));
+        let is_clean = matches!(step, Step::End(Found { damaged: 0, .. }));
+        // A check that did not know what to look for must not clear an alarm.
+        let is_blind = is_clean && chore == Chore::Verify && started.is_err();
+        let recorded = if is_blind { started } else { record(step).await };
+        match recorded {
+            Err(failure) if is_clean => {
                 return Err(failure.context("the command has succeeded, but cannot record that"));
             }
             Err(failure) => tracing::warn!("cannot record the result in the cluster: {failure:#}"),
-            Ok(()) => {}
+            Ok(_) => {}
         }
         result
     }
@@ -65,6 +69,6 @@ impl Report<'_> {
 #[derive(Clone, Copy)]
 enum Step {
     Start,
-    End { damaged: u64 },
+    End(Found),
     Failure,
 }

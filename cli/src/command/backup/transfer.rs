@@ -187,7 +187,7 @@ async fn restore_and_record(
     let mut standby = existing.as_ref().map(|target| Recorder::new(target, &place));
     if let Some(recorder) = &standby {
         match recorder.is_standby(id).await? {
-            true => recorder.record_chore_start(id, Chore::Restore).await?,
+            true => drop(recorder.record_chore_start(id, Chore::Restore).await?),
             false => standby = None,
         }
     }

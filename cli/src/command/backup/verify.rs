@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use backup::{Backup, Checked, Repository, Verified};
-use client::failure::Outcome;
+use client::{failure::Outcome, format_time};
 use serde_json::{Value, json};
 use server::{
-    backups::internal::Chore,
+    backups::internal::{Chore, Found, Known},
     backups::{check, failure},
 };
 use world::World;
@@ -30,13 +30,16 @@ pub(super) async fn run(
 ) -> Outcome {
     let (cluster, volume) = (request.report.as_deref(), request.volume.as_deref());
     let report = Report { world, cluster, volume, place: &request.repository, timeout };
-    let work = async |repository: &Repository| verify(world, repository, request, output).await;
-    match report.run(Chore::Verify, work, |damaged| *damaged).await? {
-        0 => Ok(()),
-        damaged => {
+    let work = async |repository: &Repository, known| {
+        verify(world, repository, request, known, output).await
+    };
+    match report.run(Chore::Verify, work, |found| *found).await? {
+        Found { damaged: 0, .. } => Ok(()),
+        Found { damaged, is_unmarked } => {
+            let flag = if is_unmarked { " --full" } else { "" };
             let message = format!(
                 "found damage in {}. Put good copies of the objects back, or run `plumeria backup \
-                 create`, which sends again what the volume still has. `plumeria backup prune \
+                 create{flag}`, which sends again what the volume still has. `plumeria backup prune \
                  --remove ID` gives up a backup that stays damaged",
                 count(damaged, "backup")
             );
@@ -45,19 +48,21 @@ pub(super) async fn run(
     }
 }
 
-/// Prints the result, and returns the number of damaged backups.
+/// Checks the repository, and prints the result.
 async fn verify(
     world: &World,
     repository: &Repository,
     request: &Verify,
+    known: Known,
     output: Output,
-) -> Outcome<u64> {
+) -> Outcome<Found> {
     let mut only = None;
     if let Some(prefix) = &request.backup {
         only = Some(repository.list().await.and_then(|it| it.find_id(prefix)).map_err(failure)?);
     }
     let meter = meter(world, &request.rate, output);
     let verified = match request.data_every {
+        _ if known.has_unmarked_damage => repository.verify(only, true, &meter).await,
         Some(period) => repository.verify_in_turns(period, &meter).await,
         None => repository.verify(only, request.data, &meter).await,
     };
@@ -65,6 +70,14 @@ async fn verify(
     drop(meter);
     let (mut entries, mut damaged_backups) = (Vec::new(), verified.unreadable.len() as u64);
     damaged_backups += u64::from(verified.lacks_manifests);
+    if let Some((volume, time)) = known.last_backup.filter(|_| damaged_backups == 0) {
+        let mut summaries = verified.backups.iter().map(|it| &it.backup.summary);
+        if !summaries.any(|it| it.volume.name == volume && it.snapshot.created >= time) {
+            let time = format_time(time);
+            tracing::warn!("the repository lacks the last backup of volume {volume}, from {time}");
+            damaged_backups += 1;
+        }
+    }
     for (position, Checked { backup, damage, .. }) in verified.backups.iter().enumerate() {
         let (volume, later) = (&backup.summary.volume, &verified.backups[position + 1..]);
         let is_newest = later.iter().all(|it| it.backup.summary.volume.identity != volume.identity);
@@ -85,7 +98,7 @@ async fn verify(
         }
     }
     print_summary(&verified, &entries, damaged_backups == 0, request, output);
-    Ok(damaged_backups)
+    Ok(Found { damaged: damaged_backups, is_unmarked: verified.has_unmarked_damage })
 }
 
 /// Prints and returns the damage of the file system in `backup`.

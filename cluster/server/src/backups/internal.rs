@@ -3,7 +3,7 @@
 
 pub use super::{
     create::run::{Run, Site},
-    record::Recorder,
+    record::{Found, Known, Recorder},
     restore::run::run as restore,
 };
 pub use crate::backup_record::{Chore, LastBackup};

@@ -23,6 +23,24 @@ pub struct Recorder<'a> {
     name: String,
 }
 
+/// What a cluster knows about a repository before a chore.
+#[derive(Clone, Debug, Default)]
+pub struct Known {
+    /// The volume's name, and the time of the snapshot of its last good backup.
+    pub last_backup: Option<(String, i64)>,
+    /// See [`Found::is_unmarked`].
+    pub has_unmarked_damage: bool,
+}
+
+/// What a chore has found.
+#[derive(Clone, Copy, Debug)]
+pub struct Found {
+    /// The number of damaged backups.
+    pub damaged: u64,
+    /// The repository has no marker of the damage, so only a check of all data finds it again.
+    pub is_unmarked: bool,
+}
+
 /// A limit stays until it is changed, and zero ends it.
 fn limit(new: Option<Duration>, old: Option<u64>) -> Option<u64> {
     new.map(|age| age.as_secs()).or(old).filter(|seconds| *seconds > 0)
@@ -120,9 +138,16 @@ impl<'a> Recorder<'a> {
     }
 
     /// Records that `chore` begins on the repository `id`.
-    pub async fn record_chore_start(&self, id: &str, chore: Chore) -> Outcome {
-        let begun = Unfinished { since: self.now(), has_failed: false };
-        self.update(id, |record| _ = record.unfinished.entry(chore).or_insert(begun)).await
+    pub async fn record_chore_start(&self, id: &str, chore: Chore) -> Outcome<Known> {
+        let (volume, mut known) = (&self.target.connector.volume().name, Known::default());
+        let start = |record: &mut Record| {
+            let begun = Unfinished { since: self.now(), has_failed: false };
+            record.unfinished.entry(chore).or_insert(begun);
+            known.last_backup = record.good.map(|time| (volume.clone(), time));
+            known.has_unmarked_damage = record.is_unmarked;
+        };
+        self.update(id, start).await?;
+        Ok(known)
     }
 
     /// Records that `chore` has failed.
@@ -131,13 +156,12 @@ impl<'a> Recorder<'a> {
         self.update(id, |it| it.unfinished.entry(chore).or_insert(failed).has_failed = true).await
     }
 
-    /// Records that `chore` has ended, and has found this number of damaged backups. Only a check
-    /// shows that earlier damage is gone.
-    pub async fn record_chore_end(&self, id: &str, chore: Chore, damaged: u64) -> Outcome {
+    /// Records that `chore` has ended. Only a check shows that earlier damage is gone.
+    pub async fn record_chore_end(&self, id: &str, chore: Chore, found: Found) -> Outcome {
         let end = |record: &mut Record| {
             record.unfinished.remove(&chore);
             if chore == Chore::Verify || record.damaged == 0 {
-                record.damaged = damaged;
+                (record.damaged, record.is_unmarked) = (found.damaged, found.is_unmarked);
             }
         };
         self.update(id, end).await

@@ -145,7 +145,7 @@ impl<'a> Copier<'a> {
         self.update(resume, None, false).await?;
         let mut table = self.complete(rest, None).await?;
         for resends in 0..=MAX_RESENDS {
-            let packs = Packs::list(self.repository, drop).await?;
+            let mut packs = Packs::list(self.repository, drop).await?;
             let damaged = packs.damaged_chunks(self.repository, &table, self.meter).await?;
             self.has_met_damage |= !damaged.is_empty() || !packs.suspects.is_empty();
             if damaged.is_empty() || InternalBug::PacksUnchecked.is_enabled() {

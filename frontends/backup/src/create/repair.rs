@@ -1,7 +1,7 @@
 //! Replaces the damaged parts of earlier backups, after a new one is complete.
 //!
-//! The previous backup is repaired from its snapshot, if that still exists. The others take each
-//! damaged block from one of those two that has its fingerprint. A repaired backup gets a new
+//! A backup is repaired from its snapshot, if that still exists. The others take each damaged
+//! block from such a backup or the new one, if that has its fingerprint. A repaired backup gets a new
 //! revision. The old one stays until a prune, because a backup may lack the right to delete it.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use super::{
     source::{Source, read_blocks},
 };
 use crate::{
-    error::Result,
+    error::{Error, Result},
     format::{
         block::Encoder,
         index::{Index, Location},
@@ -39,11 +39,10 @@ struct Repair<'a> {
     replaced: BTreeMap<Location, Location>,
 }
 
-/// Adds what it has done to `created`. `previous` is a backup whose snapshot `source` has.
+/// Adds what it has done to `created`.
 pub(super) async fn run(
     session: &BackupSession,
     source: &dyn Source,
-    previous: Option<&Backup>,
     created: &mut Created,
     meter: &Meter,
 ) -> Result<()> {
@@ -57,10 +56,18 @@ pub(super) async fn run(
         donors: vec![repository.load(created.backup.object).await?.table],
         replaced: BTreeMap::new(),
     };
-    if let Some(previous) = backups.iter().find(|it| previous.is_some_and(|own| own.id == it.id))
-        && let Err(error) = repair.read_snapshot(source, previous.object).await
-    {
-        tracing::warn!(%error, "cannot repair backup {} from its snapshot", previous.id);
+    let has_snapshot = |Backup { summary, .. }: &&Backup| {
+        summary.volume.identity == session.volume.identity && source.has_snapshot(&summary.snapshot)
+    };
+    let with_snapshots: Vec<&Backup> = backups.iter().rev().filter(has_snapshot).collect();
+    for backup in with_snapshots {
+        match repair.read_snapshot(source, backup.object).await {
+            Err(error @ Error::Storage(_)) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "cannot repair backup {} from its snapshot", backup.id);
+            }
+            Ok(()) => {}
+        }
     }
     let manifests: Vec<ManifestObject> = backups.iter().map(|backup| backup.object).collect();
     repair.share_blocks(&manifests).await?;
@@ -89,7 +96,8 @@ impl Repair<'_> {
         let update = Update::of_chunks(source, &summary.snapshot, table, &damaged).await?;
         let Update { mut table, jobs, .. } = update;
         for job in jobs {
-            let Some(old) = table.index_of(job.chunk) else { continue };
+            let old = table.index_of(job.chunk).filter(|old| !self.replaced.contains_key(old));
+            let Some(old) = old else { continue };
             let blocks: Vec<u16> = job.read.iter().collect();
             let index = self.rebuild(source, &summary.snapshot, (job.chunk, old), &blocks).await?;
             self.replaced.insert(old, self.writer.append_index(job.chunk, &index).await?);

@@ -10,6 +10,7 @@ use super::{
     ancestry::{Ancestry, Point},
     compress,
     cursor::Cursor,
+    first_block::FirstBlock,
     index::{Index, Location},
     key::{Content, Key, TAG_BYTES},
     names::ManifestName,
@@ -85,6 +86,8 @@ pub struct Summary {
     /// The IDs of some backups that were finished when this one began.
     #[serde(default)]
     pub(crate) earlier: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_block: Option<FirstBlock>,
 }
 
 impl Summary {
@@ -100,6 +103,7 @@ impl Summary {
             ancestry: None,
             repository: None,
             earlier: Vec::new(),
+            first_block: None,
         }
     }
 

@@ -5,7 +5,7 @@ mod retry;
 #[cfg(test)]
 mod tests;
 
-use std::{ops::Range, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,11 +19,15 @@ use object_store::{
     list::{PaginatedListOptions, PaginatedListStore as _},
     path::Path,
 };
+use parking_lot::Mutex;
 use world::World;
 
-use self::retry::Retries;
+use self::{http::Transient, retry::Retries};
 use super::{Backend, Object, Place};
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    format::names::CONFIG,
+};
 
 /// The setting with which Amazon's own clients leave out the checksum of an upload.
 const NO_CHECKSUM: (&str, &str) = ("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required");
@@ -33,6 +37,8 @@ pub(super) struct S3 {
     client: Arc<AmazonS3>,
     prefix: Path,
     retries: Retries,
+    /// The objects that the server cannot read. Their requests are not repeated for that error.
+    unreadable: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl S3 {
@@ -53,7 +59,7 @@ impl S3 {
             configure(place)?.with_http_connector(connector).with_bucket_name(bucket).build();
         let client = client
             .map_err(|error| Error::Invalid(format!("cannot use S3: {}", describe(&error))))?;
-        Ok(Self { client: Arc::new(client), prefix, retries })
+        Ok(Self { client: Arc::new(client), prefix, retries, unreadable: Arc::default() })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -146,13 +152,28 @@ impl Backend for S3 {
         let path = &self.path(name);
         let get = self.retries.run(|extensions| {
             let options = GetOptions { extensions, ..GetOptions::new().with_range(range.clone()) };
-            async move { self.client.get_opts(path, options).await?.bytes().await }
+            async move {
+                match self.client.get_opts(path, options).await {
+                    Err(error) if is_internal(&error) && self.unreadable.lock().contains(name) => {
+                        Ok(Bytes::new())
+                    }
+                    reply => reply?.bytes().await,
+                }
+            }
         });
         let error = match get.await {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             Err(error) => error,
         };
+        // A server that reads another object, and then still fails for this one, has lost it.
+        if is_internal(&error)
+            && name != CONFIG
+            && self.client.get(&self.path(CONFIG)).await.is_ok()
+        {
+            self.unreadable.lock().insert(name.to_owned());
+            return Backend::get(self, name, range).await;
+        }
         // A server refuses a range that starts after the end of a truncated object.
         if let Some(range) = range
             && retry::transient(&error).is_none()
@@ -180,6 +201,11 @@ impl Backend for S3 {
         });
         pages.try_flatten().boxed()
     }
+}
+
+fn is_internal(error: &object_store::Error) -> bool {
+    let internal = reqwest::StatusCode::INTERNAL_SERVER_ERROR;
+    matches!(retry::transient(error), Some(Transient::Answer { status, .. }) if *status == internal)
 }
 
 const LIST_REMEDY: &str = "it must support ListObjectsV2";

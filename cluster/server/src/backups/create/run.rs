@@ -72,6 +72,12 @@ impl<S: Site> Run<'_, S> {
         let find = |info: &_| source::find(snapshots, history, info);
         let needed = session.needed_snapshots(|info| find(info).is_some());
         let mut used: Vec<Snapshot> = needed.iter().filter_map(find).cloned().collect();
+        // A failed or killed repair has left these, and the next one needs them.
+        for left in backups.iter().filter_map(|it| find(&it.summary.snapshot)) {
+            if self.is_own(left) && used.iter().all(|it| it.id != left.id) {
+                used.push(left.clone());
+            }
+        }
 
         let snapshot = self.snapshot(&catalog, &used).await?;
         let earlier: Vec<Snapshot> = used.iter().filter(|it| self.is_own(it)).cloned().collect();
@@ -87,7 +93,8 @@ impl<S: Site> Run<'_, S> {
         let created = until(stop, copy).await?;
 
         // The user may delete a snapshot of their own, so the earlier one stays in that case.
-        for snapshot in earlier.iter().filter(|_| self.options.snapshot.is_none()) {
+        let is_replaced = self.options.snapshot.is_none() && !created.is_repair_unfinished;
+        for snapshot in earlier.iter().filter(|_| is_replaced) {
             if let Err(failure) = self.site.remove_snapshot(snapshot).await {
                 let (snapshot, error) = (&snapshot.name, format!("{failure:#}"));
                 tracing::warn!(snapshot, error, "cannot delete a snapshot; the next backup does");

@@ -42,7 +42,16 @@ pub(super) fn check(
         return Ok(());
     }
     let name = &backup.summary.volume.name;
-    let rivals = newest_like(backup, listing).map(|newest| newest.rivals).unwrap_or_default();
+    let Some(Newest { rivals, abandoned, .. }) = newest_like(backup, listing) else {
+        return Ok(());
+    };
+    if let Some(other) = abandoned.filter(|_| held.is_none() && rivals.is_empty()) {
+        let (time, other) = (format_time(other.summary.snapshot.created), other.id);
+        tracing::warn!(
+            "the newest backup of volume {name} does not continue backup {other} ({time}); to restore \
+             that one, add --backup {other}"
+        );
+    }
     // A standby goes on following its own lineage.
     let followed = held.filter(|_| !overwrite).map(|it| it.ancestry.point);
     let is_choice = |rival: &&Backup| {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use backup::{Error, Listing, Meter, Repository, Target};
-use blockstore::Offset;
+use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 use client::{
     Connector, VolumeRef,
@@ -67,6 +67,9 @@ pub async fn run(
     let (Request { backup, volume, overwrite, .. }, (repository, listing)) = (request, source);
     let mut stop = stop;
     let (earlier, base) = until(&mut stop, prepare(connector, source, request, meter)).await?;
+    if base.as_ref().is_none_or(|it| it.backup.id != backup.id) {
+        until(&mut stop, require_superblock(repository, request)).await?;
+    }
     let label = match base.as_ref().filter(|it| it.backup.id == backup.id) {
         Some(same) => same.restored.record.label.clone(),
         None => backup.id.to_string(),
@@ -161,6 +164,29 @@ async fn prepare(
     let snapshot = &base.restored.snapshot.name;
     tracing::warn!("snapshot {snapshot} or its backup is damaged; comparing all of the volume");
     Ok((earlier, None))
+}
+
+/// Fails if the restore could not finish for lack of a superblock.
+async fn require_superblock(repository: &Repository, request: &Request<'_>) -> Outcome {
+    let Request { backup, accepts_loss, .. } = *request;
+    let has_copy = backup::internal::has_first_block(&backup.summary);
+    if backup.summary.volume.raw_bytes.is_some() || (has_copy && accepts_loss) {
+        return Ok(());
+    }
+    let disk = repository.open_disk(backup).await.map_err(failure)?;
+    let Err(blockstore::Error::Damaged { .. }) = disk.read(Offset(0), PAGE).await else {
+        return Ok(());
+    };
+    let remedy = match has_copy {
+        true => "--accept-data-loss restores all that is intact",
+        false => "No file can be restored from it until it is repaired",
+    };
+    let message = format!(
+        "the start of backup {} is damaged, so the volume was left as it is: see `plumeria backup \
+         verify`. {remedy}",
+        backup.id
+    );
+    Err(Failure::new(Kind::Damage, message))
 }
 
 /// Adds what the user can do with a half-restored volume.

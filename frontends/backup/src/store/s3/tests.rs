@@ -108,6 +108,20 @@ async fn download_is_repeated_after_a_stall_in_its_body() {
 }
 
 #[tokio::test]
+async fn object_is_damaged_if_the_server_reads_only_others() {
+    let broken = failure(500, "InternalError");
+    for (config, expected) in
+        [(Act::answer(200, "text"), Some(Bytes::new())), (broken.clone(), None)]
+    {
+        // Three slow attempts outlast the timeout.
+        let mut acts = vec![broken.clone().writing_for(SECOND); 3];
+        acts.extend([config, broken.clone()]);
+        let (_server, store) = serve(acts, &[]).await;
+        assert_eq!(store.get("packs/a", 0).await.ok(), expected.map(Some));
+    }
+}
+
+#[tokio::test]
 async fn lasting_failures_name_their_cause() {
     for (act, cause, is_repeated) in [
         (failure(403, "AccessDenied"), "AccessDenied (Trial); check the credentials", false),
