@@ -16,12 +16,12 @@ pub(crate) mod state;
 
 use std::sync::{
     Arc, OnceLock, Weak,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicU64, Ordering},
 };
 
 use async_trait::async_trait;
 use blockstore::quorum::Quorum;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 
 pub use self::{
     replicas::replica_sets,
@@ -70,8 +70,9 @@ pub(crate) struct JournalWriter {
     ring: OnceLock<Arc<Journal>>,
     /// Unset if the journal commits only through its chain.
     quorum: OnceLock<Quorum>,
-    /// A sync waits for the next commit.
-    is_sync_waiting: AtomicBool,
+    /// The sequence number of the last change that a sync has waited for.
+    sync_target: AtomicU64,
+    sync_arrived: Notify,
     /// Held during a checkpoint and the trim that follows it.
     checkpoint_mutex: Mutex<()>,
     /// Held from appending a record until the record is durable. A checkpoint holds it while it
@@ -87,7 +88,8 @@ impl JournalWriter {
             prerequisites,
             ring: OnceLock::new(),
             quorum: OnceLock::new(),
-            is_sync_waiting: AtomicBool::new(false),
+            sync_target: AtomicU64::new(0),
+            sync_arrived: Notify::new(),
             checkpoint_mutex: Mutex::default(),
             commit_mutex: Mutex::default(),
         })

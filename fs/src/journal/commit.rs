@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     journal::{
         CHECKPOINT_THRESHOLD, JournalWriter, Prerequisites, Trim,
-        ring::{AppendError, Journal, Purpose, Route},
+        ring::{AppendError, Journal, Purpose},
         state::{JournalState, record::Grants},
     },
     layout::record::{Lsn, MAX_RECORD, Record},
@@ -28,6 +28,14 @@ const PACING_THRESHOLD: u64 = CHECKPOINT_THRESHOLD + MAX_RECORD as u64;
 /// dead server delays the checkpoint.
 const PACING_HORIZON: Duration = Duration::from_secs(12);
 const MAX_PACING_DELAY: Duration = Duration::from_millis(500);
+
+/// Where a commit goes first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// The ring, where a checkpoint needs the records anyway.
+    Chain,
+    Quorum,
+}
 
 /// A record that is appended and not durable yet.
 struct Appended {
@@ -73,7 +81,10 @@ impl JournalWriter {
             }
             target
         };
-        self.is_sync_waiting.fetch_or(route == Route::Quorum, Ordering::Relaxed);
+        if route == Route::Quorum {
+            self.sync_target.fetch_max(target, Ordering::Relaxed);
+            self.sync_arrived.notify_one();
+        }
         self.ctx.signals.commit.notify_one();
         let mut is_committed = false;
         self.ctx
@@ -94,12 +105,10 @@ impl JournalWriter {
             self.ctx.signals.state_changed.notify_waiters();
             return Ok(());
         };
-        let is_sync = self.is_sync_waiting.swap(false, Ordering::Relaxed);
-        if is_sync && journal.used() > PACING_THRESHOLD && journal.has_quorum() {
+        if journal.used() > PACING_THRESHOLD && journal.has_quorum() && self.is_sync_waiting() {
             self.pace(journal, end.0.saturating_sub(journal.committed().0)).await;
         }
-        self.commit_with_retries(journal, end, if is_sync { Route::Quorum } else { Route::Chain })
-            .await?;
+        self.commit_with_retries(journal, end).await?;
         {
             let mut state = self.ctx.state.lock();
             state.journal.mark_committed(last_change);
@@ -111,6 +120,17 @@ impl JournalWriter {
             self.ctx.signals.checkpoint.notify_one();
         }
         Ok(())
+    }
+
+    fn is_sync_waiting(&self) -> bool {
+        !self.ctx.state.lock().journal.has_committed(self.sync_target.load(Ordering::Relaxed))
+    }
+
+    /// Returns once a sync waits for a commit. The caller holds the commit mutex.
+    async fn wait_for_sync(&self) {
+        while !self.is_sync_waiting() {
+            self.sync_arrived.notified().await;
+        }
     }
 
     /// Delays a commit of `bytes` by its share of the journal's free space, or until a trim.
@@ -174,7 +194,7 @@ impl JournalWriter {
             self.append_when_ready(|| self.append_new_bitmaps(journal, bitmaps)).await?;
         // With nothing to append, another task has appended them, but its commit may have failed.
         let end = appended.map_or_else(|| journal.end(), |appended| appended.end);
-        self.commit_with_retries(journal, end, Route::Chain).await?;
+        self.commit_with_retries(journal, end).await?;
         drop(guard);
         Ok(())
     }
@@ -241,14 +261,10 @@ impl JournalWriter {
     }
 
     /// Makes the journal durable up to `end`, retrying while the disk is unavailable or full.
-    async fn commit_with_retries(
-        &self,
-        journal: &Arc<Journal>,
-        end: Lsn,
-        route: Route,
-    ) -> Result<(), Error> {
+    async fn commit_with_retries(&self, journal: &Arc<Journal>, end: Lsn) -> Result<(), Error> {
         let started = self.ctx.world.clock.now();
-        self.retry_journal(|| journal.commit_by(&self.ctx.world, end, route)).await?;
+        self.retry_journal(|| journal.commit_by(&self.ctx.world, end, self.wait_for_sync()))
+            .await?;
         self.ctx.latencies.commits.record(self.ctx.world.clock.now().since(started));
         self.ctx.state.lock().journal.set_disk_full(false);
         Ok(())

@@ -23,7 +23,6 @@ use lockservice::SessionId;
 use parking_lot::Mutex;
 
 use self::quorum::QuorumState;
-pub(crate) use self::quorum::Route;
 use crate::{
     error::Error,
     layout::{

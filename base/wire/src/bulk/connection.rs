@@ -7,7 +7,7 @@
 use std::{
     collections::VecDeque,
     io,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicU16, AtomicU64, Ordering::Relaxed},
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, ReadHalf, WriteHalf},
     sync::OwnedSemaphorePermit,
+    task::yield_now,
 };
 use world::{World, buffer};
 
@@ -33,6 +34,10 @@ const READ_BUFFER_SIZE: usize = 64 << 10;
 const MAX_WRITE_BUFFERS: usize = 64;
 /// This many queued buffers are written at once, so that the receiver has work meanwhile.
 const FLUSH_THRESHOLD: usize = 16;
+/// A connection lets other tasks run after it has read or written this much. Tokio's own budget counts
+/// system calls, and would let a stream keep its thread for 16 MiB while small requests wait.
+const READ_BYTES_PER_TURN: usize = 512 << 10;
+const WRITE_BYTES_PER_TURN: usize = 2 << 20;
 
 /// With this many calls in flight, more frames are likely within microseconds, so writes are
 /// batched.
@@ -247,12 +252,16 @@ impl Sink {
         bytes_written: &AtomicU64,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
+        let mut turn_bytes = 0;
         loop {
             if self.writing.is_empty() {
                 std::mem::swap(&mut self.writing, &mut queue.lock().buffers);
             }
             if self.writing.is_empty() {
                 return Pin::new(&mut self.stream).poll_flush(context);
+            }
+            if turn_bytes >= WRITE_BYTES_PER_TURN {
+                std::task::ready!(pin!(yield_now()).poll(context));
             }
             let slices: Vec<io::IoSlice<'_>> = self
                 .writing
@@ -267,6 +276,7 @@ impl Sink {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             bytes_written.fetch_add(written as u64, Relaxed);
+            turn_bytes += written;
             self.advance(written);
         }
     }
@@ -288,11 +298,18 @@ pub(crate) struct Reader {
     stream: ReadHalf<AbortableStream>,
     buffer: BytesMut,
     version: Version,
+    /// The payload bytes since the last yield.
+    turn_bytes: usize,
 }
 
 impl Reader {
     pub(crate) fn new(stream: ReadHalf<AbortableStream>) -> Self {
-        Self { stream, buffer: BytesMut::with_capacity(READ_BUFFER_SIZE), version: HANDSHAKE }
+        Self {
+            stream,
+            buffer: BytesMut::with_capacity(READ_BUFFER_SIZE),
+            version: HANDSHAKE,
+            turn_bytes: 0,
+        }
     }
 
     /// Sets the version that all further frames must have.
@@ -302,6 +319,10 @@ impl Reader {
 
     /// Reads the next header. Returns `None` if the peer closed the connection between frames.
     pub(crate) async fn header(&mut self, limit: u32) -> io::Result<Option<Header>> {
+        if self.turn_bytes >= READ_BYTES_PER_TURN {
+            self.turn_bytes = 0;
+            yield_now().await;
+        }
         while self.buffer.len() < HEADER_SIZE {
             self.buffer.reserve(READ_BUFFER_SIZE - HEADER_SIZE);
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
@@ -329,6 +350,7 @@ impl Reader {
         if length == 0 {
             return Ok(Bytes::new());
         }
+        self.turn_bytes += length;
         let buffered = length.min(self.buffer.len());
         if let Some(mut part) = buffer::Buffer::pooled(length) {
             self.buffer.copy_to_slice(&mut part[..buffered]);
@@ -367,4 +389,27 @@ pub(crate) fn send_control(
     let _ = writer.queue(&header, message, Permits::new());
     writer.drain();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::shutdown::Shutdown;
+
+    #[tokio::test]
+    async fn reader_yields_after_a_large_message_only() {
+        for (length, yields) in [(4 << 10, false), (1 << 20, true)] {
+            let message = Message::new(0, Vec::new(), vec![7; length]);
+            let header = Header::for_message(FrameType::Request, 1, 0, &message).unwrap();
+            let frames = [&header.encode(HANDSHAKE)[..], &message.body[..]].concat().repeat(2);
+            let (_sender, stopping) = tokio::sync::watch::channel(Shutdown::No);
+            let stream = AbortableStream::new(Box::new(io::Cursor::new(frames)), stopping);
+            let mut reader = Reader::new(tokio::io::split(stream).0);
+            let first = reader.header(2 << 20).await.unwrap().unwrap();
+            reader.message(&first).await.unwrap();
+            assert_eq!(reader.header(2 << 20).now_or_never().is_none(), yields);
+        }
+    }
 }

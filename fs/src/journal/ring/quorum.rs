@@ -6,7 +6,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use blockstore::quorum::{Batch, JournalStore, MIN_REPLICAS, Quorum, QuorumJournal, ReplicaSet};
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, FutureExt as _, select};
 use tokio::sync::oneshot;
 use world::World;
 
@@ -25,14 +25,6 @@ const REVIEWS_BEFORE_RETRY: u32 = 10;
 /// A set that lacks a server is kept for this many reviews, so that syncs need not use the chain while
 /// that server restarts and rejoins. Meanwhile a recovery needs all of the other servers.
 const REVIEWS_WITH_MISSING_SERVER: u32 = 10;
-
-/// Where a commit goes first.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
-    /// The ring, where a checkpoint needs the records anyway.
-    Chain,
-    Quorum,
-}
 
 #[derive(Default)]
 pub(super) struct QuorumState {
@@ -59,12 +51,13 @@ impl Journal {
     }
 
     /// Waits until every record before `lsn` is durable in the ring or on a write quorum. Errors are
-    /// those of [`Journal::commit`].
+    /// those of [`Journal::commit`]. `sync_waits` completes once a sync waits for this commit or the
+    /// next, which must then not stay behind the file data on the chain.
     pub(crate) async fn commit_by(
         self: &Arc<Self>,
         world: &World,
         lsn: Lsn,
-        route: Route,
+        sync_waits: impl Future<Output = ()>,
     ) -> Result<(), Error> {
         if !self.has_quorum() {
             return self.commit(lsn).await;
@@ -74,16 +67,22 @@ impl Journal {
         let mut chain = pin!(self.commit_in_task(world, lsn));
         let hedge = world.clock.now() + HEDGE_DELAY;
         let is_ring_slow = self.state.lock().is_ring_slow;
-        if (route == Route::Quorum && is_small) || is_ring_slow {
+        let mut sync_waits = pin!(sync_waits);
+        if is_ring_slow || (is_small && sync_waits.as_mut().now_or_never().is_some()) {
             match world.until(hedge, &mut quorum).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return chain.await,
                 Err(_) => {}
             }
-        } else if let Ok(result) = world.until(hedge, &mut chain).await {
-            return result;
         } else {
-            self.state.lock().is_ring_slow = true;
+            tokio::select! {
+                biased;
+                result = world.until(hedge, &mut chain) => match result {
+                    Ok(result) => return result,
+                    Err(_) => self.state.lock().is_ring_slow = true,
+                },
+                () = sync_waits, if is_small => {}
+            }
         }
         match select(quorum, chain).await {
             Either::Left((true, _)) => Ok(()),
@@ -242,7 +241,11 @@ impl QuorumState {
 
 #[cfg(test)]
 mod tests {
+    use blockstore::{Fence, testing::MemoryDisk};
+    use lockservice::SessionId;
+
     use super::*;
+    use crate::{journal::Purpose, layout::record::Record};
 
     struct Healthy;
 
@@ -262,6 +265,24 @@ mod tests {
     fn with_three_replicas() -> QuorumState {
         let recorded = Some(ReplicaSet { session: 1, epoch: 1, servers: vec![1, 2, 3] });
         QuorumState { recorded, active: Some(Arc::new(Healthy)), ..QuorumState::default() }
+    }
+
+    #[test]
+    fn sync_ends_the_wait_of_a_background_commit_for_its_chain() {
+        world::testing::simulate(|world| async move {
+            let journal = Journal::start(MemoryDisk::new().open(Fence(1)), SessionId(1), 3).await;
+            let journal = Arc::new(journal.unwrap());
+            journal.state.lock().quorum = with_three_replicas();
+            let _busy_chain = journal.commit_mutex.lock().await;
+            for sync_after in [Duration::ZERO, HEDGE_DELAY / 10, HEDGE_DELAY * 2] {
+                let record = Record { changes: Vec::new(), inline: Vec::new() };
+                let end = journal.append(&record, Purpose::Operation).unwrap();
+                let started = world.clock.now();
+                journal.commit_by(&world, end, world.clock.sleep(sync_after)).await.unwrap();
+                assert_eq!(world.clock.now().since(started), sync_after.min(HEDGE_DELAY));
+                assert!(journal.committed() >= end);
+            }
+        });
     }
 
     #[test]
