@@ -42,7 +42,7 @@ use crate::{
     },
     in_flight::{ALL, InFlightIo},
     lifetimes::Lifetimes,
-    listings::Listings,
+    listings::{Listings, PendingLookup},
     lock_owners::LockOwners,
     lookups::{CachedInode, LookupCounts},
     monitoring::Monitor,
@@ -74,7 +74,7 @@ pub(crate) struct MountedFs {
     /// The names that the kernel caches.
     pub(crate) names: Arc<Mutex<Names>>,
     pub(crate) lifetimes: Lifetimes,
-    pub(crate) listings: Mutex<Listings>,
+    pub(crate) listings: Arc<Mutex<Listings>>,
     pub(crate) walks: Walks,
     pub(crate) monitor: Arc<Monitor>,
     /// Every change is made durable before its reply.
@@ -190,8 +190,8 @@ impl FileSystem for MountedFs {
         {
             return Ok(Found::Entry(entry));
         }
-        self.listings.lock().note_lookup(parent);
         let request = self.name_request(parent, name);
+        let _pending = PendingLookup::begin(&self.listings, parent, request.received);
         Ok(match self.lookup_name(parent, name).await? {
             fs::Lookup::Found(mut entry) => {
                 self.announce(&mut entry).await;
@@ -476,11 +476,16 @@ impl FileSystem for MountedFs {
         attributes: bool,
     ) -> Result<Vec<DirEntry>> {
         let request = self.name_request(ino, b"");
-        let attributes = attributes && self.listings.lock().wants_attributes(ino, cookie);
+        let attributes = attributes
+            && !self.names.lock().is_contended(ino, request.received)
+            && self.listings.lock().wants_attributes(ino, cookie);
         let read =
             |fs: Arc<Fs>| async move { fs.readdir(ino_in(ino), cookie, max, attributes).await };
         let mut entries = self.sessions.retry(&[ino], read).await.map_err(error_out)?;
         self.announce_listing(&mut entries).await;
+        if attributes {
+            self.listings.lock().note_reply(ino, self.world.clock.now());
+        }
         let dirent = |dirent: fs::DirEntry| DirEntry {
             ino: ino_out(dirent.ino),
             kind: kind_out(dirent.kind),

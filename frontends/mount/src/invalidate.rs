@@ -19,8 +19,9 @@ use crate::{
     convert::ino_out,
     held_writes::HeldWrites,
     in_flight::{ALL, InFlightIo, Range, subtract},
+    listings::Listings,
     lookups::LookupCounts,
-    names::Names,
+    names::{Names, REPLY_DELAY},
     size_hints::SizeHints,
 };
 
@@ -50,6 +51,7 @@ pub(crate) struct Invalidator {
     pub(crate) notifier: Notifier,
     pub(crate) lookups: Arc<LookupCounts>,
     pub(crate) names: Arc<Mutex<Names>>,
+    pub(crate) listings: Arc<Mutex<Listings>>,
     /// The timeout of one invalidation.
     pub(crate) timeout: Duration,
 }
@@ -115,17 +117,27 @@ impl Invalidator {
     /// Invalidates `range` of `ino`. The kernel instantiates an inode only when the process that
     /// looked it up runs again, and then uses the attributes from that reply. So if the kernel
     /// reports no such inode while its lookup count is nonzero, retry. That process may in turn wait
-    /// for this revocation, so the retries continue in the background after a while.
+    /// for this revocation, so the retries continue in the background after a while. That is soon if
+    /// the process may be listing a directory behind a lookup that waits.
     async fn invalidate_range(&self, ino: Ino, range: Range) {
-        let deadline = self.world.clock.now() + INSTANTIATE_TIMEOUT;
-        if self.retry_until(deadline, INSTANTIATE_RETRY_INTERVAL, ino, range).await {
-            return;
+        let (clock, pause) = (&self.world.clock, INSTANTIATE_RETRY_INTERVAL);
+        let deadline = clock.now() + INSTANTIATE_TIMEOUT;
+        loop {
+            let began = clock.now();
+            if self.retry_until(began + REPLY_DELAY, pause, ino, range).await {
+                return;
+            }
+            if clock.now() >= deadline || self.listings.lock().may_be_blocked_since(began) {
+                break;
+            }
         }
         // An open invalidates this range first.
         self.lookups.add_invalid(ino, ALL, RangeState::Cached);
-        let (this, deadline) = (self.clone(), deadline + BACKGROUND_RETRY_TIMEOUT);
+        let (this, last) = (self.clone(), deadline + BACKGROUND_RETRY_TIMEOUT);
         self.world.spawn("invalidate late inode", async move {
-            if !this.retry_until(deadline, BACKGROUND_RETRY_INTERVAL, ino, ALL).await {
+            if !this.retry_until(deadline, pause, ino, ALL).await
+                && !this.retry_until(last, BACKGROUND_RETRY_INTERVAL, ino, ALL).await
+            {
                 tracing::warn!(
                     ?ino,
                     "the kernel did not instantiate a looked-up inode; its attributes may be stale"

@@ -9,7 +9,7 @@ use std::{
 
 use fs::Fs;
 use fuse::{Ended, ExtraOptions, MountFlags, Notifier, Options, Session};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use world::World;
 
@@ -113,7 +113,7 @@ pub(crate) fn new_mounted_fs(
         attached: false.into(),
         names: Arc::new(Names::new(fs.cache_capacity()).into()),
         lifetimes: Lifetimes::default(),
-        listings: Mutex::default(),
+        listings: Arc::default(),
         walks: Walks::default(),
         monitor,
         notifier: None.into(),
@@ -184,6 +184,7 @@ impl Mount {
             notifier: notifier.clone(),
             lookups: mounted.lookups.clone(),
             names: mounted.names.clone(),
+            listings: mounted.listings.clone(),
             timeout: mounted.invalidate_timeout,
         });
         fs.attach_kernel(invalidator.clone());

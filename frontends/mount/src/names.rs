@@ -276,6 +276,11 @@ impl Names {
         self.directories.get(&directory.0).is_some_and(|known| known.unverified.is_some())
     }
 
+    /// Whether `directory` caches no names, because another mount keeps changing them.
+    pub(crate) fn is_contended(&self, directory: Ino, now: Time) -> bool {
+        self.directories.get(&directory.0).is_some_and(|known| now < known.contended_until)
+    }
+
     /// The lock to hold while verifying `directory`; `None` if it needs no verification.
     pub(crate) fn verification(&self, directory: Ino) -> Option<Verification> {
         let directory = self.directories.get(&directory.0)?;

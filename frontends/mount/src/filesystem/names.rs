@@ -14,7 +14,7 @@ use crate::names::{Reply, Target};
 pub(super) struct NameRequest<'a> {
     directory: Ino,
     name: &'a [u8],
-    received: Time,
+    pub(super) received: Time,
 }
 
 impl NameRequest<'_> {
