@@ -2,6 +2,7 @@
 //! on the disk.
 
 use blockstore::{BLOCK, Offset, PAGE};
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use super::{DataRead, Loader, Loading, MAX_CONCURRENT_LOADS, MAX_READ_BYTES, Ticket, plan_reads};
@@ -67,8 +68,21 @@ impl Loader {
         let Ok(bytes) = self.ctx.disk.read(Offset(start), last.end() - start).await else { return };
         for part in &run {
             let own = bytes.slice((part.read.at.0 - start) as usize..(part.end() - start) as usize);
-            self.cache_pages(part.ino, ticket, part.disk_epoch, &part.read, &own);
+            self.cache_part(part, ticket, &own);
         }
+    }
+
+    /// Copies all but the last page, which may end early, into one buffer. That costs less than
+    /// single pages, and does not keep the other files' bytes in memory.
+    fn cache_part(&self, part: &Part<'_>, ticket: &Ticket, bytes: &Bytes) {
+        let Part { ino, disk_epoch, read: DataRead { first, count, at }, .. } = *part;
+        let front = DataRead { first, count: count - 1, at };
+        let copy = Bytes::copy_from_slice(&bytes[..(front.count * PAGE) as usize]);
+        let is_cached = count > 1 && self.cache_buffer(ino, ticket, disk_epoch, &front, &copy);
+        let done = if is_cached { front.count } else { 0 };
+        let rest =
+            DataRead { first: first + done, count: count - done, at: Offset(at.0 + done * PAGE) };
+        self.cache_pages(ino, ticket, disk_epoch, &rest, &bytes.slice((done * PAGE) as usize..));
     }
 }
 

@@ -12,6 +12,9 @@ const MIN_REQUEST_PAGES: u64 = 256;
 const GROWTH_PER_WAIT: u64 = 2048;
 /// Runs of this many bytes predict the length of the next one.
 const MIN_LONG_RUN: u64 = 2 << 20;
+/// The runs from which the next one is predicted. Not all need to be long: `memcpy` from a mapping
+/// touches the end of its source first.
+const RECENT_RUNS: usize = 6;
 /// The most cursors of a file, and the most that have seen only one read.
 const MAX_CURSORS: usize = 256;
 const MAX_NEW_CURSORS: usize = 32;
@@ -36,10 +39,10 @@ impl Cursor {
         bytes.start.abs_diff(self.next) <= 2 * (bytes.end - bytes.start)
     }
 
-    /// The window exceeds its usual limit only in a long run, so a reader that stops wastes at most
-    /// half as much as it has read.
+    /// The window exceeds its usual limit only in a long run, so a reader that stops wastes less
+    /// than it has read.
     fn limit(&self, limit: WindowLimit) -> u64 {
-        let earned = (self.next - self.start).saturating_sub(CHUNK) / 2 / PAGE;
+        let earned = (self.next - self.start).saturating_sub(CHUNK) / PAGE;
         (limit.usual + self.growth.min(earned)).min(limit.most)
     }
 }
@@ -64,18 +67,19 @@ impl ReadCursors {
         cursor.next == bytes.start
     }
 
-    /// Records a miss of `bytes` that begins a run. If the last two runs were long, expects another
+    /// Records a miss of `bytes` that begins a run. If two recent runs were long, expects another
     /// such run, and returns the pages to read ahead.
     pub(crate) fn begin_run(
         &mut self,
         bytes: &Range<u64>,
         limit: WindowLimit,
     ) -> Option<ReadAhead> {
-        let lengths = self.0.last_chunk::<2>()?.map(|it| it.next - it.start);
-        let expected = lengths[0].min(lengths[1]);
-        if expected < MIN_LONG_RUN.max(2 * (bytes.end - bytes.start))
-            || self.position(bytes).is_some()
-        {
+        let recent = self.0.iter().rev().take(RECENT_RUNS);
+        let mut long_runs = recent
+            .map(|it| it.next - it.start)
+            .filter(|length| *length >= MIN_LONG_RUN.max(2 * (bytes.end - bytes.start)));
+        let expected = long_runs.next()?.min(long_runs.next()?);
+        if self.position(bytes).is_some_and(|index| self.0[index].window > 0) {
             return None;
         }
         let window = (expected / PAGE).min(limit.usual).min(limit.most);
@@ -192,15 +196,17 @@ mod tests {
     }
 
     #[test]
-    fn long_runs_predict_the_next_until_one_is_short() {
+    fn long_runs_predict_the_next_until_several_are_short() {
         let cursors = &mut ReadCursors::default();
         let run = |cursors: &mut ReadCursors, mibs: Range<u64>| {
             let ahead = cursors.begin_run(&(mibs.start * MIB..(mibs.start + 1) * MIB), LIMIT);
             mibs.for_each(|mib| _ = read(cursors, mib));
             ahead.map_or(0, |it| (it.pages.end - it.pages.start) * PAGE / MIB)
         };
-        let runs = [100..106, 200..204, 300..320, 297..300, 400..401, 500..501];
-        assert_eq!(runs.map(|mibs| run(cursors, mibs)), [0, 0, 3, 2, 2, 0]);
+        let runs = [100..106, 150..151, 200..204, 250..251, 300..320, 297..300];
+        assert_eq!(runs.map(|mibs| run(cursors, mibs)), [0, 0, 0, 3, 3, 2]);
+        let short_runs = [400, 500, 600, 700, 800, 900].map(|mib| run(cursors, mib..mib + 1));
+        assert_eq!(short_runs, [2, 2, 2, 2, 2, 0]);
     }
 
     #[test]
@@ -222,7 +228,7 @@ mod tests {
             });
             ends.fold(0, |_, pages| pages.end) - length
         };
-        assert_eq!([64, 164, 1000].map(|length| window_after(length, true)), [8, 58, 256]);
+        assert_eq!([64, 164, 1000].map(|length| window_after(length, true)), [8, 108, 256]);
         assert_eq!(window_after(1000, false), 8);
     }
 }

@@ -12,7 +12,9 @@ pub(crate) const MIN_READ_AHEAD: u64 = 32;
 const BASE_READ_AHEAD: u64 = 2048;
 /// The usual window covers one latency at this rate, which is 2 GiB/s.
 const PAGES_PER_MILLISECOND: u128 = 512;
-/// A stream shares the memory for read-ahead until it has been idle for this long.
+/// A stream shares the memory for read-ahead until it has been idle for as long as it has lasted,
+/// within these bounds. So the many short runs of one reader count as few streams.
+const MIN_STREAM_TIMEOUT: Duration = Duration::from_millis(50);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limits of one window, in pages.
@@ -30,8 +32,10 @@ pub(crate) struct ReadAheadLimit {
     /// The moving average over reads that started on an idle disk. Other reads also wait behind the
     /// mount's own read-ahead, so the window would grow because it had grown.
     latency: Duration,
-    /// The time of each stream's last read-ahead.
-    streams: BTreeMap<(InodeNo, u64), Time>,
+    /// The times of each stream's first and last read-ahead.
+    streams: BTreeMap<(InodeNo, u64), (Time, Time)>,
+    /// The number of streams that share the memory.
+    active: usize,
 }
 
 impl ReadAheadLimit {
@@ -42,16 +46,19 @@ impl ReadAheadLimit {
 
     /// Records a read-ahead for a stream, which is a file and the start of a run in it.
     pub(crate) fn record_stream(&mut self, stream: (InodeNo, u64), now: Time) {
-        if self.streams.insert(stream, now).is_none() || self.streams.len() > 1 {
-            self.streams.retain(|_, last| now.since(*last) < STREAM_TIMEOUT);
-        }
+        self.streams.entry(stream).or_insert((now, now)).1 = now;
+        self.streams.retain(|_, (_, last)| now.since(*last) < STREAM_TIMEOUT);
+        let is_active = |(first, last): &&(Time, Time)| {
+            now.since(*last) <= last.since(*first).max(MIN_STREAM_TIMEOUT)
+        };
+        self.active = self.streams.values().filter(is_active).count();
     }
 
     /// Each usual window takes at most an eighth of the cache, and all windows share half of it.
     pub(crate) fn pages(&self, capacity: u64) -> WindowLimit {
         let wanted = (self.latency.as_micros() * PAGES_PER_MILLISECOND / 1000) as u64;
         let usual = wanted.max(BASE_READ_AHEAD).min(capacity / 8 / PAGE);
-        WindowLimit { usual, most: capacity / 2 / PAGE / self.streams.len().max(1) as u64 }
+        WindowLimit { usual, most: capacity / 2 / PAGE / self.active.max(1) as u64 }
     }
 }
 
@@ -60,6 +67,19 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn only_concurrent_runs_share_the_budget() {
+        let most_mib = |run_of_step: fn(u64) -> u64| {
+            let mut limit = ReadAheadLimit::default();
+            for step in 0..512 {
+                let now = Time::ZERO + Duration::from_millis(2 * step);
+                limit.record_stream((InodeNo(1), run_of_step(step)), now);
+            }
+            limit.pages(512 * MIB).most * PAGE / MIB
+        };
+        assert_eq!([most_mib(|step| step / 8), most_mib(|step| step % 64)], [64, 4]);
+    }
 
     #[test]
     fn limit_follows_latency_within_a_shared_budget() {
