@@ -200,6 +200,8 @@ fn unreadable_manifest_or_index_holds_only_what_is_not_later() {
                 site.create_with(true, &Meter::default()).await.unwrap().backup.id
             };
             let (earlier, _) = (replace_data().await, replace_data().await);
+            // Otherwise the next backup would repair the first.
+            site.volume.delete_snapshots();
             site.storage.objects.lock().insert(name.clone(), flip(&bytes, 8));
             // The backup's data is missing too at first, as while a copy is put back.
             objects.retain(|other, it| *other != name && it.len() as u64 > BLOCK);
