@@ -65,6 +65,7 @@ pub(super) async fn run(
             Err(error @ Error::Storage(_)) => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, "cannot repair backup {} from its snapshot", backup.id);
+                created.is_repair_unfinished |= matches!(error, Error::Volume(_));
             }
             Ok(()) => {}
         }

@@ -93,6 +93,25 @@ fn all_earlier_backups_get_the_blocks_back() {
 }
 
 #[test]
+fn repair_that_cannot_read_its_snapshot_is_tried_again() {
+    simulate(|world| async move {
+        let site = Site::new(&world, 24).await;
+        site.volume.write(0, 48);
+        let first = site.create().await.unwrap().backup;
+        for bytes in site.storage.objects.lock().values_mut().filter(|it| it.len() as u64 > BLOCK) {
+            *bytes = flip(bytes, 9);
+        }
+        assert!(!site.verify(true).await.is_intact());
+        site.volume.write(0, 48);
+        site.volume.set_readable(false);
+        assert!(site.create().await.unwrap().is_repair_unfinished);
+        site.volume.set_readable(true);
+        assert!(!site.create().await.unwrap().is_repair_unfinished);
+        assert!(site.is_whole(&first).await);
+    });
+}
+
+#[test]
 fn resumed_backup_does_not_rely_on_lost_packs() {
     for is_full in [false, true] {
         simulate(|world| async move {

@@ -33,6 +33,8 @@ struct State {
     snapshots: Vec<Arc<Pages>>,
     /// The snapshots below this position are deleted.
     first_snapshot: usize,
+    /// Reads of the snapshots below this position fail.
+    first_readable: usize,
 }
 
 pub(super) struct Volume(Mutex<State>);
@@ -105,6 +107,12 @@ impl Volume {
         state.first_snapshot = state.snapshots.len();
     }
 
+    /// Affects the snapshots that exist now.
+    pub(super) fn set_readable(&self, is_readable: bool) {
+        let mut state = self.0.lock();
+        state.first_readable = if is_readable { 0 } else { state.snapshots.len() };
+    }
+
     pub(super) fn content_of(&self, snapshot: &SnapshotInfo) -> Arc<Pages> {
         self.0.lock().snapshots[snapshot.identity.parse::<usize>().unwrap()].clone()
     }
@@ -152,6 +160,9 @@ impl Source for Volume {
 
     async fn read(&self, snapshot: &SnapshotInfo, offset: u64, length: u64) -> Result<Bytes> {
         assert!(self.has_snapshot(snapshot));
+        if snapshot.identity.parse::<usize>().unwrap() < self.0.lock().first_readable {
+            return Err(Error::Volume("unreachable".into()));
+        }
         Ok(read(&self.content_of(snapshot), offset, length))
     }
 }
