@@ -19,7 +19,7 @@ use crate::{
     convert::ino_out,
     held_writes::HeldWrites,
     in_flight::{ALL, InFlightIo, Range, subtract},
-    listings::Listings,
+    listings::{INSTANTIATE_TIMEOUT, Listings},
     lookups::LookupCounts,
     names::{Names, REPLY_DELAY},
     size_hints::SizeHints,
@@ -28,9 +28,7 @@ use crate::{
 /// A READ or WRITE that takes longer than this is assumed to be waiting for the lock that is being
 /// revoked.
 const BLOCKED_IO_THRESHOLD: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
-/// How long to wait for the kernel to instantiate an inode from a reply.
-const INSTANTIATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The retry interval during that wait.
+/// The retry interval while waiting for the kernel to instantiate an inode.
 const INSTANTIATE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// How long the retries continue in the background.
 const BACKGROUND_RETRY_TIMEOUT: Duration = Duration::from_secs(180);

@@ -15,7 +15,7 @@ const FIRST_REPLIES: u32 = 32;
 /// The most directories that are tracked.
 const MAX_LISTINGS: usize = 64;
 /// How long the kernel may still be creating the inodes of a reply.
-const APPLY_TIME: Duration = Duration::from_secs(2);
+pub(crate) const INSTANTIATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Listing {
     directory: Ino,
@@ -63,7 +63,8 @@ impl Listings {
     pub(crate) fn may_be_blocked_since(&self, time: Time) -> bool {
         self.lookups.iter().filter(|(_, began)| *began <= time).any(|(directory, began)| {
             let listing = self.latest.iter().find(|it| it.directory == *directory);
-            listing.and_then(|it| it.replied).is_some_and(|replied| *began < replied + APPLY_TIME)
+            let replied = listing.and_then(|it| it.replied);
+            replied.is_some_and(|replied| *began < replied + INSTANTIATE_TIMEOUT)
         })
     }
 
