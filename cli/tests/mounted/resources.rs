@@ -8,7 +8,10 @@ use std::{
     process::Command,
 };
 
-use crate::harness::{Cluster, describe, program};
+use crate::{
+    harness::{Cluster, describe, program},
+    shell::{in_namespace, sh},
+};
 
 /// Starts the cluster from a shell that has run `setup`.
 fn start_after(cluster: &Cluster, setup: &str, flags: &[&str]) {
@@ -95,4 +98,16 @@ fn server_directories_are_private() {
             Command::new("chmod").args(["-R", "go+rX"]).args(&dirs).status().unwrap().success()
         );
     }
+}
+
+/// Without that file, one thread would serve the small requests of all callers.
+#[test]
+fn namespace_without_fusectl_shows_the_queue_depth() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let script = r#"umount -q /sys/fs/fuse/connections || true
+        $P mount data mnt2 >&2 & daemon=$!
+        timeout 60 sh -c "until mountpoint -q mnt2; do sleep 0.1; done"; ls mnt2 >&2
+        ls -l /proc/$daemon/fd | grep -o 'waiting$' || true; $P umount mnt2 >&2; wait $daemon"#;
+    assert_eq!(sh(&cluster, in_namespace(&cluster, script)), "waiting");
 }

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::watchdog::open_abort_file;
+use crate::fusectl::open_abort_file;
 
 /// Whether a zombie still has `connection` open. Sees only the processes of this PID namespace and
 /// of those below it.

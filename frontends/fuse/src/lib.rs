@@ -17,6 +17,7 @@ mod descriptor;
 mod error;
 mod file_users;
 mod filesystem;
+mod fusectl;
 mod fusermount;
 mod init;
 mod intake;

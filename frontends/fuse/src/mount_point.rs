@@ -12,16 +12,11 @@ use rustix::{
 };
 
 use crate::{
-    Error, fusermount,
+    Error,
+    fusectl::open_abort_file,
+    fusermount,
     mount_table::{absolute, is_placeholder, mounted},
-    watchdog::open_abort_file,
 };
-
-/// Opens the fusectl file that reports how many requests of a connection are outstanding.
-pub(crate) fn open_waiting_file(connection: u32) -> io::Result<std::fs::File> {
-    let name = format!("/sys/fs/fuse/connections/{connection}/waiting");
-    std::fs::OpenOptions::new().read(true).open(name)
-}
 
 /// Whether the kernel has the FUSE connection `connection`. An aborted one stays for as long as its
 /// file system is mounted or in use anywhere on the machine.

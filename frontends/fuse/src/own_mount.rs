@@ -20,9 +20,8 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    Error, MountFlags, Mounted, mount_point,
+    Error, MountFlags, Mounted, fusectl, mount_point,
     mount_table::{self, Row},
-    watchdog,
 };
 
 /// The mount that a session made.
@@ -45,7 +44,7 @@ impl OwnMount {
         let rows = mount_table::rows()?;
         let row =
             mount_table::topmost(&rows, path).filter(|row| row.mounted.kind.starts_with("fuse"));
-        let abort_file = row.and_then(|row| watchdog::open_abort_file(row.mounted.connection).ok());
+        let abort_file = row.and_then(|row| fusectl::open_abort_file(row.mounted.connection).ok());
         let (is_served, is_visible) = (true.into(), row.is_some().into());
         let own = Self { row: row.cloned(), device, abort_file, is_served, is_visible };
         Ok(if own.is_connected() { own } else { Self { row: None, abort_file: None, ..own } })

@@ -19,6 +19,7 @@ use crate::{
     Error, ExtraOptions, FileSystem, MountFlags, Mounted, Options,
     adapter::Adapter,
     attach::MountRequest,
+    fusectl,
     init::Negotiated,
     lock_waits::LockWaits,
     mount_point,
@@ -256,7 +257,7 @@ impl Session {
             }),
         );
         let connection = own.mounted().map(|mounted| mounted.connection);
-        if let Some(Ok(file)) = connection.map(mount_point::open_waiting_file) {
+        if let Some(Ok(file)) = connection.map(fusectl::open_waiting_file) {
             readers.set_waiting_file(file);
         }
         let world = world.clone();

@@ -8,23 +8,21 @@
 //! kernel closes the connection by itself.
 
 use std::{
-    fs::{File, OpenOptions},
+    fs::File,
     io::{self, Read as _, Write as _},
     os::fd::{AsFd, OwnedFd},
-    path::Path,
     time::Duration,
 };
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    fs::{Mode, OFlags, fcntl_getfl, fcntl_setfl, openat},
-    mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen},
+    fs::{OFlags, fcntl_getfl, fcntl_setfl},
     time::{ClockId, clock_gettime},
 };
 
-use crate::Error;
 #[doc(hidden)]
 pub use crate::compat::watchdog::*;
+use crate::{Error, fusectl::open_abort_file};
 
 /// A heartbeat is a deadline in nanoseconds of [`clock`], little-endian. Pipe writes of this size
 /// are atomic.
@@ -92,23 +90,6 @@ pub fn watch(pipe: impl AsFd, connection: u32) -> Result<WatchOutcome, Error> {
         .try_clone_to_owned()
         .map_err(|error| Error::io("duplicating the watchdog's pipe", error))?;
     watch_with(pipe.into(), abort_file)
-}
-
-/// Opens the abort file of a connection. Call this while the connection belongs to the daemon: the
-/// number may be reused later, but the open file can never affect another connection.
-pub(crate) fn open_abort_file(connection: u32) -> io::Result<File> {
-    let name = format!("{connection}/abort");
-    match OpenOptions::new().write(true).open(Path::new("/sys/fs/fuse/connections").join(&name)) {
-        // fusectl is not mounted. Root can create a private, detached mount of it.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let control = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
-            fsconfig_create(&control)?;
-            let none = MountAttrFlags::empty();
-            let mount = fsmount(&control, FsMountFlags::FSMOUNT_CLOEXEC, none)?;
-            Ok(openat(&mount, name, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?.into())
-        }
-        opened => opened,
-    }
 }
 
 fn watch_with(mut pipe: File, mut abort_file: File) -> Result<WatchOutcome, Error> {
