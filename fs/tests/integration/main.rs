@@ -44,3 +44,4 @@ mod stalled_syncs;
 mod timeouts;
 mod truncations;
 mod write_intents;
+mod write_window;

@@ -1,6 +1,7 @@
 //! Test fixtures: an in-memory volume, its mounts, and wrappers that inject faults.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -10,8 +11,8 @@ use std::{
 
 use async_trait::async_trait;
 use blockstore::{
-    Durability, Error as DiskError, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk,
-    testing::MemoryDisk,
+    CHUNK, Durability, Error as DiskError, Fence, Offset, Space, SpaceRequest, Traffic,
+    VirtualDisk, testing::MemoryDisk,
 };
 use bytes::Bytes;
 use fs::{
@@ -26,7 +27,7 @@ use rand_xoshiro::{
     rand_core::{RngCore as _, SeedableRng as _},
 };
 use tokio::sync::{Semaphore, watch};
-use world::World;
+use world::{Time, World};
 
 pub(crate) const ROOT: InodeNo = InodeNo::ROOT;
 pub(crate) const ME: Caller = Caller { uid: 1000, gid: 100, umask: 0 };
@@ -149,6 +150,7 @@ impl Volume {
             rejects_trims: false.into(),
             delays_next_data: Mutex::default(),
             in_flight: Arc::default(),
+            slow_chains: Mutex::default(),
         })
     }
 
@@ -298,6 +300,26 @@ pub(crate) struct FaultyDisk {
     pub delays_next_data: Mutex<Option<World>>,
     /// Held by that write.
     in_flight: Arc<tokio::sync::Mutex<()>>,
+    /// If set, limits the speed of writes.
+    pub slow_chains: Mutex<Option<SlowChains>>,
+}
+
+/// A cluster that is so large that each chunk has a chain of its own.
+pub(crate) struct SlowChains {
+    pub world: World,
+    pub bytes_per_second: u64,
+    /// When the chain of each chunk will have finished its writes.
+    pub idle_at: BTreeMap<u64, Time>,
+}
+
+impl SlowChains {
+    fn write(&mut self, at: Offset, data: &[Bytes]) -> impl Future<Output = ()> + use<> {
+        let length: u64 = data.iter().map(|piece| piece.len() as u64).sum();
+        let idle_at = self.idle_at.entry(at.0 / CHUNK).or_default();
+        *idle_at = self.world.clock.now().max(*idle_at)
+            + Duration::from_micros(length * 1_000_000 / self.bytes_per_second);
+        self.world.clock.sleep_until(*idle_at)
+    }
 }
 
 impl FaultyDisk {
@@ -321,6 +343,10 @@ impl VirtualDisk for FaultyDisk {
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), DiskError> {
         self.writes.acquire().await.unwrap().forget();
         self.wait_for_chain(at).await;
+        let transfer = self.slow_chains.lock().as_mut().map(|chains| chains.write(at, &data));
+        if let Some(transfer) = transfer {
+            transfer.await;
+        }
         if self.broken.load(Ordering::SeqCst) {
             return Err(DiskError::Invalid("injected"));
         }
