@@ -9,10 +9,10 @@ use crate::{
 
 /// The largest file whose data is prefetched.
 const MAX_FILE_BYTES: u64 = 64 << 10;
-/// The largest distance of a neighbour, in inode numbers.
-const MAX_DISTANCE: u64 = 64;
-/// Each miss prefetches twice as many files as the last one nearby, starting with this number.
-const FIRST_FILES: usize = 4;
+/// A miss prefetches an aligned group of inode numbers, which is four times as large as that of the
+/// last miss nearby. Groups around each miss would leave many short gaps, and each costs a read.
+const FIRST_GROUP: u64 = 8;
+const LARGEST_GROUP: u64 = 128;
 /// One prefetch fills at most the cache's capacity divided by this value.
 const CAPACITY_DIVISOR: u64 = 4;
 
@@ -40,11 +40,13 @@ impl Prefetcher {
             return Vec::new();
         }
         let allowance = state.prefetch.small_file_debt.on_miss(cached.size, capacity, now);
-        let window = state.prefetch.small_files.record_nearby(ino, MAX_DISTANCE, now);
+        let window = state.prefetch.small_files.record_nearby(ino, LARGEST_GROUP, now) as u64;
         if window == 1 || allowance < cached.size {
             return Vec::new();
         }
-        let range = InodeNo(ino.0.saturating_sub(MAX_DISTANCE))..InodeNo(ino.0 + MAX_DISTANCE);
+        let group = (FIRST_GROUP * (window / 2).pow(2)).min(LARGEST_GROUP);
+        let first = ino.0 / group * group;
+        let range = InodeNo(first)..InodeNo(first + group);
         state.cache.unpack_in(range.clone(), FileType::Regular);
         let is_unread = |(other, cached): &(InodeNo, &CachedInode)| {
             let is_loading = address(&cached.inode, 0).is_none_or(|at| state.cache.is_loading(at));
@@ -58,7 +60,7 @@ impl Prefetcher {
             .collect();
         unread.sort_unstable_by_key(|(other, _)| (other.0.abs_diff(ino.0), *other));
         let (mut left, mut files) = (allowance.min(capacity / CAPACITY_DIVISOR), Vec::new());
-        for (other, size) in unread.into_iter().take(window / 2 * FIRST_FILES) {
+        for (other, size) in unread {
             let Some(rest) = left.checked_sub(size) else { break };
             left = rest;
             state.prefetch.small_file_debt.on_prefetch(size);

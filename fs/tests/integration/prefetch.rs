@@ -302,21 +302,24 @@ fn neighbour_that_changes_during_a_prefetch_is_not_cached() {
         let (volume, first, files) = data_set(&world, 64, 512 << 20).await;
         let (reader, disk) = volume.mount_faulty(0, 0).await;
         reader.fs.readdir(ROOT, 0, 100, true).await.unwrap();
-        reader.content(files[30]).await;
+        // These files are in one group for prefetching.
+        let start = files.iter().position(|ino| ino.0 % 8 == 0).unwrap();
+        let files = &files[start..];
+        reader.content(files[0]).await;
         let replies = disk.read_replies.lock().await;
         let change = async {
             world.clock.sleep(Duration::from_millis(10)).await;
-            first.fs.write(files[32], 0, content_of(99).into()).await.unwrap();
+            first.fs.write(files[2], 0, content_of(99).into()).await.unwrap();
             first.fs.close().await.unwrap();
             // Has the lock and the inode again before the prefetch ends.
             drop(replies);
-            reader.fs.getattr(files[32]).await.unwrap();
+            reader.fs.getattr(files[2]).await.unwrap();
         };
-        tokio::join!(reader.content(files[31]), change);
+        tokio::join!(reader.content(files[1]), change);
         let reads = reader.disk.traffic().reads;
-        assert!(reader.content(files[33]).await == content_of(33));
+        assert!(reader.content(files[3]).await == content_of(start as u64 + 3));
         assert_eq!(reader.disk.traffic().reads, reads, "the neighbours were prefetched");
-        assert!(reader.content(files[32]).await == content_of(99));
+        assert!(reader.content(files[2]).await == content_of(99));
     });
 }
 

@@ -31,6 +31,8 @@ struct Cursor {
     growth: u64,
     /// The page up to which read-ahead was requested.
     requested: u64,
+    /// The offset at which the run ends if it is like the ones before it.
+    expected_end: Option<u64>,
 }
 
 impl Cursor {
@@ -44,6 +46,13 @@ impl Cursor {
     fn limit(&self, limit: WindowLimit) -> u64 {
         let earned = (self.next - self.start).saturating_sub(CHUNK) / PAGE;
         (limit.usual + self.growth.min(earned)).min(limit.most)
+    }
+
+    /// Limits `end`, a page, to the expected end of the run. If the reader passes that, the window
+    /// starts small again.
+    fn end_as_expected(&self, end: u64) -> u64 {
+        let Some(expected) = self.expected_end else { return end };
+        end.min((expected + 2 * self.next.saturating_sub(expected)).div_ceil(PAGE))
     }
 }
 
@@ -74,19 +83,26 @@ impl ReadCursors {
         bytes: &Range<u64>,
         limit: WindowLimit,
     ) -> Option<ReadAhead> {
+        let [shorter, longer] = self.last_long_runs(bytes)?;
+        if self.position(bytes).is_some_and(|index| self.0[index].window > 0) {
+            return None;
+        }
+        let window = (shorter / PAGE).min(limit.usual).min(limit.most);
+        let end = self.end_before_later_runs(bytes.end, bytes.start / PAGE + window);
+        let (start, pages) = (bytes.start, bytes.end.div_ceil(PAGE)..end);
+        let expected_end = Some(start + longer);
+        self.add(Cursor { start, next: start, window, growth: 0, requested: end, expected_end });
+        (!pages.is_empty()).then_some(ReadAhead { pages, stream: start })
+    }
+
+    /// The lengths of the last two runs that are long, also beside `bytes`. The shorter one is first.
+    fn last_long_runs(&self, bytes: &Range<u64>) -> Option<[u64; 2]> {
         let recent = self.0.iter().rev().take(RECENT_RUNS);
         let mut long_runs = recent
             .map(|it| it.next - it.start)
             .filter(|length| *length >= MIN_LONG_RUN.max(2 * (bytes.end - bytes.start)));
-        let expected = long_runs.next()?.min(long_runs.next()?);
-        if self.position(bytes).is_some_and(|index| self.0[index].window > 0) {
-            return None;
-        }
-        let window = (expected / PAGE).min(limit.usual).min(limit.most);
-        let end = self.end_before_later_runs(bytes.end, bytes.start / PAGE + window);
-        let (start, pages) = (bytes.start, bytes.end.div_ceil(PAGE)..end);
-        self.add(Cursor { start, next: start, window, growth: 0, requested: end });
-        (!pages.is_empty()).then_some(ReadAhead { pages, stream: start })
+        let (last, earlier) = (long_runs.next()?, long_runs.next()?);
+        Some([last.min(earlier), last.max(earlier)])
     }
 
     /// Limits `end`, a page, to the start of the first run from the offset `from` on.
@@ -103,7 +119,9 @@ impl ReadCursors {
         let Some(mut cursor) =
             known.or(Some(Cursor::default()).filter(|it| it.is_continued_by(&bytes)))
         else {
-            self.add(Cursor { start: bytes.start, next: bytes.end, ..Cursor::default() });
+            let (start, next) = (bytes.start, bytes.end);
+            let expected_end = self.last_long_runs(&bytes).map(|[_, longer]| start + longer);
+            self.add(Cursor { start, next, expected_end, ..Cursor::default() });
             return None;
         };
         cursor.next = cursor.next.max(bytes.end);
@@ -120,7 +138,7 @@ impl ReadCursors {
         let is_due = pages.start + MIN_REQUEST_PAGES.min(cursor.window / 2) <= pages.end;
         // A reader that enters another run shows that nobody caches that part.
         self.0.retain(|other| !(cursor.start..cursor.next).contains(&other.start));
-        pages.end = self.end_before_later_runs(cursor.next, pages.end);
+        pages.end = self.end_before_later_runs(cursor.next, cursor.end_as_expected(pages.end));
         let is_wanted = is_sequential && is_due && !pages.is_empty();
         if is_wanted {
             cursor.requested = pages.end;
@@ -207,6 +225,14 @@ mod tests {
         assert_eq!(runs.map(|mibs| run(cursors, mibs)), [0, 0, 0, 3, 3, 2]);
         let short_runs = [400, 500, 600, 700, 800, 900].map(|mib| run(cursors, mib..mib + 1));
         assert_eq!(short_runs, [2, 2, 2, 2, 2, 0]);
+    }
+
+    #[test]
+    fn window_starts_small_again_at_the_expected_end() {
+        let cursors = &mut ReadCursors::default();
+        (100..104).chain(200..204).for_each(|mib| _ = read(cursors, mib));
+        let ends = (300..309).map(|mib| read(cursors, mib).map_or(0, |mibs| mibs.end));
+        assert_eq!(Vec::from_iter(ends), [0, 304, 0, 0, 306, 308, 310, 312, 314]);
     }
 
     #[test]
