@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use world::{Time, World};
 
-use self::store::{Image, OpenError, Store};
+use self::store::{FULL_INTERVAL, Image, OpenError, Store};
 use super::{Plan, options::MountOptions};
 
 /// After a call of the cache's disk has taken this long, the cache is bypassed for [`BYPASS_PERIOD`].
@@ -106,7 +106,8 @@ impl DiskCache {
             Ok(store) => Ok(Ok(store)),
             Err(OpenError::Refused(reason)) => Ok(Err(reason)),
             Err(OpenError::Io(error)) => {
-                Err(io::Error::other(format!("cannot open {}: {error}", directory.display())))
+                let own = store::own_directory(&directory);
+                Err(io::Error::other(format!("cannot open {}: {error}", own.display())))
             }
         });
         let store = opened.await.transpose().map_err(Failure::usage)?;
@@ -135,9 +136,12 @@ impl SnapshotCache for DiskCache {
     async fn wrap(&self, identity: String, source: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
         let (store, identity) = (Arc::clone(&self.store), identity + &self.suffix);
         match self.calls.run(move || Image::open(store, identity)).await {
-            Some(image) => {
-                Arc::new(CachedDisk { source, image: Arc::new(image), calls: self.calls.clone() })
-            }
+            Some(image) => Arc::new(CachedDisk {
+                source,
+                image: Arc::new(image),
+                calls: self.calls.clone(),
+                refuses_until: Mutex::default(),
+            }),
             None => source,
         }
     }
@@ -148,26 +152,34 @@ struct CachedDisk {
     source: Arc<dyn VirtualDisk>,
     image: Arc<Image>,
     calls: Arc<Calls>,
+    /// The cache has not stored a block, and probably stores none before this time.
+    refuses_until: Mutex<Time>,
 }
 
 impl CachedDisk {
-    /// Reads whole blocks within one chunk.
-    async fn read_blocks(&self, range: Range<u64>) -> Result<Bytes, Error> {
+    /// Reads whole blocks within one chunk. If the caller needs only a part of them, returns `None`
+    /// rather than fetch blocks that the cache would not keep.
+    async fn read_blocks(&self, range: Range<u64>, is_part: bool) -> Result<Option<Bytes>, Error> {
         let (image, wanted) = (Arc::clone(&self.image), range.clone());
         let cached = self.calls.run(move || image.read(wanted)).await.flatten();
         let (cached, missing) = cached.unwrap_or((Bytes::new(), range.clone()));
         if missing.is_empty() {
-            return Ok(cached);
+            return Ok(Some(cached));
+        }
+        if is_part && self.calls.world.clock.now() < *self.refuses_until.lock() {
+            return Ok(None);
         }
         let read = self.source.read(Offset(missing.start), missing.end - missing.start).await?;
         let (image, bytes, now) =
             (Arc::clone(&self.image), read.clone(), self.calls.world.clock.now());
-        self.calls.run(move || image.write(missing.start, &bytes, now)).await;
+        if self.calls.run(move || image.write(missing.start, &bytes, now)).await != Some(true) {
+            *self.refuses_until.lock() = now + FULL_INTERVAL;
+        }
         if missing == range {
-            return Ok(read);
+            return Ok(Some(read));
         }
         let [from, to] = [missing.start, missing.end].map(|at| (at - range.start) as usize);
-        Ok(world::buffer::concatenate(&[&cached[..from], &read, &cached[to..]]))
+        Ok(Some(world::buffer::concatenate(&[&cached[..from], &read, &cached[to..]])))
     }
 
     async fn read_in_chunk(&self, range: Range<u64>) -> Result<Bytes, Error> {
@@ -176,15 +188,17 @@ impl CachedDisk {
         let Some(blocks) = blocks else {
             return self.source.read(Offset(range.start), length).await;
         };
-        match self.read_blocks(blocks.clone()).await {
-            Ok(bytes) if blocks == range => Ok(bytes),
+        let is_part = blocks != range;
+        match self.read_blocks(blocks, is_part).await {
+            Ok(Some(bytes)) if !is_part => Ok(bytes),
             // A slice would keep more memory than the caller counts.
-            Ok(bytes) => {
+            Ok(Some(bytes)) => {
                 let wanted = &bytes[(range.start - start) as usize..][..length as usize];
                 Ok(world::buffer::concatenate(&[wanted]))
             }
+            Ok(None) => self.source.read(Offset(range.start), length).await,
             // The damage may lie outside the range.
-            Err(Error::Damaged { .. }) if blocks != range => {
+            Err(Error::Damaged { .. }) if is_part => {
                 self.source.read(Offset(range.start), length).await
             }
             Err(error) => Err(error),

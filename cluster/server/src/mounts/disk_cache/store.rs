@@ -14,7 +14,7 @@ use std::{
         fd::{AsFd, OwnedFd},
         unix::fs::FileExt as _,
     },
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -38,7 +38,7 @@ const HEADER_BYTES: u64 = CHUNK / BLOCK * SUM_BYTES;
 /// A process writes at most the capacity divided by this value before it counts the files again.
 const GRANT_DIVISOR: u64 = 16;
 /// A full cache is counted again after this time.
-const FULL_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const FULL_INTERVAL: Duration = Duration::from_secs(10);
 /// The cache leaves the size of its file system divided by this value free, but at most this much.
 const FREE_DIVISOR: u64 = 20;
 const MAX_FREE_BYTES: u64 = 1 << 30;
@@ -99,6 +99,11 @@ fn bytes_of(directory: &OwnedFd, name: &CString) -> u64 {
     stat.map_or(0, |stat| u64::try_from(stat.st_blocks).unwrap_or(0) * 512)
 }
 
+/// This user's part of the cache in `parent`.
+pub(super) fn own_directory(parent: &Path) -> PathBuf {
+    parent.join(format!("plumeria-{}", rustix::process::geteuid().as_raw()))
+}
+
 impl Store {
     /// Opens this user's part of the cache in `parent`, for the mount on `mountpoint`.
     pub(super) fn open(parent: &Path, capacity: u64, mountpoint: &Path) -> Result<Self, OpenError> {
@@ -111,8 +116,7 @@ impl Store {
             return Err(OpenError::Refused(reason.to_owned()));
         }
         std::fs::create_dir_all(parent)?;
-        let user = rustix::process::geteuid().as_raw();
-        let path = parent.join(format!("plumeria-{user}"));
+        let (user, path) = (rustix::process::geteuid().as_raw(), own_directory(parent));
         let directory = make_directory(CWD, &path)?;
         let stat = fstat(&directory)?;
         if stat.st_uid != user || stat.st_mode & 0o077 != 0 {
@@ -192,8 +196,9 @@ impl Image {
     }
 
     /// Stores whole blocks within one chunk, unless the cache is full. It then keeps what it has,
-    /// because a data set that is read again would find nothing in a cache that evicts.
-    pub(super) fn write(&self, at: u64, bytes: &[u8], now: Time) -> io::Result<()> {
+    /// because a data set that is read again would find nothing in a cache that evicts. Returns
+    /// whether it has stored them.
+    pub(super) fn write(&self, at: u64, bytes: &[u8], now: Time) -> io::Result<bool> {
         let (store, cost) = (&self.store, bytes.len() as u64 + HEADER_BYTES + PAGE);
         let mut room = store.room.lock();
         if room.bytes < cost && now >= room.full_until {
@@ -201,13 +206,14 @@ impl Image {
             room.bytes = store.make_room(cost)?.min(cost.max(store.capacity / GRANT_DIVISOR));
             room.full_until = if room.bytes < cost { room.full_until } else { now };
         }
-        let Some(left) = room.bytes.checked_sub(cost) else { return Ok(()) };
+        let Some(left) = room.bytes.checked_sub(cost) else { return Ok(false) };
         room.bytes = left;
         let file = self.open_file(at, OFlags::WRONLY | OFlags::CREATE)?;
         file.write_all_at(bytes, HEADER_BYTES + at % CHUNK)?;
         let blocks = (at..).step_by(BLOCK as usize).zip(bytes.chunks(BLOCK as usize));
         let sums: Vec<u8> = blocks.flat_map(|(at, block)| self.sum(at, block)).collect();
-        file.write_all_at(&sums, at % CHUNK / BLOCK * SUM_BYTES)
+        file.write_all_at(&sums, at % CHUNK / BLOCK * SUM_BYTES)?;
+        Ok(true)
     }
 
     fn open_file(&self, at: u64, access: OFlags) -> io::Result<File> {

@@ -96,6 +96,13 @@ async fn full_cache_keeps_its_blocks_until_another_image_needs_the_room() {
 }
 
 #[tokio::test]
+async fn full_cache_does_not_enlarge_reads() {
+    let directory = tempfile::tempdir().unwrap();
+    let read_bytes = epoch(directory.path(), 1, 24 * MIB, 4 * PAGE).await;
+    assert!(read_bytes < 25 * MIB, "{read_bytes} bytes");
+}
+
+#[tokio::test]
 async fn only_a_private_directory_outside_the_mount_is_used() {
     let directory = tempfile::tempdir().unwrap();
     epoch(directory.path(), 1, MIB, MIB).await;
