@@ -100,7 +100,7 @@ fn server_directories_are_private() {
     }
 }
 
-/// Without that file, one thread would serve the small requests of all callers.
+/// Without the queue depth, one thread would serve the small requests of all callers.
 #[test]
 fn namespace_without_fusectl_shows_the_queue_depth() {
     let cluster = Cluster::new();
