@@ -120,7 +120,7 @@ impl Expiry<'_> {
         records: Records,
         deadline: Time,
     ) -> Result<(), InvalidationTimeout> {
-        let names = records.iter().map(|it| StaleName { name: it.0.clone(), expire_only: true });
+        let names = records.iter().map(|it| StaleName { name: it.0[..].into(), expire_only: true });
         self.notifier.invalidate_names(directory, names.collect(), deadline).await?;
         self.names.lock().expired(directory, &records, self.world.clock.now());
         Ok(())

@@ -14,6 +14,7 @@ mod tests;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use fuse::{Ino, Kind};
+use smallvec::SmallVec;
 use world::Time;
 
 use crate::saved::{SavedDirectory, SavedName};
@@ -43,7 +44,7 @@ const CACHE_DIVISOR: u64 = 16;
 /// The further records for short lifetimes. Names of directories may use as many again.
 const MAX_RECORDS: usize = 100_000;
 /// Approximate bytes of memory for a record, and for a directory.
-const RECORD_COST: usize = 128;
+const RECORD_COST: usize = 160;
 const DIRECTORY_COST: usize = 768;
 
 /// The numbers of the file types in a saved name.
@@ -113,8 +114,12 @@ pub(crate) struct Reply<'a> {
     pub(crate) long: Option<Duration>,
 }
 
+/// Most names are stored inline. An allocation for each would outlive the cached data around it, and
+/// leave gaps that are too small for a page.
+pub(crate) type Name = SmallVec<[u8; 40]>;
+
 /// Some names of one directory.
-pub(crate) type Records = Vec<(Box<[u8]>, Record)>;
+pub(crate) type Records = Vec<(Name, Record)>;
 
 /// The names of an unverified directory at one moment.
 pub(crate) struct Snapshot {
@@ -124,7 +129,7 @@ pub(crate) struct Snapshot {
 
 #[derive(Default)]
 struct Directory {
-    names: BTreeMap<Box<[u8]>, Record>,
+    names: BTreeMap<Name, Record>,
     /// Set while `names` may differ from the directory: the table's revision at that event.
     unverified: Option<u64>,
     revoked: Option<Time>,

@@ -113,7 +113,7 @@ async fn remove(mount: &MountedFs, directory: Ino, changed: &Records) -> bool {
         clock.sleep((replied + REPLY_DELAY).since(clock.now())).await;
     }
     let names = changed.iter().map(|(name, record)| StaleName {
-        name: name.clone(),
+        name: name[..].into(),
         expire_only: record.target == Target::Absent || record.target.is_directory(),
     });
     let (names, deadline) = (names.collect(), clock.now() + mount.invalidate_timeout);

@@ -20,7 +20,7 @@ fn look_up(names: &mut Names, name: &[u8], millis: u64) -> Duration {
 }
 
 fn cached(names: &Names, directory: Ino) -> Vec<Vec<u8>> {
-    names.snapshot(directory).unwrap().names.into_iter().map(|(name, _)| name.into()).collect()
+    names.snapshot(directory).unwrap().names.into_iter().map(|(name, _)| name.to_vec()).collect()
 }
 
 #[test]
@@ -153,9 +153,9 @@ fn rename_keeps_a_long_lifetime_and_limits_a_concurrent_lookup() {
 fn long_records_are_limited_and_end_with_their_inodes() {
     let mut names = Names::new(CAPACITY);
     let lifetimes = (0..1000_u32).map(|number| look_up_long(&mut names, &number.to_be_bytes(), 0));
-    assert_eq!(lifetimes.filter(|lifetime| *lifetime == HOUR).count(), 512);
+    assert_eq!(lifetimes.filter(|lifetime| *lifetime == HOUR).count(), 409);
     names.sweep(at(10_000), |_| true);
-    assert_eq!(names.records, 512);
+    assert_eq!(names.records, 409);
     names.sweep(at(10_000) + VISIT_INTERVAL, |_| false);
     assert_eq!(names.memory(), 0);
 }
