@@ -174,6 +174,11 @@ fn reading_one_file_after_another_costs_no_extra_request() {
 }
 
 #[test]
+fn a_stat_between_two_opens_costs_no_extra_request() {
+    run("a_stat_between_two_opens_costs_no_extra_request");
+}
+
+#[test]
 fn a_walk_gets_attributes_with_the_listing() {
     // Older kernels take only 25 entries with each request.
     if kernel_is_at_least(6, 16) {

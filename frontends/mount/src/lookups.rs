@@ -8,6 +8,7 @@ use fs::{InodeMap, InodeNo};
 use fuse::Ino;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use world::Time;
 
 use crate::{
     cached_file::{CachedFile, RangeId, RangeState},
@@ -46,6 +47,8 @@ pub(crate) struct CachedInode {
     uses_size: bool,
     /// Whether the kernel may cache the attributes [beyond the lease](crate::lifetimes).
     pub(crate) has_long_attributes: bool,
+    /// Until when another open is expected, because of an earlier one.
+    pub(crate) expects_open_until: Time,
     pub(crate) file: CachedFile,
     pub(crate) sharing: Sharing,
 }
@@ -220,6 +223,7 @@ impl LookupCounts {
                     handles,
                     uses_size,
                     has_long_attributes: false,
+                    expects_open_until: Time::ZERO,
                     file,
                     sharing,
                 },

@@ -78,6 +78,21 @@ def reading_one_file_after_another_costs_no_extra_request(a, b, metrics):
     assert count < 1.5 * len(paths), count
 
 
+def a_stat_between_two_opens_costs_no_extra_request(a, b, metrics):
+    paths = fill(a, b, "set", 100)
+    for path in paths:
+        # The read outdates the kernel's access time, so the next stat sends a request.
+        fd = os.open(path, os.O_RDONLY)
+        os.read(fd, 9)
+        os.close(fd)
+    # Longer than a mount expects one file after another to be opened.
+    time.sleep(0.3)
+    for path in paths:
+        os.stat(path)
+    count = requests(metrics, lambda: [open(path, "rb").close() for path in paths], "getattr")
+    assert count < len(paths) / 2, count
+
+
 def a_walk_gets_attributes_with_the_listing(a, b, metrics):
     fill(a, b, "flat", 1500)
     os.mkdir(f"{b}/own")

@@ -10,6 +10,10 @@ use fuse::{
 use super::MountedFs;
 use crate::convert::{ino_in, ino_out};
 
+/// A file is expected to be opened again for this long after an open. Long attributes would then cost
+/// a request.
+const REOPEN_WINDOW: Duration = Duration::from_secs(3);
+
 /// The long lifetime of what the lock of `ino` protects, if it may have one.
 pub(super) fn of(mount: &MountedFs, ino: Ino) -> Option<Duration> {
     let can_end = mount.walks.reach_everything()
@@ -21,25 +25,31 @@ pub(super) fn of(mount: &MountedFs, ino: Ino) -> Option<Duration> {
 /// Extends the `lifetime` of the attributes of a closed file. Only for the replies that
 /// [`expire_attributes`] can overtake.
 pub(super) fn extend(mount: &MountedFs, entry: &fs::Entry, lifetime: Duration) -> Duration {
-    let ino = ino_out(entry.attributes.ino);
+    let (ino, now) = (ino_out(entry.attributes.ino), mount.world.clock.now());
     let is_useful = !lifetime.is_zero()
         && entry.attributes.kind != fs::Kind::Directory
         && !mount.fs.read().is_snapshot()
-        && !mount.lifetimes.expects_open(mount.world.clock.now());
+        && !mount.lifetimes.expects_open(now);
     let Some(long) = is_useful.then(|| of(mount, ino)).flatten() else {
         return lifetime;
     };
-    let is_closed = mount.lookups.with(ino, |inode| {
-        inode.has_long_attributes |= inode.is_closed();
-        inode.is_closed()
+    let is_unused = mount.lookups.with(ino, |inode| {
+        let is_unused = inode.is_closed() && now >= inode.expects_open_until;
+        inode.has_long_attributes |= is_unused;
+        is_unused
     });
-    if is_closed == Some(true) { long } else { lifetime }
+    if is_unused == Some(true) { long } else { lifetime }
 }
 
 /// Makes the attributes of a file that has just been opened end with the lease.
 pub(super) fn shorten(mount: &MountedFs, ino: Ino) {
-    mount.lifetimes.note_open(mount.world.clock.now());
-    if mount.lookups.with(ino, |inode| inode.has_long_attributes) == Some(true)
+    let now = mount.world.clock.now();
+    mount.lifetimes.note_open(now);
+    let is_long = mount.lookups.with(ino, |inode| {
+        inode.expects_open_until = now + REOPEN_WINDOW;
+        inode.has_long_attributes
+    });
+    if is_long == Some(true)
         && let Some(notifier) = &*mount.notifier.read()
     {
         expire_attributes(notifier, ino);
