@@ -61,7 +61,7 @@ fn run_with_versions(versions: wire::Versions) -> ExitCode {
     };
     let output = Output::new(arguments.global.json);
     if matches!(arguments.command, Command::Mount(_)) {
-        world::heap::use_one_arena();
+        mount::internal::dedicate_process();
     }
     let mut runtime = Builder::new_multi_thread();
     if matches!(arguments.command, Command::Block(_)) {

@@ -3,8 +3,8 @@
 use fuse::InvalidationTimeout;
 use world::Time;
 
-pub use crate::lifetimes::Suspension;
 use crate::{lifecycle::Mount, lifetimes::Expiry};
+pub use crate::{lifetimes::Suspension, memory::dedicate_process};
 
 /// Makes all that the kernel caches end with the lease, for as long as the result exists. Call this
 /// before a handover: the successor may be of an earlier release, or unable to remove such names.

@@ -1,9 +1,16 @@
 //! Keeps the daemon's memory within the cache size (`docs/internals/cache.md#memory`).
 //!
 //! A periodic task counts this crate's tables against the file system's cache, limits the inodes
-//! that the kernel references, and returns free memory to the operating system.
+//! that the kernel references, and returns free memory to the operating system. If the process still
+//! takes too much, the cache shrinks.
 
-use std::{sync::Weak, time::Duration};
+use std::{
+    sync::{
+        Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use fs::Stats;
 use fuse::Notifier;
@@ -22,10 +29,29 @@ const IDLE_REVIEWS: u32 = 3;
 const MIN_TRIM_BYTES: u64 = 4 << 20;
 /// The most transactions between two reviews of a quiet mount.
 const MAX_QUIET_OPERATIONS: u64 = 8;
+/// The process may exceed the cache size by a quarter, and at least by this much.
+const MIN_MARGIN_BYTES: u64 = 128 << 20;
+
+/// Whether the memory of this process is that of one mount.
+static OWNS_PROCESS: AtomicBool = AtomicBool::new(false);
+
+/// Declares that this process serves one mount and nothing else. Call this before it starts a thread.
+pub fn dedicate_process() {
+    heap::use_one_arena();
+    OWNS_PROCESS.store(true, Ordering::Relaxed);
+}
+
+/// The next value of what counts against the cache to keep the process within its margin. Evicting
+/// small entries leaves gaps that can neither hold a page nor be trimmed, so the process grows although
+/// the cache does not.
+fn adjust_surcharge(surcharge: u64, resident: u64, capacity: u64) -> u64 {
+    let limit = capacity + (capacity / 4).max(MIN_MARGIN_BYTES);
+    (surcharge + resident).saturating_sub(limit).min(capacity / 2)
+}
 
 /// Reviews the memory of a mount until it is dropped.
 pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: Notifier) {
-    let mut policy = TrimPolicy::default();
+    let (mut policy, mut surcharge) = (TrimPolicy::default(), 0);
     loop {
         world.clock.sleep(if policy.is_idle() { IDLE_INTERVAL } else { BUSY_INTERVAL }).await;
         let Some(mounted) = mounted.upgrade() else { return };
@@ -35,8 +61,13 @@ pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: 
         let names = mounted.names.lock().memory();
         let paths = mounted.monitor.paths.lock().memory();
         let references = mounted.lookups.memory();
-        fs.set_frontend_memory(names + paths + references);
-        let (stats, capacity) = (fs.stats(), fs.cache_capacity());
+        let (resident, capacity) = (heap::resident_bytes(), fs.cache_capacity());
+        if let Some(resident) = resident.filter(|_| OWNS_PROCESS.load(Ordering::Relaxed)) {
+            surcharge = adjust_surcharge(surcharge, resident, capacity);
+        }
+        fs.set_frontend_memory(names + paths + references + surcharge);
+        let mut stats = fs.stats();
+        stats.cached_bytes = stats.cached_bytes.saturating_sub(surcharge);
         let limit = capacity / 8 * 3;
         let victims =
             if notifier.can_prune() { mounted.lookups.select_unused(limit) } else { Vec::new() };
@@ -45,7 +76,7 @@ pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: 
         for batch in victims.chunks(PRUNE_BATCH) {
             notifier.prune(batch.to_vec()).await;
         }
-        if heap::resident_bytes().is_some_and(|it| policy.should_trim(it, &stats, capacity)) {
+        if resident.is_some_and(|it| policy.should_trim(it, &stats, capacity)) {
             world.blocking(heap::trim).await;
             policy.on_trimmed(heap::resident_bytes().unwrap_or(0));
         }
@@ -109,6 +140,16 @@ mod tests {
             policy.on_trimmed(resident_mib * MIB);
         }
         trims
+    }
+
+    #[test]
+    fn cache_shrinks_while_the_process_exceeds_its_margin() {
+        let mut surcharge = 0;
+        let surcharges = [640, 700, 700, 640, 900, 500, 400].map(|resident| {
+            surcharge = adjust_surcharge(surcharge, resident * MIB, 512 * MIB);
+            surcharge / MIB
+        });
+        assert_eq!(surcharges, [0, 60, 120, 120, 256, 116, 0]);
     }
 
     #[test]
