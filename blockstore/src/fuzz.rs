@@ -231,6 +231,8 @@ fn snapshot_commands() -> Vec<Command> {
             name: "c".into(),
             size: None,
         }),
+        snapshot::Command::ScheduleWithQuarterHourly(snapshot::Schedule::default(), 1),
+        snapshot::Command::begin(session, "q", Some(snapshot::Series::QuarterHourly)),
     ];
     let commands = commands.map(|command| Command::Snapshot(crate::map::MAIN, command));
     let of_clone = [

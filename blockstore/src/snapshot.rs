@@ -28,7 +28,8 @@ pub use commands::{Command, MAX_SNAPSHOTS, check_name};
 pub(crate) use family::{Family, SPARE_EPOCHS_VERSION};
 pub(crate) use lineage::Lineage;
 pub use published::published_name;
-pub use schedule::{Period, Schedule};
+pub(crate) use schedule::QUARTER_HOURLY_VERSION;
+pub use schedule::{Period, Schedule, Series};
 pub use volumes::{MAX_VOLUMES, NamedVolume, VolumeCommand};
 pub use wire::rights::MAIN_VOLUME;
 
@@ -62,6 +63,8 @@ pub(crate) struct History {
     /// The snapshots of users, then the published ones, each oldest first.
     snapshots: Vec<Snapshot>,
     schedule: Schedule,
+    /// How many snapshots of [`Series::QuarterHourly`] are kept.
+    quarter_hourly: u32,
     /// The session of the last revert, to recognize a retry.
     reverted_by: Fence,
     /// Whole ranges of epochs that are reserved for this volume, and follow its current range.
@@ -78,8 +81,9 @@ pub struct Snapshot {
     pub name: String,
     /// Seconds since 1970.
     pub created: i64,
-    /// Set if the schedule took the snapshot and will delete it.
+    /// Set for an hourly, daily or weekly snapshot; see [`Snapshot::series`].
     pub period: Option<Period>,
+    is_quarter_hourly: bool,
     /// The content is final and durable. An incomplete snapshot must not be read.
     pub is_complete: bool,
     /// The volume number with which a client reads the snapshot.
@@ -90,6 +94,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Set if the schedule took the snapshot and will delete it.
+    #[must_use]
+    pub fn series(&self) -> Option<Series> {
+        self.period.map(Series::of).or(self.is_quarter_hourly.then_some(Series::QuarterHourly))
+    }
+
     /// The session that took the snapshot.
     #[must_use]
     pub const fn session(&self) -> Fence {
@@ -132,15 +142,27 @@ impl Catalog {
         self.volumes.get(&volume).map(|history| history.schedule).unwrap_or_default()
     }
 
-    /// Whether the schedule wants a snapshot for `period` at `now`, in seconds since 1970.
+    /// How many snapshots of `series` the schedule of `volume` keeps.
     #[must_use]
-    pub fn is_due(&self, volume: Volume, period: Period, now: i64) -> bool {
+    pub fn kept(&self, volume: Volume, series: Series) -> u32 {
+        self.volumes.get(&volume).map_or(0, |history| history.kept(series))
+    }
+
+    /// Whether the schedule wants a snapshot of `series` at `now`, in seconds since 1970.
+    #[must_use]
+    pub fn wants(&self, volume: Volume, series: Series, now: i64) -> bool {
         let covers = |it: &Snapshot| {
             it.is_complete
-                && it.period == Some(period)
-                && period.start(it.created) == period.start(now)
+                && it.series() == Some(series)
+                && series.start(it.created) == series.start(now)
         };
-        self.schedule(volume).keep(period) > 0 && !self.snapshots(volume).iter().any(covers)
+        self.kept(volume, series) > 0 && !self.snapshots(volume).iter().any(covers)
+    }
+
+    /// As [`Self::wants`], for the series of `period`.
+    #[must_use]
+    pub fn is_due(&self, volume: Volume, period: Period, now: i64) -> bool {
+        self.wants(volume, Series::of(period), now)
     }
 
     /// Whether any volume has ever had a snapshot or a branch.
@@ -186,6 +208,10 @@ impl Catalog {
 }
 
 impl History {
+    fn kept(&self, series: Series) -> u32 {
+        series.period().map_or(self.quarter_hourly, |period| self.schedule.keep(period))
+    }
+
     /// The lineages of all views, each with the id of its snapshot. The current content has none.
     fn views(&self) -> impl Iterator<Item = (Option<u32>, &Lineage)> {
         let snapshots = self.snapshots.iter().map(|it| (Some(it.id), &it.lineage));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use blockstore::snapshot::{Catalog, Period, Snapshot};
+use blockstore::snapshot::{Catalog, Series, Snapshot};
 
 use crate::{
     connect::Connector, error::Error, failure::Failure, snapshot_names::scheduled_name,
@@ -47,9 +47,9 @@ pub async fn take_due_snapshots(
 ) -> Result<Vec<Snapshot>, Error> {
     let (volume, now) = (connector.volume.handle, connector.world.clock.wall().seconds);
     let mut snapshots = Vec::new();
-    for period in Period::ALL.into_iter().filter(|period| catalog.is_due(volume, *period, now)) {
+    for &series in Series::ALL.iter().filter(|series| catalog.wants(volume, **series, now)) {
         let mut session = connector.open_snapshot_session(Requester::Schedule).await?;
-        let taken = session.create_scheduled(&scheduled_name(period, now), period).await;
+        let taken = session.create_scheduled(&scheduled_name(series, now), series).await;
         session.close().await;
         let Some(snapshot) = taken? else { break };
         snapshots.push(snapshot);

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use blockstore::{
     ids::Volume,
-    snapshot::{Catalog, Period},
+    snapshot::{Catalog, Series},
 };
 
 /// The last second that has a year of four digits.
@@ -23,10 +23,14 @@ fn timestamp(time: i64) -> String {
     format_time(time).replace('T', "-").replace([':', 'Z'], "")
 }
 
-/// The name of the snapshot of `period` that is taken at `time`.
-pub(crate) fn scheduled_name(period: Period, time: i64) -> String {
-    let length = if period == Period::Hourly { "2030-01-31-23" } else { "2030-01-31" }.len();
-    format!("{}-{:.length$}", period.name(), timestamp(period.start(time)))
+/// The name of the snapshot of `series` that is taken at `time`.
+pub(crate) fn scheduled_name(series: Series, time: i64) -> String {
+    let example = match series {
+        Series::QuarterHourly => "2030-01-31-2345",
+        Series::Hourly => "2030-01-31-23",
+        _ => "2030-01-31",
+    };
+    format!("{}-{}", series.name(), &timestamp(series.start(time))[..example.len()])
 }
 
 /// `prefix` and `time`, with a number if `volume` has a snapshot of that name.
@@ -50,8 +54,10 @@ mod tests {
     #[test]
     fn names_show_the_start_of_their_period() {
         // A Thursday, 2030-01-31 23:59:59.
-        let names = Period::ALL.map(|period| scheduled_name(period, 1_896_134_399));
-        assert_eq!(names, ["hourly-2030-01-31-23", "daily-2030-01-31", "weekly-2030-01-28"]);
+        let names: Vec<_> =
+            Series::ALL.iter().map(|it| scheduled_name(*it, 1_896_134_399)).collect();
+        assert_eq!(names[0], "quarter-hourly-2030-01-31-2345");
+        assert_eq!(names[1..], ["hourly-2030-01-31-23", "daily-2030-01-31", "weekly-2030-01-28"]);
         let name = unused_name(&Catalog::default(), Volume(1), "manual", 1_896_134_399);
         assert_eq!(name, "manual-2030-01-31-235959");
     }

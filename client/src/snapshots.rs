@@ -6,7 +6,7 @@ use blockstore::{
     Fence,
     client::Client,
     ids::Volume,
-    snapshot::{Catalog, Command, Period, Snapshot, VolumeCommand, check_name, published_name},
+    snapshot::{Catalog, Command, Series, Snapshot, VolumeCommand, check_name, published_name},
 };
 use fs::freeze::Freeze;
 use lockservice::{Clerk, Locks as _, clerk};
@@ -113,24 +113,24 @@ impl SnapshotSession {
         self.create_with(&mut freeze, name, None).await.inspect(|_| self.has_created = true)
     }
 
-    /// Takes the scheduled snapshot of `period`, unless another client takes or has taken it.
+    /// Takes the scheduled snapshot of `series`, unless another client takes or has taken it.
     pub(crate) async fn create_scheduled(
         &mut self,
         name: &str,
-        period: Period,
+        series: Series,
     ) -> Result<Option<Snapshot>, Error> {
         let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
         let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
         if !freeze.claim_schedule().await.map_err(fs_error)?
-            || !self.connector.catalog().await?.is_due(
+            || !self.connector.catalog().await?.wants(
                 self.volume,
-                period,
+                series,
                 world.clock.wall().seconds,
             )
         {
             return Ok(None);
         }
-        self.create_with(&mut freeze, name, Some(period)).await.map(Some)
+        self.create_with(&mut freeze, name, Some(series)).await.map(Some)
     }
 
     /// Takes a snapshot for read replicas as soon as all mounts are idle. From `force_at` on, stops
@@ -193,7 +193,7 @@ impl SnapshotSession {
         &mut self,
         freeze: &mut Freeze<'_>,
         name: &str,
-        period: Option<Period>,
+        series: Option<Series>,
     ) -> Result<Snapshot, Error> {
         check_name(name).map_err(Error::Refused)?;
         if self.check_chains().await?.find(self.volume, name).is_some() {
@@ -209,7 +209,7 @@ impl SnapshotSession {
         let deadline = deadline.min(self.pause_deadline());
         let take = async {
             self.require_not_restoring().await?;
-            self.take(freeze, name, period).await
+            self.take(freeze, name, series).await
         };
         let taken = world.until(deadline, take).await;
         taken.or_unreachable("cannot take the snapshot in time: see `plumeria status`")?
@@ -316,11 +316,11 @@ impl SnapshotSession {
         &mut self,
         freeze: &Freeze<'_>,
         name: &str,
-        period: Option<Period>,
+        series: Option<Series>,
     ) -> Result<Snapshot, Error> {
         self.is_unfinished = true;
         let check = async { freeze.check().await.map_err(fs_error) };
-        let take = self.connector.take_snapshot((self.fence(), &self.disk), (name, period), check);
+        let take = self.connector.take_snapshot((self.fence(), &self.disk), (name, series), check);
         take.await.inspect(|_| self.is_unfinished = false)
     }
 

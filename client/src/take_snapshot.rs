@@ -4,7 +4,7 @@ use blockstore::{
     Fence,
     client::Client,
     ids::Volume,
-    snapshot::{Catalog, Command, Period, Snapshot},
+    snapshot::{Catalog, Command, Series, Snapshot},
 };
 use lockservice::Locks;
 
@@ -44,12 +44,11 @@ impl Connector {
     pub(crate) async fn take_snapshot(
         &self,
         (session, disk): (Fence, &Client),
-        (name, period): (&str, Option<Period>),
+        (name, series): (&str, Option<Series>),
         check: impl Future<Output = Result<(), Error>>,
     ) -> Result<Snapshot, Error> {
         let volume = self.volume.handle;
-        let begin = Command::Begin { session, name: name.to_owned(), period, created: 0 };
-        let catalog = self.change_catalog(begin).await?;
+        let catalog = self.change_catalog(Command::begin(session, name, series)).await?;
         let named = |catalog: &Catalog| {
             let mut all = catalog.snapshots(volume).iter().chain(catalog.published(volume));
             all.find(|it| it.name == name).cloned().ok_or_else(|| no_such_snapshot(name))

@@ -38,6 +38,7 @@ impl Catalog {
             name: x.name.clone(),
             created: x.created,
             period: period(x.period),
+            quarter_hourly: x.is_quarter_hourly,
             complete: x.is_complete,
             session: x.session.0,
             lineage: x.lineage.bounds(),
@@ -49,6 +50,7 @@ impl Catalog {
             shared_bounds: 0,
             snapshots: x.snapshots.iter().map(snapshot).collect(),
             schedule: Some(schedule(x.schedule)),
+            quarter_hourly: x.quarter_hourly,
             reverted_by: x.reverted_by.0,
             reserved_epochs: self.reserved_epochs.get(volume).copied().unwrap_or(0),
             named: self.named.get(volume).map(named),
@@ -137,6 +139,7 @@ fn from_history(x: pb::VolumeSnapshots) -> Option<History> {
             name: x.name,
             created: x.created,
             period: from_period(x.period)?,
+            is_quarter_hourly: x.quarter_hourly,
             is_complete: x.complete,
             handle: volume.with(Target::Snapshot(x.id)),
             session: Fence(x.session),
@@ -146,8 +149,8 @@ fn from_history(x: pb::VolumeSnapshots) -> Option<History> {
     let snapshots = x.snapshots.into_iter().map(snapshot).collect::<Option<_>>()?;
     let schedule = from_schedule(x.schedule.unwrap_or_default());
     let spare_epochs = x.first_spare_epoch..x.first_spare_epoch.checked_add(x.spare_epochs)?;
-    let reverted_by = Fence(x.reverted_by);
-    let history = History { live, snapshots, schedule, reverted_by, spare_epochs };
+    let (reverted_by, quarter_hourly) = (Fence(x.reverted_by), x.quarter_hourly);
+    let history = History { live, snapshots, schedule, quarter_hourly, reverted_by, spare_epochs };
     history.has_valid_spare_epochs().then_some(history)
 }
 
@@ -157,6 +160,19 @@ impl Command {
             Self::Begin { ref name, period: scheduled, created, .. } => {
                 let (name, period) = (name.clone(), period(scheduled));
                 What::Begin(pb::BeginSnapshot { name, period, created })
+            }
+            Self::BeginQuarterHourly { ref name, created, .. } => {
+                What::BeginQuarterHourly(pb::BeginSnapshot {
+                    name: name.clone(),
+                    period: None,
+                    created,
+                })
+            }
+            Self::ScheduleWithQuarterHourly(x, quarter_hourly) => {
+                What::WholeSchedule(pb::WholeSchedule {
+                    schedule: Some(schedule(x)),
+                    quarter_hourly,
+                })
             }
             Self::Complete { id, .. } => What::Complete(id),
             Self::Abort { .. } => What::Abort(true),
@@ -183,6 +199,12 @@ impl Command {
         let command = match x.what? {
             What::Begin(pb::BeginSnapshot { name, period, created }) => {
                 Self::Begin { session, name, period: from_period(period)?, created }
+            }
+            What::BeginQuarterHourly(pb::BeginSnapshot { name, created, .. }) => {
+                Self::BeginQuarterHourly { session, name, created }
+            }
+            What::WholeSchedule(x) => {
+                Self::ScheduleWithQuarterHourly(from_schedule(x.schedule?), x.quarter_hourly)
             }
             What::Complete(id) => Self::Complete { session, id },
             What::Abort(_) => Self::Abort { session },

@@ -1,7 +1,8 @@
 //! The changes of the catalog. Each can be repeated, because a client retries after a lost reply.
 
 use super::{
-    Catalog, History, Period, Schedule, Snapshot, VolumeCommand, published::is_published_name,
+    Catalog, History, Period, Schedule, Series, Snapshot, VolumeCommand,
+    published::is_published_name,
 };
 use crate::{
     disk::Fence,
@@ -53,28 +54,67 @@ pub enum Command {
         /// The catalog's revision, so that a delayed command has no effect.
         revision: u32,
     },
-    /// Sets the schedule.
+    /// Sets the schedule, and keeps its quarter-hourly part.
     Schedule(Schedule),
     /// Creates or deletes a named volume.
     Volume(VolumeCommand),
+    /// As [`Command::Begin`], for a snapshot of [`Series::QuarterHourly`].
+    BeginQuarterHourly {
+        /// The session that takes the snapshot.
+        session: Fence,
+        /// See [`check_name`].
+        name: String,
+        /// Seconds since 1970. The leader replaces the value with its own time.
+        created: i64,
+    },
+    /// Sets the schedule, and the number of quarter-hourly snapshots to keep.
+    ScheduleWithQuarterHourly(Schedule, u32),
 }
 
 impl Command {
+    /// The command that begins a snapshot, which is a scheduled one if it has a `series`.
+    #[must_use]
+    pub fn begin(session: Fence, name: &str, series: Option<Series>) -> Self {
+        let (name, created) = (name.to_owned(), 0);
+        match series {
+            Some(Series::QuarterHourly) => Self::BeginQuarterHourly { session, name, created },
+            _ => Self::Begin { session, name, period: series.and_then(Series::period), created },
+        }
+    }
+
+    /// The series of the snapshot that the command begins.
+    fn series(&self) -> Option<Series> {
+        match self {
+            Self::Begin { period, .. } => period.map(Series::of),
+            Self::BeginQuarterHourly { .. } => Some(Series::QuarterHourly),
+            _ => None,
+        }
+    }
+
     /// The session that sends the command, if it needs one.
     pub(crate) const fn session(&self) -> Option<Fence> {
         match self {
             Self::Begin { session, .. }
+            | Self::BeginQuarterHourly { session, .. }
             | Self::Complete { session, .. }
             | Self::Abort { session }
             | Self::Revert { session, .. }
             | Self::Volume(VolumeCommand::Delete { session, .. }) => Some(*session),
-            Self::Delete { .. } | Self::Schedule(_) | Self::Volume(_) => None,
+            Self::Delete { .. }
+            | Self::Schedule(_)
+            | Self::ScheduleWithQuarterHourly(..)
+            | Self::Volume(_) => None,
         }
     }
 
     /// Whether the command begins an epoch, which block servers of version 4 cannot store.
     pub(crate) const fn begins_epoch(&self) -> bool {
-        matches!(self, Self::Begin { .. } | Self::Volume(VolumeCommand::Create { .. }))
+        matches!(
+            self,
+            Self::Begin { .. }
+                | Self::BeginQuarterHourly { .. }
+                | Self::Volume(VolumeCommand::Create { .. })
+        )
     }
 }
 
@@ -127,19 +167,22 @@ impl Catalog {
         let mut history = before.clone();
         let mut end = self.reserved_epochs.get(&volume.base()).copied().unwrap_or(0);
         match *command {
-            Command::Begin { session, ref name, period, created } => {
+            Command::Begin { session, ref name, created, .. }
+            | Command::BeginQuarterHourly { session, ref name, created } => {
                 let is_retry = |it: &Snapshot| it.session == session && it.name == *name;
                 if history.snapshots.iter().any(is_retry) {
                     return Ok(false);
                 }
-                if period.is_some_and(|period| !self.is_due(volume, period, created)) {
+                let series = command.series();
+                if series.is_some_and(|series| !self.wants(volume, series, created)) {
                     return Err("the schedule wants no snapshot now".to_owned());
                 }
                 let snapshot = Snapshot {
                     id,
                     name: name.clone(),
                     created,
-                    period,
+                    period: series.and_then(Series::period),
+                    is_quarter_hourly: series == Some(Series::QuarterHourly),
                     is_complete: false,
                     handle: volume.with(Target::Snapshot(id)),
                     session,
@@ -159,7 +202,10 @@ impl Catalog {
                 let next_epoch = history.take_epoch(&mut end)?;
                 history.revert(session, id, next_epoch)?;
             }
-            Command::Schedule(schedule) => history.set_schedule(schedule)?,
+            Command::Schedule(schedule) => history.set_schedule(schedule, before.quarter_hourly)?,
+            Command::ScheduleWithQuarterHourly(schedule, kept) => {
+                history.set_schedule(schedule, kept)?;
+            }
             Command::Volume(_) => {}
         }
         if history == before {
@@ -185,7 +231,7 @@ impl Catalog {
 
 impl History {
     fn add(&mut self, snapshot: Snapshot, next_epoch: u32) -> Result<(), String> {
-        if !is_published_name(&snapshot.name) || snapshot.period.is_some() {
+        if !is_published_name(&snapshot.name) || snapshot.series().is_some() {
             check_name(&snapshot.name)?;
         }
         self.snapshots.retain(|it| it.is_complete);
@@ -214,10 +260,10 @@ impl History {
         if std::mem::replace(&mut snapshot.is_complete, true) {
             return Ok(());
         }
-        let Some(period) = snapshot.period else { return Ok(()) };
-        let keep = self.schedule.keep(period) as usize;
-        let series = self.snapshots.iter().filter(|it| it.period == Some(period)).rev();
-        let expired: Vec<u32> = series.skip(keep).filter(|_| keep > 0).map(|it| it.id).collect();
+        let Some(series) = snapshot.series() else { return Ok(()) };
+        let keep = self.kept(series) as usize;
+        let taken = self.snapshots.iter().filter(|it| it.series() == Some(series)).rev();
+        let expired: Vec<u32> = taken.skip(keep).filter(|_| keep > 0).map(|it| it.id).collect();
         self.snapshots.retain(|it| !expired.contains(&it.id));
         Ok(())
     }
@@ -233,13 +279,13 @@ impl History {
         Ok(())
     }
 
-    fn set_schedule(&mut self, schedule: Schedule) -> Result<(), String> {
+    fn set_schedule(&mut self, schedule: Schedule, quarter_hourly: u32) -> Result<(), String> {
         let total: u64 = Period::ALL.iter().map(|it| u64::from(schedule.keep(*it))).sum();
         // A new snapshot is taken before the oldest one is deleted.
-        if total >= MAX_SNAPSHOTS as u64 {
+        if total + u64::from(quarter_hourly) >= MAX_SNAPSHOTS as u64 {
             return Err(format!("a schedule must keep fewer than {MAX_SNAPSHOTS} snapshots"));
         }
-        self.schedule = schedule;
+        (self.schedule, self.quarter_hourly) = (schedule, quarter_hourly);
         Ok(())
     }
 }

@@ -20,6 +20,7 @@ impl Catalog {
                 ("snapshots for read replicas", LAST_PUBLISHING_REVISION)
             }
             Command::Begin { .. }
+            | Command::BeginQuarterHourly { .. }
             | Command::Volume(VolumeCommand::Create { .. } | VolumeCommand::Clone { .. }) => {
                 ("snapshots and volumes", LAST_ADDING_REVISION)
             }

@@ -1,11 +1,71 @@
 //! The schedule of automatic snapshots. Periods are in UTC, and a week starts on Monday.
 
+/// The version from which on the map knows [`Series::QuarterHourly`].
+pub(crate) const QUARTER_HOURLY_VERSION: wire::Version = wire::Version(7);
+
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 /// The first Monday after 1970-01-01, in seconds.
 const FIRST_MONDAY: i64 = 4 * DAY;
 
-/// How often a scheduled snapshot is taken.
+/// The scheduled snapshots of one period.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Series {
+    /// One in every 15 minutes.
+    QuarterHourly,
+    /// One in every hour.
+    Hourly,
+    /// One in every day.
+    Daily,
+    /// One in every week.
+    Weekly,
+}
+
+impl Series {
+    /// All series, from the shortest period to the longest.
+    pub const ALL: &[Self] = &[Self::QuarterHourly, Self::Hourly, Self::Daily, Self::Weekly];
+
+    /// The series of `period`.
+    #[must_use]
+    pub const fn of(period: Period) -> Self {
+        match period {
+            Period::Hourly => Self::Hourly,
+            Period::Daily => Self::Daily,
+            Period::Weekly => Self::Weekly,
+        }
+    }
+
+    /// The inverse of [`Self::of`].
+    pub(super) fn period(self) -> Option<Period> {
+        Period::ALL.into_iter().find(|period| Self::of(*period) == self)
+    }
+
+    /// The name in lower case.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::QuarterHourly => "quarter-hourly",
+            Self::Hourly => "hourly",
+            Self::Daily => "daily",
+            Self::Weekly => "weekly",
+        }
+    }
+
+    /// The start of the period that contains `time`. Both are seconds since 1970.
+    #[must_use]
+    pub const fn start(self, time: i64) -> i64 {
+        let length = match self {
+            Self::QuarterHourly => HOUR / 4,
+            Self::Hourly => HOUR,
+            Self::Daily => DAY,
+            Self::Weekly => 7 * DAY,
+        };
+        time.saturating_sub(time.saturating_sub(FIRST_MONDAY).rem_euclid(length))
+    }
+}
+
+/// The periods of a [`Schedule`]. [`Series`] also has the one of 15 minutes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Period {
     /// Every hour.
@@ -23,22 +83,13 @@ impl Period {
     /// The period's name in lower case.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::Hourly => "hourly",
-            Self::Daily => "daily",
-            Self::Weekly => "weekly",
-        }
+        Series::of(self).name()
     }
 
     /// The start of the period that contains `time`. Both are seconds since 1970.
     #[must_use]
     pub const fn start(self, time: i64) -> i64 {
-        let length = match self {
-            Self::Hourly => HOUR,
-            Self::Daily => DAY,
-            Self::Weekly => 7 * DAY,
-        };
-        time.saturating_sub(time.saturating_sub(FIRST_MONDAY).rem_euclid(length))
+        Series::of(self).start(time)
     }
 }
 

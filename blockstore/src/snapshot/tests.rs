@@ -83,6 +83,27 @@ fn schedule_deletes_only_its_own_oldest_snapshots() {
 }
 
 #[test]
+fn quarter_hourly_series_survives_the_schedule_of_an_earlier_release() {
+    let (mut catalog, series) = (Catalog::default(), Series::QuarterHourly);
+    apply(&mut catalog, &Command::ScheduleWithQuarterHourly(Schedule::default(), 2));
+    apply(&mut catalog, &Command::Schedule(Schedule { hourly: 1, daily: 0, weekly: 0 }));
+    take_at(&mut catalog, "hourly", Some(Period::Hourly), 0);
+    for quarter in 0..4 {
+        let (session, created) = (Fence(quarter + 1), quarter as i64 * HOUR / 4);
+        let begin = Command::BeginQuarterHourly { session, name: format!("q{quarter}"), created };
+        assert_eq!(Command::from_message(begin.to_message(VOLUME)), Some((VOLUME, begin.clone())));
+        apply(&mut catalog, &begin);
+        let id = catalog.revision();
+        apply(&mut catalog, &Command::Complete { session, id });
+        assert!(!catalog.wants(VOLUME, series, created + HOUR / 4 - 1));
+    }
+    assert_eq!(names(&catalog), ["hourly", "q2", "q3"]);
+    let too_many = Schedule { hourly: MAX_SNAPSHOTS as u32 - 2, daily: 0, weekly: 0 };
+    assert!(catalog.apply(VOLUME, &Command::Schedule(too_many)).is_err());
+    assert_eq!(Catalog::from_text(&catalog.to_text()), Some(catalog));
+}
+
+#[test]
 fn week_starts_on_monday() {
     let monday = 1_704_067_200; // 2024-01-01
     assert_eq!(Period::Weekly.start(monday + 7 * 24 * HOUR - 1), monday);

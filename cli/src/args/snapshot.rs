@@ -27,7 +27,7 @@ pub(crate) enum SnapshotCommand {
     /// restart. Stop a `plumeria dev` cluster first, and pass its data directory. To get single
     /// files back, copy them from .snapshots instead.
     Revert(Named),
-    /// Show or set how many hourly, daily and weekly snapshots are taken and kept.
+    /// Show or set how many quarter-hourly, hourly, daily and weekly snapshots are taken and kept.
     ///
     /// With 0, no more snapshots of that period are taken, and the existing ones stay.
     Schedule(Schedule),
@@ -67,6 +67,9 @@ pub(crate) struct Diff {
 pub(crate) struct Schedule {
     #[command(flatten)]
     pub(crate) target: ClusterVolume,
+    /// Keep this many snapshots that are taken every 15 minutes.
+    #[arg(long, value_name = "N")]
+    pub(crate) quarter_hourly: Option<u32>,
     /// Keep this many hourly snapshots.
     #[arg(long, value_name = "N")]
     pub(crate) hourly: Option<u32>,

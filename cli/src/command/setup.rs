@@ -165,6 +165,10 @@ fn report(node: &Setup, roles: RegistryRoles, output: Output) -> Outcome {
         let create = format!("plumeria token create {dir}");
         output.line(&format!("then: {} --roles coordinator,block,worker", create.trim_end()));
     }
+    if settings.token.is_none() && !node.awaits_recovery() {
+        let schedule = super::snapshot::suggested_schedule(dir.path());
+        output.line(&format!("so that users can get deleted files back: {schedule}"));
+    }
     if node.awaits_recovery() {
         output.line(&format!(
             "then: join and start every other machine with its used disks, stop this one, and run \

@@ -2,17 +2,17 @@
 
 mod diff;
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use blockstore::{
     ids::Volume,
-    snapshot::{Catalog, Command, Period, Schedule, Snapshot},
+    snapshot::{Catalog, Command, Schedule, Series, Snapshot},
     usage::Usage,
 };
 use client::{Connector, config::Client, failure::Outcome, format_time, remote::Remote};
 use futures_util::future::join_all;
 use serde_json::json;
-use server::{admin, dev::embedded::Embedded, session::snapshots::Target};
+use server::{admin, dev::embedded::Embedded, session::snapshots::Target, shell::quoted};
 use world::World;
 
 use crate::{
@@ -79,7 +79,7 @@ fn describe(snapshot: &Snapshot) -> serde_json::Value {
     json!({
         "name": snapshot.name,
         "created": format_time(snapshot.created),
-        "period": snapshot.period.map(Period::name),
+        "period": snapshot.series().map(Series::name),
         "complete": snapshot.is_complete,
     })
 }
@@ -103,7 +103,7 @@ async fn ls(target: &Target<'_>, list: &List, output: Output) -> Outcome {
     output.json(&json!({ "snapshots": snapshots.iter().map(entry).collect::<Vec<_>>() }));
     let row = |it: &Snapshot| {
         let kind =
-            if it.is_complete { it.period.map_or("manual", Period::name) } else { "incomplete" };
+            if it.is_complete { it.series().map_or("manual", Series::name) } else { "incomplete" };
         let frees = frees(it).map_or("-".to_owned(), output::bytes);
         vec![it.name.clone(), format_time(it.created), kind.to_owned(), frees]
     };
@@ -140,13 +140,18 @@ async fn measure(
 async fn schedule(connector: &Connector, request: &args::Schedule, output: Output) -> Outcome {
     // Only mounts and workers follow a schedule.
     connector.volume().require_file_system()?;
-    let current = connector.catalog().await?.schedule(connector.volume().handle);
+    let (catalog, volume) = (connector.catalog().await?, connector.volume().handle);
+    let (current, kept) = (catalog.schedule(volume), catalog.kept(volume, Series::QuarterHourly));
+    let quarter_hourly = request.quarter_hourly.unwrap_or(kept);
     let schedule = Schedule {
         hourly: request.hourly.unwrap_or(current.hourly),
         daily: request.daily.unwrap_or(current.daily),
         weekly: request.weekly.unwrap_or(current.weekly),
     };
-    if schedule != current {
+    if quarter_hourly != kept {
+        let command = Command::ScheduleWithQuarterHourly(schedule, quarter_hourly);
+        connector.change_catalog(command).await?;
+    } else if schedule != current {
         connector.change_catalog(Command::Schedule(schedule)).await?;
     }
     let mut taken = Vec::new();
@@ -158,16 +163,29 @@ async fn schedule(connector: &Connector, request: &args::Schedule, output: Outpu
         }
     }
     let Schedule { hourly, daily, weekly } = schedule;
-    let mut json = json!({ "hourly": hourly, "daily": daily, "weekly": weekly });
+    let mut json = json!({
+        "quarter_hourly": quarter_hourly, "hourly": hourly, "daily": daily, "weekly": weekly,
+    });
     if request.now {
         json["taken"] = taken.into();
     }
     output.json(&json);
-    output.line(&match schedule == Schedule::default() {
+    output.line(&match (schedule, quarter_hourly) == (Schedule::default(), 0) {
         true => "no snapshots are scheduled".to_owned(),
-        false => format!("keeping {hourly} hourly, {daily} daily and {weekly} weekly snapshots"),
+        false => format!(
+            "keeping {quarter_hourly} quarter-hourly, {hourly} hourly, {daily} daily and {weekly} \
+             weekly snapshots"
+        ),
     });
     Ok(())
+}
+
+/// The command that gives `cluster` a schedule which suits most volumes.
+pub(super) fn suggested_schedule(cluster: &Path) -> String {
+    format!(
+        "plumeria snapshot schedule {} --quarter-hourly 8 --hourly 24 --daily 14",
+        quoted(cluster)
+    )
 }
 
 /// The configuration that a command's cluster and `--volume` select.

@@ -203,13 +203,15 @@ fn schedule_is_followed_by_a_mount() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.run(&["snapshot", "schedule", &cluster.text("data"), "--daily", "2", "--weekly", "1"]);
+    cluster.run(&["snapshot", "schedule", &cluster.text("data"), "--quarter-hourly", "4"]);
     // A client reads the schedule when it starts, and then once a minute.
     cluster.mount_second();
     eventually(Duration::from_secs(90), || {
         let complete = list(&cluster).into_iter().filter(|it| it["complete"] == true);
         let periods: Vec<Value> = complete.map(|it| it["period"].clone()).collect();
-        let has_both = ["daily", "weekly"].iter().all(|it| periods.contains(&(*it).into()));
-        if has_both { Ok(()) } else { Err(format!("{periods:?}")) }
+        let has_all =
+            ["quarter-hourly", "daily", "weekly"].iter().all(|it| periods.contains(&(*it).into()));
+        if has_all { Ok(()) } else { Err(format!("{periods:?}")) }
     });
     cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();

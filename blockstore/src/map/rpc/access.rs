@@ -121,7 +121,7 @@ fn check_snapshot(principal: &Principal, command: &pb::SnapshotCommand) -> Resul
     use pb::snapshot_command::What;
     let (needs_operator, has_session) = match &command.what {
         Some(What::Begin(begin)) => (begin.period.is_none(), true),
-        Some(What::Complete(_) | What::Abort(_)) => (false, true),
+        Some(What::BeginQuarterHourly(_) | What::Complete(_) | What::Abort(_)) => (false, true),
         Some(What::Revert(_) | What::DeleteVolume(_)) => (true, true),
         Some(What::MarkFormatted(_)) => return principal.require(WRITERS, "format a volume"),
         _ => (true, false),

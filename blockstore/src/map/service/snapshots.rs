@@ -13,7 +13,7 @@ use crate::{
         machine::{self, Map},
     },
     protocol::link::{Answer, KnownVersions, Verdict},
-    snapshot::{Catalog, Command, SPARE_EPOCHS_VERSION},
+    snapshot::{Catalog, Command, QUARTER_HOURLY_VERSION, SPARE_EPOCHS_VERSION},
 };
 
 impl MapServer {
@@ -35,8 +35,19 @@ impl MapServer {
         if let Some(reason) = self.needs_upgrade("a snapshot or a named volume") {
             return Err(MapError::Refused(reason));
         }
+        if matches!(
+            command,
+            Command::BeginQuarterHourly { .. } | Command::ScheduleWithQuarterHourly(..)
+        ) && self.log.version() < QUARTER_HOURLY_VERSION
+        {
+            let reason =
+                "quarter-hourly snapshots need all coordinators to be upgraded and running";
+            return Err(MapError::Refused(reason.to_owned()));
+        }
         self.local_catalog().check_limits(&command).map_err(MapError::Refused)?;
-        if let Command::Begin { created, .. } = &mut command {
+        if let Command::Begin { created, .. } | Command::BeginQuarterHourly { created, .. } =
+            &mut command
+        {
             *created = self.world.clock.wall().seconds;
             if self.local_catalog().needs_spare_epochs(volume) && self.all_know_spare_epochs() {
                 self.propose(&machine::Command::ReserveEpochs(volume), deadline).await?;

@@ -1,6 +1,6 @@
 //! Finds the snapshot schedules that have stopped.
 
-use blockstore::snapshot::{Catalog, Period};
+use blockstore::snapshot::{Catalog, Series};
 use client::VolumeRef;
 use lockservice::message::Kind;
 use monitor::{Finding, SessionState};
@@ -16,15 +16,15 @@ pub(super) fn findings(catalog: &Catalog, sessions: &[SessionRow], now: i64) -> 
         let clients: Vec<&SessionRow> = sessions.iter().filter(is_client).collect();
         let failure =
             clients.iter().copied().find_map(|row| row.stats["schedule_failure"].as_str());
-        let is_stopped = |period: &Period| {
+        let is_stopped = |series: &Series| {
             let snapshots = catalog.snapshots(volume.handle).iter();
-            let taken = snapshots.filter(|it| it.is_complete && it.period == Some(*period));
+            let taken = snapshots.filter(|it| it.is_complete && it.series() == Some(*series));
             let newest = taken.map(|snapshot| snapshot.created).max();
             // A client needs up to a minute for the first snapshot of a new schedule.
-            let is_overdue = newest.map_or(clients.is_empty(), |it| has_missed(*period, it, now));
-            catalog.is_due(volume.handle, *period, now) && (failure.is_some() || is_overdue)
+            let is_overdue = newest.map_or(clients.is_empty(), |it| has_missed(*series, it, now));
+            catalog.wants(volume.handle, *series, now) && (failure.is_some() || is_overdue)
         };
-        let period = Period::ALL.into_iter().find(is_stopped)?.name();
+        let period = Series::ALL.iter().copied().find(is_stopped)?.name();
         let failure = failure.map(str::to_owned);
         Some(Finding::ScheduleStopped { volume: volume.name, period, failure })
     };
@@ -32,8 +32,8 @@ pub(super) fn findings(catalog: &Catalog, sessions: &[SessionRow], now: i64) -> 
 }
 
 /// Whether a whole period lies between the snapshot of time `newest` and `now`.
-const fn has_missed(period: Period, newest: i64, now: i64) -> bool {
-    newest < period.start(period.start(now).saturating_sub(1))
+const fn has_missed(series: Series, newest: i64, now: i64) -> bool {
+    newest < series.start(series.start(now).saturating_sub(1))
 }
 
 #[cfg(test)]
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn schedule_has_stopped_after_a_whole_period_without_a_snapshot() {
-        let missed = |now| has_missed(Period::Hourly, 3600, now);
+        let missed = |now| has_missed(Series::Hourly, 3600, now);
         assert_eq!([3601, 7200, 10_799, 10_800].map(missed), [false, false, false, true]);
     }
 }
