@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod csi;
 pub(crate) mod disk;
+pub(crate) mod files;
 mod legend;
 mod manual;
 pub(crate) mod monitor;
@@ -146,6 +147,16 @@ pub(crate) enum Command {
     /// List, create, clone, delete and export volumes, or change the number of replicas.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// List the versions of a file in the snapshots, and the deleted entries of a directory.
+    ///
+    /// Needs no key, and has the rights of the user who runs it. A version of a directory ends when an
+    /// entry is added, removed or renamed.
+    Versions(files::Versions),
+    /// Bring a deleted or overwritten file, or a whole tree, back from a snapshot.
+    ///
+    /// Needs no key, and has the rights of the user who runs it. An existing directory gets its missing
+    /// entries back. A file appears only when it is whole, so an interrupted command can be repeated.
+    Undelete(files::Undelete),
     /// Take, list, delete and schedule snapshots, or revert to one.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),

@@ -36,5 +36,7 @@ pub(crate) mod sync;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod umount;
+pub(crate) mod undelete;
+pub(crate) mod versions;
 pub(crate) mod volume;
 pub(crate) mod watchdog;

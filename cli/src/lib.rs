@@ -12,6 +12,7 @@ mod cells;
 mod command;
 mod compat;
 mod fail_stop;
+mod file_json;
 mod job_main;
 mod mount_helper;
 mod unreachable;
@@ -165,6 +166,8 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Server(server) => command::server::run(&world, &server, timeout, output).await,
         Command::Volume(volume) => command::volume::run(&world, &volume, timeout, output).await,
         Command::Snapshot(it) => command::snapshot::run(&world, &it, timeout, output).await,
+        Command::Versions(request) => command::versions::run(&request, timeout, output),
+        Command::Undelete(request) => command::undelete::run(&request, timeout, output),
         Command::Backup(it) => command::backup::run(&world, &it, timeout, output).await,
         Command::S3(it) => command::s3::run(&world, &it, exposed, timeout, output).await,
         Command::Csi(it) => command::csi::run(&world, &it, exposed, timeout, output).await,

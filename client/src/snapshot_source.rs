@@ -7,9 +7,12 @@ use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
     ids::Volume,
-    snapshot::{Catalog, Snapshot},
+    snapshot::{Catalog, Series, Snapshot},
 };
-use fs::{Fs, SnapshotSource};
+use fs::{
+    Fs, SnapshotSource,
+    internal::{ListedSnapshot, SnapshotListing},
+};
 
 use crate::{
     connect::Connector,
@@ -133,5 +136,18 @@ impl SnapshotSource for Connector {
 
     fn list_lifetime(&self) -> Duration {
         LIST_LIFETIME
+    }
+
+    async fn listing(&self) -> Result<SnapshotListing, fs::Error> {
+        let (catalog, volume) = (self.catalog().await.map_err(unreachable)?, self.volume.handle);
+        let listed = |it: &Snapshot| ListedSnapshot {
+            id: it.id,
+            created: it.created,
+            name: it.name.clone(),
+        };
+        Ok(SnapshotListing {
+            is_scheduled: Series::ALL.iter().any(|series| catalog.kept(volume, *series) > 0),
+            snapshots: complete(&catalog, volume).map(listed).collect(),
+        })
     }
 }

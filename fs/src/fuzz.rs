@@ -73,6 +73,11 @@ pub const DECODERS: &[Decoder] = &[
         decode: |input| crate::control::decode_quota(input).map(drop),
         samples: || vec![b"5 4096 none 2 100 true /a b".to_vec()],
     },
+    Decoder {
+        name: "snapshots attribute",
+        decode: |input| crate::internal::SnapshotListing::decode(input).map(drop),
+        samples: || vec![b"true\n7 1896134399 monday".to_vec()],
+    },
     Decoder { name: "journal record", decode: record, samples: records },
     Decoder { name: "inode", decode: inode, samples: || vec![sample_inode().into()] },
     Decoder { name: "directory page", decode: directory_page, samples: directory_pages },

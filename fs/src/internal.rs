@@ -3,7 +3,7 @@
 use blockstore::VirtualDisk;
 use world::World;
 
-use crate::{dirty_segments, error::Error};
+use crate::{dirty_segments, error::Error, fs::Fs, layout::geometry::InodeNo};
 pub use crate::{
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
@@ -14,6 +14,7 @@ pub use crate::{
         sync::is_saved,
     },
     path::escaped_path,
+    snapshots::listing::{ListedSnapshot, SnapshotListing},
 };
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while
@@ -26,4 +27,18 @@ pub const SAVED: &str = "system.plumeria.saved";
 /// If the disk fails.
 pub async fn request_cleaning(world: &World, disk: &dyn VirtualDisk) -> Result<(), Error> {
     dirty_segments::request_cleaning(world, disk).await
+}
+
+/// The snapshots that `fs` shows.
+///
+/// # Errors
+/// [`Error::NotSupported`] if it shows none, or if the cluster fails.
+pub async fn snapshot_listing(fs: &Fs) -> Result<SnapshotListing, Error> {
+    fs.snapshots.source().ok_or(Error::NotSupported)?.listing().await
+}
+
+/// The number that a file of a snapshot had in the volume. Other numbers stay as they are.
+#[must_use]
+pub fn without_snapshot(ino: InodeNo) -> InodeNo {
+    ino.split_snapshot().map_or(ino, |(_, inner)| inner)
 }

@@ -3,6 +3,7 @@
 //! locks of a file system on a snapshot (`locks`).
 
 pub(crate) mod list;
+pub(crate) mod listing;
 pub(crate) mod locks;
 pub(crate) mod open;
 pub(crate) mod retained;

@@ -25,7 +25,7 @@ pub(crate) enum SnapshotCommand {
     ///
     /// First takes a snapshot of the current content, to which another revert returns. Workers
     /// restart. Stop a `plumeria dev` cluster first, and pass its data directory. To get single
-    /// files back, copy them from .snapshots instead.
+    /// files back, use `plumeria undelete` instead.
     Revert(Named),
     /// Show or set how many quarter-hourly, hourly, daily and weekly snapshots are taken and kept.
     ///

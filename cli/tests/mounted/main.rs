@@ -73,6 +73,7 @@ mod streaming;
 mod subdir;
 mod ten_years;
 mod tls;
+mod undelete;
 mod unmount;
 mod unreachable;
 mod user_files;

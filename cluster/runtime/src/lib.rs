@@ -31,5 +31,7 @@ mod volume_path;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::presence::Presence;
-    pub use crate::volume_path::{VolumePath, canonicalize, shows_whole_volume};
+    pub use crate::volume_path::{
+        VolumePath, canonicalize, canonicalize_existing, shows_whole_volume,
+    };
 }

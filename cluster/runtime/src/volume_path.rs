@@ -98,6 +98,23 @@ pub fn canonicalize(path: &Path) -> io::Result<PathBuf> {
     path.canonicalize()
 }
 
+/// As [`canonicalize`], for a path whose last components need not exist. Returns the longest part that
+/// exists, and the rest, which has only names.
+pub fn canonicalize_existing(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
+    for ancestor in path.ancestors() {
+        let existing = if ancestor.as_os_str().is_empty() { Path::new(".") } else { ancestor };
+        match canonicalize(existing) {
+            // A dangling link is no missing name, and `..` has no meaning after a missing name.
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound
+                    && ancestor.file_name().is_some()
+                    && !ancestor.is_symlink() => {}
+            found => return Ok((found?, path.strip_prefix(ancestor).unwrap_or(path).to_owned())),
+        }
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
+
 /// Whether the mount point of `mount` leads to the root of its volume.
 pub fn shows_whole_volume(mount: &MountEntry, timeout: Duration) -> Result<bool, Error> {
     let visible = mount_table::containing(&mount.mountpoint).ok().flatten();

@@ -37,6 +37,9 @@ fn check_name(name: &str) -> Result<()> {
         "" => "it starts with a slash, or has two slashes in a row",
         "." | ".." => "it has the component . or ..",
         ".snapshots" | UPLOADS => "the names .snapshots and .plumeria-uploads are reserved",
+        _ if name.starts_with(".plumeria-snapshot-") => {
+            "names that start with .plumeria-snapshot- are reserved"
+        }
         _ if name.contains('\0') => "it contains a NUL character",
         _ if name.len() > MAX_NAME_BYTES => {
             let message = "The key cannot be a path: at most 255 bytes fit between two slashes.";

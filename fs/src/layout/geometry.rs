@@ -212,10 +212,10 @@ impl InodeNo {
         self.0 >> 24 < SEGMENTS as u64 && index > 0 && index < BITMAP_BITS as u64
     }
 
-    /// Whether the number belongs to `.snapshots` or a file below it.
+    /// Whether the number belongs to `.snapshots` or a file in a snapshot.
     #[must_use]
     pub const fn is_in_snapshots(self) -> bool {
-        self.0 & Self::SNAPSHOT_MASK != 0 && self.0 >> 63 == 0
+        self.0 == Self::SNAPSHOTS.0 || self.split_snapshot().is_some()
     }
 
     /// The inode's segment.

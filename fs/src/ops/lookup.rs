@@ -17,6 +17,7 @@ use crate::{
         text::TEXT_CAPACITY,
     },
     ops::{create::MAX_TARGET, kind_of},
+    snapshots::listing::ListedSnapshot,
     txn::{Access, Effect},
     types::{Entry, Kind, Lookup, SetAttributes},
 };
@@ -73,6 +74,9 @@ impl Fs {
         match lookup.await? {
             Lookup::Absent { .. } if self.snapshot_tree().is_snapshots_name(parent, name) => {
                 self.snapshot_tree().lookup(parent, name).await
+            }
+            Lookup::Absent { .. } if let Some(id) = ListedSnapshot::id_in(name) => {
+                Box::pin(self.snapshot_tree().lookup_past(parent, id)).await
             }
             found => Ok(found),
         }

@@ -4,6 +4,8 @@
 //! passes these numbers on to the snapshot's file system, and every change fails because their lock
 //! cannot be held. A snapshot frees nothing, so references and open files are not counted.
 
+mod past;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -104,12 +106,12 @@ impl SnapshotTree<'_> {
                 (_, b".") => Some(parent),
                 (None, b"..") => return self.fs.lookup(root, b".").await,
                 (Some((_, inner)), b"..") if inner == root => Some(InodeNo::SNAPSHOTS),
-                (Some((id, _)), _) => {
+                (Some(_), _) => {
                     let resolve = async |fs: Arc<Fs>, parent| match name {
                         b".." => Ok(Some(fs.driver.run(|tx| Ok(tx.live(parent)?.parent)).await?)),
                         _ => Ok(fs.resolve_name(parent, name).await?.map(|(ino, _)| ino)),
                     };
-                    self.in_snapshot(parent, resolve).await?.map(|ino| ino.in_snapshot(id))
+                    self.in_snapshot(parent, resolve).await?.map(|ino| ino.beside(parent))
                 }
                 (None, _) => return self.lookup_in_list(parent, name).await,
             };
@@ -122,11 +124,11 @@ impl SnapshotTree<'_> {
 
     pub(super) fn statx(&self, ino: InodeNo) -> Reply<'_, Statx> {
         Box::pin(async move {
-            let Some((id, _)) = ino.split_snapshot() else {
+            if ino == InodeNo::SNAPSHOTS {
                 return self.statx_of_list(&self.list_with(|_| true).await?).await;
-            };
+            }
             let statx = self.in_snapshot(ino, async |fs, ino| fs.statx(ino).await).await?;
-            Ok(Statx { entry: self.entry_in_snapshot(id, statx.entry), ..statx })
+            Ok(Statx { entry: self.entry_beside(ino, statx.entry), ..statx })
         })
     }
 
@@ -137,16 +139,16 @@ impl SnapshotTree<'_> {
         max: usize,
         plus: bool,
     ) -> Reply<'_, Vec<DirEntry>> {
-        let Some((id, _)) = ino.split_snapshot() else {
+        if ino == InodeNo::SNAPSHOTS {
             return self.list_snapshots_directory(cookie, max).boxed();
-        };
+        }
         self.in_snapshot(ino, async move |fs, directory| {
             let mut entries = fs.readdir(directory, cookie, max, plus).await?;
             for entry in &mut entries {
                 entry.entry.iter().for_each(|_| fs.forget(entry.ino, 1));
-                entry.entry = entry.entry.map(|found| self.entry_in_snapshot(id, found));
+                entry.entry = entry.entry.map(|found| self.entry_beside(ino, found));
                 let leaves = entry.name == ".." && directory == self.fs.snapshots.directory();
-                entry.ino = if leaves { InodeNo::SNAPSHOTS } else { entry.ino.in_snapshot(id) };
+                entry.ino = if leaves { InodeNo::SNAPSHOTS } else { entry.ino.beside(ino) };
             }
             Ok(entries)
         })
@@ -264,21 +266,24 @@ impl SnapshotTree<'_> {
     /// The mount's root in a snapshot; `None` if that directory was created later.
     async fn root_in_snapshot(&self, id: u32) -> Result<Option<InodeNo>, Error> {
         let root = self.fs.snapshots.directory();
-        let old = self.fs.snapshots.directory().in_snapshot(id);
-        if root == InodeNo::ROOT {
-            return Ok(Some(old));
-        }
-        // The number may have belonged to a directory that this mount must not see.
+        let old = root.in_snapshot(id);
+        Ok((root == InodeNo::ROOT || self.is_same_directory(root, old).await?).then_some(old))
+    }
+
+    /// Whether `old` is an earlier state of `directory`. Its number may have belonged to a directory
+    /// that this mount must not see.
+    async fn is_same_directory(&self, directory: InodeNo, old: InodeNo) -> Result<bool, Error> {
         let identity = |it: Statx| (it.entry.attributes.generation, it.btime);
-        let current = identity(self.fs.statx(root).await?);
+        let current = identity(self.fs.statx(directory).await?);
         match self.statx(old).await {
-            Err(Error::Stale) => Ok(None),
-            found => Ok((identity(found?) == current).then_some(old)),
+            Err(Error::Stale) => Ok(false),
+            found => Ok(identity(found?) == current),
         }
     }
 
-    fn entry_in_snapshot(&self, id: u32, mut entry: Entry) -> Entry {
-        entry.attributes.ino = entry.attributes.ino.in_snapshot(id);
+    /// Gives `entry` its number in the snapshot of `other`.
+    fn entry_beside(&self, other: InodeNo, mut entry: Entry) -> Entry {
+        entry.attributes.ino = entry.attributes.ino.beside(other);
         Entry {
             valid_until: self
                 .fs

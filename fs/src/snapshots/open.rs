@@ -8,7 +8,7 @@ use blockstore::VirtualDisk;
 use parking_lot::Mutex;
 use world::Time;
 
-use super::list::SeenList;
+use super::{list::SeenList, listing::SnapshotListing};
 use crate::{error::Error, layout::geometry::InodeNo};
 
 /// The budget is the mount's cache size divided by this value, and at least the minimum.
@@ -37,6 +37,12 @@ pub trait SnapshotSource: Send + Sync {
     /// deletes a snapshot must wait for longer than this before reporting success.
     fn list_lifetime(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// The snapshots as Plumeria's own tools need them. This is no part of the API.
+    #[doc(hidden)]
+    async fn listing(&self) -> Result<SnapshotListing, Error> {
+        Err(Error::NotSupported)
     }
 }
 

@@ -2,10 +2,14 @@
 
 use blockstore::changes::{ChangedRange, Granularity};
 use client::{Connector, failure::Outcome, find_snapshot};
-use fs::{diff::Change, layout::inode::FileType};
+use fs::diff::Change;
 use serde_json::{Value, json};
 
-use crate::{args::snapshot::Diff, output::Output};
+use crate::{
+    args::snapshot::Diff,
+    file_json::{set_path, type_name},
+    output::Output,
+};
 
 pub(super) async fn run(connector: &Connector, request: &Diff, output: Output) -> Outcome {
     let (catalog, volume) = (connector.catalog().await?, connector.volume());
@@ -37,24 +41,7 @@ pub(super) async fn run(connector: &Connector, request: &Diff, output: Output) -
 fn describe(change: &Change) -> Value {
     let mut value = json!({ "change": change.kind.name(), "type": type_name(change.file_type) });
     for (key, path) in [("path", Some(&change.path)), ("old_path", change.old_path.as_ref())] {
-        let Some(path) = path else { continue };
-        value[key] = String::from_utf8_lossy(path).into();
-        if str::from_utf8(path).is_err() {
-            let digits: String = path.iter().map(|byte| format!("{byte:02x}")).collect();
-            value[format!("{key}_hex")] = digits.into();
-        }
+        path.iter().for_each(|path| set_path(&mut value, key, path));
     }
     value
-}
-
-const fn type_name(file_type: FileType) -> &'static str {
-    match file_type {
-        FileType::Regular => "file",
-        FileType::Directory => "directory",
-        FileType::Symlink => "symlink",
-        FileType::Fifo => "fifo",
-        FileType::Socket => "socket",
-        FileType::Block => "block",
-        FileType::Character => "character",
-    }
 }

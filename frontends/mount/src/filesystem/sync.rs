@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fs::Fs;
+use fs::{Fs, internal::SnapshotListing};
 use fuse::{Errno, Ino, Result};
 
 use super::MountedFs;
@@ -86,6 +86,11 @@ impl MountedFs {
             let is_saved = self.sessions.held_writes.is_empty()
                 && fs::internal::is_saved(&self.fs(), ino_in(ino));
             return is_saved.then(Bytes::new).ok_or(Errno::NODATA);
+        }
+        if let Some(after) = name.strip_prefix(SnapshotListing::ATTRIBUTE.as_bytes()) {
+            let after = str::from_utf8(after).ok().and_then(|id| id.parse().ok());
+            let listing = fs::internal::snapshot_listing(&self.fs()).await.map_err(error_out)?;
+            return Ok(listing.encode(after.ok_or(Errno::NODATA)?).into());
         }
         if name == control::QUOTA.as_bytes() {
             return self.describe_quota(ino).await;

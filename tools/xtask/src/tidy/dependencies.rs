@@ -48,6 +48,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
         ]),
     ),
     ("csi", Allowed::Only(&["runtime", "client", "fs", "wire", "world"])),
+    ("history", Allowed::Only(&["runtime", "client", "fs"])),
     ("console", Allowed::Only(&["runtime", "client", "monitor", "wire"])),
     (
         "job",

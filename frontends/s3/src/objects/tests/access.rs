@@ -113,7 +113,11 @@ async fn no_key_and_no_link_leaves_the_bucket() {
         volume.mount.make(bucket, name.as_bytes(), link, user(ALICE).caller()).await.unwrap();
     }
     let invalid = ["../other/secret", "%2E%2E%2Fother/secret", "a//b", "/a", "./a", "a%00"];
-    for key in invalid.into_iter().chain([".snapshots/a", "a/.plumeria-uploads/b"]) {
+    for key in invalid.into_iter().chain([
+        ".snapshots/a",
+        "a/.plumeria-uploads/b",
+        ".plumeria-snapshot-9/a",
+    ]) {
         s3.get(&format!("/data/{key}")).await.fails(404, "NoSuchKey");
         for method in ["PUT", "DELETE"] {
             s3.send(&format!("{method} /data/{key}"), &[], "").await.fails(400, "InvalidArgument");

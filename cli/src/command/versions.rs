@@ -1,0 +1,151 @@
+//! `plumeria versions`: the versions of a path in the snapshots, and the deleted entries of a directory.
+
+use std::{
+    fs::Metadata,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::Path,
+    time::Duration,
+};
+
+use client::{
+    failure::{Failure, Kind, Outcome},
+    format_time,
+};
+use fs::layout::inode::FileType;
+use history::{Deleted, History, ListedSnapshot, Subject, Version};
+use serde_json::{Value, json};
+use server::shell::quoted;
+
+use super::snapshot::suggested_schedule;
+use crate::{
+    args::files::Versions,
+    file_json::{set_path, type_name},
+    output::{self, Output},
+};
+
+pub(crate) fn run(Versions { path }: &Versions, timeout: Duration, output: Output) -> Outcome {
+    let subject = Subject::locate(path, timeout)?;
+    suggest_schedule(&subject);
+    let in_context = |failure: Failure| {
+        failure.context(format!("cannot list the versions of {}", path.display()))
+    };
+    let mut history = History::read(&subject, |_| false).map_err(in_context)?;
+    let deleted = history.deleted().map_err(in_context)?;
+    if history.versions.is_empty() && history.current.is_none() {
+        return Err(not_found(path, &subject, &history));
+    }
+    report_denied(&history);
+    output.json(&json!({
+        "exists": history.current.is_some(),
+        "scheduled": subject.is_scheduled,
+        "versions": history.versions.iter().map(version_json).collect::<Value>(),
+        "deleted": deleted.iter().map(deleted_json).collect::<Value>(),
+        "denied_snapshots": names(&history.denied),
+    }));
+    if history.versions.is_empty() {
+        output.line(&not_found(path, &subject, &history).to_string());
+        return Ok(());
+    }
+    let header = ["modified", "size", "last snapshot", "taken", "snapshots", ""];
+    output.table(&header, history.versions.iter().map(version_cells).collect());
+    if !deleted.is_empty() {
+        output.heading("deleted entries");
+        let header = ["name", "modified", "size", "last snapshot", "taken"];
+        output.table(&header, deleted.iter().map(deleted_cells).collect());
+    }
+    let shown = quoted(path);
+    output.line(&match (&history.current, deleted.first()) {
+        (None, _) => format!("get it back: plumeria undelete {shown} [--snapshot NAME]"),
+        (_, Some(entry)) => {
+            format!("get an entry back: plumeria undelete {}", quoted(&path.join(&entry.name)))
+        }
+        _ => format!("get a copy: plumeria undelete {shown} --snapshot NAME --to NEW_PATH"),
+    });
+    Ok(())
+}
+
+/// Says how to get a schedule, if the volume has none.
+pub(super) fn suggest_schedule(subject: &Subject) {
+    if !subject.is_scheduled {
+        output::notice(&format!(
+            "note: no snapshots are scheduled for this volume; an administrator can start them with `{}`",
+            suggested_schedule(&subject.mountpoint)
+        ));
+    }
+}
+
+pub(super) fn report_denied(history: &History<'_>) {
+    if let Some(newest) = history.denied.first() {
+        let count = output::count(history.denied.len() as u64, "snapshot");
+        output::notice(&format!("warning: permission denied in {count}, such as {}", newest.name));
+    }
+}
+
+/// The failure for a path without versions.
+pub(super) fn not_found(path: &Path, subject: &Subject, history: &History<'_>) -> Failure {
+    let shown = path.display();
+    let message = match (subject.snapshots.last(), history.denied.len()) {
+        (None, _) => format!("no snapshot has {shown}, because the volume has none"),
+        (Some(newest), 0) => {
+            format!(
+                "no snapshot has {shown}; the newest was taken at {}",
+                format_time(newest.created)
+            )
+        }
+        (_, denied) => {
+            format!(
+                "cannot find {shown}: permission denied in {}",
+                output::count(denied as u64, "snapshot")
+            )
+        }
+    };
+    Failure::new(Kind::Failed, message)
+}
+
+fn names(snapshots: &[&ListedSnapshot]) -> Value {
+    snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect()
+}
+
+fn kind(metadata: &Metadata) -> &'static str {
+    type_name(FileType::of_mode(metadata.mode()).unwrap_or(FileType::Regular))
+}
+
+fn describe(metadata: &Metadata, snapshot: &ListedSnapshot) -> Value {
+    json!({
+        "type": kind(metadata),
+        "size": metadata.is_file().then_some(metadata.len()),
+        "modified": format_time(metadata.mtime()),
+        "snapshot": snapshot.name,
+        "taken": format_time(snapshot.created),
+    })
+}
+
+fn version_json(version: &Version<'_>) -> Value {
+    let mut value = describe(&version.metadata, version.newest());
+    value["snapshots"] = names(&version.snapshots);
+    value["current"] = version.is_current.into();
+    value
+}
+
+fn deleted_json(entry: &Deleted<'_>) -> Value {
+    let mut value = describe(&entry.metadata, entry.snapshot);
+    set_path(&mut value, "name", entry.name.as_bytes());
+    value
+}
+
+fn cells(metadata: &Metadata, snapshot: &ListedSnapshot) -> Vec<String> {
+    let size =
+        if metadata.is_file() { output::bytes(metadata.len()) } else { kind(metadata).to_owned() };
+    vec![format_time(metadata.mtime()), size, snapshot.name.clone(), format_time(snapshot.created)]
+}
+
+fn version_cells(version: &Version<'_>) -> Vec<String> {
+    let state = if version.is_current { "current" } else { "" };
+    let more = vec![version.snapshots.len().to_string(), state.to_owned()];
+    [cells(&version.metadata, version.newest()), more].concat()
+}
+
+fn deleted_cells(entry: &Deleted<'_>) -> Vec<String> {
+    [vec![entry.name.to_string_lossy().into_owned()], cells(&entry.metadata, entry.snapshot)]
+        .concat()
+}

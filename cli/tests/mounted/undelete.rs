@@ -1,0 +1,124 @@
+//! `plumeria versions` and `plumeria undelete`.
+
+use serde_json::Value;
+
+use crate::{
+    harness::Cluster,
+    shell::{in_namespace, sh},
+};
+
+/// `as UID` runs the program as that user, and `describe` lists all that a restore must keep.
+pub(crate) const PRELUDE: &str = r#"
+    set -o pipefail; trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR; chmod 755 .; top=$PWD
+    as() { setpriv --reuid=$1 --regid=$1 --clear-groups /proc/self/fd/9 "${@:2}" 9<"$P"; }
+    refused() { if "${@:2}" 2>$top/error; then return 1; fi; cat $top/error >&2; grep -q -- "$1" $top/error; }
+    snapshot() { $P snapshot create $top/data $1 >/dev/null; }
+    describe() (
+        cd "$1"; find . -printf '%p %y %m %U:%G %T@ %n %l\n' -type f -printf '%p %s %b\n' | sort
+        find . -type f -size -9M -exec md5sum {} + | sort
+        find . | sort | xargs -d '\n' getfattr -hdm - 2>/dev/null
+    )
+"#;
+
+fn run(script: &str) -> String {
+    let cluster = Cluster::new();
+    cluster.start(&["--no-dashboard"]);
+    cluster.mount_second();
+    sh(&cluster, in_namespace(&cluster, &format!("{PRELUDE}{script}")))
+}
+
+#[test]
+fn namespace_tree_comes_back_with_its_attributes() {
+    run(r#"
+        mkdir -p mnt/a/b/tree/{closed,empty}; cd mnt/a/b/tree; chmod 750 ..
+        echo text >closed/file; ln closed/file link; ln -s /etc/passwd symlink; mkfifo -m 640 pipe
+        echo odd >$'\xff'; echo flagged >flagged; chattr +d flagged
+        truncate -s 1G sparse; echo middle | dd of=sparse bs=1M seek=500 conv=notrunc status=none
+        head -c 20M /dev/urandom >large; cp large $top/large; cp /bin/true setuid
+        chown -h 7:8 setuid symlink closed; chmod 4755 setuid; setfattr -n user.a -v b link closed
+        setfacl -m u:9:r link; setfacl -dm u:9:rx closed; chmod 500 closed; touch -hd 2001-02-03 symlink empty .
+        cd $top; setfacl -dm u:10:rwx mnt/a; snapshot one; describe mnt/a/b >before
+        rm -r mnt/a/b; snapshot two
+        $P undelete mnt/a/b/tree 2>said; grep -q 'snapshot schedule' said
+        describe mnt2/a/b | diff before -; cmp large mnt2/a/b/tree/large
+        cmp -i 500M -n 9 mnt/.snapshots/one/a/b/tree/sparse mnt2/a/b/tree/sparse
+        lsattr mnt2/a/b/tree/flagged | grep -q -- -d-
+        refused 'has everything' $P undelete mnt/a/b/tree --snapshot one"#);
+}
+
+#[test]
+fn namespace_nothing_is_replaced_unless_asked() {
+    let output = run(r#"
+        mkdir mnt/dir; cd mnt/dir; refused 'volume has none' $P undelete file
+        echo one >file; echo lost >lost; snapshot one; ln file link; snapshot linked
+        touch -r file $top/time; echo two >file; touch -r $top/time file; rm lost; snapshot two
+        $P versions file --json; $P versions . --json
+        refused --replace $P undelete file; test $(<file) = two
+        $P undelete file --to copy >&2; test $(<copy) = one
+        $P undelete . --snapshot one >&2; test "$(cat file lost | xargs)" = 'two lost'
+        $P undelete file --replace >&2; test "$(cat file link | xargs)" = 'one two'
+        rm lost; mkdir lost; refused 'a directory' $P undelete lost --replace
+        refused 'no snapshot has' $P versions never; refused 'in a snapshot' $P versions ../.snapshots/one
+        test "$(ls -A | xargs)" = 'copy file link lost'"#);
+    let listed: Vec<Value> =
+        output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let (versions, deleted) = (&listed[0]["versions"], &listed[1]["deleted"]);
+    assert_eq!(versions.as_array().unwrap().len(), 2, "{versions}");
+    assert_eq!((&versions[0]["snapshot"], &versions[0]["current"]), (&"two".into(), &true.into()));
+    assert_eq!(versions[1]["snapshots"], serde_json::json!(["one", "linked"]));
+    assert_eq!((&deleted[0]["name"], &deleted[0]["snapshot"]), (&"lost".into(), &"linked".into()));
+}
+
+#[test]
+fn namespace_user_in_a_bind_mount_has_only_own_rights() {
+    run(r#"
+        mkdir -p home sub mnt/homes/ann/dir mnt/private/moved; chmod 700 mnt/private
+        echo mine >mnt/homes/ann/dir/file; chown -R 1001:1001 mnt/homes/ann; chmod 700 mnt/homes
+        echo secret | tee mnt/private/moved/secret >mnt/homes/ann/dir/secret; chmod 600 mnt/homes/ann/dir/secret
+        snapshot one; rm -r mnt/homes/ann/dir mnt/private/moved/secret; mv mnt/private/moved mnt
+        mount --bind mnt/homes/ann home; $P mount data sub -o subdir=/homes/ann --detach; trap "$P umount sub" EXIT
+        for view in home sub; do
+            as 1001 versions $view | grep -q dir
+            refused 'secret: Permission denied' as 1001 undelete $view/dir
+            test "$(ls -A mnt2/homes/ann/dir; cat $view/dir/file)" = $'file\nmine'; rm -r $view/dir
+        done
+        # The directory was private when the snapshot was taken.
+        mount --bind mnt/moved home; chmod 777 home
+        refused 'permission denied' as 1001 undelete home/secret
+        refused 'Permission denied' as 1001 undelete mnt/private/moved/secret
+        umount home home"#);
+}
+
+#[test]
+fn namespace_failed_restore_leaves_no_part_of_a_file() {
+    run(r#"
+        mkdir -p mnt/q/tree; head -c 64M /dev/urandom >large; cp large mnt/q/tree; snapshot one
+        rm -r mnt/q/tree; $P quota set mnt/q --bytes 9MiB >/dev/null
+        refused 'quota exceeded' $P undelete mnt/q/tree; test -z "$(ls -A mnt2/q/tree)"
+        $P quota rm mnt/q
+        $P undelete mnt/q/tree & until ls -l /proc/$!/fd | grep -q deleted || test -e mnt/q/tree/large; do :; done
+        kill -9 $! || true; wait $! || true
+        for file in $(ls -A mnt2/q/tree); do cmp large mnt2/q/tree/$file; rm mnt/q/tree/$file; done
+        $P undelete mnt/q/tree; cmp large mnt2/q/tree/large"#);
+}
+
+#[test]
+fn namespace_forged_snapshot_is_refused() {
+    run(r#"
+        mkdir mnt/dir; echo real >mnt/dir/file
+        for id in $(seq 0 9); do mkdir -p mnt/.plumeria-snapshot-$id/dir; echo forged >mnt/.plumeria-snapshot-$id/dir/file; done
+        snapshot one; rm mnt/dir/file
+        refused 'hides it' $P undelete mnt/dir; [ ! -e mnt/dir/file ]
+        rm -r mnt/.plumeria-snapshot-*; $P undelete mnt/dir; [ $(cat mnt2/dir/file) = real ]"#);
+}
+
+#[test]
+fn namespace_odd_trees_are_restored_or_reported() {
+    run(r#"
+        mkdir -p mnt/a/sub mnt/b mnt/c; touch mnt/a/{file,sub/file} mnt/b/one mnt/c/old; ln mnt/b/{one,two}
+        chattr +i mnt/b/one; touch -d 2001-02-03 mnt/c; snapshot one; chattr -i mnt/b/one
+        rm -r mnt/a/* mnt/b; touch mnt/a/sub; mv mnt/c/{old,new}; touch -d 2001-02-03 mnt/c
+        refused 'a/sub: it is a directory where' $P undelete mnt/a; [ -e mnt2/a/file ]
+        $P undelete mnt/b; [ mnt2/b/one -ef mnt2/b/two ]; lsattr mnt2/b/two | grep -- -i-
+        snapshot two; $P versions mnt/c | grep -w old"#);
+}

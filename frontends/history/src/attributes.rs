@@ -1,0 +1,130 @@
+//! Compares and copies the attributes of files.
+
+use std::{
+    collections::BTreeMap,
+    fs::{Metadata, Permissions},
+    io,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+};
+
+use rustix::{
+    fs::{
+        AtFlags, CWD, Timespec, Timestamps, XattrFlags, getxattr, ioctl_getflags, ioctl_setflags,
+        listxattr, removexattr, setxattr, utimensat,
+    },
+    io::Errno,
+};
+
+use crate::node::Node;
+
+const ACLS: [&[u8]; 2] = [fs::permissions::ACCESS_ACL, fs::permissions::DEFAULT_ACL];
+/// Linux's limit on a value, and on the list of names.
+const MAX_XATTR_BYTES: usize = 64 << 10;
+const SETUID: u32 = 0o4000;
+const SETGID: u32 = 0o2000;
+/// What the caller needs to fill a directory.
+const OWNER_BITS: u32 = 0o700;
+
+/// The attributes that `stat` shows and a restore keeps.
+pub(crate) fn summary(it: &Metadata) -> impl PartialEq + use<> {
+    (it.mode(), it.uid(), it.gid(), it.rdev(), it.len(), it.mtime(), it.mtime_nsec())
+}
+
+/// The extended attributes that the caller may read.
+pub(crate) fn xattrs(node: &Node) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let (path, mut all) = (node.path(), BTreeMap::new());
+    let mut names = vec![0; MAX_XATTR_BYTES];
+    let length = listxattr(&path, &mut names[..])?;
+    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        let mut value = vec![0; MAX_XATTR_BYTES];
+        match getxattr(&path, name, &mut value[..]) {
+            Err(Errno::ACCESS | Errno::NODATA) => {}
+            length => drop(all.insert(name.to_vec(), value[..length?].to_vec())),
+        }
+    }
+    Ok(all)
+}
+
+/// Gives one new file the attributes of an old one, as far as the caller may.
+pub(crate) struct Copier<'a> {
+    old: &'a Node,
+    new: &'a Node,
+    /// Whether an attribute was refused.
+    pub(crate) is_partial: bool,
+}
+
+impl<'a> Copier<'a> {
+    pub(crate) const fn new(old: &'a Node, new: &'a Node) -> Self {
+        Self { old, new, is_partial: false }
+    }
+
+    /// Returns whether the call has succeeded. A refusal is no error.
+    fn attempt(&mut self, result: Result<(), impl Into<io::Error>>) -> io::Result<bool> {
+        let Err(error) = result.map_err(Into::into) else { return Ok(true) };
+        // An ID that the caller's user namespace lacks is invalid.
+        let refusals = [Errno::PERM, Errno::ACCESS, Errno::OPNOTSUPP, Errno::INVAL];
+        if !Errno::from_io_error(&error).is_some_and(|errno| refusals.contains(&errno)) {
+            return Err(error);
+        }
+        self.is_partial = true;
+        Ok(false)
+    }
+
+    /// Copies the owner, the extended attributes and the mode. A directory stays open to its owner.
+    pub(crate) fn access(&mut self) -> io::Result<()> {
+        let (old, new, path) = (&self.old.metadata, &self.new.metadata, self.new.path());
+        // A new owner clears the setuid bit and the file's capabilities, so it comes first.
+        if old.uid() != new.uid() {
+            self.attempt(chown(&path, Some(old.uid()), None))?;
+        }
+        if old.gid() != new.gid() {
+            self.attempt(chown(&path, None, Some(old.gid())))?;
+        }
+        let wanted = xattrs(self.old)?;
+        for inherited in xattrs(self.new)?.into_keys().filter(|name| ACLS.contains(&&name[..])) {
+            self.attempt(removexattr(&path, inherited))?;
+        }
+        // An ACL can take the permission to write the others.
+        let (acls, others): (Vec<_>, Vec<_>) =
+            wanted.iter().partition(|it| ACLS.contains(&&it.0[..]));
+        for (name, value) in others.into_iter().chain(acls) {
+            self.attempt(setxattr(&path, &name[..], value, XattrFlags::empty()))?;
+        }
+        self.mode(if old.is_dir() { OWNER_BITS } else { 0 })
+    }
+
+    /// Copies the mode. A program must not run as another user or group than the old one did.
+    fn mode(&mut self, added: u32) -> io::Result<()> {
+        let (old, new) = (&self.old.metadata, self.new.file().metadata()?);
+        let mut mode = old.mode() | added;
+        for (bit, is_same) in [(SETUID, old.uid() == new.uid()), (SETGID, old.gid() == new.gid())] {
+            mode &= if is_same { u32::MAX } else { !bit };
+        }
+        if !old.is_symlink() && mode != new.mode() {
+            self.attempt(std::fs::set_permissions(self.new.path(), Permissions::from_mode(mode)))?;
+        }
+        Ok(())
+    }
+
+    /// Copies the times, and closes a directory. Call this after the last change of the content.
+    pub(crate) fn finish(&mut self) -> io::Result<()> {
+        let old = &self.old.metadata;
+        if old.is_dir() {
+            self.mode(0)?;
+        }
+        let times = Timestamps {
+            last_access: Timespec { tv_sec: old.atime(), tv_nsec: old.atime_nsec() },
+            last_modification: Timespec { tv_sec: old.mtime(), tv_nsec: old.mtime_nsec() },
+        };
+        self.attempt(utimensat(CWD, self.new.path(), &times, AtFlags::empty())).map(drop)
+    }
+
+    /// Copies the flags of `chattr`, which can forbid any further change. Both files must be open.
+    pub(crate) fn flags(&mut self, old: &std::fs::File, new: &std::fs::File) -> io::Result<()> {
+        let flags = ioctl_getflags(old)?;
+        if !flags.is_empty() {
+            self.attempt(ioctl_setflags(new, flags))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,17 @@
+//! Finds the earlier versions of files in a volume's snapshots, and brings them back.
+//!
+//! Everything goes through a mount, so the kernel applies the caller's rights, and no key is needed.
+//! Only `plumeria` uses this crate. It is no part of the API.
+#![doc(hidden)]
+
+mod attributes;
+mod node;
+mod restore;
+mod subject;
+mod versions;
+
+pub use fs::internal::ListedSnapshot;
+pub use node::Node;
+pub use restore::{Progress, Restore, Restored};
+pub use subject::Subject;
+pub use versions::{Deleted, History, Version};

@@ -1,0 +1,172 @@
+//! The distinct versions of a path, and the entries that a directory has lost.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    fs::Metadata,
+    io::{self, Read as _},
+    os::unix::fs::MetadataExt as _,
+};
+
+use client::failure::{Kind, OrFail as _, Outcome};
+use fs::{
+    InodeNo,
+    internal::{ListedSnapshot, without_snapshot},
+};
+use rustix::fs::readlinkat;
+
+use crate::{attributes, node::Node, subject::Subject};
+
+/// Larger files are not compared. They count as changed whenever their inodes have changed.
+const MAX_COMPARED_BYTES: u64 = 16 << 20;
+
+/// A state that a path has in consecutive snapshots.
+pub struct Version<'a> {
+    /// The attributes.
+    pub metadata: Metadata,
+    /// The snapshots that have it, oldest first. There is at least one.
+    pub snapshots: Vec<&'a ListedSnapshot>,
+    /// Whether the path has this state now.
+    pub is_current: bool,
+}
+
+/// An entry that a directory had in a snapshot, and has no longer.
+pub struct Deleted<'a> {
+    /// The name.
+    pub name: OsString,
+    /// The attributes in `snapshot`.
+    pub metadata: Metadata,
+    /// The newest snapshot that has it.
+    pub snapshot: &'a ListedSnapshot,
+}
+
+/// What the snapshots have of a path.
+pub struct History<'a> {
+    subject: &'a Subject,
+    /// The file as it is now.
+    pub current: Option<Node>,
+    /// Newest first.
+    pub versions: Vec<Version<'a>>,
+    /// The snapshots in which the caller may not look for the path, newest first.
+    pub denied: Vec<&'a ListedSnapshot>,
+}
+
+fn are_equal(one: &Node, other: &Node) -> io::Result<bool> {
+    Ok(compare(one, other)? == Some(true))
+}
+
+/// Whether two files are equal; `None` if their attributes are, but they are too large to compare. The
+/// content of a directory is its names.
+pub(crate) fn compare(one: &Node, other: &Node) -> io::Result<Option<bool>> {
+    let (first, second) = (&one.metadata, &other.metadata);
+    let state = |it: &Metadata| (without_snapshot(InodeNo(it.ino())), it.ctime(), it.ctime_nsec());
+    if attributes::summary(first) != attributes::summary(second) {
+        return Ok(Some(false));
+    }
+    if state(first) == state(second) {
+        return Ok(Some(true));
+    }
+    let content = |node: &Node| -> io::Result<_> {
+        let mut bytes = Vec::new();
+        if node.metadata.is_symlink() {
+            bytes = readlinkat(node, "", bytes)?.into_bytes();
+        } else if node.metadata.is_file() {
+            node.open()?.read_to_end(&mut bytes)?;
+        }
+        let names = node.metadata.is_dir().then(|| node.names()).transpose()?;
+        Ok((bytes, names, attributes::xattrs(node)?))
+    };
+    if first.is_file() && first.len() > MAX_COMPARED_BYTES {
+        return Ok(None);
+    }
+    let contents = unless_denied(content(one))?.zip(unless_denied(content(other))?);
+    Ok(Some(contents.is_some_and(|(a, b)| a == b)))
+}
+
+fn unless_denied<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl<'a> History<'a> {
+    /// Looks for the path in the snapshots, newest first, until the versions so far `suffice`.
+    pub fn read(subject: &'a Subject, suffice: impl Fn(&[Version<'a>]) -> bool) -> Outcome<Self> {
+        let current = subject.current().or_fail(Kind::Failed, || "cannot read the file".into())?;
+        let mut history = Self { subject, current, versions: Vec::new(), denied: Vec::new() };
+        let mut newer = None;
+        for snapshot in subject.snapshots.iter().rev() {
+            match history.add(snapshot, newer.as_ref()) {
+                // The schedule has deleted the snapshot meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => {}
+                found => newer = found.or_fail(Kind::Failed, || cannot_read(snapshot))?.or(newer),
+            }
+            if suffice(&history.versions) {
+                break;
+            }
+        }
+        Ok(history)
+    }
+
+    /// Adds the file in `snapshot`, and returns it. `newer` is the last one that was added.
+    fn add(
+        &mut self,
+        snapshot: &'a ListedSnapshot,
+        newer: Option<&Node>,
+    ) -> io::Result<Option<Node>> {
+        let found = unless_denied(self.subject.find_in(snapshot))?;
+        self.denied.extend(found.is_none().then_some(snapshot));
+        let Some(node) = found.flatten() else { return Ok(None) };
+        match self.versions.last_mut().zip(newer) {
+            Some((version, newer)) if are_equal(&node, newer)? => {
+                version.snapshots.insert(0, snapshot);
+            }
+            _ => {
+                let is_current =
+                    self.current.as_ref().map_or(Ok(false), |it| are_equal(&node, it))?;
+                let metadata = node.metadata.clone();
+                self.versions.push(Version { metadata, snapshots: vec![snapshot], is_current });
+            }
+        }
+        Ok(Some(node))
+    }
+
+    /// The entries that the versions of a directory have and the directory lacks, by name.
+    pub fn deleted(&mut self) -> Outcome<Vec<Deleted<'a>>> {
+        let current = self.current.as_ref().filter(|node| node.metadata.is_dir());
+        let present = current.map(Node::names).transpose();
+        let present = present.or_fail(Kind::Failed, || "cannot list the directory".into())?;
+        let present: BTreeSet<OsString> = present.into_iter().flatten().collect();
+        let mut deleted = BTreeMap::new();
+        for version in self.versions.iter().filter(|version| version.metadata.is_dir()) {
+            let snapshot = version.newest();
+            let mut add = || -> io::Result<()> {
+                let Some(directory) = self.subject.find_in(snapshot)? else { return Ok(()) };
+                for name in directory.names()? {
+                    if !present.contains(&name)
+                        && !deleted.contains_key(&name)
+                        && let Some(Node { metadata, .. }) = directory.child(&name)?
+                    {
+                        deleted.insert(name.clone(), Deleted { name, metadata, snapshot });
+                    }
+                }
+                Ok(())
+            };
+            let added = unless_denied(add()).or_fail(Kind::Failed, || cannot_read(snapshot))?;
+            self.denied.extend(added.is_none().then_some(snapshot));
+        }
+        Ok(deleted.into_values().collect())
+    }
+}
+
+impl<'a> Version<'a> {
+    /// The newest snapshot that has this version.
+    pub fn newest(&self) -> &'a ListedSnapshot {
+        self.snapshots[self.snapshots.len() - 1]
+    }
+}
+
+pub(crate) fn cannot_read(snapshot: &ListedSnapshot) -> String {
+    format!("cannot read snapshot {}", snapshot.name)
+}
