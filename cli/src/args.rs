@@ -157,6 +157,12 @@ pub(crate) enum Command {
     /// Needs no key, and has the rights of the user who runs it. An existing directory gets its missing
     /// entries back. A file appears only when it is whole, so an interrupted command can be repeated.
     Undelete(files::Undelete),
+    /// Show the space of a tree by directory, user, group and age, and its largest files.
+    ///
+    /// The totals equal those of du. With the node's key, the command reads a hidden snapshot in bulk,
+    /// which is much faster and takes no locks from writers. Directories that the user may not read
+    /// are left out.
+    Usage(files::Usage),
     /// Take, list, delete and schedule snapshots, or revert to one.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),

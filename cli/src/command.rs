@@ -37,6 +37,7 @@ pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod umount;
 pub(crate) mod undelete;
+pub(crate) mod usage;
 pub(crate) mod versions;
 pub(crate) mod volume;
 pub(crate) mod watchdog;

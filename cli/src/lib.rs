@@ -168,6 +168,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Snapshot(it) => command::snapshot::run(&world, &it, timeout, output).await,
         Command::Versions(request) => command::versions::run(&request, timeout, output),
         Command::Undelete(request) => command::undelete::run(&request, timeout, output),
+        Command::Usage(request) => command::usage::run(&world, &request, timeout, output).await,
         Command::Backup(it) => command::backup::run(&world, &it, timeout, output).await,
         Command::S3(it) => command::s3::run(&world, &it, exposed, timeout, output).await,
         Command::Csi(it) => command::csi::run(&world, &it, exposed, timeout, output).await,

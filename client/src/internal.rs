@@ -9,7 +9,7 @@ use crate::{
     connect::Connector,
     coordinators::members_file,
 };
-pub use crate::{history::History, hooks::SnapshotCache};
+pub use crate::{current_state::CurrentState, history::History, hooks::SnapshotCache};
 
 /// Gives those of the stored coordinators that are in `moved` their new addresses. Returns whether
 /// that changed any.

@@ -24,6 +24,7 @@ mod cluster;
 pub mod config;
 mod connect;
 pub mod coordinators;
+mod current_state;
 pub mod diagnose;
 mod error;
 pub mod failure;

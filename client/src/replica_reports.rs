@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Far below the 30 s for which the leader keeps a reported snapshot.
-const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// A volume counts as having no replica after this time without a report.
 const MAX_QUIET: Duration = REPORT_INTERVAL.saturating_mul(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -15,6 +15,7 @@ pub use crate::{
     },
     path::escaped_path,
     snapshots::listing::{ListedSnapshot, SnapshotListing},
+    tree_scan::{TreeEntry, scan_tree},
 };
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while

@@ -55,6 +55,7 @@
 //! | [`truncations`] | Finding the truncated files whose extents no mount will free |
 //! | [`dirty_segments`] | Space segments whose free extents may hold data |
 //! | [`diff`] | The paths that differ between two snapshots |
+//! | `tree_scan` | All inodes of a tree in a snapshot, read in bulk |
 //! | [`restore`] | Turning the blocks of a backup into a file system |
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`clients`] | Who uses the volume, apart from the cluster's own sessions |
@@ -144,6 +145,7 @@ mod space;
 mod space_grant;
 mod span;
 mod state;
+mod tree_scan;
 pub mod truncations;
 mod txn;
 mod types;

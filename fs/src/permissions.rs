@@ -73,7 +73,7 @@ impl User {
     }
 
     /// Whether `mode` and `acl` (empty if absent) grant this user all permission bits in `wants`.
-    fn may(&self, owner: u32, group: u32, mode: u32, acl: &[u8], wants: u32) -> bool {
+    pub(crate) fn may(&self, owner: u32, group: u32, mode: u32, acl: &[u8], wants: u32) -> bool {
         let allows = |bits: u32| bits & wants == wants;
         if self.uid == 0 {
             return true;

@@ -8,7 +8,11 @@ use std::{
 
 pub use macros::compile_once;
 
-pub use crate::real::{known_hosts::keep_known_hosts_in, used_files::UsedFiles};
+pub use crate::real::{
+    known_hosts::keep_known_hosts_in,
+    used_files::UsedFiles,
+    user::{group_name, user_name},
+};
 
 /// A boxed future whose code is generated in the crate that creates it; see [`compile_once`].
 ///

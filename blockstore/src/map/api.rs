@@ -393,6 +393,17 @@ pub trait MapService: Send + Sync {
         Err(no_snapshots())
     }
 
+    /// Returns the newest published snapshot of `volume`, and asks for a single new one if it is older
+    /// than `max_age`. The request lasts for a few seconds.
+    async fn publish(
+        &self,
+        volume: Volume,
+        _max_age: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        self.follow(volume, Duration::MAX, deadline).await
+    }
+
     /// Records the `report` of a read replica of `volume`, if any, and returns the latest one's age.
     async fn replicas(
         &self,

@@ -402,6 +402,23 @@ impl MapClient {
         .await
     }
 
+    /// See [`MapService::publish`].
+    ///
+    /// # Errors
+    /// As [`Self::follow`].
+    #[world::internal::compile_once]
+    pub async fn publish(
+        &self,
+        volume: Volume,
+        max_age: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.publish(volume, max_age, limit).await
+        })
+        .await
+    }
+
     /// See [`MapService::replicas`].
     ///
     /// # Errors

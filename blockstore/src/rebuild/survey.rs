@@ -241,6 +241,10 @@ impl MapService for Survey {
         unavailable()
     }
 
+    async fn publish(&self, _: Volume, _: Duration, _: Time) -> Result<Publication, MapError> {
+        unavailable()
+    }
+
     async fn replicas(
         &self,
         _: Volume,

@@ -1,4 +1,4 @@
-//! The arguments of `plumeria versions` and `undelete`.
+//! The arguments of `plumeria versions`, `undelete` and `usage`.
 
 use std::path::PathBuf;
 
@@ -26,4 +26,17 @@ pub(crate) struct Undelete {
     /// Replace existing files that differ. Their current content is lost, unless a snapshot has it.
     #[arg(long)]
     pub(crate) replace: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Usage {
+    /// A directory inside a mount.
+    #[arg(default_value = ".")]
+    pub(crate) path: PathBuf,
+    /// List the directories down to this many levels below PATH.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub(crate) depth: usize,
+    /// Show this many of the largest files, and as many rows in each table.
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub(crate) top: usize,
 }

@@ -76,5 +76,6 @@ mod tls;
 mod undelete;
 mod unmount;
 mod unreachable;
+mod usage;
 mod user_files;
 mod volumes;

@@ -15,6 +15,15 @@ pub const DECODERS: &[Decoder] = &[
         samples: || serde_json::to_vec(&sample()).into_iter().collect(),
     },
     Decoder {
+        name: "usage report",
+        decode: |input| {
+            serde_json::from_slice::<crate::tree_usage::TreeUsage>(input).ok().map(drop)
+        },
+        samples: || {
+            vec![br#"{"measured":1,"divisions":[["user",[{"name":"a","bytes":2}]]]}"#.into()]
+        },
+    },
+    Decoder {
         name: "quotas",
         decode: quotas,
         samples: || vec![br#"{"Ok":[{"directory":"/a","used_bytes":1,"max_bytes":2}]}"#.into()],

@@ -23,6 +23,7 @@ mod report;
 pub mod rpc;
 mod sampler;
 mod source;
+mod tree_usage;
 mod usage;
 mod usage_cache;
 
@@ -40,3 +41,9 @@ pub use report::{ClientReport, Peer, Report, Reporter, Role};
 pub use sampler::{Overview, Process, Sampler};
 pub use source::Source;
 pub use usage::{QuotaUsage, Usage, VolumeUsage};
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::tree_usage::{Share, TreeUsage};
+}

@@ -3,6 +3,8 @@
 use metrics::{Snapshot, catalog};
 use serde::{Deserialize, Serialize};
 
+use crate::tree_usage::TreeUsage;
+
 /// The most quotas that are exported as metrics.
 const MAX_EXPORTED_QUOTAS: usize = 4096;
 
@@ -18,6 +20,9 @@ pub struct Usage {
     pub volumes_with_unknown_quotas: Vec<String>,
     /// The age of the oldest of the figures.
     pub age_seconds: u64,
+    /// The stored reports of `plumeria usage`, each with its age in seconds. No part of the API.
+    #[doc(hidden)]
+    pub trees: Vec<(TreeUsage, u64)>,
 }
 
 /// The usage of one volume. The sizes count one copy, and are `None` unless all block servers have

@@ -34,6 +34,7 @@ mod tests;
 mod text;
 mod tls_dir;
 mod token;
+mod usage_reports;
 
 pub use access_keys::AccessKey;
 pub use adoption::{Adoption, UsedDisk};
@@ -49,3 +50,9 @@ pub use record::{ClusterSettings, MAX_DISKS, Machine, NodeRecord, block_id, disk
 pub use service::{Enrollment, Membership};
 pub use tls_dir::TlsDir;
 pub use token::{Token, TokenRecord};
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::usage_reports::{store_usage_report, usage_reports};
+}

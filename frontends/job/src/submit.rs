@@ -16,6 +16,7 @@ use runtime::{session::ClientIdentity, signals};
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
+pub use self::user::current_user;
 use crate::{proxy, workers};
 
 /// The default number of workers of a local job.
@@ -70,7 +71,7 @@ pub(crate) async fn run(
             kill_on_interrupt(world, watch, job).await
         }
         Target::Cluster { client, mut local_workers } => {
-            submission.spec.user = user::current();
+            submission.spec.user = current_user();
             let is_portable = local_workers.is_none() && !is_custom(&submission);
             if is_portable && client::tls::lacks_key_access(&client) {
                 return proxy::submit(&client, submission, timeout, watch).await;

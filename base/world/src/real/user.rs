@@ -1,7 +1,7 @@
 //! Other users of this machine: their IDs, programs that run as them, and their files.
 
 use std::{
-    ffi::CString,
+    ffi::{CStr, CString},
     fs, io,
     mem::MaybeUninit,
     os::{
@@ -26,6 +26,8 @@ use crate::process::UserIds;
 
 /// Buffer size for the strings of one entry of the user database.
 const PASSWD_BYTES: usize = 16 << 10;
+/// The same for a group, whose entry lists its members.
+const GROUP_BYTES: usize = 256 << 10;
 /// The kernel's limit on the supplementary groups of a process.
 const MAX_GROUPS: usize = 65_536;
 /// The variables that a program of another user inherits, besides `LC_*`. The rest may hold
@@ -57,6 +59,40 @@ pub fn find_user(name: &str) -> io::Result<Option<UserIds>> {
     }
     // SAFETY: `found` is null, or points to `entry`, which the call has initialized.
     Ok(unsafe { found.as_ref() }.map(|entry| UserIds { uid: entry.pw_uid, gid: entry.pw_gid }))
+}
+
+/// The name of the user `uid`, if the system's user database has one.
+#[must_use]
+pub fn user_name(uid: u32) -> Option<String> {
+    name_of(uid, libc::getpwuid_r, |entry| entry.pw_name)
+}
+
+/// The name of the group `gid`, if the system's group database has one.
+#[must_use]
+pub fn group_name(gid: u32) -> Option<String> {
+    name_of(gid, libc::getgrgid_r, |entry| entry.gr_name)
+}
+
+#[expect(unsafe_code, reason = "only the C library consults all sources in nsswitch.conf")]
+fn name_of<T>(
+    id: u32,
+    look_up: unsafe extern "C" fn(
+        u32,
+        *mut T,
+        *mut libc::c_char,
+        usize,
+        *mut *mut T,
+    ) -> libc::c_int,
+    name: fn(&T) -> *mut libc::c_char,
+) -> Option<String> {
+    let (mut entry, mut found) = (MaybeUninit::uninit(), std::ptr::null_mut());
+    let mut strings = vec![0; GROUP_BYTES];
+    // SAFETY: all pointers are valid during the call, and `strings` has the given length. `found` is
+    // then null, or points to the initialized `entry`, whose name is a C string in `strings`.
+    unsafe {
+        look_up(id, entry.as_mut_ptr(), strings.as_mut_ptr(), strings.len(), &raw mut found);
+        Some(CStr::from_ptr(name(found.as_ref()?)).to_string_lossy().into_owned())
+    }
 }
 
 /// The supplementary groups that the process at the other end of a Unix socket had when it connected.
@@ -148,6 +184,11 @@ mod tests {
     fn users_are_found_by_name() {
         assert_eq!(find_user("root").unwrap(), Some(UserIds { uid: 0, gid: 0 }));
         assert_eq!(find_user("no such user").unwrap(), None);
+        assert_eq!(
+            [user_name(0), group_name(0)],
+            [Some("root".to_owned()), Some("root".to_owned())]
+        );
+        assert_eq!(user_name(u32::MAX - 7), None);
     }
 
     #[test]

@@ -17,8 +17,9 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-pub(super) fn ask(volume: Volume, interval: Duration) -> pb::ask::What {
-    pb::ask::What::Follow(pb::FollowAsk { volume: volume.0, interval_nanos: nanos(interval) })
+pub(super) fn ask(volume: Volume, interval: Duration, max_age: Option<Duration>) -> pb::ask::What {
+    let (interval_nanos, max_age_nanos) = (nanos(interval), max_age.map(nanos));
+    pb::ask::What::Follow(pb::FollowAsk { volume: volume.0, interval_nanos, max_age_nanos })
 }
 
 pub(super) async fn serve(
@@ -26,9 +27,11 @@ pub(super) async fn serve(
     ask: pb::FollowAsk,
     deadline: Time,
 ) -> Result<pb::answer::What, MapError> {
-    let interval = Duration::from_nanos(ask.interval_nanos);
-    let Publication { snapshot, age, problem } =
-        map.follow(Volume(ask.volume), interval, deadline).await?;
+    let (volume, interval) = (Volume(ask.volume), Duration::from_nanos(ask.interval_nanos));
+    let Publication { snapshot, age, problem } = match ask.max_age_nanos {
+        Some(max_age) => map.publish(volume, Duration::from_nanos(max_age), deadline).await?,
+        None => map.follow(volume, interval, deadline).await?,
+    };
     let (snapshot, age_nanos) = (snapshot.map(|it| it.0), nanos(age));
     Ok(pb::answer::What::Publication(pb::Publication { snapshot, age_nanos, problem }))
 }

@@ -86,6 +86,16 @@ fn unpack(answer: pb::Answer) -> Result<Option<ReplyBody>, MapError> {
     }
 }
 
+fn unpack_publication(answer: pb::Answer) -> Result<Publication, MapError> {
+    if !answer.checks_claims {
+        return Err(no_snapshots());
+    }
+    match unpack(answer)? {
+        Some(ReplyBody::Publication(x)) => Ok(follow::from_publication(x)),
+        _ => unexpected_reply(),
+    }
+}
+
 fn unpack_catalog(answer: pb::Answer) -> Result<Arc<Catalog>, MapError> {
     match unpack(answer)? {
         Some(ReplyBody::Catalog(x)) => Ok(codec::from_catalog(x)?),
@@ -368,14 +378,18 @@ impl MapService for RemoteMap {
         interval: Duration,
         deadline: Time,
     ) -> Result<Publication, MapError> {
-        let answer = self.send(follow::ask(volume, interval), deadline).await?;
-        if !answer.checks_claims {
-            return Err(no_snapshots());
-        }
-        match unpack(answer)? {
-            Some(ReplyBody::Publication(x)) => Ok(follow::from_publication(x)),
-            _ => unexpected_reply(),
-        }
+        unpack_publication(self.send(follow::ask(volume, interval, None), deadline).await?)
+    }
+
+    async fn publish(
+        &self,
+        volume: Volume,
+        max_age: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        unpack_publication(
+            self.send(follow::ask(volume, Duration::MAX, Some(max_age)), deadline).await?,
+        )
     }
 
     async fn snapshot(

@@ -15,6 +15,8 @@ use crate::{
 
 /// How long a request for publications lasts.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(60);
+/// How long a request for a single publication lasts. Its sender repeats it.
+const SINGLE_REQUEST_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a report keeps its snapshots.
 const HOLD_LIFETIME: Duration = Duration::from_secs(30);
 /// A leader that has not run for this long may have missed reports.
@@ -34,6 +36,8 @@ pub(super) struct Followers {
 struct Followed {
     /// When each interval was last requested, in multiples of [`MIN_INTERVAL`].
     requests: BTreeMap<u32, Time>,
+    /// The time up to which the next snapshot must have all changes, and when that was requested.
+    wanted: Option<(Time, Time)>,
     /// The newest snapshot, and the time up to which it has all changes.
     newest: Option<(Volume, Time)>,
     problem: Option<String>,
@@ -53,6 +57,19 @@ impl Followers {
             age: followed.newest.map_or(Duration::ZERO, |(_, as_of)| now.since(as_of)),
             problem: followed.problem.clone(),
         }
+    }
+
+    /// Asks for one snapshot at once, unless the newest is at most `max_age` old.
+    pub(super) fn request_one(
+        &mut self,
+        volume: Volume,
+        max_age: Duration,
+        now: Time,
+    ) -> Publication {
+        let as_of = Time(now.0.saturating_sub(max_age.as_nanos().try_into().unwrap_or(u64::MAX)));
+        let wanted = &mut self.volumes.entry(volume).or_default().wanted;
+        *wanted = Some((wanted.map_or(as_of, |(earlier, _)| as_of.max(earlier)), now));
+        self.request(volume, MAX_INTERVAL, now)
     }
 
     pub(super) fn record(&mut self, volume: Volume, outcome: Result<(Volume, Time), String>) {
@@ -105,10 +122,18 @@ impl Followers {
         self.listened_for(now);
         self.volumes.retain(|_, followed| {
             followed.requests.retain(|_, at| now.since(*at) < REQUEST_LIFETIME);
+            followed.wanted.take_if(|(as_of, at)| {
+                now.since(*at) >= SINGLE_REQUEST_LIFETIME
+                    || followed.newest.is_some_and(|it| it.1 >= *as_of)
+            });
             followed.reported.take_if(|(_, at)| now.since(*at) >= REQUEST_LIFETIME);
             !followed.requests.is_empty() || followed.reported.is_some()
         });
-        let shortest = |it: &Followed| Some(MIN_INTERVAL * *it.requests.keys().next()?);
+        let shortest = |it: &Followed| {
+            it.wanted
+                .map(|_| MIN_INTERVAL)
+                .or_else(|| Some(MIN_INTERVAL * *it.requests.keys().next()?))
+        };
         self.volumes.iter().filter_map(|(volume, it)| Some((*volume, shortest(it)?))).collect()
     }
 }
@@ -132,6 +157,24 @@ mod tests {
         assert_eq!((reply.snapshot, reply.age), (Some(Volume(7)), Duration::from_secs(3)));
         assert!(reply.problem.is_some());
         assert!(followers.intervals(at(124)).is_empty());
+    }
+
+    #[test]
+    fn single_request_ends_with_a_snapshot_that_is_new_enough() {
+        let (mut followers, volume) = (Followers::default(), Volume(1));
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        followers.request_one(volume, Duration::from_secs(1), at(10));
+        for (as_of, interval) in [(8, MIN_INTERVAL), (9, MAX_INTERVAL)] {
+            followers.record(volume, Ok((Volume(as_of), at(as_of))));
+            assert_eq!(followers.intervals(at(11))[&volume], interval);
+        }
+        // The sender of this request is killed.
+        followers.request_one(volume, Duration::ZERO, at(20));
+        assert_eq!(
+            [24, 25].map(|now| followers.intervals(at(now))[&volume]),
+            [MIN_INTERVAL, MAX_INTERVAL]
+        );
+        assert!(followers.intervals(at(80)).is_empty());
     }
 
     #[test]

@@ -48,6 +48,16 @@ impl MapServer {
         Ok(self.leader.lock().followers.request(volume, interval, self.world.clock.now()))
     }
 
+    pub(super) async fn serve_reader(
+        &self,
+        volume: Volume,
+        max_age: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        self.check_followable(volume, deadline).await?;
+        Ok(self.leader.lock().followers.request_one(volume, max_age, self.world.clock.now()))
+    }
+
     pub(super) async fn serve_replicas(
         &self,
         volume: Volume,

@@ -287,6 +287,15 @@ impl MapService for MapServer {
         self.serve_follower(volume, interval, deadline).await
     }
 
+    async fn publish(
+        &self,
+        volume: Volume,
+        max_age: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        self.serve_reader(volume, max_age, deadline).await
+    }
+
     async fn snapshot(
         &self,
         volume: Volume,

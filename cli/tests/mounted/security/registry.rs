@@ -80,6 +80,7 @@ pub(super) async fn check_tokens_are_hidden(callers: &Callers) {
             ("/cluster/tokens", OPERATORS),
             ("/cluster/tokens/a", OPERATORS),
             ("/cluster/s3-keys/main/a", OPERATORS),
+            ("/cluster/usage/main", "admin coordinator monitor"),
         ];
         for (text, allowed) in rows {
             let query = Query { path: path(text), what: QueryKind::Data, version: None };

@@ -67,6 +67,7 @@ pub(super) fn content(overview: &Overview) -> Markup {
         (servers(overview))
         (mounts(overview))
         .pair { (usage::tables(overview.usage.as_ref())) }
+        (usage::trees(overview.usage.as_ref()))
         .pair { (contended_files(overview)) (jobs(&overview.jobs)) }
     }
 }

@@ -10,6 +10,7 @@ use world::{Address, World};
 use crate::{
     Access, ClientReport, ClusterState, Dashboard, HttpServer, Job, QuotaUsage, Report, Role,
     Server, Session, SessionState, Source, Usage, Volume, VolumeUsage,
+    internal::{Share, TreeUsage},
 };
 
 const HOSTILE: &str = "<script>\"'`&";
@@ -25,7 +26,15 @@ impl Source for Invented {
     async fn usage(&self) -> Option<Usage> {
         let volume = VolumeUsage { name: HOSTILE.to_owned(), ..VolumeUsage::default() };
         let quota = QuotaUsage { directory: HOSTILE.to_owned(), ..QuotaUsage::default() };
-        Some(Usage { volumes: vec![volume], quotas: vec![quota], ..Usage::default() })
+        let share = Share { name: HOSTILE.to_owned(), bytes: u64::MAX, files: 1 };
+        let divisions = vec![(HOSTILE.to_owned(), vec![share])];
+        let tree = TreeUsage { volume: HOSTILE.to_owned(), divisions, ..TreeUsage::default() };
+        Some(Usage {
+            volumes: vec![volume],
+            quotas: vec![quota],
+            trees: vec![(tree, 1)],
+            ..Usage::default()
+        })
     }
 
     async fn report(&self, _: &Server) -> Result<Report, String> {

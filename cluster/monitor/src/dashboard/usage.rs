@@ -1,10 +1,11 @@
-//! Renders the usage of volumes and quotas.
+//! Renders the usage of volumes, quotas and directories.
 
 use maud::{Markup, html};
 
 use super::widgets::{table, usage_bar};
 use crate::{
     format,
+    tree_usage::{Share, TreeUsage},
     usage::{QuotaUsage, Usage, VolumeUsage},
 };
 
@@ -18,6 +19,34 @@ const UNKNOWN: &str = "Not measured yet, or the cluster is unavailable.";
 /// The largest volumes, and the fullest quotas.
 pub(super) fn tables(usage: Option<&Usage>) -> Markup {
     html! { (volumes(usage)) (quotas(usage)) }
+}
+
+/// The latest reports of `plumeria usage`.
+pub(super) fn trees(usage: Option<&Usage>) -> Markup {
+    let trees = usage.map_or(&[][..], |it| &it.trees);
+    html! {
+        @if trees.is_empty() {
+            (table("usage", "Space by directory and user", &[], &[], "Run \"plumeria usage MOUNTPOINT\" as root to measure it."))
+        }
+        @for (number, (tree, age)) in trees.iter().take(MAX_ROWS).enumerate() {
+            .pair {
+                @for (part, (division, shares)) in tree.divisions.iter().enumerate() {
+                    @let title = format!("Space of {} by {division}, measured {} ago", tree.volume, format::time_span(*age));
+                    @let rows: Vec<_> = shares.iter().take(MAX_ROWS).map(|share| share_cells(share, tree)).collect();
+                    (table(&format!("usage-{number}-{part}"), &title, &["Name", "Space", "Files"], &rows, "None."))
+                }
+            }
+        }
+    }
+}
+
+fn share_cells(share: &Share, tree: &TreeUsage) -> Vec<Markup> {
+    let bar = html! { progress value=(share.bytes) max=(tree.total.bytes.max(1)) aria-label="share of the space" {} };
+    vec![
+        html! { (share.name) },
+        html! { (format::bytes(share.bytes)) (bar) },
+        html! { (share.files) },
+    ]
 }
 
 /// For example, `Volumes: the largest 20 of 35, measured 3 min ago`.

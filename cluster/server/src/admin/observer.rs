@@ -393,6 +393,8 @@ impl Source for Observer {
         let leader = survey.address(survey.leader(MAP)?.me)?;
         let coordinator = quota_rpc::Client::new(world, remote.me, leader);
         usage::add_quotas(world, &coordinator, &catalog, &mut measured).await;
+        let records = Catalog::new(world, access.services.locks.clone(), LEADER_TIMEOUT);
+        measured.trees = usage::trees(&records, &catalog, world.clock.wall().seconds).await;
         Some(measured)
     }
 

@@ -1,4 +1,5 @@
-//! Asks the block servers for the space of each volume, and a coordinator for the quotas.
+//! Asks the block servers for the space of each volume, and the coordinators for the quotas and the
+//! stored reports.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,7 +10,7 @@ use blockstore::{
 };
 use client::VolumeRef;
 use futures_util::future::join_all;
-use monitor::{Usage, quota_rpc};
+use monitor::{Usage, internal::TreeUsage, quota_rpc};
 use wire::Identity;
 use world::{Address, World};
 
@@ -92,4 +93,19 @@ pub(super) async fn add_quotas(
             }
         }
     }
+}
+
+/// The stored reports on the volumes in `catalog`, each with its age. None if this node may not read them.
+pub(super) async fn trees(
+    records: &nodes::Catalog,
+    catalog: &Catalog,
+    now: i64,
+) -> Vec<(TreeUsage, u64)> {
+    let stored = nodes::internal::usage_reports(records).await.unwrap_or_default();
+    let current = |(name, report): (String, serde_json::Value)| {
+        let tree: TreeUsage = serde_json::from_value(report).ok()?;
+        let age = now.saturating_sub(tree.measured).max(0).unsigned_abs();
+        (VolumeRef::find(catalog, &name).ok()?.handle.0 == tree.handle).then_some((tree, age))
+    };
+    stored.into_iter().filter_map(current).collect()
 }

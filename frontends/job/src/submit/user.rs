@@ -21,7 +21,7 @@ pub(super) fn limit_to_certificate(world: &World, user: &mut User) {
 }
 
 /// The credentials and the umask of this process.
-pub(super) fn current() -> User {
+pub fn current_user() -> User {
     use rustix::{fs::Mode, process};
     // The umask can only be read by setting it. The temporary value is restrictive, in case another
     // thread creates a file meanwhile.

@@ -93,6 +93,36 @@ pub(crate) async fn is_intact(
     }
 }
 
+/// The value of the attribute `name`; empty if the inode lacks it.
+pub(crate) async fn read_value(
+    disk: &Arc<dyn VirtualDisk>,
+    inode: &InodeBlock,
+    name: &[u8],
+) -> Result<Vec<u8>, Error> {
+    let read = async {
+        if let Some(extent) = inode.xattrs
+            && let Some(value) =
+                xattrs::decode(&read_text(disk, extent.address(), 1).await?)?.remove(name)
+        {
+            return Ok(value);
+        }
+        let Some(extent) = inode.xattr_overflow else { return Ok(Vec::new()) };
+        let mut index =
+            Index::decode(&read_text(disk, extent.address(), INDEX_PAGES.into()).await?)?;
+        match index.0.remove(name) {
+            None => Ok(Vec::new()),
+            Some(Value::Inline(value)) => Ok(value),
+            Some(value @ Value::Pages { first, .. }) => {
+                read_text(disk, page_address(extent, first), value.pages().len()).await
+            }
+        }
+    };
+    read.await.map_err(|failure| match failure {
+        Failure::Damaged(damaged) => damaged.into(),
+        Failure::Disk(error) => error.into(),
+    })
+}
+
 async fn check_inode(
     disk: &Arc<dyn VirtualDisk>,
     first: Option<Extent>,

@@ -3,7 +3,7 @@
 //! | Subtree | Changed by, besides admins and coordinators |
 //! |---|---|
 //! | `/backups` | nobody |
-//! | `/cluster` | nobody; `/cluster/tokens` and `/cluster/s3-keys` are also hidden from all others |
+//! | `/cluster` | nobody; `/cluster/tokens` and `/cluster/s3-keys` are also hidden from all others, and `/cluster/usage` from all but monitors |
 //! | `/mounts/SESSION` | the session's node |
 //! | `/workers/ID` | worker `ID` |
 //! | `/mapreduce`, `/mapreduce-VOLUME` | workers and job submitters of the volume |
@@ -32,7 +32,11 @@ fn components(path: &NodePath) -> Vec<&str> {
 /// Whether `principal` may see the node at `path`.
 pub(crate) fn is_visible(principal: &Principal, path: &NodePath) -> bool {
     principal.has_any(OPERATORS)
-        || !matches!(components(path)[..], ["cluster", "tokens" | "s3-keys", ..])
+        || match components(path)[..] {
+            ["cluster", "tokens" | "s3-keys", ..] => false,
+            ["cluster", "usage", ..] => principal.has(GrantKind::Monitor),
+            _ => true,
+        }
 }
 
 /// Checks that `principal` may read or watch `path`.

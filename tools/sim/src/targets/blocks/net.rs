@@ -557,6 +557,18 @@ impl MapService for MapConnection {
         self.relay(deadline, ask).await
     }
 
+    async fn publish(
+        &self,
+        volume: Volume,
+        max_age: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError> {
+        let ask = move |map: Arc<dyn MapService>, until| async move {
+            map.publish(volume, max_age, until).await
+        };
+        self.relay(deadline, ask).await
+    }
+
     async fn journal_loss(
         &self,
         request: blockstore::map::LossRequest,

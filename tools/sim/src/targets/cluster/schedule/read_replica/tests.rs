@@ -64,6 +64,43 @@ fn publisher_waits_for_the_end_of_a_burst() {
 }
 
 #[test]
+fn current_state_has_unsynced_files_and_expires() {
+    let mut schedule = Schedule::new(3, Scope::Files, &Options::default());
+    schedule.servers.executor.set_delay_percent(0);
+    schedule.set_up().unwrap();
+    // This starts the publishers. Without its replica, nothing else follows the volume.
+    schedule.start_read_replica(MAX_LAG);
+    schedule.servers.executor.kill(schedule.read_replica.as_ref().unwrap().machine);
+    let (_, world) = schedule
+        .servers
+        .executor
+        .machine(crate::targets::cluster::schedule::skew(&mut schedule.rng, false));
+    let (connector, clock) = (schedule.connector(&world, REPLICA_ADDR), Arc::clone(&world.clock));
+    let writer_world = world.clone();
+    let steps = async move {
+        let (writer, volume) = (connector.connect().await.unwrap(), connector.volume().handle);
+        for name in ["/one", "/two"] {
+            fs::path::write_file(writer.fs(), name, "x".into(), Caller::default()).await.unwrap();
+            let state = client::internal::CurrentState::open(&connector).await.unwrap();
+            let read = Fs::open_snapshot(
+                writer_world.clone(),
+                Arc::clone(&state.disk),
+                fs::Config::default(),
+            );
+            assert_eq!(fs::path::read_file(&read.await.unwrap(), name).await.unwrap(), b"x");
+            fs::path::write_file(writer.fs(), "/later", name.into(), Caller::default())
+                .await
+                .unwrap();
+            clock.sleep(Duration::from_secs(5)).await;
+        }
+        assert_eq!(connector.catalog().await.unwrap().published(volume).len(), 2);
+        clock.sleep(Duration::from_secs(70)).await;
+        assert_eq!(connector.catalog().await.unwrap().published(volume), []);
+    };
+    schedule.complete("the states have expired", &world, steps).unwrap();
+}
+
+#[test]
 fn continuous_writer_is_interrupted_at_half_of_the_bound() {
     let observed = observe(u64::MAX, Duration::ZERO);
     assert!((4..=5).contains(&observed.states) && observed.interruptions > 0, "{observed:?}");

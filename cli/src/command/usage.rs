@@ -1,0 +1,178 @@
+//! `plumeria usage`: the space and the files of a tree by directory, user, group and age.
+
+mod report;
+mod tally;
+mod walk;
+
+use std::{
+    fs::Metadata,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use client::{
+    Connector,
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    internal::CurrentState,
+    mount_table::{self, MountEntry},
+    tls,
+};
+use fs::{
+    InodeNo,
+    internal::{TreeEntry, scan_tree},
+    layout::inode::FileType,
+};
+use history::Node;
+use indicatif::ProgressBar;
+use runtime::{control, internal::canonicalize, session};
+use world::World;
+
+use self::tally::{File, Tally};
+use crate::{
+    args::files::Usage,
+    output::{self, Output},
+    unreachable,
+};
+
+/// The permissions with which everybody can list a directory.
+const PUBLIC_BITS: u32 = 0o055;
+
+/// The directory to measure.
+struct Tree {
+    path: PathBuf,
+    metadata: Metadata,
+    mount: MountEntry,
+    /// Keeps the inode's number from being reused.
+    _open: std::fs::File,
+    /// The number of inodes in the tree, if that is known.
+    files: Option<u64>,
+    /// Whether the directory is in the volume's current content, and not in a snapshot or a replica.
+    is_current: bool,
+}
+
+pub(crate) async fn run(
+    world: &World,
+    request: &Usage,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let (path, shown) = (request.path.clone(), request.path.to_string_lossy());
+    let cannot = || format!("cannot measure {shown}");
+    let tree = control::with_timeout(timeout, move || Tree::find(&path, timeout));
+    let tree = tree.or_fail(Kind::Unreachable, cannot)?.map_err(|it| it.context(cannot()))?;
+    let bar = match tree.files {
+        _ if output.json => ProgressBar::hidden(),
+        Some(files) => {
+            output::progress_bar(files, "{wide_bar} {human_pos} files, {per_sec}, {eta} left")
+        }
+        None => output::progress_bar(0, "{human_pos} files, {per_sec}, {elapsed}"),
+    };
+    let mut tally = Tally::new(world.clock.wall().seconds, request.depth, request.top);
+    let client = tree.client();
+    if let Some((config, client)) = &client {
+        let measure = async {
+            let connector = session::tool_connector(world, client, "usage", timeout).await?;
+            scan(&connector, &tree, &mut tally, &bar).await.map_err(|it| it.context(cannot()))?;
+            if tree.metadata.ino() == InodeNo::ROOT.0 && tally.closed == 0 {
+                let is_public = tree.metadata.mode() & PUBLIC_BITS == PUBLIC_BITS;
+                store(
+                    world,
+                    client,
+                    &report::stored(&tally, connector.volume(), is_public),
+                    timeout,
+                )
+                .await?;
+            }
+            Ok(())
+        };
+        unreachable::explain_failure_of(world, config, measure).await?;
+    } else {
+        world::raise_descriptor_limit();
+        let mut visit = |file: &File<'_>| {
+            tally.add(file);
+            bar.inc(1);
+        };
+        let closed = Node::at(&tree.path).and_then(|root| walk::walk(root, &mut visit));
+        tally.closed = closed.or_fail(Kind::Failed, cannot)?;
+    }
+    drop(bar);
+    if output.json {
+        let mut json = report::json(&tally, &shown);
+        json["method"] = if client.is_some() { "snapshot" } else { "walk" }.into();
+        output.json(&json);
+    } else {
+        report::print(&tally, &shown, request.top, output);
+    }
+    if tally.closed > 0 {
+        let closed = output::count(tally.closed, "directory");
+        output::notice(&format!(
+            "warning: permission denied in {closed}, whose contents are not counted"
+        ));
+    }
+    Ok(())
+}
+
+impl Tree {
+    fn find(path: &Path, timeout: Duration) -> Outcome<Self> {
+        let invalid = |error| Failure::from_error(Kind::Usage, error);
+        let path = canonicalize(path).map_err(invalid)?;
+        let mount = mount_table::containing(&path)?;
+        let mount = mount.ok_or_else(|| Failure::usage("it is not inside a Plumeria mount"))?;
+        let open = std::fs::File::open(path.join("")).map_err(invalid)?;
+        let metadata = open.metadata().map_err(invalid)?;
+        let ino = InodeNo(metadata.ino());
+        let space = (ino == InodeNo::ROOT).then(|| rustix::fs::fstatvfs(&open).ok()).flatten();
+        let files = space.map(|it| it.f_files.saturating_sub(it.f_ffree));
+        let is_current =
+            !ino.is_in_snapshots() && control::subdir(&mount.mountpoint, timeout).is_ok();
+        Ok(Self { path, metadata, mount, _open: open, files, is_current })
+    }
+
+    /// The configuration file and its settings, if this user can read the tree from the cluster.
+    fn client(&self) -> Option<(PathBuf, Client)> {
+        let origin = self.mount.origin().ok().filter(|_| self.is_current)?;
+        let client = origin.client().ok().filter(|client| !tls::lacks_key_access(client))?;
+        Some((origin.config(), client))
+    }
+}
+
+async fn scan(connector: &Connector, tree: &Tree, tally: &mut Tally, bar: &ProgressBar) -> Outcome {
+    let state = CurrentState::open(connector).await?;
+    let mut visit = |TreeEntry { path, inode, is_closed }: TreeEntry<'_>| {
+        let is_directory = inode.file_type() == Some(FileType::Directory);
+        let (uid, gid, blocks, modified) =
+            (inode.uid, inode.gid, inode.blocks, inode.mtime.seconds);
+        tally.add(&File { path, is_directory, uid, gid, blocks, modified });
+        tally.closed += u64::from(is_closed);
+        bar.inc(1);
+    };
+    let (root, user) = (InodeNo(tree.metadata.ino()), job::submit::current_user());
+    match scan_tree(&state.disk, root, &user, &mut visit).await {
+        Err(fs::Error::NotFound) => Err(Failure::new(Kind::Failed, "it was removed")),
+        Err(
+            error @ (fs::Error::Damaged(_) | fs::Error::Disk(blockstore::Error::Damaged { .. })),
+        ) => Err(error).or_fail(Kind::Damage, || "the tree is damaged; run `plumeria fsck`".into()),
+        scanned => scanned.or_fail(Kind::Unreachable, || "cannot read the snapshot".into()),
+    }
+}
+
+/// Stores the report for the dashboard, if this node may. A failure is only a warning.
+async fn store(
+    world: &World,
+    client: &Client,
+    tree: &monitor::internal::TreeUsage,
+    timeout: Duration,
+) -> Outcome {
+    let catalog = server::admin::catalog(world, client, timeout)?;
+    if wire::tls::credentials(world)
+        .is_none_or(|it| it.principal().has_any(wire::rights::OPERATORS))
+        && let Err(error) =
+            nodes::internal::store_usage_report(&catalog, &tree.volume, &serde_json::json!(tree))
+                .await
+    {
+        tracing::warn!(%error, "cannot store the report for the dashboard");
+    }
+    Ok(())
+}
