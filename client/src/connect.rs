@@ -72,6 +72,8 @@ pub struct Connector {
     /// The client through which the snapshots below `.snapshots` are read, while one is open.
     pub(crate) snapshot_reader: Arc<parking_lot::Mutex<Weak<Client>>>,
     pub(crate) snapshot_cache: Option<Arc<dyn SnapshotCache>>,
+    /// Whether `.snapshots` names the snapshots by their times, in the form of Windows.
+    pub(crate) lists_previous_versions: bool,
 }
 
 impl Connector {
@@ -90,6 +92,7 @@ impl Connector {
             outage_policy: None,
             snapshot_reader: Arc::default(),
             snapshot_cache: None,
+            lists_previous_versions: false,
         }
     }
 

@@ -36,3 +36,10 @@ pub fn with_snapshot_cache(mut connector: Connector, cache: Arc<dyn SnapshotCach
     connector.snapshot_cache = Some(cache);
     connector
 }
+
+/// If `is_on`, makes `.snapshots` name each snapshot `@GMT-YYYY.MM.DD-hh.mm.ss`, by its creation time.
+#[must_use]
+pub fn with_previous_versions(mut connector: Connector, is_on: bool) -> Connector {
+    connector.lists_previous_versions = is_on;
+    connector
+}

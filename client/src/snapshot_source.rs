@@ -1,6 +1,6 @@
 //! Opens snapshots for reading. That needs no session.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::{
@@ -18,6 +18,7 @@ use crate::{
     connect::Connector,
     error::{Context as _, Error},
     history::History,
+    snapshot_names::format_time,
     take_snapshot::find,
 };
 
@@ -111,13 +112,25 @@ fn complete(catalog: &Catalog, volume: Volume) -> impl Iterator<Item = &Snapshot
     catalog.snapshots(volume).iter().filter(|snapshot| snapshot.is_complete)
 }
 
+/// Of the snapshots of one second, this lists the first.
+fn previous_versions<'a>(snapshots: impl Iterator<Item = &'a Snapshot>) -> Vec<(u32, String)> {
+    let mut seconds = BTreeSet::new();
+    let entry = |snapshot: &Snapshot| {
+        let time = format_time(snapshot.created).replace(['-', ':'], ".").replace('T', "-");
+        (snapshot.id, format!("@GMT-{}", time.trim_end_matches('Z')))
+    };
+    snapshots.filter(|snapshot| seconds.insert(snapshot.created)).map(entry).collect()
+}
+
 #[async_trait]
 impl SnapshotSource for Connector {
     async fn list(&self) -> Result<Vec<(u32, String)>, fs::Error> {
         let catalog = self.catalog().await.map_err(unreachable)?;
-        Ok(complete(&catalog, self.volume.handle)
-            .map(|snapshot| (snapshot.id, snapshot.name.clone()))
-            .collect())
+        let snapshots = complete(&catalog, self.volume.handle);
+        if self.lists_previous_versions {
+            return Ok(previous_versions(snapshots));
+        }
+        Ok(snapshots.map(|snapshot| (snapshot.id, snapshot.name.clone())).collect())
     }
 
     async fn open(&self, id: u32) -> Result<Arc<dyn VirtualDisk>, fs::Error> {

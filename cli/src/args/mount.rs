@@ -20,6 +20,7 @@ Mount options (-o):
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
   noidmap                refuse ID-mapped bind mounts; requests then carry the caller's user and group
   nojobs                 do not run jobs for users who cannot read the node's key
+  previous_versions      name the entries of .snapshots by their times, as Samba needs them
   nonempty               do not warn if the mount point is not empty
   snapshot=NAME          mount a snapshot, read-only
   follow[=D]             a read replica: read-only, without locks, at most D behind (default 1m)
@@ -33,8 +34,7 @@ Also accepted: defaults, default_permissions, relatime, auto, noauto, nofail, _n
 
 #[derive(Args, Debug)]
 pub(crate) struct Mount {
-    /// A data directory of `plumeria dev` or a client configuration file.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// Directory to mount on. A dead or failed Plumeria mount there is replaced.
     pub(crate) mountpoint: PathBuf,

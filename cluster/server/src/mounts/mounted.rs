@@ -129,6 +129,8 @@ impl Mounted {
             options.read_only && !predecessor.as_ref().is_some_and(Predecessor::is_writable);
         let connector = identity.connector(world, access, read_only, timeout).await?;
         let connector = connector.with_outage_policy(options.outage_policy());
+        let connector =
+            client::internal::with_previous_versions(connector, options.previous_versions);
         let connector = DiskCache::attach(world, connector, plan).await?;
         let subject = Subject::new(&plan.client, connector.volume(), Content::Volume, options);
         let connection = connector.connect().await?;

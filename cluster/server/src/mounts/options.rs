@@ -53,6 +53,8 @@ pub struct MountOptions {
     pub nonempty: bool,
     /// Users without the node's key may run jobs through the mount.
     pub(crate) jobs: bool,
+    /// `.snapshots` has the names that Samba needs for Previous Versions.
+    pub(crate) previous_versions: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
     pub(crate) http: Option<Address>,
     /// The volume to mount instead of the configuration's.
@@ -89,6 +91,7 @@ impl Default for MountOptions {
             remount: false,
             nonempty: false,
             jobs: true,
+            previous_versions: false,
             http: None,
             volume: None,
             snapshot: None,
@@ -174,6 +177,7 @@ impl MountOptions {
             "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
             "idmap" | "noidmap" => self.extra.idmap = option == "idmap",
             "jobs" | "nojobs" => self.jobs = option == "jobs",
+            "previous_versions" => self.previous_versions = true,
             "allow_other" => self.extra.allow_other = true,
             "follow" => self.follow = Some(MAX_LAG),
             "hard" => self.outage_timeout = Some(CENTURY),
