@@ -19,7 +19,7 @@ use mapreduce::{
     internal::{Mounts, set_mounts},
 };
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
-use runtime::internal::{VolumePath, canonicalize};
+use runtime::internal::{VolumePath, canonicalize, canonicalize_existing};
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,7 +49,7 @@ struct Place<'a> {
 impl JobPaths {
     /// Resolves paths inside mounts of one volume.
     fn mounted(inputs: &[PathBuf], output: &Path, place: Place<'_>) -> Outcome<Self> {
-        let output_location = locate(output)?;
+        let output_location = locate(output, &resolved_output(output)?)?;
         let origin = output_location.mount.origin()?;
         let volume = &origin.volume;
         if let Some(given) = place.volume.filter(|given| given != volume) {
@@ -63,7 +63,7 @@ impl JobPaths {
         mounts.add(escape(&output_location.mount.mountpoint), output_location.root);
         let mut input_mounts = BTreeSet::new();
         for input in inputs {
-            let location = locate(input)?;
+            let location = locate(input, &resolved(input)?)?;
             if location.mount != output_location.mount && location.mount.origin()? != origin {
                 return Err(Failure::usage(format!(
                     "{} and {} are in different clusters or volumes",
@@ -100,7 +100,7 @@ impl JobPaths {
     fn local(inputs: &[PathBuf], output: &Path) -> Outcome<Self> {
         let inputs =
             inputs.iter().map(|input| Ok(escape(&resolved(input)?))).collect::<Outcome<_>>()?;
-        let output = escape(&resolved(output)?);
+        let output = escape(&resolved_output(output)?);
         Ok(Self {
             client: None,
             mountpoint: String::new(),
@@ -126,8 +126,10 @@ impl JobPaths {
         is_local: bool,
     ) -> Outcome<Self> {
         let place = Place { cluster, volume };
-        let is_mounted =
-            || resolved(output).is_ok_and(|it| matches!(mount_table::containing(&it), Ok(Some(_))));
+        let is_mounted = || {
+            resolved_output(output)
+                .is_ok_and(|it| matches!(mount_table::containing(&it), Ok(Some(_))))
+        };
         match (is_local, volume) {
             (true, None) => Self::local(inputs, output),
             (true, Some(_)) => Err(Failure::usage("a job with --local has no --volume")),
@@ -137,12 +139,20 @@ impl JobPaths {
     }
 }
 
-fn locate(path: &Path) -> Outcome<VolumePath> {
-    VolumePath::locate(&resolved(path)?, MOUNT_TIMEOUT)?.ok_or_else(|| {
+fn locate(path: &Path, resolved: &Path) -> Outcome<VolumePath> {
+    VolumePath::locate(resolved, MOUNT_TIMEOUT)?.ok_or_else(|| {
         Failure::usage(format!(
             "{} is not inside a Plumeria mount (use --local to run a job on local files)",
             path.display()
         ))
+    })
+}
+
+/// As [`resolved`], but the parents need not exist either, because the job creates them.
+fn resolved_output(path: &Path) -> Outcome<PathBuf> {
+    resolved(path).or_else(|failure| match canonicalize_existing(&from_uri(path)?) {
+        Ok((existing, missing)) => Ok(existing.join(missing)),
+        Err(_) => Err(failure),
     })
 }
 
