@@ -9,7 +9,7 @@ use blockstore::VirtualDisk;
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fs::{
     InodeNo,
-    check::{Counts, Report},
+    check::{Counts, Finding, Report},
 };
 use lockservice::Locks;
 use server::{
@@ -176,7 +176,10 @@ fn print_report(checked: &Checked, repair: Option<&serde_json::Value>, output: O
         "damaged_files": contents.map(|contents| &contents.damaged_files),
         "repair": repair,
     }));
-    for finding in &report.findings {
+    // A check under locks has made the mounts write back, so their journals say nothing to the user.
+    let is_shown =
+        |it: &&Finding| checked.abandoned.is_none() || !matches!(it, Finding::LogInUse { .. });
+    for finding in report.findings.iter().filter(is_shown) {
         let severity = if finding.is_damage() { "damage" } else { "note" };
         output.line(&format!("{severity}: {finding}"));
     }

@@ -1,11 +1,10 @@
 //! The checks of this machine.
 
-use std::fs::File;
-
 use fuse::KernelVersion;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::{check::Check, mounts};
+use crate::mounts::mountpoint;
 
 /// The oldest kernel on which the tests run.
 const OLDEST_KERNEL: KernelVersion = KernelVersion(6, 1);
@@ -28,9 +27,8 @@ fn kernel() -> Check {
 
 /// A machine that runs only servers needs no FUSE, so its absence is a warning.
 fn fuse() -> Check {
-    if let Err(error) = File::options().read(true).write(true).open("/dev/fuse") {
-        return Check::ok("FUSE", format!("/dev/fuse: {error}"))
-            .warning("to mount, run `modprobe fuse`, or give the container the device");
+    if let Some((cause, remedy)) = mountpoint::fuse_problem() {
+        return Check::ok("FUSE", cause).warning(format!("to mount, {remedy}"));
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let has_helper = std::env::split_paths(&path).any(|dir| dir.join("fusermount3").is_file());

@@ -168,3 +168,14 @@ fn resolve_existing_part(path: &Path) -> PathBuf {
     let resolve = |base: &Path| Some(base.canonicalize().ok()?.join(path.strip_prefix(base).ok()?));
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.clone())
 }
+
+/// The cause and the remedy, if this user cannot open the FUSE device.
+pub(crate) fn fuse_problem() -> Option<(String, &'static str)> {
+    let error = std::fs::File::options().read(true).write(true).open("/dev/fuse").err()?;
+    let remedy = if error.raw_os_error() == Some(rustix::io::Errno::ACCESS.raw_os_error()) {
+        "run as root, or as a user in the group that owns the device"
+    } else {
+        "load the module with `modprobe fuse`, or give the container the device"
+    };
+    Some((format!("/dev/fuse: {error}"), remedy))
+}

@@ -310,7 +310,7 @@ impl JobDriver {
         let mut effects = Vec::new();
         for (event, counters) in events {
             if let Event::Failed { task, attempt, reason, .. } = &event {
-                tracing::warn!(%task, attempt, reason, "task attempt failed");
+                tracing::info!(%task, attempt, reason, "task attempt failed");
             }
             let at = self.now().max(self.machine.at());
             let entry = self.journal.is_some().then(|| (event.clone(), counters.clone()));

@@ -53,6 +53,13 @@ pub struct Disks<'a> {
 /// Reads the settings of a node that must be complete.
 pub(crate) fn settings_of(dir: &NodeDir) -> Outcome<NodeSettings> {
     dir.settings()?.ok_or_else(|| {
+        if dir.path().join("plumeria.toml").is_file() {
+            let dir = crate::shell::quoted(dir.path());
+            return Failure::usage(format!(
+                "{dir} belongs to `plumeria dev`, which has no nodes or disks: `plumeria server ls \
+                 {dir}` lists its block servers"
+            ));
+        }
         Failure::usage(format!(
             "{} is not a complete node directory: mount or unlock its disk, or for a new node run \
              `plumeria init` or `plumeria join` first",

@@ -176,13 +176,8 @@ pub(super) fn check_fuse(plan: &Plan) -> Outcome {
     if !plan.roles.iter().any(is_mount) {
         return Ok(());
     }
-    let Err(error) = fs::File::options().read(true).write(true).open("/dev/fuse") else {
-        return Ok(());
-    };
-    let message = format!(
-        "this machine cannot mount: /dev/fuse: {error}; load the module with `modprobe fuse`, \
-         give a container the device, or run as root"
-    );
+    let Some((cause, remedy)) = crate::mounts::mountpoint::fuse_problem() else { return Ok(()) };
+    let message = format!("this machine cannot mount: {cause}; {remedy}");
     // The role `backup` needs no mount, and its token names it as `mount-ro`.
     if plan.roles.contains(&GrantKind::Mount) && plan.roles.iter().all(is_mount) {
         let message = format!("{message}. If it need not mount, pass --skip-fuse-check");
