@@ -2,9 +2,11 @@
 
 pub(crate) mod backup;
 pub(crate) mod check;
+mod cluster_default;
 pub(crate) mod csi;
 pub(crate) mod disk;
 pub(crate) mod files;
+mod help;
 mod legend;
 mod manual;
 pub(crate) mod monitor;
@@ -32,17 +34,21 @@ use self::mount::MOUNT_OPTIONS;
 pub(crate) use self::mount::{
     JobProxy, Mount, Placeholder, Reload, SyncMounts, Umount, UmountCall,
 };
-pub(crate) use self::mr::{Job, Mr};
+pub(crate) use self::mr::{Hadoop, Job, Mr};
 pub(crate) use self::parse::{Invocation, command, parse};
 pub(crate) use self::recover::{LossTarget, Recover, RollbackTarget};
 
 /// A distributed file system for Linux with coherent client-side caching.
 ///
 /// To get started, run `plumeria dev DIR MOUNTPOINT`, which runs a whole cluster in one process on
-/// one data directory. For several machines, start with `plumeria init`. Commands that take CLUSTER
-/// accept the directory of either, a client configuration file, or a path inside a mount. CLUSTER
-/// can also be given as `--cluster CLUSTER`, or omitted if PLUMERIA_CLUSTER is set. PLUMERIA_LOG
-/// sets the log level (default: info for daemons, otherwise warn).
+/// one data directory. For several machines, start with `plumeria init`.
+///
+/// CLUSTER is the directory of either, a client configuration file, or a path inside a mount. It can
+/// also be given as `--cluster CLUSTER`. The default is PLUMERIA_CLUSTER; else, unless the command
+/// destroys data, the mount around the working directory, or this machine's node.
+///
+/// `ls` is also `list`, and `rm`, `remove` and `delete` are the same. PLUMERIA_LOG sets the log level
+/// (default: info for daemons, otherwise warn).
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage error, 3 cluster unreachable, 4 damage found, 130
 /// interrupted.
@@ -121,9 +127,9 @@ pub(crate) enum Command {
     /// Report a block server as gone when standard input ends. Started by the server.
     #[command(hide = true)]
     ExitWatcher(Role),
-    /// Show the cluster's health, capacity and repairs, and all servers and mounts.
+    /// Show the cluster's health, capacity, repairs, servers and mounts.
     #[command(after_long_help = legend::STATUS)]
-    Status(node::DefaultCluster),
+    Status(monitor::Status),
     /// Check the cluster's health, for scripts and monitors.
     ///
     /// Exit codes: 0 healthy, 1 degraded, 3 unavailable. Waits at most 4s for a leader.
@@ -199,13 +205,10 @@ pub(crate) enum Command {
     #[command(after_long_help = legend::SESSIONS)]
     Sessions(Cluster),
     /// Print the release, and the wire and disk version.
-    #[command(display_order = 1000)]
     Version,
     /// Print a shell's completion script.
-    #[command(display_order = 1000)]
     Completions(Completions),
     /// Write the manual pages to a directory.
-    #[command(display_order = 1000)]
     Manpages(Manpages),
     /// Read, change and watch nodes of the registry.
     #[command(subcommand)]
@@ -213,6 +216,9 @@ pub(crate) enum Command {
     /// Run and manage MapReduce jobs.
     #[command(subcommand)]
     Mr(Mr),
+    /// Set up a stand-in for the `hadoop` command, with which mrjob runs on a cluster.
+    #[command(subcommand)]
+    Hadoop(Hadoop),
 }
 
 impl Command {
@@ -225,6 +231,22 @@ impl Command {
             Self::Csi(_) => true,
             Self::Backup(backup::BackupCommand::Mount(mount)) => !mount.detach,
             _ => false,
+        }
+    }
+
+    /// Whether the command can only fail on a stopped `dev` cluster. The others wait for it, start its
+    /// servers themselves, or do not use it.
+    pub(crate) const fn needs_running_cluster(&self) -> bool {
+        match self {
+            Self::Health(health) => !health.wait,
+            Self::Fsck(fsck) => !fsck.repair,
+            Self::Mount(mount) => !(mount.fake || mount.take_over || mount.of_dev),
+            Self::Snapshot(it) => !matches!(it, snapshot::SnapshotCommand::Revert(_)),
+            Self::Backup(it) => !matches!(it, backup::BackupCommand::Restore(_)),
+            Self::Stop(_) | Self::Dashboard(_) | Self::Doctor(_) | Self::Csi(_) => false,
+            Self::Token(_) | Self::Node(_) | Self::Disk(_) | Self::Cert(_) => false,
+            Self::Mr(Mr::Run(_)) => false,
+            _ => true,
         }
     }
 }
@@ -272,8 +294,8 @@ pub(crate) struct Dev {
 pub(crate) struct Locks {
     #[command(subcommand)]
     pub(crate) command: Option<LockGroups>,
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER", required = true)]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
+    #[arg(required = true)]
     pub(crate) cluster: Option<String>,
     /// List every lock by its number, instead of files by their paths.
     #[arg(long)]
@@ -301,9 +323,8 @@ pub(crate) struct MoveGroup {
 
 #[derive(Args, Debug)]
 pub(crate) struct Stop {
-    /// Data directory of the cluster.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) dir: PathBuf,
+    /// The data directory, or a path inside a mount.
+    pub(crate) cluster: PathBuf,
     /// Stop even if the cluster has other mounts. Their unwritten changes are lost.
     #[arg(long)]
     pub(crate) force: bool,
@@ -319,15 +340,14 @@ pub(crate) struct Watchdog {
 
 #[derive(Args, Debug)]
 pub(crate) struct Cluster {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
 }
 
 /// A registry node.
 #[derive(Args, Debug)]
 pub(crate) struct RegistryNode {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Path of the node, for example /mounts.
     pub(crate) node: String,
@@ -422,8 +442,7 @@ pub(crate) enum Raft {
 
 #[derive(Args, Debug)]
 pub(crate) struct RaftGroup {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Act on one Raft group: `locks`, `locks-N` (shard N) or `map` [default: all].
     #[arg(long, value_name = "G")]
@@ -481,8 +500,7 @@ pub(crate) enum ServerCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct ServerAdd {
-    /// A data directory of `plumeria dev` or a client configuration file.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Node ID of the block server.
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -499,8 +517,7 @@ pub(crate) struct ServerAdd {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("change").required(true).multiple(true).args(["weight", "domain"]))]
 pub(crate) struct ServerSet {
-    /// A data directory of `plumeria dev` or a client configuration file.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Node ID of the block server.
     #[arg(value_name = "ID")]
@@ -517,8 +534,7 @@ pub(crate) struct ServerSet {
 
 #[derive(Args, Debug)]
 pub(crate) struct ServerName {
-    /// A data directory of `plumeria dev` or a client configuration file.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Node ID of the block server.
     #[arg(value_name = "ID")]
@@ -527,8 +543,7 @@ pub(crate) struct ServerName {
 
 #[derive(Args, Debug)]
 pub(crate) struct ServerTarget {
-    /// A data directory of `plumeria dev` or a client configuration file.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Node ID of the block server.
     #[arg(value_name = "ID")]
@@ -562,8 +577,7 @@ pub(crate) enum VolumeCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeReplicas {
-    /// A data directory of `plumeria dev` or a client configuration file.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Number of replicas, 1 to 5. Each needs a separate block server.
     #[arg(value_name = "COPIES", value_parser = clap::value_parser!(u8).range(1..=5))]

@@ -11,13 +11,14 @@ mod args;
 mod cells;
 mod command;
 mod compat;
+mod dev_cluster;
 mod fail_stop;
 mod file_json;
 mod job_main;
 mod mount_helper;
 mod unreachable;
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use client::failure::Outcome;
 use console::{
@@ -36,6 +37,9 @@ use crate::args::{Arguments, Command, Invocation, Mr};
 pub use compat::*;
 pub use job_main::main;
 pub use mapreduce::{self, JobRegistry};
+
+/// The timeout of a command whose cluster is known to be stopped.
+const STOPPED_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Items for this package's binaries. They are no part of the API.
 #[doc(hidden)]
@@ -56,10 +60,11 @@ pub fn plumeria() -> ExitCode {
 
 fn run_with_versions(versions: wire::Versions) -> ExitCode {
     let words = mount_helper::arguments(std::env::args_os().collect());
-    let Invocation { arguments, cluster } = match args::parse(&words) {
-        Ok(invocation) => invocation,
-        Err(error) => return finish_parsing(&error, &words),
-    };
+    let Invocation { arguments, cluster } =
+        match args::parse(&words, &command::default_cluster::find) {
+            Ok(invocation) => invocation,
+            Err(error) => return finish_parsing(&error, &words),
+        };
     let output = Output::new(arguments.global.json);
     if matches!(arguments.command, Command::Mount(_)) {
         mount::internal::dedicate_process();
@@ -81,7 +86,11 @@ fn run_with_versions(versions: wire::Versions) -> ExitCode {
 }
 
 /// Runs a command, and explains its failure if it cannot reach `cluster`.
-async fn run(arguments: Arguments, cluster: Option<std::path::PathBuf>, output: Output) -> Outcome {
+async fn run(
+    mut arguments: Arguments,
+    cluster: Option<std::path::PathBuf>,
+    output: Output,
+) -> Outcome {
     let world = wire::tls::deferred(&World::real());
     let cluster = match &arguments.command {
         Command::Token(_) | Command::Node(_) | Command::Disk(_) => {
@@ -94,6 +103,17 @@ async fn run(arguments: Arguments, cluster: Option<std::path::PathBuf>, output: 
         Command::Status(_) | Command::Health(_) | Command::Top(_) | Command::Doctor(_) => true,
         other => matches!(other, Command::Mr(Mr::Run(_)) | Command::Quota(_)),
     };
+    if let Some(name) = cluster.as_deref().filter(|_| arguments.command.needs_running_cluster())
+        && let Some(failure) = unreachable::stopped_dev(&world, name).await
+    {
+        // The JSON of these commands describes an unavailable cluster too.
+        let has_report =
+            matches!(arguments.command, Command::Status(_) | Command::Health(_) | Command::Top(_));
+        if !(has_report && output.json) {
+            return Err(failure);
+        }
+        arguments.global.timeout = arguments.global.timeout.min(STOPPED_TIMEOUT);
+    }
     let command = Box::pin(dispatch(world.clone(), arguments, output));
     match cluster.filter(|_| !explains_itself) {
         Some(cluster) => unreachable::explain_failure_of(&world, &cluster, command).await,
@@ -136,8 +156,8 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
             job::proxy_server::serve(&world, &origin, proxy.connection, timeout).await
         }
         Command::ExitWatcher(server) => role::exit_watcher::run(&world, &server.config).await,
-        Command::Status(cluster) => {
-            command::status::status(&world, &cluster, timeout, output).await
+        Command::Status(request) => {
+            command::status::status(&world, &request, timeout, output).await
         }
         Command::Health(request) => {
             command::status::health(&world, &request, timeout, output).await
@@ -173,5 +193,6 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::S3(it) => command::s3::run(&world, &it, exposed, timeout, output).await,
         Command::Csi(it) => command::csi::run(&world, &it, exposed, timeout, output).await,
         Command::Mr(mr) => command::mr::run(&world, &mr, timeout, output).await,
+        Command::Hadoop(it) => command::mr::hadoop::run(&world, &it, timeout, output).await,
     }
 }

@@ -7,9 +7,10 @@ use client::{
     diagnose::explain_failure,
     failure::{Failure, Kind, Outcome},
 };
-use server::dev::datadir;
 use tracing::subscriber::NoSubscriber;
 use world::World;
+
+use crate::dev_cluster::DevCluster;
 
 /// Runs a command on the cluster that `name` refers to, as [`explain_failure`] does.
 pub(crate) async fn explain_failure_of(
@@ -17,15 +18,23 @@ pub(crate) async fn explain_failure_of(
     name: &Path,
     command: impl Future<Output = Outcome>,
 ) -> Outcome {
-    // The command itself reports the errors and warnings of its configuration.
-    let found = tracing::subscriber::with_default(NoSubscriber::default(), || Client::find(name));
-    let Ok(client) = found else { return command.await };
+    let Some((client, dev)) = find(name) else { return command.await };
     explain_failure(world, &client, command).await.map_err(|failure| {
-        let is_dev = failure.kind == Kind::Unreachable && name.join("plumeria.toml").is_file();
-        if !is_dev || datadir::in_use(world, name) {
-            return failure;
-        }
-        let start = format!("`plumeria dev {} MOUNTPOINT` starts this cluster", name.display());
-        Failure::new(failure.kind, format!("{failure:#}; {start}"))
+        let dev = dev.filter(|_| failure.kind == Kind::Unreachable);
+        dev.and_then(|dev| dev.check_stopped(world)).unwrap_or(failure)
+    })
+}
+
+/// The error for a command that needs the cluster `name`, if that is a stopped `dev` cluster.
+pub(crate) async fn stopped_dev(world: &World, name: &Path) -> Option<Failure> {
+    let (client, dev) = find(name)?;
+    dev?.confirm_stopped(world, &client).await
+}
+
+/// Logs nothing: the command itself reports the errors and warnings of its configuration.
+fn find(name: &Path) -> Option<(Client, Option<DevCluster>)> {
+    tracing::subscriber::with_default(NoSubscriber::default(), || {
+        let (file, _) = Client::locate(name).ok()?;
+        Some((Client::find(&file).ok()?, DevCluster::of_config(&file)))
     })
 }

@@ -36,7 +36,13 @@ mod worker;
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{data::input::links::Mounts, protocol::spec::mounts::set_mounts};
+    pub use crate::{
+        data::input::{
+            glob::{alternatives as glob_alternatives, matches as glob_matches},
+            links::Mounts,
+        },
+        protocol::spec::mounts::set_mounts,
+    };
 }
 
 /// Generated gRPC types.

@@ -126,8 +126,7 @@ pub(crate) struct Mount {
 pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) repository: Repository,
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// The volume to write. It is created if it does not exist.
     #[arg(long, value_name = "NAME", value_parser = parse_volume_name)]

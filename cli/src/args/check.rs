@@ -26,8 +26,7 @@ pub(crate) struct Fsck {
 
 #[derive(Args, Debug)]
 pub(crate) struct Scrub {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// Only this block server. May be repeated [default: all].
     #[arg(long, value_name = "ID")]

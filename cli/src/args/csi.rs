@@ -22,7 +22,6 @@ pub(crate) enum CsiCommand {
 #[derive(Args, Debug)]
 pub(crate) struct Service {
     /// A node directory, a data directory of `plumeria dev`, or a client configuration file.
-    #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
     /// Unix socket to serve on.
     #[arg(long, value_name = "PATH")]

@@ -1,7 +1,7 @@
 //! The explanations of table columns and states that `--help` prints.
 
 pub(super) const STATUS: &str = "\
-Coordinators have one row for each Raft group:
+With --details, coordinators have one row for each Raft group:
   group        `locks` and `locks-N` hold the lock table; `map` holds the volume map
   term         the group's election counter
   applied      the index of the last log entry that the coordinator has applied

@@ -14,6 +14,15 @@ pub(crate) const DASHBOARD_PORT: u16 = 9470;
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Show every server and mount, with Raft terms, leases and locks.
+    #[arg(long)]
+    pub(crate) details: bool,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct Health {
     #[command(flatten)]
     pub(crate) cluster: DefaultCluster,

@@ -25,9 +25,27 @@ pub(crate) enum Mr {
     Logs(JobName),
 }
 
+#[derive(Subcommand, Debug)]
+pub(crate) enum Hadoop {
+    /// Write a directory for HADOOP_HOME, whose `hadoop` command runs streaming jobs on a cluster.
+    Setup {
+        /// The directory inside a mount from which hdfs: paths count.
+        root: std::path::PathBuf,
+        /// The directory to write. It is created if it does not exist.
+        home: std::path::PathBuf,
+    },
+    /// Act as the `hadoop` command. Run by the script that `setup` writes.
+    #[command(hide = true)]
+    Run {
+        root: std::path::PathBuf,
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<std::ffi::OsString>,
+    },
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct JobName {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
     /// Job ID from `plumeria mr ls`, or a prefix of it.
     pub(crate) job: String,

@@ -100,9 +100,7 @@ pub(crate) struct RunNode {
 
 #[derive(Args, Debug)]
 pub(crate) struct DefaultCluster {
-    /// A node directory, a data directory of `plumeria dev`, a client configuration file, or a path
-    /// inside a mount [default: /var/lib/plumeria, or else /etc/plumeria].
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: Option<PathBuf>,
 }
 

@@ -50,8 +50,7 @@ pub(crate) enum Recover {
 
 #[derive(Args, Debug)]
 pub(crate) struct RollbackTarget {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// All restored block servers that wait, as `plumeria health` lists them.
     #[arg(required = true)]
@@ -60,8 +59,7 @@ pub(crate) struct RollbackTarget {
 
 #[derive(Args, Debug)]
 pub(crate) struct LossTarget {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// The dead client's session, as `plumeria health` shows it.
     pub(crate) session: u64,

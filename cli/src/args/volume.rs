@@ -12,8 +12,7 @@ use world::Address;
 /// A cluster and one of its volumes.
 #[derive(Args, Debug)]
 pub(crate) struct ClusterVolume {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// The volume [default: that of the mount or the configuration, or else main].
     #[arg(long, value_name = "NAME", value_parser = parse_volume_name)]
@@ -22,8 +21,7 @@ pub(crate) struct ClusterVolume {
 
 #[derive(Args, Debug)]
 pub(crate) struct Create {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// The name of the volume: letters, digits, `-`, `_` and `.`.
     #[arg(value_parser = parse_volume_name)]
@@ -36,8 +34,7 @@ pub(crate) struct Create {
 
 #[derive(Args, Debug)]
 pub(crate) struct CloneVolume {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// The volume to clone, such as main.
     #[arg(value_parser = parse_volume_name)]
@@ -52,8 +49,7 @@ pub(crate) struct CloneVolume {
 
 #[derive(Args, Debug)]
 pub(crate) struct Delete {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// The volume to delete.
     #[arg(value_parser = parse_volume_name)]
@@ -65,8 +61,7 @@ pub(crate) struct Delete {
 
 #[derive(Args, Debug)]
 pub(crate) struct Export {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
+    /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
     /// The name of a raw volume.
     #[arg(value_parser = parse_volume_name)]

@@ -27,6 +27,7 @@ use world::World;
 use super::dashboard;
 use crate::{
     args::Dev,
+    dev_cluster::MOUNTPOINT_FILE,
     output::{self, Output},
 };
 
@@ -67,6 +68,11 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
     let mountpoint = check_mountpoint(dev)?;
     let s3 = s3_address(dev)?;
     let dir = open(world, dev)?;
+    let record = dir.root.join(MOUNTPOINT_FILE);
+    // Only advice depends on the file, so a full disk is no reason to fail here.
+    if std::fs::write(&record, mountpoint.as_os_str().as_encoded_bytes()).is_err() {
+        let _ = std::fs::remove_file(record);
+    }
     let _dashboard = start_dashboard(world, dev, &dir).await?;
     let on_ready = || {
         if !parent::is_background() {

@@ -1,6 +1,7 @@
 //! `plumeria mr`: runs MapReduce jobs on a cluster or on local files, and shows their progress.
 
 mod builtin;
+pub(crate) mod hadoop;
 mod hdfs;
 mod jobs;
 mod streaming;

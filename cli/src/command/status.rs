@@ -21,7 +21,7 @@ use world::World;
 
 use super::default_cluster;
 use crate::{
-    args::{self, node::DefaultCluster},
+    args,
     cells::Cells as _,
     exit,
     output::{self, Output},
@@ -32,14 +32,17 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Prints everything. Fails only if the coordinators have no leader within `timeout`.
+/// Without `--details`, how many mounts are listed, and how many servers of a role that are not up.
+const MAX_LISTED: usize = 6;
+
+/// Prints the state of the cluster. Fails only if the coordinators have no leader within `timeout`.
 pub(crate) async fn status(
     world: &World,
-    cluster: &DefaultCluster,
+    request: &args::monitor::Status,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let name = default_cluster::locate(cluster.cluster.as_deref())?;
+    let name = default_cluster::locate(request.cluster.cluster.as_deref())?;
     let client = Client::find(&name)?;
     let observer = Observer::new(world, &client)?;
     let hint = async {
@@ -52,7 +55,7 @@ pub(crate) async fn status(
         observed = observe(world, &observer, &name, timeout) => observed,
         never = hint => never,
     };
-    print_status(&observation, output);
+    print_status(&observation, request.details, output);
     let mut json = status_json(&client, &observation);
     match result {
         Err(failure) if output.json => {
@@ -120,7 +123,7 @@ pub(super) fn print_health(health: &Health, output: Output) {
     }
 }
 
-fn print_status(observation: &Observation, output: Output) {
+fn print_status(observation: &Observation, with_details: bool, output: Output) {
     let state = &observation.state;
     print_health(&observation.health(), output);
     if let Some(volume) = state.volume {
@@ -128,6 +131,45 @@ fn print_status(observation: &Observation, output: Output) {
     }
     state.repairs().iter().for_each(|repair| output.line(&format!("repair: {repair}")));
     output.line("");
+    if with_details {
+        print_details(observation, output);
+    } else {
+        print_overview(observation, output);
+    }
+}
+
+/// Prints a line for each role, and the first mounts and gateways, with the unresponsive ones first.
+fn print_overview(observation: &Observation, output: Output) {
+    let roles = [
+        (Role::Coordinator, "coordinators"),
+        (Role::Block, "block servers"),
+        (Role::Worker, "workers"),
+    ];
+    for (role, name) in roles {
+        let servers: Vec<&Server> = observation.state.servers_of(role).collect();
+        let up = servers.iter().filter(|server| server.up).count();
+        let is_notable = |it: &&&Server| !it.up || role == Role::Block && it.state != "up";
+        let notable = servers.iter().filter(is_notable).take(MAX_LISTED);
+        let notes: Vec<String> = notable.map(|it| format!("; {} {}", it.node, it.state)).collect();
+        let label = format!("{name}:");
+        output.line(&format!("{label:15}{up} of {} up{}", servers.len(), notes.concat()));
+    }
+    let Ok(contents) = &observation.contents else { return };
+    let mut clients: Vec<_> =
+        sessions_of(contents, SessionKind::Mount).chain(gateways(contents)).collect();
+    clients.sort_by_key(|client| client.state().name() == "live");
+    for (index, client) in clients.iter().take(MAX_LISTED).enumerate() {
+        let label = if index == 0 { "mounts:" } else { "" };
+        let (location, state) = (output::printable(&client.location), client.state().name());
+        output.line(&format!("{label:15}{location} ({state})"));
+    }
+    if let Some(more @ 1..) = clients.len().checked_sub(MAX_LISTED) {
+        output.line(&format!("{:15}and {more} more; --details lists all", ""));
+    }
+}
+
+fn print_details(observation: &Observation, output: Output) {
+    let state = &observation.state;
     output.heading("coordinators");
     output.table(
         &["node", "group", "state", "term", "applied", "address"],

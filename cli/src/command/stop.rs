@@ -10,19 +10,23 @@ use rustix::process::Signal;
 use server::{admin, dev::datadir, process::launch};
 use world::World;
 
-use crate::{args::Stop, output::Output};
+use crate::{args::Stop, dev_cluster::DevCluster, output::Output};
 
 pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: Output) -> Outcome {
-    let shown = stop.dir.display();
-    if !stop.dir.join("plumeria.toml").is_file() {
-        return Err(Failure::usage(format!("{shown} is not a Plumeria data directory")));
-    }
-    if !datadir::in_use(world, &stop.dir) {
+    let Some(DevCluster(dir)) = &DevCluster::named(&stop.cluster) else {
+        return Err(Failure::usage(format!(
+            "{} is not a Plumeria data directory, or a mount of one: this command stops only what \
+             `plumeria dev` has started",
+            stop.cluster.display()
+        )));
+    };
+    let shown = dir.display();
+    if !datadir::in_use(world, dir) {
         output.line(&format!("{shown} is not running"));
         output.json(&serde_json::json!({"stopped": false}));
         return Ok(());
     }
-    let Some(pid) = launch::read_pid(&stop.dir.join("run/dev.pid")) else {
+    let Some(pid) = launch::read_pid(&dir.join("run/dev.pid")) else {
         return Err(Failure::new(
             Kind::Failed,
             format!(
@@ -32,19 +36,19 @@ pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: O
         ));
     };
     if !stop.force {
-        refuse_other_mounts(world, &stop.dir, timeout).await?;
+        refuse_other_mounts(world, dir, timeout).await?;
     }
     launch::signal(pid, Signal::TERM);
     // Wait for the process to exit too, so that an immediate restart finds the servers' own lock
     // files free.
-    if !launch::wait(timeout, || !datadir::in_use(world, &stop.dir) && !launch::is_alive(pid)) {
+    if !launch::wait(timeout, || !datadir::in_use(world, dir) && !launch::is_alive(pid)) {
         return Err(Failure::new(
             Kind::Failed,
             format!("process {pid} is still writing back; see {shown}/run/dev.log"),
         ));
     }
     output.line(&format!("stopped; the data is in {shown}"));
-    output.json(&serde_json::json!({"stopped": true, "dir": stop.dir.to_string_lossy()}));
+    output.json(&serde_json::json!({"stopped": true, "dir": dir.to_string_lossy()}));
     Ok(())
 }
 

@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::failure::{Failure, Kind, OrFail as _, Outcome};
+use client::{
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table::Origin,
+};
 use fuse::Mounted;
 use runtime::control;
 use server::{
@@ -17,6 +20,7 @@ use server::{
 
 use crate::{
     args::{Umount, UmountCall},
+    dev_cluster::DevCluster,
     output::{self, Output},
 };
 
@@ -41,11 +45,21 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     let probe_timeout = if umount.force { timeout.min(FORCE_PROBE_TIMEOUT) } else { timeout };
     let daemon = control::daemon(&mounted.path, probe_timeout);
     let pid = daemon_pid(&mounted, &daemon);
+    let dev = DevCluster::of_config(&Origin::of_source(mounted.source.as_ref()).config());
+    let dev = dev.filter(|dev| dev.mountpoint().is_some_and(|path| path == mounted.path));
+    let announce = || {
+        output.line(&format!("unmounted {shown}"));
+        if let Some(dev) = &dev {
+            let (dir, start) = (dev.0.display(), dev.start_command());
+            output
+                .line(&format!("the cluster in {dir} stops with this mount; `{start}` starts it"));
+        }
+    };
     if umount.force {
         abort_and_detach(&mounted)?;
         // A live daemon still writes back its cache.
         launch::wait(left(), || !pid.is_some_and(launch::is_alive));
-        output.line(&format!("unmounted {shown}"));
+        announce();
         output.json(&serde_json::json!({"unmounted": umount.mountpoint.to_string_lossy()}));
         return Ok(());
     }
@@ -77,7 +91,7 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     {
         output::notice(&format!("warning: {shown}: {error}"));
     }
-    output.line(&format!("unmounted {shown}"));
+    announce();
     if still_in_use && !lost {
         output.line(
             "a bind mount or another mount namespace still uses the file system; its daemon runs until that mount is gone",

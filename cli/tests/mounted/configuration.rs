@@ -56,7 +56,7 @@ fn cluster_may_be_an_argument_an_option_or_a_variable() {
         let output = with_default(&data, line);
         assert!(describe(&output).contains("job abc not found"), "{line}: {}", describe(&output));
     }
-    assert!(describe(&with_default("", "sessions")).contains("<CLUSTER>"));
+    assert!(describe(&with_default("", "snapshot delete a")).contains("CLUSTER is missing"));
 
     // Inside a mount, a client file names its own cluster, and any other file the mount's.
     let other = "cluster = \"1\"\ncoordinators = [{ node = 1, address = \"unix:/nowhere\" }]";
@@ -123,5 +123,7 @@ fn help_and_version_are_commands() {
     let help = |line: &str| String::from_utf8(with_default("", line).stdout).unwrap();
     assert!(help("help server drain").contains("--no-wait"));
     assert!(!help("help server remove").contains("--no-wait"));
-    assert!(help("server set -h").contains("<CLUSTER> <ID>"));
+    assert!(help("server set -h").contains("[CLUSTER] <ID>"));
+    assert!(help("server remove -h").contains("<CLUSTER> <ID>"));
+    assert!(help("--help").contains("\nEveryday:\n  dev "));
 }

@@ -94,6 +94,10 @@ pub fn print_summary(summary: &Summary, name: &str, path: &Path, output: Output)
         output.line(&format!("{} skipped {}: {}", skip.task, skip.describe(), skip.reason));
     }
     warn_of_skipped_records(summary);
+    if summary.failures > 0 {
+        let attempts = output::count(summary.failures, "task attempt");
+        output::notice(&format!("note: {attempts} failed on the way; PLUMERIA_LOG=info shows why"));
+    }
     let mut groups = Map::new();
     for (group, name, value) in counters.iter() {
         let group = groups.entry(group).or_insert_with(|| Value::Object(Map::new()));
@@ -127,14 +131,20 @@ fn warn_of_skipped_records(summary: &Summary) {
 
 /// Prints all counters in Hadoop's format.
 pub fn counters(summary: &Summary, output: Output) {
-    let mut previous_group = "";
+    counter_lines(summary).iter().for_each(|line| output.line(line));
+}
+
+/// All counters in Hadoop's format.
+pub fn counter_lines(summary: &Summary) -> Vec<String> {
+    let (mut lines, mut previous_group) = (Vec::new(), "");
     for (group, name, value) in summary.counters.iter() {
         if group != previous_group {
-            output.line(&format!("\t{group}"));
+            lines.push(format!("\t{group}"));
             previous_group = group;
         }
-        output.line(&format!("\t\t{name}={value}"));
+        lines.push(format!("\t\t{name}={value}"));
     }
+    lines
 }
 
 #[cfg(test)]

@@ -74,6 +74,16 @@ pub async fn run_native(
     } = native;
     let cluster = cluster.as_deref().map(Path::new);
     let paths = JobPaths::resolve(inputs, output_dir, cluster, native.volume.as_deref(), *local)?;
+    if native.volume.is_none() && output_dir.is_file() {
+        return Err(Failure::new(
+            Kind::Failed,
+            format!(
+                "{} already exists as a file, but the last argument is the output: add the name of \
+                 a new directory",
+                output_dir.display()
+            ),
+        ));
+    }
     let mut spec = JobSpec {
         name: name.clone(),
         program: Program::Native { name: name.clone(), arguments },
@@ -127,9 +137,24 @@ pub async fn run_with_progress(
         }
     };
     let bar = world.spawn("progress", report::show_progress(watch.progress.subscribe(), output));
-    let result = tokio::select! {
+    let result = run_watched(world, target, submission, timeout, &watch).await;
+    bar.abort();
+    drop(page);
+    result
+}
+
+/// Runs a job. Its progress appears in `watch`.
+#[world::internal::compile_once]
+pub async fn run_watched(
+    world: &World,
+    target: Target,
+    submission: Submission,
+    timeout: Duration,
+    watch: &Watch,
+) -> Outcome<Summary> {
+    tokio::select! {
         biased;
-        result = submit::run(world, target, submission, timeout, &watch) => result,
+        result = submit::run(world, target, submission, timeout, watch) => result,
         error = world.tasks.wait_for_thread_shortage() => Err(Failure::new(
             Kind::Failed,
             format!(
@@ -137,8 +162,5 @@ pub async fn run_with_progress(
                  delete the job's output directory if it is not running on other workers"
             ),
         )),
-    };
-    bar.abort();
-    drop(page);
-    result
+    }
 }

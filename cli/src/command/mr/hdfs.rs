@@ -30,7 +30,7 @@ pub(super) struct Volume<'a> {
 }
 
 /// The path of an `hdfs:` URI, without its leading slashes.
-fn volume_path(word: &str) -> Option<&str> {
+pub(super) fn volume_path(word: &str) -> Option<&str> {
     let rest = word.strip_prefix("hdfs:").filter(|rest| rest.starts_with('/'))?;
     let path = match rest.strip_prefix("//") {
         Some(rest) => rest.split_once('/').map_or("", |(_, path)| path),

@@ -1,6 +1,11 @@
 //! `plumeria mr streaming`: Hadoop Streaming's command line.
 
-use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
+use std::{
+    ffi::OsString,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use job::{
@@ -9,8 +14,8 @@ use job::{
     submit::{Target, error_kind},
 };
 use mapreduce::{
-    FileToShip, JobRegistry, STREAMING_USAGE, ShippedFile, Submission, Upload, pack_directory,
-    streaming_options, upload_path,
+    FileToShip, JobRegistry, Options, STREAMING_USAGE, ShippedFile, Submission, Upload,
+    pack_directory, streaming_options, upload_path,
 };
 use world::World;
 
@@ -41,7 +46,7 @@ pub(super) async fn run(
 
 /// Converts the arguments to the escaped form of job specs, and protects the commas in the names of
 /// input files.
-fn to_words(arguments: &[OsString]) -> Vec<String> {
+pub(super) fn to_words(arguments: &[OsString]) -> Vec<String> {
     let mut is_input = false;
     let convert = |argument: &OsString| {
         let word = fs::path::escape(argument.as_bytes());
@@ -54,13 +59,29 @@ fn to_words(arguments: &[OsString]) -> Vec<String> {
 }
 
 async fn submit(world: &World, arguments: &[String], timeout: Duration, output: Output) -> Outcome {
-    let options = streaming_options(arguments)
-        .map_err(|error| Failure::from_error(error_kind(&error), error))?;
+    let options = parse(arguments)?;
     if !options.ignored.is_empty() {
         let names = options.ignored.join(", ");
         tracing::warn!("these properties have no effect, but are passed to the programs: {names}");
     }
-    let output = output.or_json(options.json);
+    let (output, verbose, page) = (output.or_json(options.json), options.verbose, options.page);
+    let (target, submission, output_dir) = prepare(world, options)?;
+    let name = submission.spec.name.clone();
+    let summary = run::run_with_progress(world, target, submission, page, timeout, output).await?;
+    report::counters(&summary, output);
+    report::print_summary(&summary, &name, &output_dir, output);
+    if verbose {
+        output.line(&format!("{} attempts failed and were retried", summary.failures));
+    }
+    Ok(())
+}
+
+pub(super) fn parse(arguments: &[String]) -> Outcome<Options> {
+    streaming_options(arguments).map_err(|error| Failure::from_error(error_kind(&error), error))
+}
+
+/// Resolves the job's paths and reads its files. Also returns the local path of the output.
+pub(super) fn prepare(world: &World, options: Options) -> Outcome<(Target, Submission, PathBuf)> {
     let volume = Volume {
         cluster: options.cluster.as_deref(),
         name: options.spec.given_volume(),
@@ -80,19 +101,10 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
         shipped.push(file);
         uploads.extend(upload);
     }
-    let (verbose, page) = (options.verbose, options.page);
     let mut spec = options.into_spec(paths.inputs.clone(), paths.output.clone(), shipped);
     paths.apply_to(&mut spec);
-    let target = Target::new(paths.client, None);
-    let name = spec.name.clone();
     let submission = Submission { spec, uploads, programs: JobRegistry::builtin() };
-    let summary = run::run_with_progress(world, target, submission, page, timeout, output).await?;
-    report::counters(&summary, output);
-    report::print_summary(&summary, &name, &output_dir, output);
-    if verbose {
-        output.line(&format!("{} attempts failed and were retried", summary.failures));
-    }
-    Ok(())
+    Ok((Target::new(paths.client, None), submission, output_dir))
 }
 
 /// Prepares the file or directory at `source` for shipping. A local job uses a file in place.

@@ -8,8 +8,9 @@ pub(crate) fn is_pattern(path: &str) -> bool {
     path.contains(['*', '?', '[', '{'])
 }
 
-/// Expands braces into one path per alternative. `None` if they exceed [`MAX_ALTERNATIVES`].
-pub(crate) fn alternatives(path: &str) -> Option<Vec<String>> {
+/// Expands braces into one path per alternative. `None` if they exceed `MAX_ALTERNATIVES`.
+#[must_use]
+pub fn alternatives(path: &str) -> Option<Vec<String>> {
     let mut done = Vec::new();
     let mut open = vec![path.to_owned()];
     while let Some(path) = open.pop() {
@@ -61,7 +62,8 @@ pub(crate) fn split_outside_braces(text: &str) -> Vec<&str> {
 }
 
 /// Whether a name matches a pattern without braces.
-pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
+#[must_use]
+pub fn matches(pattern: &[u8], name: &[u8]) -> bool {
     // On a mismatch, backtrack to the last star and let it match one more byte.
     let (mut at, mut pos, mut star) = (0, 0, None);
     while pos < name.len() {
