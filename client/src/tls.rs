@@ -30,7 +30,8 @@ pub fn enable(world: &World, client: &Client) -> Outcome {
     if lacks_key_access(client) {
         return Err(Failure::usage(format!(
             "this command needs the node's key in {}, which this user may not read: run it as \
-             root. Other users can run `mr`, `quota get` and `info` on a mount of this machine",
+             root. Other users can run `versions`, `undelete`, `usage`, `mr`, `quota get` and \
+             `info` on a mount of this machine",
             dir.display()
         )));
     }

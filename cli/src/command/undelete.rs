@@ -1,6 +1,7 @@
 //! `plumeria undelete`: brings a file or a tree back from a snapshot.
 
 use std::{
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -23,6 +24,8 @@ use crate::{
 
 /// The most failed paths that are named.
 const MAX_LISTED_ERRORS: usize = 20;
+/// The most earlier snapshots that are suggested.
+const MAX_LISTED_SNAPSHOTS: usize = 8;
 
 pub(crate) fn run(request: &Undelete, timeout: Duration, output: Output) -> Outcome {
     let subject = Subject::locate(&request.path, timeout)?;
@@ -48,7 +51,13 @@ pub(crate) fn run(request: &Undelete, timeout: Duration, output: Output) -> Outc
     let restored = restore.run(&subject, snapshot);
     drop(bar);
     let cannot = format!("cannot restore {}", request.path.display());
-    report(&restored.map_err(|failure| failure.context(cannot))?, request, snapshot, output)
+    report(
+        &subject,
+        &restored.map_err(|failure| failure.context(cannot))?,
+        request,
+        snapshot,
+        output,
+    )
 }
 
 /// The snapshot to restore from. Also returns the size, if the path is known to be a file there.
@@ -85,7 +94,22 @@ fn choose<'a>(
     Ok((version.newest(), version.metadata.is_file().then_some(version.metadata.len())))
 }
 
+/// Advice that names the snapshots before `snapshot`. `versions` of a directory would not show those
+/// that differ only further down.
+fn earlier(subject: &Subject, snapshot: &ListedSnapshot) -> String {
+    let all = subject.snapshots.iter().rev().skip_while(|it| it.id != snapshot.id).skip(1);
+    let names: Vec<&str> = all.take(MAX_LISTED_SNAPSHOTS).map(|it| it.name.as_str()).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        ". For what was deleted before, pass an earlier one to --snapshot: {}",
+        names.join(", ")
+    )
+}
+
 fn report(
+    subject: &Subject,
     restored: &Restored,
     request: &Undelete,
     snapshot: &ListedSnapshot,
@@ -98,31 +122,39 @@ fn report(
         output::printable(&target.iter().chain(path).collect::<PathBuf>().to_string_lossy())
     };
     let done = format!("{} ({})", output::count(*entries, "entry"), output::bytes(*bytes));
+    if *partial > 0 {
+        let count = output::count(*partial, "entry");
+        output::notice(&format!(
+            "warning: could not set the owner or another attribute of {count}"
+        ));
+    }
     if let Some((path, error)) = errors.last() {
         for (path, error) in errors[..errors.len() - 1].iter().take(MAX_LISTED_ERRORS) {
             output::notice(&format!("cannot restore {}: {error}", full(path)));
         }
         let failed = output::count(errors.len() as u64, "path");
-        return Err(Failure::new(
-            Kind::Failed,
-            format!(
-                "cannot restore {}: {error}; restored {done}, and failed at {failed}. To continue, correct \
-             that and repeat the command with --snapshot {name}",
-                full(path)
-            ),
-        ));
+        let remedy = if error.kind() == ErrorKind::StaleNetworkFileHandle {
+            format!("Snapshot {name} or a directory was deleted meanwhile: repeat the command")
+        } else {
+            format!("To continue, correct that and repeat the command with --snapshot {name}")
+        };
+        let path = full(path);
+        let message = format!(
+            "cannot restore {path}: {error}; restored {done}, and failed at {failed}. {remedy}"
+        );
+        return Err(Failure::new(Kind::Failed, message));
     }
     if *entries == 0 {
         let problem = match kept {
-            0 => format!(
-                "{shown} has everything that snapshot {name} has of it; `plumeria versions {}` lists older ones for --snapshot",
-                quoted(&request.path)
-            ),
+            0 => format!("{shown} has everything that snapshot {name} has of it"),
             _ => format!(
-                "{shown} exists, and differs from snapshot {name}; add --to NEW_PATH for a copy, or --replace"
+                "{shown} exists, and differs from snapshot {name}; make a copy with --to and a new path, or add --replace"
             ),
         };
-        return Err(Failure::new(Kind::Failed, format!("nothing was restored: {problem}")));
+        return Err(Failure::new(
+            Kind::Failed,
+            format!("nothing was restored: {problem}{}", earlier(subject, snapshot)),
+        ));
     }
     output.json(&json!({
         "path": target.to_string_lossy(),
@@ -139,12 +171,6 @@ fn report(
     ));
     if *kept > 0 {
         output.line(&format!("kept {}", output::count(*kept, "existing entry")));
-    }
-    if *partial > 0 {
-        let count = output::count(*partial, "entry");
-        output::notice(&format!(
-            "warning: could not set the owner or another attribute of {count}"
-        ));
     }
     Ok(())
 }

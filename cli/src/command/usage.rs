@@ -48,8 +48,9 @@ struct Tree {
     _open: std::fs::File,
     /// The number of inodes in the tree, if that is known.
     files: Option<u64>,
-    /// Whether the directory is in the volume's current content, and not in a snapshot or a replica.
-    is_current: bool,
+    /// False in a snapshot or a replica. Also false on a full volume, where a mount may be unable to
+    /// write back for a snapshot, and would then stop its writers.
+    can_take_snapshot: bool,
 }
 
 pub(crate) async fn run(
@@ -125,14 +126,16 @@ impl Tree {
         let ino = InodeNo(metadata.ino());
         let space = (ino == InodeNo::ROOT).then(|| rustix::fs::fstatvfs(&open).ok()).flatten();
         let files = space.map(|it| it.f_files.saturating_sub(it.f_ffree));
-        let is_current =
-            !ino.is_in_snapshots() && control::subdir(&mount.mountpoint, timeout).is_ok();
-        Ok(Self { path, metadata, mount, _open: open, files, is_current })
+        let has_space = rustix::fs::statvfs(&mount.mountpoint).is_ok_and(|it| it.f_bavail > 0);
+        let can_take_snapshot = has_space
+            && !ino.is_in_snapshots()
+            && control::subdir(&mount.mountpoint, timeout).is_ok();
+        Ok(Self { path, metadata, mount, _open: open, files, can_take_snapshot })
     }
 
     /// The configuration file and its settings, if this user can read the tree from the cluster.
     fn client(&self) -> Option<(PathBuf, Client)> {
-        let origin = self.mount.origin().ok().filter(|_| self.is_current)?;
+        let origin = self.mount.origin().ok().filter(|_| self.can_take_snapshot)?;
         let client = origin.client().ok().filter(|client| !tls::lacks_key_access(client))?;
         Some((origin.config(), client))
     }

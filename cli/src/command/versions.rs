@@ -88,7 +88,8 @@ pub(super) fn not_found(path: &Path, subject: &Subject, history: &History<'_>) -
         (None, _) => format!("no snapshot has {shown}, because the volume has none"),
         (Some(newest), 0) => {
             format!(
-                "no snapshot has {shown}; the newest was taken at {}",
+                "no snapshot has {}; the newest was taken at {}",
+                subject.path().display(),
                 format_time(newest.created)
             )
         }

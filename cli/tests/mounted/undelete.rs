@@ -122,3 +122,15 @@ fn namespace_odd_trees_are_restored_or_reported() {
         $P undelete mnt/b; [ mnt2/b/one -ef mnt2/b/two ]; lsattr mnt2/b/two | grep -- -i-
         snapshot two; $P versions mnt/c | grep -w old"#);
 }
+
+#[test]
+fn namespace_another_group_gains_no_access() {
+    run(r#"
+        mkdir -p mnt/home/dir; echo pay >mnt/home/dir/file; chown -R 1001:1002 mnt/home
+        chmod 770 mnt/home/dir; chmod 664 mnt/home/dir/file; snapshot one; rm -r mnt/home/dir
+        as 1001 undelete mnt/home/dir
+        [ "$(stat -c %g:%a mnt2/home/dir{,/file} | xargs)" = '1001:700 1001:644' ]
+        rm mnt/home/dir/file; snapshot two
+        refused 'to --snapshot: one' $P undelete mnt/home
+        refused 'names a directory' $P undelete mnt/home/dir/file --to mnt/new/"#);
+}

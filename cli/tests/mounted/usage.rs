@@ -94,3 +94,14 @@ fn user_sees_only_what_du_shows_with_and_without_the_key() {
     }
     assert_eq!(walked["directories"], scanned["directories"]);
 }
+
+#[test]
+fn full_volume_is_measured_without_a_snapshot() {
+    let cluster = Cluster::new();
+    cluster.start(&["--no-dashboard"]);
+    cluster.mount_second();
+    sh(&cluster, "head -c 2M /dev/urandom >mnt/file; $P quota set mnt --bytes 1MiB");
+    let report = json(&cluster, "$P usage mnt");
+    assert_eq!(report["method"], "walk");
+    assert_equals_du(&cluster, &report, "", "mnt");
+}

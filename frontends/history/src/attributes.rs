@@ -93,12 +93,17 @@ impl<'a> Copier<'a> {
         self.mode(if old.is_dir() { OWNER_BITS } else { 0 })
     }
 
-    /// Copies the mode. A program must not run as another user or group than the old one did.
+    /// Copies the mode. A program must not run as another user or group than the old one did, and
+    /// nobody may gain access because the group differs.
     fn mode(&mut self, added: u32) -> io::Result<()> {
         let (old, new) = (&self.old.metadata, self.new.file().metadata()?);
         let mut mode = old.mode() | added;
         for (bit, is_same) in [(SETUID, old.uid() == new.uid()), (SETGID, old.gid() == new.gid())] {
             mode &= if is_same { u32::MAX } else { !bit };
+        }
+        if old.gid() != new.gid() {
+            let common = mode & mode >> 3 & 0o007;
+            mode = mode & !0o077 | common << 3 | common;
         }
         if !old.is_symlink() && mode != new.mode() {
             self.attempt(std::fs::set_permissions(self.new.path(), Permissions::from_mode(mode)))?;

@@ -109,9 +109,19 @@ impl Restore<'_> {
     /// Restores the path of `subject` as `snapshot` has it. Missing directories above it come back too.
     pub fn run(&self, subject: &Subject, snapshot: &ListedSnapshot) -> Outcome<Restored> {
         let old = subject.find_in(snapshot).or_fail(Kind::Failed, || cannot_read(snapshot))?;
-        let absent =
-            || Failure::new(Kind::Failed, format!("snapshot {} does not have it", snapshot.name));
+        let absent = || {
+            Failure::new(
+                Kind::Failed,
+                format!("snapshot {} does not have {}", snapshot.name, subject.path().display()),
+            )
+        };
         let old = old.ok_or_else(absent)?;
+        let names_directory =
+            |to: &&Path| to.as_os_str().as_encoded_bytes().ends_with(b"/") || to.is_dir();
+        if let Some(to) = self.to.filter(|_| !old.metadata.is_dir()).filter(names_directory) {
+            let advice = format!("{} names a directory: add the name of the copy", to.display());
+            return Err(Failure::usage(advice));
+        }
         let run = Run {
             request: self,
             result: Mutex::default(),

@@ -67,6 +67,11 @@ impl Subject {
         Ok(Self { mountpoint, snapshots, is_scheduled, root, inside })
     }
 
+    /// The absolute path, with the symbolic links above it resolved as they are now.
+    pub fn path(&self) -> PathBuf {
+        self.mountpoint.iter().chain(&self.inside).collect()
+    }
+
     /// The file as it is now.
     pub(crate) fn current(&self) -> io::Result<Option<Node>> {
         self.root.descend(&self.inside)
