@@ -62,7 +62,6 @@ fn file_commands_work_below_the_root() {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "a skipped comparison must be visible")]
 fn mrjob_runs_steps_and_reports_counters_and_failures() {
     // The test binary is in `PROFILE/deps` under the target directory.
     let here = std::env::current_exe().unwrap();
