@@ -45,7 +45,7 @@ fn only_logs_are_rotated() {
         &Cluster::new(),
         r#"echo a >in; echo precious | tee notes other.1
         for log in notes other own own; do
-            PLUMERIA_LOG_FILE=$log PLUMERIA_LOG_MAX_SIZE=1 \
+            PLUMERIA_LOG=info PLUMERIA_LOG_FILE=$log PLUMERIA_LOG_MAX_SIZE=1 \
                 $P mr streaming --local -input in -output out -mapper false 2>&1 || true
         done
         head -1 notes >first; intact first other.1
