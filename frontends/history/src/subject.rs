@@ -86,7 +86,7 @@ impl Subject {
     pub(crate) fn root_in(&self, snapshot: &ListedSnapshot) -> io::Result<Option<Node>> {
         let name = snapshot.entry_name();
         match self.root.child(name.as_ref())? {
-            // Whoever may write to the mount point could otherwise forge the past of others' files.
+            // A user with write access to the mount point could otherwise forge a snapshot's files.
             Some(found) if !InodeNo(found.metadata.ino()).is_in_snapshots() => {
                 let shown = self.mountpoint.join(name);
                 Err(io::Error::other(format!("the file {} hides it; rename that", shown.display())))
