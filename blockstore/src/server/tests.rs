@@ -471,8 +471,7 @@ async fn weak_reads_outlast_the_lease() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
     let (config, tail) = (cluster.chain_config(0), cluster.server(cluster.member(2, 0)));
-    // Stop the heartbeats.
-    tail.tasks.iter().for_each(world::Task::abort);
+    detach_from_map(tail).await;
     let read = async |freshness| {
         let (group, chain, volume) = (config.group, config.version, VOLUME);
         let request = Request::Read { group, chain, volume, offset: 0, length: 512, freshness };

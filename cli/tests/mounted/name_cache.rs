@@ -151,8 +151,12 @@ fn unchanged_names_stay_cached() {
 
 /// Runs a case of `calls/name_cache.py`.
 fn run(case: &str) {
+    run_with_lease(case, "2s");
+}
+
+fn run_with_lease(case: &str, lease: &str) {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "2s"]);
+    cluster.start(&["--lease", lease]);
     let metrics = cluster.mount_second_with_metrics("defaults");
     run_case("name_cache", case, &[cluster.text("mnt"), cluster.text("mnt2"), metrics]);
 }
@@ -175,7 +179,8 @@ fn reading_one_file_after_another_costs_no_extra_request() {
 
 #[test]
 fn a_stat_between_two_opens_costs_no_extra_request() {
-    run("a_stat_between_two_opens_costs_no_extra_request");
+    // Attributes that ended with a short lease would cost requests too.
+    run_with_lease("a_stat_between_two_opens_costs_no_extra_request", "60s");
 }
 
 #[test]

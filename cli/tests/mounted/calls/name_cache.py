@@ -1,4 +1,4 @@
-"""What the kernel of B caches. The lease is two seconds, and `metrics` is the address of B's."""
+"""What the kernel of B caches. The usual lease is 2 s, and `metrics` is the address of B's."""
 
 import ctypes
 import os
