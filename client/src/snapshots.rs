@@ -30,7 +30,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const NOT_STOPPED: &str = "a writer has not written its changes back in time: `plumeria status` \
-    shows which one is unresponsive";
+    shows an unresponsive mount or a full disk";
 
 /// Who wants a [`SnapshotSession`].
 #[derive(Clone, Copy)]

@@ -8,7 +8,7 @@
 mod idle;
 pub(crate) mod state;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use lockservice::{Mode, Name, Span};
 use tokio::sync::Mutex;
@@ -131,6 +131,33 @@ impl Barrier {
         }
     }
 
+    /// As [`Self::prepare`], but also waits while the disk has no space for the metadata. A drain
+    /// could not end then.
+    pub(crate) async fn prepare_for_snapshot(&self) {
+        // The drain repeats what fails here.
+        let _ = self.prepare().await;
+        while self.is_held() && self.lacks_space() {
+            self.ctx.world.clock.sleep(RETRY_INTERVAL).await;
+            if self.journal.commit().await.is_ok() {
+                let _ = self.prepare().await;
+            }
+        }
+    }
+
+    /// Whether a commit or a checkpoint waits for space on the disk.
+    fn lacks_space(&self) -> bool {
+        let state = self.ctx.state.lock();
+        state.journal.is_disk_full()
+            && (!state.journal.is_committed() || state.needs_checkpoint(EVERYTHING))
+    }
+
+    fn is_held(&self) -> bool {
+        let state = self.ctx.state.lock();
+        state.barrier.hold == BarrierHold::Held
+            && !state.status.is_closing()
+            && !state.status.is_stopped()
+    }
+
     /// Writes back, commits and checkpoints the changes so far, while the writers continue.
     async fn flush_once(&self) -> Result<(), Error> {
         self.write_dirty_files().await?;
@@ -157,21 +184,38 @@ impl Barrier {
     }
 
     /// Stops all changes, and flushes those that were made. If the disk stalls, the writers resume
-    /// until it has recovered. That happens only once, so that a slow disk cannot prevent a snapshot.
+    /// until it has recovered. Unless it is full, that happens only once, so that a slow disk cannot
+    /// prevent a snapshot.
     pub(crate) async fn release(&self) {
-        let started = self.ctx.world.clock.now();
-        let mut result =
-            self.ctx.until_stalled(started, STALL_TIMEOUT, "the virtual disk", self.drain()).await;
-        if matches!(result, Err(Error::Late(_))) {
+        let mut result = self.drain_unless_stalled(|| true).await;
+        while result.is_none() {
             self.resume_writers();
-            // The drain repeats what fails here.
-            let _ = self.prepare().await;
-            result = self.drain().await;
+            self.prepare_for_snapshot().await;
+            result = self.drain_unless_stalled(|| self.lacks_space()).await;
         }
-        if let Err(error) = result {
+        if let Some(Err(error)) = result {
             self.ctx.fail(error);
         }
         self.ctx.signals.state_changed.notify_waiters();
+    }
+
+    /// Runs a drain. Returns `None` if it stalls while `gives_up` is true.
+    async fn drain_unless_stalled(&self, gives_up: impl Fn() -> bool) -> Option<Result<(), Error>> {
+        let mut drain = pin!(self.drain());
+        loop {
+            let (now, mut result) = (self.ctx.world.clock.now(), None);
+            let work = async {
+                result = Some(drain.as_mut().await);
+                Ok(())
+            };
+            let _ = self.ctx.until_stalled(now, STALL_TIMEOUT, "the virtual disk", work).await;
+            if matches!(result, None | Some(Err(Error::Late(_)))) && gives_up() {
+                return None;
+            }
+            if result.is_some() {
+                return result;
+            }
+        }
     }
 
     /// Ends a drain early. The mount still holds the barrier, because the revocation has not returned.

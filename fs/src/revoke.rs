@@ -51,9 +51,7 @@ impl Revoker {
             return self.barrier.release_when_idle();
         }
         if span == Span::one(LOCK_BEFORE_BARRIER) {
-            // The revocation of the barrier repeats what fails here.
-            let _ = self.barrier.prepare().await;
-            return;
+            return self.barrier.prepare_for_snapshot().await;
         }
         if span.contains(LOCK_IN_USE) {
             self.barrier.leave_for_revert().await;

@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use lockservice::Span;
 
-use crate::{
-    barrier::{Barrier, state::BarrierHold},
-    layout::geometry::LOCK_BARRIER,
-};
+use crate::{barrier::Barrier, layout::geometry::LOCK_BARRIER};
 
 /// A mount is idle after this time without a change.
 const IDLE_TIME: Duration = Duration::from_millis(250);
@@ -40,13 +37,6 @@ impl Barrier {
                 seen = this.ctx.state.lock().counters.changes;
             }
         });
-    }
-
-    fn is_held(&self) -> bool {
-        let state = self.ctx.state.lock();
-        state.barrier.hold == BarrierHold::Held
-            && !state.status.is_closing()
-            && !state.status.is_stopped()
     }
 
     /// Flushes if the count of changes is still `seen`. Returns whether the flush succeeded and the

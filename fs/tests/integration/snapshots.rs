@@ -1,7 +1,11 @@
 //! The barrier that holds the volume still for a snapshot.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use blockstore::testing::MemoryDisk;
 use bytes::Bytes;
 use fs::{Recovery, freeze::Freeze, layout::geometry::LOCK_BARRIER, repair::Exclusion};
 use lockservice::{
@@ -9,6 +13,7 @@ use lockservice::{
     clerk::{self, NoopHolder},
     message::Kind,
 };
+use world::testing::simulate;
 
 use crate::common::{ROOT, Volume, close, two};
 
@@ -80,6 +85,49 @@ async fn slow_mount_writes_back_before_others_stop() {
     drop(freeze);
     clerk.close().await.unwrap();
     close(volume, fast, slow).await;
+}
+
+/// The disk fills before the snapshot's write-back, or between that and the pause.
+#[test]
+fn snapshot_that_waits_for_space_stops_no_writer() {
+    for fills_late in [false, true] {
+        simulate(|world| async move {
+            let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+            let (other, (mount, disk)) = (volume.mount().await, volume.mount_faulty(0, 1000).await);
+            let own = other.file(ROOT, "own", b"old").await;
+            other.fs.sync().await.unwrap();
+            for number in 0..4 {
+                mount.file(ROOT, &number.to_string(), b"data").await;
+            }
+            mount.fs.sync().await.unwrap();
+            let clerk = tool(&volume, "snapshot", false).await;
+            let mut freeze = Freeze::prepare(&world, &*clerk).await.unwrap();
+            if fills_late {
+                freeze.write_back().await.unwrap();
+            }
+            disk.exhausted.store(true, Ordering::SeqCst);
+            mount.dir(ROOT, "uncommitted").await;
+            let write = async {
+                for number in 0..4 {
+                    world.clock.sleep(Duration::from_secs(3)).await;
+                    let (now, name) = (world.clock.now(), number.to_string());
+                    mount.fs.unlink(ROOT, name.as_bytes()).await.unwrap();
+                    if !fills_late {
+                        other.fs.write(own, 0, Bytes::from("new")).await.unwrap();
+                    }
+                    assert!(world.clock.now().since(now) < Duration::from_millis(100));
+                }
+                disk.exhausted.store(false, Ordering::SeqCst);
+            };
+            tokio::join!(freeze.stop_writers(), write).0.unwrap();
+
+            volume.disk.crash_to_flushed();
+            let snapshot = Volume::in_world(world.clone(), volume.disk).await.mount().await;
+            let mut names = snapshot.names(ROOT).await;
+            names.sort();
+            assert_eq!(names, ["own", "uncommitted"]);
+        });
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -146,6 +146,7 @@ impl Volume {
             rejects_flushes: false.into(),
             rejected_flushes: watch::Sender::new(0),
             full: false.into(),
+            exhausted: false.into(),
             broken: false.into(),
             rejects_trims: false.into(),
             delays_next_data: Mutex::default(),
@@ -292,6 +293,8 @@ pub(crate) struct FaultyDisk {
     /// While set, the disk acts like full servers: only durable writes, which use the reserve,
     /// succeed.
     pub full: AtomicBool,
+    /// While set, the servers' reserve is gone too, so all writes fail with `NoSpace`.
+    pub exhausted: AtomicBool,
     /// While set, all writes fail with an error that is not retried.
     pub broken: AtomicBool,
     /// While set, writes of the first journal's header time out without effect.
@@ -369,7 +372,9 @@ impl VirtualDisk for FaultyDisk {
         if self.rejects_data.load(Ordering::SeqCst) && is_data {
             return Err(DiskError::NoSpace);
         }
-        if self.full.load(Ordering::SeqCst) && when != Durability::Now {
+        if self.exhausted.load(Ordering::SeqCst)
+            || self.full.load(Ordering::SeqCst) && when != Durability::Now
+        {
             return Err(DiskError::NoSpace);
         }
         self.disk.write(at, data, when).await
