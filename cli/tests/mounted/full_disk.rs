@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::{Cluster, describe, eventually, is_mounted, plumeria};
+use crate::{
+    harness::{Cluster, describe, eventually, is_mounted, plumeria},
+    shell::sh,
+    undelete::PRELUDE,
+};
 
 const MIB: usize = 1 << 20;
 const ENOSPC: i32 = 28;
@@ -163,6 +167,18 @@ fn deleting_a_snapshot_frees_a_full_disk() {
     assert!(write_until_full(&file) >= 30);
     cluster.run(&["fsck", &data]);
     cluster.stop();
+}
+
+#[test]
+fn mount_that_fails_on_a_full_disk_leaves_no_daemon() {
+    let cluster = Cluster::new();
+    let _disk = SmallDisk::mount(cluster.path("data"), "540m");
+    cluster.start(&[]);
+    let script = r#"
+        snapshot one; cat /dev/zero >data/filler || true
+        refused 'cannot write' $P mount data $top/mnt2 --snapshot one --detach
+        rm data/filler; [ -z "$(pgrep -f $top/mnt2)" ]"#;
+    sh(&cluster, &format!("{PRELUDE}{script}"));
 }
 
 #[test]

@@ -112,9 +112,12 @@ impl Process {
         };
         let mut child =
             command.spawn().or_fail(Kind::Failed, || "cannot start a process".into())?;
-        if let Some(pid_file) = log.map(|log| log.with_extension("pid")) {
-            fs::write(&pid_file, format!("{}\n", child.id()))
-                .or_fail(Kind::Failed, || format!("cannot write {}", pid_file.display()))?;
+        if let Some(pid_file) = log.map(|log| log.with_extension("pid"))
+            && let Err(error) = fs::write(&pid_file, format!("{}\n", child.id()))
+        {
+            abandon(&mut child, log);
+            return Err(error)
+                .or_fail(Kind::Failed, || format!("cannot write {}", pid_file.display()));
         }
         let progress = Arc::new(Mutex::new(Progress::Starting));
         let late_failure = Arc::default();
@@ -156,9 +159,7 @@ impl Process {
             Progress::Starting => (Kind::Unreachable, late()),
             Progress::Waiting(reason) => (Kind::Unreachable, format!("{}: {reason}", late())),
         };
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        remove_pid_file(self.log.as_deref());
+        abandon(&mut self.child, self.log.as_deref());
         let log = self.log.as_ref().filter(|log| log.metadata().is_ok_and(|found| found.len() > 0));
         let hint = log.map(|log| format!(" (see {})", log.display())).unwrap_or_default();
         Err(Failure::new(kind, message + &hint))
@@ -189,6 +190,13 @@ impl Process {
         }
         true
     }
+}
+
+/// Ends a process whose start has failed.
+fn abandon(child: &mut Child, log: Option<&Path>) {
+    let _ = child.kill();
+    let _ = child.wait();
+    remove_pid_file(log);
 }
 
 /// Removes the pid file of the process with this log.
