@@ -27,7 +27,11 @@ use fs::{
 use history::Node;
 use indicatif::ProgressBar;
 use runtime::{control, internal::canonicalize, session};
-use world::World;
+use rustix::{
+    fs::{Access, access},
+    io::Errno,
+};
+use world::{Address, World};
 
 use self::tally::{File, Tally};
 use crate::{
@@ -49,7 +53,7 @@ struct Tree {
     /// The number of inodes in the tree, if that is known.
     files: Option<u64>,
     /// False in a snapshot or a replica. Also false on a full volume, where a mount may be unable to
-    /// write back for a snapshot, and would then stop its writers.
+    /// write back for a snapshot.
     can_take_snapshot: bool,
 }
 
@@ -78,13 +82,10 @@ pub(crate) async fn run(
             scan(&connector, &tree, &mut tally, &bar).await.map_err(|it| it.context(cannot()))?;
             if tree.metadata.ino() == InodeNo::ROOT.0 && tally.closed == 0 {
                 let is_public = tree.metadata.mode() & PUBLIC_BITS == PUBLIC_BITS;
-                store(
-                    world,
-                    client,
-                    &report::stored(&tally, connector.volume(), is_public),
-                    timeout,
-                )
-                .await?;
+                let report = report::stored(&tally, connector.volume(), is_public);
+                if let Err(error) = store(world, client, &report, timeout).await {
+                    tracing::warn!("cannot store the report for the dashboard: {error:#}");
+                }
             }
             Ok(())
         };
@@ -136,9 +137,15 @@ impl Tree {
     /// The configuration file and its settings, if this user can read the tree from the cluster.
     fn client(&self) -> Option<(PathBuf, Client)> {
         let origin = self.mount.origin().ok().filter(|_| self.can_take_snapshot)?;
-        let client = origin.client().ok().filter(|client| !tls::lacks_key_access(client))?;
+        let client = origin.client().ok().filter(may_connect)?;
         Some((origin.config(), client))
     }
+}
+
+/// Whether this user may read the node's key, and use the sockets of a `dev` cluster.
+fn may_connect(client: &Client) -> bool {
+    let is_denied = |address: &Address| matches!(address, Address::Unix(socket) if access(socket, Access::WRITE_OK) == Err(Errno::ACCESS));
+    !tls::lacks_key_access(client) && !client.coordinators.iter().any(|it| is_denied(&it.address))
 }
 
 async fn scan(connector: &Connector, tree: &Tree, tally: &mut Tally, bar: &ProgressBar) -> Outcome {
@@ -161,21 +168,20 @@ async fn scan(connector: &Connector, tree: &Tree, tally: &mut Tally, bar: &Progr
     }
 }
 
-/// Stores the report for the dashboard, if this node may. A failure is only a warning.
+/// Stores the report for the dashboard, if this node may.
 async fn store(
     world: &World,
     client: &Client,
     tree: &monitor::internal::TreeUsage,
     timeout: Duration,
 ) -> Outcome {
-    let catalog = server::admin::catalog(world, client, timeout)?;
     if wire::tls::credentials(world)
         .is_none_or(|it| it.principal().has_any(wire::rights::OPERATORS))
-        && let Err(error) =
-            nodes::internal::store_usage_report(&catalog, &tree.volume, &serde_json::json!(tree))
-                .await
     {
-        tracing::warn!(%error, "cannot store the report for the dashboard");
+        let catalog = server::admin::catalog(world, client, timeout)?;
+        nodes::internal::store_usage_report(&catalog, &tree.volume, &serde_json::json!(tree))
+            .await
+            .map_err(|error| Failure::from_error(Kind::Failed, error))?;
     }
     Ok(())
 }

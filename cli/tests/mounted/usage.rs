@@ -75,10 +75,9 @@ fn user_sees_only_what_du_shows_with_and_without_the_key() {
     cluster.mount_second();
     sh(&cluster, TREE);
     let walked = json(&cluster, "as 1001 usage mnt");
-    sh(
-        &cluster,
-        "chmod 711 data data/run; chmod 644 data/run/client.toml; find data/run -type s -exec chmod 666 {} +",
-    );
+    sh(&cluster, "chmod 711 data data/run; chmod 644 data/run/client.toml");
+    assert_eq!(json(&cluster, "as 1001 usage mnt")["method"], "walk");
+    sh(&cluster, "find data/run -type s -exec chmod 666 {} +");
     let scanned = json(&cluster, "as 1001 usage mnt");
     assert_eq!([&walked["method"], &scanned["method"]], ["walk", "snapshot"]);
     for report in [&walked, &scanned] {
