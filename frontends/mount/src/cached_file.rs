@@ -47,6 +47,9 @@ pub(crate) struct CachedFile {
     announced: u64,
     /// A size that the kernel takes whenever a caller receives its reply, and until when that may be.
     unapplied: (u64, Time),
+    /// If that reply is to a direct write, the bytes before that size whose pages the kernel may still
+    /// drop first. It waits for each READ that has locked one.
+    undropped_bytes: u32,
     /// The number of requests that the kernel has sent under the inode's lock.
     serialized_requests: u64,
     /// Until when the latest of them may keep the kernel from sending write-back.
@@ -114,12 +117,42 @@ impl CachedFile {
     /// Notes a size that the kernel takes even if the inode is invalidated before the caller runs.
     pub(crate) fn note_unconditional_size(&mut self, size: u64, now: Time) {
         self.raise(size);
-        self.unapplied = (size, now + REPLY_DELAY);
+        (self.unapplied, self.undropped_bytes) = ((size, now + REPLY_DELAY), 0);
+    }
+
+    /// As [`Self::note_unconditional_size`], for the reply to a direct write.
+    pub(crate) fn note_direct_write(&mut self, (from, to): Range, now: Time) {
+        self.note_unconditional_size(to, now);
+        self.undropped_bytes = u32::try_from(to - from).unwrap_or(u32::MAX);
+    }
+
+    /// The range of a direct write that a READ may block, and until when such a READ can begin.
+    pub(crate) fn unapplied_write(&self) -> Option<(Range, Time)> {
+        let (size, until) = self.unapplied;
+        (self.undropped_bytes > 0).then(|| ((size - u64::from(self.undropped_bytes), size), until))
+    }
+
+    /// Notes that a READ is about to unlock `pages`. A write that it has blocked raises the kernel's
+    /// size only now.
+    pub(crate) fn note_read_end(
+        &mut self,
+        pages: Range,
+        is_filled: bool,
+        started: Time,
+        now: Time,
+    ) {
+        let Some(((from, size), until)) = self.unapplied_write() else { return };
+        if started < until && pages.0 < size && from < pages.1 {
+            // A write that has waited for these pages does not come back to them. After a failure, the
+            // kernel may lock them again first.
+            let has_waited = is_filled && until <= now && pages.0 <= from;
+            self.note_direct_write((if has_waited { pages.1.min(size) } else { from }, size), now);
+        }
     }
 
     /// Notes a request that the kernel sends under the inode's lock. The previous one has been applied.
     pub(crate) fn note_serialized_request(&mut self) {
-        self.unapplied = (0, Time::ZERO);
+        (self.unapplied, self.undropped_bytes) = ((0, Time::ZERO), 0);
         self.serialized_requests += 1;
         self.blocks_write_back_until = Time::ZERO;
     }
@@ -261,6 +294,21 @@ mod tests {
         assert_eq!((file.announce(20), file.begin_dropping(20)), (10, vec![]));
         file.remove(0);
         assert_eq!(file.announce(20), 20);
+    }
+
+    #[test]
+    fn write_that_a_read_has_blocked_raises_the_size_afterwards() {
+        let (mut file, at) = (CachedFile::default(), |delays| Time::ZERO + REPLY_DELAY * delays);
+        file.note_direct_write((600, 800), at(0));
+        let mut read = |started, ended| {
+            file.begin_measurement(ended);
+            file.finish_measurement(300);
+            assert!(file.try_pad(0, (300, 4096)));
+            file.note_read_end((0, 4096), true, started, ended);
+            file.max_size()
+        };
+        assert_eq!(read(at(0), at(2)), 800);
+        assert_eq!(read(at(2), at(4)), 300, "the write waits only once for a page");
     }
 
     #[test]

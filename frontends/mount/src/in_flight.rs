@@ -116,6 +116,17 @@ impl InFlightIo {
         Self::of_inode(&requests, ino).filter(overlaps).map(|io| (io.id, io.range)).collect()
     }
 
+    /// The last page of `range` at which a pass over it can wait for a request that began before
+    /// `cutoff`.
+    pub(crate) fn last_blocking_page(&self, ino: Ino, range: Range, cutoff: Time) -> Option<u64> {
+        let (from, to) = whole_pages(range, self.page_size);
+        let blocks = |io: &&PendingIo| io.started < cutoff && io.range.0 < to && from < io.range.1;
+        Self::of_inode(&self.requests.lock(), ino)
+            .filter(blocks)
+            .map(|io| io.range.0.max(from))
+            .max()
+    }
+
     /// The IDs of the requests on `ino`, with their kinds and the only pages that they can have
     /// locked. The kernel unlocks each up-to-date page of a write, and ends the WRITE at any other.
     pub(crate) fn locked_pages(&self, ino: Ino) -> Vec<(u64, IoKind, Range)> {

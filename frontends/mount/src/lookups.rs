@@ -133,8 +133,7 @@ impl LookupCounts {
 
     /// Whether a READ may be answered so that the kernel fills `padding` with zeros. If so, it must be.
     pub(crate) fn try_pad(&self, ino: Ino, padding: Range) -> bool {
-        padding.0 >= padding.1
-            || self.with(ino, |it| it.file.try_pad(self.next_range(), padding)) != Some(false)
+        self.with(ino, |it| it.file.try_pad(self.next_range(), padding)) != Some(false)
     }
 
     /// Whether the kernel knows this inode number under a different generation.

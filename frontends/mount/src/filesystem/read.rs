@@ -80,12 +80,33 @@ impl MountedFs {
         let (now, length) = (self.world.clock.now(), range.1 - range.0);
         let _in_flight = self.in_flight.begin(now, ino, range.0, length, IoKind::Read);
         self.lookups.note_read(ino, range);
-        let mut buffers = self.read_from_fs(file, range).await?;
-        if !self.lookups.try_pad(ino, (range.0 + total_length(&buffers), range.1)) {
-            buffers = Box::pin(self.read_after_lowering(file, range, process)).await?;
+        let read = async {
+            let buffers = self.read_from_fs(file, range).await?;
+            if self.try_pad(ino, (range.0 + total_length(&buffers), range.1))? {
+                return Ok(buffers);
+            }
+            Box::pin(self.read_after_lowering(file, range, process)).await
+        };
+        let read = read.await;
+        let ended = self.world.clock.now();
+        self.lookups.with(ino, |inode| inode.file.note_read_end(range, read.is_ok(), now, ended));
+        read.inspect(|_| self.fs().drop_behind(ino_in(ino), range.0, length))
+    }
+
+    /// Whether the kernel may fill `padding` with zeros now. A direct write that waits for a locked page
+    /// drops that page and the later ones before it raises the size, but no earlier one.
+    fn try_pad(&self, ino: Ino, padding: Range) -> Result<bool> {
+        if padding.0 >= padding.1 {
+            return Ok(true);
         }
-        self.fs().drop_behind(ino_in(ino), range.0, length);
-        Ok(buffers)
+        let write = self.lookups.with(ino, |inode| inode.file.unapplied_write()).flatten();
+        match write.and_then(|(range, until)| self.in_flight.last_blocking_page(ino, range, until))
+        {
+            Some(page) if page >= padding.1 => Ok(false),
+            // This READ blocks the write. It has several pages, so it is read-ahead and is repeated.
+            Some(page) if page > padding.0 => Err(Errno::IO),
+            _ => Ok(self.lookups.try_pad(ino, padding)),
+        }
     }
 
     /// Repeats a short read until the kernel's size cannot be beyond its end.
@@ -103,13 +124,15 @@ impl MountedFs {
             }
             let buffers = self.read_from_fs(file, range).await?;
             let end = range.0 + total_length(&buffers);
-            if self.lookups.try_pad(ino, (end, range.1)) {
+            if self.try_pad(ino, (end, range.1))? {
                 return Ok(buffers);
             }
+            let is_lowered = || self.lookups.with(ino, |inode| inode.file.max_size()) <= Some(end);
+            let was_lowered = is_lowered();
             if let Some(lowering) = &mut lowering {
                 self.lower_size(lowering, end, process, attempt).await;
             }
-            if self.lookups.with(ino, |inode| inode.file.max_size()) > Some(end) {
+            if was_lowered || !is_lowered() {
                 clock.sleep(LOWERING_PAUSE).await;
             }
         }

@@ -77,7 +77,12 @@ impl MountedFs {
             })
             .await;
         }
-        self.note_unconditional_size(ino, range.1);
+        if is_buffered {
+            self.note_unconditional_size(ino, range.1);
+        } else {
+            let now = self.world.clock.now();
+            self.lookups.with(ino, |inode| inode.file.note_direct_write(range, now));
+        }
     }
 
     pub(super) fn note_unconditional_size(&self, ino: Ino, size: u64) {
