@@ -408,8 +408,12 @@ fn invalid(path: &Path, reason: &str) -> Failure {
 
 /// Reads a configuration file, and leaves its values as they are written.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Outcome<T> {
-    let bytes = syntax::read_bytes(path).or_fail(Kind::Usage, || {
-        format!("cannot read the configuration file {}", path.display())
+    let bytes = syntax::read_bytes(path);
+    let is_denied =
+        bytes.as_ref().is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
+    let remedy = if is_denied { " (run the command as its owner, or with sudo)" } else { "" };
+    let bytes = bytes.or_fail(Kind::Usage, || {
+        format!("cannot read the configuration file {}{remedy}", path.display())
     })?;
     syntax::parse(&bytes).map_err(|reason| invalid(path, &reason))
 }

@@ -1,15 +1,19 @@
 //! Finds the cluster of a command that was given none: that of the mount around the working
 //! directory, or else this machine's node.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::{
     config::Client,
     failure::{Failure, Outcome},
-    mount_table,
+    mount_table::{self, MountEntry},
     tls::{self, renewal},
 };
 use nodes::TlsDir;
+use runtime::internal::is_of_other_cluster;
 use world::World;
 
 use crate::args::node::DefaultCluster;
@@ -20,13 +24,32 @@ const DEFAULT_DIRS: [&str; 2] = ["/var/lib/plumeria", "/etc/plumeria"];
 /// The default of CLUSTER. With `prefers_node`, a mount of the node's own cluster gives way to the
 /// node, whose certificate may allow more than the mount's.
 pub(crate) fn find(prefers_node: bool) -> Option<PathBuf> {
-    let working_dir = std::env::current_dir().ok();
-    let Some(mount) = working_dir.and_then(|dir| mount_table::containing(&dir).ok()?) else {
+    let Some(mount) = working_mount() else {
         return node_dir();
     };
     let is_same = |dir: &PathBuf| Client::find(dir).is_ok_and(|it| mount.is_of_cluster(it.cluster));
     let node = node_dir().filter(|dir| prefers_node && is_same(dir));
     node.or(Some(mount.mountpoint))
+}
+
+fn working_mount() -> Option<MountEntry> {
+    mount_table::containing(&std::env::current_dir().ok()?).ok()?
+}
+
+/// For a command that removes a disk or a machine, by default from the cluster of this machine's node.
+/// Inside a mount of another cluster, the lists from which the user has chosen show that other one.
+pub(super) fn require_unambiguous(cluster: &DefaultCluster, timeout: Duration) -> Outcome {
+    if cluster.cluster.is_none()
+        && let (Some(mount), Some(node)) = (working_mount(), node_dir())
+        && is_of_other_cluster(&mount, Client::find(&node)?.cluster, timeout)
+    {
+        return Err(Failure::usage(format!(
+            "CLUSTER is missing, and the working directory is in another cluster than this machine: \
+             pass `.` or {}",
+            node.display()
+        )));
+    }
+    Ok(())
 }
 
 /// The first default directory that has a client configuration.

@@ -42,6 +42,9 @@ pub(crate) async fn run(
     | DiskCommand::Add { cluster, .. }
     | DiskCommand::Replace { target: DiskTarget { cluster, .. }, .. }
     | DiskCommand::Remove(DiskTarget { cluster, .. })) = command;
+    if matches!(command, DiskCommand::Replace { .. } | DiskCommand::Remove(_)) {
+        default_cluster::require_unambiguous(cluster, timeout)?;
+    }
     let cluster = default_cluster::locate(cluster.cluster.as_deref())?;
     let context = Context { world, cluster, timeout, output };
     match command {

@@ -44,6 +44,7 @@ pub(crate) async fn run(
 }
 
 async fn find<'a>(world: &'a World, target: &NodeTarget, timeout: Duration) -> Outcome<Target<'a>> {
+    default_cluster::require_unambiguous(&target.cluster, timeout)?;
     let (client, tls) = default_cluster::connect(world, &target.cluster)?;
     Target::find(world, client, &tls, &target.node, timeout).await
 }

@@ -1,6 +1,10 @@
 //! What all commands share: the default cluster, and the messages for a newcomer's mistakes.
 
-use crate::{harness::Cluster, shell::sh, undelete::PRELUDE};
+use crate::{
+    harness::Cluster,
+    shell::{in_namespace, sh},
+    undelete::PRELUDE,
+};
 
 fn run(script: &str) {
     let cluster = Cluster::new();
@@ -54,7 +58,8 @@ fn messages_name_the_mistake() {
         refused 'the last argument is the output' $P mr run wordcount mnt/a mnt/b
         refused 'failed 4 times' $P mr streaming -input mnt/a -output mnt/out -mapper missing.py
         [ $(grep -c WARN error) = 0 ]
-        refused 'server ls' $P disk ls data
+        refused 'with sudo' as 1001 status mnt
+        refused 'server ls' $P disk ls data; refused 'inside a mount' $P disk ls mnt
         PLUMERIA_CLUSTER=/no/node refused /no/node $P node set --port 1
         PLUMERIA_CLUSTER=/no/node refused /no/node $P run
         PLUMERIA_CLUSTER= $P mr run wordcount mnt/a mnt/counts
@@ -68,4 +73,28 @@ fn job_creates_the_parents_of_its_output() {
         $P mr streaming -input mnt/in -output c/d/out -mapper cat --local; grep -q word c/d/out/part-*
         ln -s nowhere mnt/link; refused 'cannot find' $P mr run wordcount mnt/in mnt/link/x/out
         refused 'cannot find' $P mr run wordcount mnt/x/y/in mnt/out"#);
+}
+
+#[test]
+fn job_refuses_the_paths_of_another_cluster() {
+    run(r#"
+        $P dev other mnt2 --detach --no-dashboard; echo mine >mnt/in; echo theirs >mnt2/in
+        PLUMERIA_CLUSTER=other refused 'another cluster' $P mr run wordcount mnt/in mnt/out
+        mv data/run/client.toml data/run/moved.toml
+        refused 'another cluster' $P mr streaming -input mnt/in -output mnt/out -mapper cat --cluster other
+        $P mr run wordcount mnt/in mnt/out --cluster data/run/moved.toml; grep -q mine mnt/out/part-*
+        mv data/run/moved.toml data/run/client.toml; [ ! -e mnt2/out ]; $P stop other"#);
+}
+
+#[test]
+fn namespace_with_a_node_of_another_cluster_gives_removals_no_default() {
+    let cluster = Cluster::new();
+    cluster.start(&["--no-dashboard"]);
+    let script = r"
+        unset PLUMERIA_CLUSTER; mount -t tmpfs none /var/lib
+        $P init /var/lib/plumeria --advertise 127.0.0.1 --replicas 1 --disk $top/disk; cd mnt
+        for line in 'disk rm 101' 'disk replace 101' 'node rm 1' 'node revoke 1'; do
+            refused 'another cluster than this machine' $P --timeout 10s $line
+        done";
+    sh(&cluster, in_namespace(&cluster, &format!("{PRELUDE}{script}")));
 }

@@ -12,7 +12,7 @@ use std::{
 
 use rustix::io::Errno;
 
-use crate::harness::{Cluster, Frozen, assert_rejected, eventually, kill};
+use crate::harness::{Cluster, Frozen, assert_rejected, describe, eventually, kill, plumeria};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_LAG_SECONDS: f64 = 3.0;
@@ -251,6 +251,32 @@ fn calls_wait_while_the_lag_exceeds_its_bound() {
         assert_eq!((has_waited, reader.join().unwrap().as_str()), (true, "first"));
     });
     eventually(TIMEOUT, || (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+}
+
+#[test]
+fn health_names_a_replica_while_it_waits() {
+    let cluster = start(&["--processes", "--lease", "600s"]);
+    let await_health = |is_waiting: bool| {
+        eventually(TIMEOUT, || {
+            let health = describe(&plumeria(&["health", &cluster.text("data")]));
+            let is_named = health.contains("is waiting for a newer snapshot");
+            if is_named == is_waiting { Ok(()) } else { Err(health) }
+        });
+    };
+    // A frozen writer keeps the barrier, so nothing can be published.
+    let frozen = eventually(TIMEOUT, || {
+        fs::write(cluster.path("mnt/first"), "second").unwrap();
+        let frozen = Frozen::new(cluster.pid("mount-mnt"));
+        thread::sleep(Duration::from_secs_f64(MAX_LAG_SECONDS + 1.0));
+        if lag(&cluster) > MAX_LAG_SECONDS {
+            Ok(frozen)
+        } else {
+            Err("it froze too late".to_owned())
+        }
+    });
+    await_health(true);
+    drop(frozen);
+    await_health(false);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Requests to the daemon of a mount, sent through the mount itself. Each has a timeout.
 
+pub(crate) mod cluster;
+
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -80,14 +82,15 @@ pub struct Daemon {
     /// The abstract Unix socket on which users without the node's key submit jobs.
     #[serde(default)]
     pub job_proxy: Option<String>,
+    /// The id of the cluster, in hexadecimal. A backup has none, and neither has release 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
 }
 
 impl Daemon {
     /// The description of this process, as JSON.
     pub fn describe_self(synchronous: bool, origin: Origin, job_proxy: Option<String>) -> String {
-        let (pid, pid_namespace) = (std::process::id(), pid_namespace());
-        let daemon = Self { pid, pid_namespace, synchronous, origin: Some(origin), job_proxy };
-        serde_json::to_string(&daemon).unwrap_or_default()
+        cluster::describe_daemon(synchronous, origin, job_proxy, None)
     }
 
     /// The process id, if the daemon runs in this PID namespace.

@@ -30,6 +30,7 @@ mod volume_path;
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::control::cluster::{describe_daemon, is_of_other_cluster};
     pub use crate::presence::Presence;
     pub use crate::volume_path::{
         VolumePath, canonicalize, canonicalize_existing, shows_whole_volume,

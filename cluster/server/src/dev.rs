@@ -50,6 +50,7 @@ pub async fn run_embedded(
         mountpoint: mountpoint.to_owned(),
         source: dir.client_file(),
         origin: Origin::new(&dir.client_file(), &embedded.access().volume),
+        cluster: Some(plan.client.cluster),
         job_proxy: None,
     };
     let (access, supervision) = (embedded.access(), Supervision::of_embedded_mount()?);
@@ -138,6 +139,9 @@ pub async fn run_processes(
             () = world.clock.sleep(TICK) => {}
         }
         processes.tick().await;
+    }
+    if processes.has_mount_ended() {
+        tracing::warn!("the mount of `plumeria dev` has ended, so the cluster stops");
     }
     processes.stop().await;
     S3Login::remove(dir);

@@ -105,9 +105,11 @@ pub async fn serve(
         mountpoint: mountpoint.clone(),
         source: shown_source.as_ref().unwrap_or(source).clone(),
         origin: Origin::new(&Origin::of_source(source).config(), client.volume()),
+        cluster: Some(client.cluster),
         job_proxy: job_socket.as_ref().map(|socket| socket.name.clone()),
     };
-    let announcer = Announcer::new(world, &access, mountpoint);
+    let has_session = options.snapshot.is_none() && options.follow.is_none();
+    let announcer = Announcer::new(world, &access, mountpoint, has_session);
     let report_ready = |reporter: Arc<dyn Reporter>| {
         endpoints.attach(&reporter);
         if let Some(address) = late_http {
@@ -119,7 +121,7 @@ pub async fn serve(
         parent::report_ready();
         on_ready();
     };
-    if options.snapshot.is_some() || options.follow.is_some() {
+    if !has_session {
         let identity = ClientIdentity::mount(mountpoint, *of_dev);
         let connector = identity.connector(world, &access, true, timeout).await?;
         let ready = |mount: &mount::Mount| report_ready(snapshot::snapshot_reporter(world, mount));

@@ -19,7 +19,7 @@ use mapreduce::{
     internal::{Mounts, set_mounts},
 };
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
-use runtime::internal::{VolumePath, canonicalize, canonicalize_existing};
+use runtime::internal::{VolumePath, canonicalize, canonicalize_existing, is_of_other_cluster};
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,6 +58,13 @@ impl JobPaths {
         }
         // The mount's configuration file may have been moved, if --cluster replaces it.
         let client = place.cluster.map_or_else(|| origin.client(), Client::find)?;
+        if is_of_other_cluster(&output_location.mount, client.cluster, MOUNT_TIMEOUT) {
+            return Err(Failure::usage(format!(
+                "{} is in another cluster than {}: correct --cluster or PLUMERIA_CLUSTER",
+                output.display(),
+                place.cluster.unwrap_or(&origin.config()).display()
+            )));
+        }
         let client = client.on_volume(Some(volume));
         let (mut found, mut mounts) = (Vec::new(), Mounts::default());
         mounts.add(escape(&output_location.mount.mountpoint), output_location.root);

@@ -76,6 +76,7 @@ pub async fn serve(
     let attachment = Attachment {
         mountpoint: mountpoint.to_owned(),
         origin: Origin::of_source(&source),
+        cluster: None,
         source,
         job_proxy: None,
     };

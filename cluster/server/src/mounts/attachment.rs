@@ -11,7 +11,7 @@ use mount::{
     ExtraOptions, Mount,
     handover::{MountState, take_over},
 };
-use runtime::control::Daemon;
+use runtime::internal::describe_daemon;
 use world::World;
 
 use super::{mountpoint, options::MountOptions, state};
@@ -23,6 +23,8 @@ pub(crate) struct Attachment {
     /// The source in the kernel's mount table.
     pub(crate) source: PathBuf,
     pub(crate) origin: Origin,
+    /// The id of the cluster; `None` for a backup.
+    pub(crate) cluster: Option<u128>,
     /// The name of the job proxy's socket, if the mount has one.
     pub(crate) job_proxy: Option<String>,
 }
@@ -68,8 +70,12 @@ impl Attachment {
     fn settings(&self, options: &MountOptions) -> (mount::Options, ExtraOptions, String) {
         let (kernel_options, mut extra) = options.for_kernel(&self.source);
         extra.source_omits_volume = Origin::of_source(&self.source).volume != self.origin.volume;
-        let daemon =
-            Daemon::describe_self(options.synchronous, self.origin.clone(), self.job_proxy.clone());
+        let daemon = describe_daemon(
+            options.synchronous,
+            self.origin.clone(),
+            self.job_proxy.clone(),
+            self.cluster,
+        );
         (kernel_options, extra, daemon)
     }
 }

@@ -20,6 +20,8 @@ const MAX_LOST_FILES: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after the session of a failed mount could not be opened.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// A shorter wait opens no session, because many replicas may fall behind together.
+const MIN_REPORTED_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) fn convert(world: &World, status: &mount::Status) -> MountState {
     let mut state = MountState::default();
@@ -46,21 +48,30 @@ pub(super) fn convert(world: &World, status: &mount::Status) -> MountState {
 }
 
 /// Keeps systemd's status line current. A mount's reports travel with its lease renewals, so for a
-/// mount that has failed this also keeps a session, which takes no locks.
+/// mount that has failed, or waits and has no lease, this also keeps a session, which takes no locks.
 pub(super) struct Announcer {
     world: World,
     mountpoint: String,
+    /// False for a snapshot or a read replica.
+    has_session: bool,
     task: Mutex<Option<Task>>,
     presence: Presence,
 }
 
 impl Announcer {
-    pub(super) fn new(world: &World, access: &Access, mountpoint: &Path) -> Arc<Self> {
+    pub(super) fn new(
+        world: &World,
+        access: &Access,
+        mountpoint: &Path,
+        has_session: bool,
+    ) -> Arc<Self> {
+        let name = if has_session { "failed mount" } else { "waiting or failed mount" };
         Arc::new(Self {
             world: world.clone(),
             mountpoint: mountpoint.display().to_string(),
+            has_session,
             task: Mutex::default(),
-            presence: Presence::new(world, access.services.clone(), "failed mount"),
+            presence: Presence::new(world, access.services.clone(), name),
         })
     }
 
@@ -76,6 +87,7 @@ impl Announcer {
 
     async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>) {
         let (mut announced, mut retry_at) = (String::new(), Time::ZERO);
+        let mut served_at = self.world.clock.now();
         loop {
             let report = reporter.report();
             let line = status_line(&report);
@@ -83,9 +95,14 @@ impl Announcer {
                 parent::notify_status(&line);
                 announced = line;
             }
-            if report.metrics.number(&catalog::MOUNT_STATE, "failed") != Some(1.0) {
+            let now = self.world.clock.now();
+            if report.not_ready.is_none() {
+                served_at = now;
+            }
+            let has_failed = report.metrics.number(&catalog::MOUNT_STATE, "failed") == Some(1.0);
+            if !has_failed && (self.has_session || now.since(served_at) < MIN_REPORTED_WAIT) {
                 self.presence.close().await;
-            } else if retry_at <= self.world.clock.now() && !self.send(report).await {
+            } else if retry_at <= now && !self.send(report).await {
                 retry_at = self.world.clock.now() + RETRY_INTERVAL;
             }
             self.world.clock.sleep(POLL_INTERVAL).await;

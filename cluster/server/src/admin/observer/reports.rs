@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use client::format_time;
-use lockservice::message::Kind;
 use metrics::catalog::{self, Metric};
 use monitor::{Finding, Machine, Report, Role, Server, SessionState};
 use wire::rights::SessionOwner;
@@ -54,13 +53,13 @@ pub(super) fn client_name(row: &SessionRow) -> String {
     format!("the {} {}", if row.is_s3_gateway() { "S3 gateway" } else { "mount" }, row.location)
 }
 
-/// A mount that has failed for good reports that under the session of a tool. One that is not ready
-/// under its own session only waits, unless its release cannot wait and so has no such state.
+/// A mount that is not ready waits or has failed. One without a session of its own reports that under
+/// the session of a tool.
 pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
     let finding = |(row, report): (&SessionRow, &Report)| {
         let is_waiting = report.metrics.number(&catalog::MOUNT_STATE, "waiting") > Some(0.0);
         let reason = report.not_ready.clone()?;
-        if is_waiting && row.kind != Kind::Tool {
+        if is_waiting {
             let cause = reason.strip_prefix("waiting for ").unwrap_or(&reason).to_owned();
             return Some(Finding::MountWaiting { client: client_name(row), cause });
         }

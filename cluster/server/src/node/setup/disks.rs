@@ -60,6 +60,14 @@ pub(crate) fn settings_of(dir: &NodeDir) -> Outcome<NodeSettings> {
                  {dir}` lists its block servers"
             ));
         }
+        let path = dir.path().canonicalize().unwrap_or_default();
+        if matches!(client::mount_table::containing(&path), Ok(Some(_))) {
+            return Failure::usage(format!(
+                "{} is inside a mount: pass a node directory, or list the block servers with \
+                 `plumeria server ls`",
+                dir.path().display()
+            ));
+        }
         Failure::usage(format!(
             "{} is not a complete node directory: mount or unlock its disk, or for a new node run \
              `plumeria init` or `plumeria join` first",
