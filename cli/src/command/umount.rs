@@ -58,7 +58,12 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     if umount.force {
         abort_and_detach(&mounted)?;
         // A live daemon still writes back its cache.
-        launch::wait(left(), || !pid.is_some_and(launch::is_alive));
+        if let Some(pid) = pid.filter(|pid| !launch::wait(left(), || !launch::is_alive(*pid))) {
+            output::notice(&format!(
+                "warning: process {pid} is still writing back, and keeps its locks: see `plumeria \
+                 health`, or kill it and lose those changes"
+            ));
+        }
         announce();
         output.json(&serde_json::json!({"unmounted": umount.mountpoint.to_string_lossy()}));
         return Ok(());
