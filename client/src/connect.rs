@@ -137,7 +137,8 @@ impl Connector {
     /// Works on the volume `name` instead. Looking up the main volume sends no request.
     ///
     /// # Errors
-    /// [`Error::Refused`] if there is no such volume, or if no coordinator answers.
+    /// [`Error::Refused`] if there is no such volume.
+    /// [`Error::Unreachable`] if no coordinator answers.
     pub async fn on_volume(self, name: &str) -> Result<Self, Error> {
         let catalog = if name == MAIN_VOLUME { Arc::default() } else { self.catalog().await? };
         Ok(self.with_volume(VolumeRef::find(&catalog, name)?))
@@ -161,7 +162,8 @@ impl Connector {
     /// Changes the volume or its snapshots.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the change is not allowed, or if no coordinator answers.
+    /// [`Error::Refused`] if the change is not allowed.
+    /// [`Error::Unreachable`] if no coordinator answers.
     pub async fn change_catalog(&self, command: Command) -> Result<Arc<Catalog>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
         let is_deletion = matches!(command, Command::Delete { .. });
