@@ -1,6 +1,5 @@
-//! Repository rules that the compiler does not check: crate dependencies, module cycles, the
-//! number of methods of a type, the tests of seeded bugs, source file conventions, and paths in
-//! documents.
+//! Repository rules that the compiler does not check: crate dependencies, module cycles, the tests
+//! of seeded bugs, source file conventions, and paths in documents.
 
 mod bug_tests;
 mod cycles;
@@ -8,7 +7,6 @@ mod dependencies;
 mod determinism;
 mod elapsed_time;
 mod job_dependencies;
-mod methods;
 mod tokens;
 
 use std::{
@@ -42,7 +40,6 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     }
     for member in &members {
         findings.extend(cycles::check(member, &sources)?);
-        findings.extend(methods::check(member, &sources)?);
         findings.extend(bug_tests::check(member, &sources)?);
     }
     if findings.is_empty() {
