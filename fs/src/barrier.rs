@@ -5,6 +5,7 @@
 //! again, and so waits for the end of the snapshot. To keep that pause short, the snapshot first
 //! revokes [`LOCK_BEFORE_BARRIER`] from all mounts.
 
+pub mod freeze;
 mod idle;
 pub(crate) mod state;
 

@@ -1,13 +1,19 @@
-//! The sizes of disk requests, and the rules for those that fail.
+//! The sizes of disk requests, and the rules for those that fail. `slots` and `cache_token` read and
+//! write parts of the volume that belong to no mount.
 
+pub(crate) mod cache_token;
 pub(crate) mod coalesce;
+pub(crate) mod slots;
 
 use std::time::Duration;
 
-use blockstore::{Offset, VirtualDisk};
+use blockstore::{Offset, PAGE, VirtualDisk};
 use bytes::Bytes;
 
 use crate::error::Error;
+
+/// A page of zeros.
+pub(crate) static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
 /// The delay before a failed request is retried.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -25,8 +25,8 @@ use world::{Time, World};
 use self::current_disk::CurrentDisk;
 pub use crate::snapshots::retained::DEFAULT_KEEP_DELETED;
 use crate::{
-    cache_token::{self, CacheToken},
     config::Config,
+    disk::cache_token::{self, CacheToken},
     error::Error,
     features,
     fs::Fs,
@@ -34,11 +34,11 @@ use crate::{
     layout::{
         geometry::{INODE_BYTES, InodeNo},
         inode::Inode,
+        span::covering_spans,
         version::{Version, version_of},
     },
     mkfs,
     snapshots::{locks::SnapshotLocks, retained::Snapshot, state::Identity},
-    span::covering_spans,
 };
 
 /// Inodes are compared in aligned groups of at most this many, with one read for each group.

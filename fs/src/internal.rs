@@ -3,7 +3,7 @@
 use blockstore::VirtualDisk;
 use world::World;
 
-use crate::{dirty_segments, error::Error, fs::Fs, layout::geometry::InodeNo};
+use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, space::dirty_segments};
 pub use crate::{
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},

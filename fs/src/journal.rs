@@ -13,6 +13,7 @@ pub(crate) mod ring;
 pub(crate) mod seal;
 mod stale_extents;
 pub(crate) mod state;
+pub mod truncations;
 
 use std::sync::{
     Arc, OnceLock, Weak,

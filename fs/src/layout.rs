@@ -27,6 +27,7 @@ pub mod record;
 pub(crate) mod restore_evidence;
 pub mod restore_record;
 mod snapshot_inodes;
+pub(crate) mod span;
 pub mod superblock;
 pub mod text;
 pub(crate) mod truncation_list;

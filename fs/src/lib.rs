@@ -30,13 +30,12 @@
 //! | `space_grant` | `SpaceGrant` | Space from the volume map |
 //! | [`quota`] | `Quotas` | Directory quotas |
 //! | `sharing` | `Sharing`, `Policy` | Loans, forwarded appends, turns, and the choice among them |
-//! | `journal_slot` | `JournalSlot` | Making a mount writable |
 //! | `revoke` | `Revoker` | The steps of a lock revocation |
-//! | `needs` | `NeedProvider` | Providing what a transaction lacks |
+//! | `needs` | `NeedProvider`, `JournalSlot` | Providing what a transaction lacks, and making a mount writable |
 //! | `snapshots` | | The snapshots that a mount has open |
 //! | `fs` | | Creates and connects the owners |
 //! | `background` | | The periodic tasks |
-//! | `ops`, `admin`, `monitoring` | | The methods of [`Fs`] |
+//! | `ops`, `admin` | | The methods of [`Fs`] |
 //! | [`handover`] | | Passing the open files to a file system in another process |
 //! | [`permissions`] | | The access check for a program that uses [`Fs`] without the kernel |
 //! | `files` | | Open inodes, paths and permissions for such a program. [`path`] wraps it |
@@ -60,7 +59,7 @@
 //! | [`freeze`] | Holding the volume still for a snapshot |
 //! | [`clients`] | Who uses the volume, apart from the cluster's own sessions |
 //! | [`control`] | The names and values of the requests that tools send to a mount |
-//! | `cache_token` | The page that makes read replicas drop their caches |
+//! | `disk::cache_token` | The page that makes read replicas drop their caches |
 //!
 //! # Lock order
 //!
@@ -97,7 +96,6 @@ mod background;
 mod barrier;
 pub mod bug;
 mod cache;
-mod cache_token;
 pub mod clients;
 mod coherence;
 mod compat;
@@ -106,13 +104,11 @@ mod context;
 pub mod control;
 pub mod diff;
 mod dir;
-pub mod dirty_segments;
 mod disk;
 mod error;
 mod features;
 mod files;
 pub mod follow;
-pub mod freeze;
 mod fs;
 mod fsck;
 #[doc(hidden)]
@@ -122,14 +118,11 @@ mod inode_map;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;
-mod journal_slot;
 mod kernel;
 pub mod layout;
 pub mod mkfs;
-mod monitoring;
 mod needs;
 mod ops;
-pub mod orphans;
 pub mod path;
 pub mod permissions;
 mod prefetch;
@@ -139,31 +132,32 @@ pub mod restore;
 mod revoke;
 mod search;
 mod sharing;
-mod slots;
 mod snapshots;
 mod space;
 mod space_grant;
-mod span;
 mod state;
 mod tree_scan;
-pub mod truncations;
 mod txn;
 mod types;
 mod writeback;
 
+pub use barrier::freeze;
 pub use config::{Config, Stats};
 pub use error::{Error, RefusalKind};
 pub use fs::Fs;
 pub use fsck::{check, repair, salvage};
 pub use inode_map::InodeMap;
 pub use journal::recover::Recovery;
+pub use journal::truncations;
 pub use kernel::{CurrentSize, KernelCache, MAX_IO_PAUSE};
 pub use lockservice::{
     Mode,
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
-pub use monitoring::{ExtentInfo, FileLayout, LockActivity};
+pub use ops::monitoring::{ExtentInfo, FileLayout, LockActivity};
 pub use snapshots::open::SnapshotSource;
+pub use space::dirty_segments;
+pub use space::orphans;
 pub use state::loss::Loss;
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, EntryChange, InodeFlags, InodeNo, Kind, Lookup,

@@ -1,5 +1,7 @@
 //! Provides what an attempt of a transaction lacked. Every wait has a deadline.
 
+pub(crate) mod journal_slot;
+
 use std::{future::Future, sync::Arc};
 
 use futures_util::FutureExt as _;
@@ -11,8 +13,8 @@ use crate::{
     context::{Context, outage::LOCK_HOLDER},
     error::Error,
     journal::JournalWriter,
-    journal_slot::JournalSlot,
     layout::geometry::InodeNo,
+    needs::journal_slot::JournalSlot,
     prefetch::Prefetcher,
     quota::Quotas,
     sharing::Sharing,

@@ -12,6 +12,7 @@ mod flags;
 mod handle;
 mod lifecycle;
 pub(crate) mod lookup;
+pub(crate) mod monitoring;
 mod open_files;
 mod outage;
 mod readdir;

@@ -23,9 +23,8 @@ use crate::{
     },
     context::{Context, owner::WeakOwner},
     error::Error,
-    layout::{geometry::InodeNo, hash::NameHash, inode::FileType},
+    layout::{geometry::InodeNo, hash::NameHash, inode::FileType, span::covering_spans},
     prefetch::state::MAX_PREFETCH_INODES,
-    span::covering_spans,
     state::State,
     txn::{Access, Found, Need, PageKind, Stop, Tx},
 };

@@ -11,7 +11,7 @@ use world::World;
 
 use crate::{
     bug::InternalBug,
-    cache_token,
+    disk::cache_token,
     error::Error,
     features,
     layout::{

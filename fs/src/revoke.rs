@@ -18,10 +18,10 @@ use crate::{
         features::LOCK_IN_USE,
         geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_UNCHANGED},
         quota::has_quota_locks,
+        span::{has_only_open_locks, inodes_in},
     },
     quota::Quotas,
     sharing::Sharing,
-    span::{has_only_open_locks, inodes_in},
     state::gates::Stage,
     writeback::Writeback,
 };

@@ -8,7 +8,7 @@
 use blockstore::{Offset, VirtualDisk};
 use world::World;
 
-use crate::{error::Error, layout::geometry::SegmentNo, slots};
+use crate::{disk::slots, error::Error, layout::geometry::SegmentNo};
 
 /// The ends of the three phases, in attempts. Afterwards all segments are tried.
 const IN_ORDER: u32 = 8;

@@ -4,11 +4,8 @@ use blockstore::PAGE;
 use bytes::Bytes;
 
 use crate::{
-    cache::state::{
-        entry::CachedInode,
-        file_pages::{ZEROS, slice},
-        read_ahead_limit::MIN_READ_AHEAD,
-    },
+    cache::state::{entry::CachedInode, file_pages::slice, read_ahead_limit::MIN_READ_AHEAD},
+    disk::ZEROS,
     layout::geometry::InodeNo,
     txn::{Need, Stop},
 };

@@ -28,8 +28,7 @@ use crate::{
     context::{Context, owner::WeakOwner, wait::COORDINATORS},
     disk::RETRY_INTERVAL,
     error::Error,
-    layout::geometry::InodeNo,
-    span::inodes_in,
+    layout::{geometry::InodeNo, span::inodes_in},
     state::State,
     txn::driver::Driver,
 };

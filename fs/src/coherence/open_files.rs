@@ -22,9 +22,11 @@ use lockservice::{Mode, Name, Span};
 use crate::{
     context::{Context, owner::WeakOwner},
     error::Error,
-    layout::geometry::{InodeNo, LOCK_OPENS},
-    orphans,
-    span::{inodes_by_lock_kind, inodes_in},
+    layout::{
+        geometry::{InodeNo, LOCK_OPENS},
+        span::{inodes_by_lock_kind, inodes_in},
+    },
+    space::orphans,
 };
 
 /// Takes and releases the open locks of a mount.

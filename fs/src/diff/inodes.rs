@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join, stream};
 
 use crate::{
-    cache_token,
+    disk::cache_token,
     error::Error,
     layout::{
         geometry::{Block, INODE_BYTES, INODE_REGION, InodeNo, extent_start},

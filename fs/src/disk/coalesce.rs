@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 
-use crate::{cache::state::file_pages::ZEROS, disk::MAX_WRITE_BYTES};
+use crate::disk::{MAX_WRITE_BYTES, ZEROS};
 
 /// The largest gap between two pages that is filled with zeros to save a request. The gap lies in a
 /// new extent, whose unwritten pages read as zeros anyway.

@@ -25,6 +25,7 @@ use self::quiesce::QuiesceLocks;
 pub use self::quiesce::write_back_all;
 use super::tolerant_disk::TolerantDisk;
 use crate::{
+    disk::slots,
     error::Error,
     features,
     journal::recover::scan,
@@ -37,7 +38,6 @@ use crate::{
         journal_header::JournalHeader,
     },
     mkfs::superblock,
-    slots,
 };
 
 /// Maximum number of disk reads in flight.

@@ -32,7 +32,7 @@ pub use self::{action::Action, exclusion::Exclusion, recovery::TolerantRecovery}
 use self::{apply::Stage, planner::Planner};
 use crate::{
     bug::{self, Bug},
-    cache_token,
+    disk::cache_token,
     error::Error,
     fsck::{
         check::{Report, check, check_through},

@@ -27,8 +27,8 @@ use crate::{
         CHECKPOINT_THRESHOLD, JournalWriter, Trim,
         ring::{Journal, RING_BYTES},
         state::{CheckpointBatch, CheckpointTick},
+        truncations,
     },
-    truncations,
 };
 
 /// The ticks that committed quota usage waits for a checkpoint, after which other mounts see it.

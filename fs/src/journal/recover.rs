@@ -1,7 +1,7 @@
 //! Recovers a dead session by replaying its journal.
 //!
 //! 1. Fence the session at the block servers. If it had changes in progress, renew the
-//!    [cache token](crate::cache_token).
+//!    [cache token](crate::disk::cache_token).
 //! 2. Find its journal through the slot locks that it held, and [complete](super::seal) the ring.
 //! 3. Apply each change that was made under a grant that the session still held, and that is newer
 //!    than the block on the disk. List the unfinished [truncations].
@@ -24,10 +24,10 @@ use world::World;
 use super::{seal::seal, stale_extents};
 use crate::{
     bug::{self, Bug},
-    cache::state::file_pages::ZEROS,
-    cache_token,
+    disk::{ZEROS, cache_token},
     error::Error,
     features,
+    journal::truncations,
     layout::{
         Damaged,
         features::Features,
@@ -40,7 +40,6 @@ use crate::{
         record::{Change, Lsn, Record},
         version::version_of,
     },
-    truncations,
 };
 
 /// Blocks at most this far apart are read together.
@@ -86,7 +85,7 @@ impl Recovery {
         let mut records = 0;
         let mut blocks = 0;
         let mut slots = Vec::new();
-        let count = crate::slots::count(&*self.disk).await?;
+        let count = crate::disk::slots::count(&*self.disk).await?;
         for slot in journal_slots(held).filter(|slot| *slot < count) {
             if !bug::is_enabled(Bug::RecoverUnsealed) {
                 seal(&*self.disk, dead, slot).await?;

@@ -4,9 +4,9 @@ use blockstore::{SECTOR, VirtualDisk, quorum::ReplicaSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::{
+    disk::slots,
     error::Error,
     layout::{geometry::journal_start, journal_header::JournalHeader},
-    slots,
 };
 
 /// The most reads in flight.

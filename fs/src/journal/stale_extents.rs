@@ -13,13 +13,13 @@ use world::World;
 
 use crate::{
     bug::{self, Bug, InternalBug},
-    dirty_segments,
     error::Error,
     layout::{
         bitmap::Bitmap,
         geometry::{Extent, ExtentKind, MAX_CLASS, SegmentNo, class_slots},
         write_intents,
     },
+    space::dirty_segments,
 };
 
 /// The most requests in flight.

@@ -8,9 +8,8 @@ use crate::{
     cache::state::write_data::WriteData,
     error::Error,
     fs::Fs,
-    layout::geometry::InodeNo,
+    layout::{geometry::InodeNo, span::inodes_in},
     sharing::appends::AppendTarget,
-    span::inodes_in,
     txn::{Stop, Tx, loans::LoanPolicy},
 };
 

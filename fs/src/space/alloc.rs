@@ -10,7 +10,6 @@ use tokio::sync::{Mutex, oneshot};
 use crate::{
     cache::{load::Loader, state::entry::Content},
     context::{Context, owner::WeakOwner},
-    dirty_segments,
     error::Error,
     layout::{
         bitmap::Bitmap,
@@ -20,10 +19,11 @@ use crate::{
         },
         inode::{FileType, Inode},
         quota::RESERVED_SEGMENT,
+        span::inodes_in,
         version::Version,
     },
     search::{Search, Segments},
-    span::inodes_in,
+    space::dirty_segments,
     txn::{Access, Effect, Need, PageKind, Stop, Tx, driver::Driver},
 };
 

@@ -10,13 +10,13 @@ use world::Time;
 use crate::{
     cache::state::{Cache, entry::Content},
     context::Context,
+    disk::slots,
     error::Error,
     layout::{
         Damaged,
         bitmap::Bitmap,
         geometry::{JOURNAL_SLOTS, SEGMENTS, SegmentNo},
     },
-    slots,
 };
 
 /// How long to wait for the bitmaps.

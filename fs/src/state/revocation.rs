@@ -4,8 +4,7 @@ use lockservice::{Mode, Name, Span};
 use world::Time;
 
 use crate::{
-    layout::geometry::InodeNo,
-    span::inodes_in,
+    layout::{geometry::InodeNo, span::inodes_in},
     state::{State, gates::GateId},
 };
 

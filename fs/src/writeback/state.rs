@@ -12,8 +12,7 @@ use world::Time;
 use crate::{
     cache::state::{Cache, entry::CachedInode},
     error::Error,
-    layout::geometry::InodeNo,
-    span::inodes_in,
+    layout::{geometry::InodeNo, span::inodes_in},
 };
 
 /// A file that has grown by this much dirty data is written back at once, so that the disk works

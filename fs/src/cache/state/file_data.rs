@@ -7,8 +7,9 @@ use crate::{
     cache::state::{
         Cache,
         evict::Key,
-        file_pages::{Delta, FilePages, ZEROS, bytes_of, patch},
+        file_pages::{Delta, FilePages, bytes_of, patch},
     },
+    disk::ZEROS,
     layout::geometry::InodeNo,
 };
 

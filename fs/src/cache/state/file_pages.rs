@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     cache::state::{allocation_map::CachedMap, cursors::ReadCursors, stream::StreamBuffers},
+    disk::ZEROS,
     layout::{
         geometry::{extent_start, locate},
         inode::Inode,
@@ -20,9 +21,6 @@ use crate::{
 /// Approximate bytes of memory for a file page, besides its data: its [`FilePage`], its entries in the
 /// index and the clock, and the allocator's headers.
 pub(super) const OVERHEAD: u64 = 208;
-
-/// A page of zeros.
-pub(crate) static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
 /// A page of a file. Bytes beyond the end of `bytes` are zeros.
 pub(crate) struct FilePage {

@@ -5,8 +5,10 @@ use std::{collections::BTreeMap, ops::RangeBounds};
 use lockservice::Span;
 
 use crate::{
-    error::Error, handover::state::SavedFile, inode_map::InodeMap, layout::geometry::InodeNo,
-    span::inodes_in,
+    error::Error,
+    handover::state::SavedFile,
+    inode_map::InodeMap,
+    layout::{geometry::InodeNo, span::inodes_in},
 };
 
 /// An inode that is open on this mount.

@@ -9,6 +9,7 @@ use blockstore::{Offset, PAGE};
 
 use super::{Check, Finding};
 use crate::{
+    disk::slots,
     error::Error,
     features,
     layout::{
@@ -23,7 +24,6 @@ use crate::{
         },
         text::TextPage,
     },
-    slots,
 };
 
 const WRONG_USAGE: &str = "the recorded usage of its quota differs from its files: \

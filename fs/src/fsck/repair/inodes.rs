@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     cache::state::allocation::MAP_WRITTEN,
+    disk::slots,
     error::Error,
     layout::{
         geometry::{
@@ -20,7 +21,6 @@ use crate::{
         },
         inode::{Body, FileType, InodeBlock},
     },
-    slots,
 };
 
 const SEGMENTS_PER_READ: u32 = 128;

@@ -11,6 +11,7 @@ use super::{
     planner::{Planner, is_zero},
 };
 use crate::{
+    disk::slots,
     error::Error,
     features,
     layout::{
@@ -24,7 +25,6 @@ use crate::{
         },
         text::TextPage,
     },
-    slots,
 };
 
 /// The writer of a ledger page that the repair creates. No session has this number.

@@ -9,7 +9,6 @@ use lockservice::{Held, RecoverError, Recoverer, SessionId};
 use world::World;
 
 use crate::{
-    dirty_segments,
     error::Error,
     features,
     fsck::tolerant_disk::TolerantDisk,
@@ -18,6 +17,7 @@ use crate::{
         geometry::{Block, JOURNAL_SLOT_BYTES, journal_start},
         version::version_of,
     },
+    space::dirty_segments,
 };
 
 /// The recoverer of a repair. Where ordinary recovery meets damage, this one replays what is intact

@@ -18,11 +18,11 @@ use super::{
     planner::Planner,
 };
 use crate::{
+    disk::slots,
     error::Error,
     features,
     fsck::check::{Finding, Report},
     layout::geometry::{InodeNo, JOURNAL_SLOT_BYTES, journal_start},
-    slots,
 };
 
 impl Planner {

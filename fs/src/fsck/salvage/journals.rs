@@ -19,7 +19,7 @@ use world::World;
 
 use crate::{
     bug::{self, Bug},
-    cache_token, dirty_segments,
+    disk::{cache_token, slots},
     error::Error,
     features,
     journal::recover::{clear, replay, scan},
@@ -30,7 +30,7 @@ use crate::{
         record::Record,
         version::{Version, version_of},
     },
-    slots,
+    space::dirty_segments,
 };
 
 /// The most reads in flight.

@@ -10,7 +10,7 @@ use crate::{
     bug::{self, Bug},
     cache::{read::gather, state::entry::Content},
     error::Error,
-    layout::{geometry::InodeNo, hash::NameHash},
+    layout::{geometry::InodeNo, hash::NameHash, span::inodes_in},
     sharing::{
         Sharing,
         message::{
@@ -19,7 +19,6 @@ use crate::{
         },
         state::loans::{GRACE, TERM, Want, borrowed::MAX_BATCH, lent::Recall},
     },
-    span::inodes_in,
     state::State,
     txn::{Access, Tx},
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use lockservice::Span;
 
-use crate::{layout::geometry::InodeNo, span::inodes_in};
+use crate::layout::{geometry::InodeNo, span::inodes_in};
 
 /// Revocations of this many dirty inodes within one tick indicate that another mount is scanning
 /// files that this mount wrote.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use lockservice::Span;
 
-use crate::{layout::geometry::InodeNo, span::inodes_in};
+use crate::layout::{geometry::InodeNo, span::inodes_in};
 
 /// Invariant: no count is zero.
 #[derive(Default)]

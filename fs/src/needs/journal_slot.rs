@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 use crate::{
     barrier::Barrier,
     context::Context,
+    disk::slots,
     error::{Error, Refusal},
     features::VolumeFeatures,
     journal::JournalWriter,
@@ -18,7 +19,6 @@ use crate::{
     },
     mkfs,
     quota::Quotas,
-    slots,
     writeback::Writeback,
 };
 

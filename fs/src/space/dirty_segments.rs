@@ -9,13 +9,12 @@ use bytes::Bytes;
 use world::World;
 
 use crate::{
-    disk::read_unless_damaged,
+    disk::{read_unless_damaged, slots},
     error::Error,
     layout::{
         bitmap::Bitmap,
         geometry::{CLEANING_REQUEST, SEGMENTS, SegmentNo},
     },
-    slots,
 };
 
 /// The bytes of bitmap space of each segment, and the segments that are read with one request.

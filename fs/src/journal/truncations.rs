@@ -13,7 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::{
     bug::InternalBug,
-    disk::read_unless_damaged,
+    disk::{read_unless_damaged, slots},
     error::Error,
     layout::{
         geometry::{Block, INODE_BYTES, InodeNo, JOURNAL_SLOTS},
@@ -21,7 +21,6 @@ use crate::{
         record::Record,
         truncation_list::{self, InodeRange},
     },
-    slots,
 };
 
 const MAX_INODES_PER_READ: u64 = 2048;

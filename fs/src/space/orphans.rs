@@ -15,9 +15,8 @@ use world::World;
 
 use crate::{
     error::Error,
-    layout::{bitmap::Bitmap, geometry::InodeNo},
+    layout::{bitmap::Bitmap, geometry::InodeNo, span::covering_spans},
     space::census::Walk,
-    span::covering_spans,
 };
 
 /// The time for a segment's owner to release the open locks that it does not need.
