@@ -145,7 +145,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
             command::mount::run(&world, &mount, exposed, timeout, output).await
         }
         Command::Reload(reload) => command::reload::run(&world, &reload, timeout, output).await,
-        Command::MountSupervisor => server::mounts::reload::supervise(&world).await,
+        Command::MountSupervisor => mountd::reload::supervise(&world).await,
         Command::Umount(umount) => command::umount::run(&umount, timeout, output),
         Command::UmountCall(call) => command::umount::call(&call),
         Command::Sync(sync) => command::sync::run(&sync, timeout, output),

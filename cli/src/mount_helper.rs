@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-use server::process::launch::has_helper_name;
+use runtime::internal::launch::has_helper_name;
 
 /// Translates the arguments of a mount helper into those of `plumeria mount`. Returns other command
 /// lines unchanged.

@@ -16,13 +16,13 @@ use client::{
 use csi::{Driver, node::Settings};
 use metrics::{Snapshot, catalog};
 use monitor::Report;
+use mountd::options::MountOptions;
 use parking_lot::Mutex;
 use runtime::{
-    internal::Presence,
+    internal::{Presence, launch},
     parent,
     reporting::{self, Endpoints},
 };
-use server::{mounts::options::MountOptions, process::launch};
 use world::World;
 
 use crate::{

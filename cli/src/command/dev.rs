@@ -10,7 +10,8 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use monitor::HttpServer;
-use runtime::parent;
+use mountd::mountpoint;
+use runtime::{internal::child, parent};
 use server::{
     dev::{
         S3Login,
@@ -18,8 +19,6 @@ use server::{
         run_embedded, run_processes,
     },
     gateway,
-    mounts::mountpoint,
-    process::child,
     shell::quoted,
 };
 use world::World;

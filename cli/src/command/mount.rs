@@ -11,12 +11,13 @@ use client::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
-use runtime::{control, parent};
-use rustix::io::Errno;
-use server::{
-    mounts::{self, Plan, mountpoint, options::MountOptions},
-    process::{child, logs},
+use mountd::{Plan, mountpoint, options::MountOptions};
+use runtime::{
+    control,
+    internal::{child, logs},
+    parent,
 };
+use rustix::io::Errno;
 use world::World;
 
 use crate::{
@@ -73,7 +74,7 @@ pub(crate) async fn run(
                 output.line(&format!("mounted on {}; Ctrl-C unmounts", plan.mountpoint.display()));
             }
         };
-        mounts::serve(world, &plan, timeout, on_ready).await
+        mountd::serve(world, &plan, timeout, on_ready).await
     }
 }
 

@@ -6,8 +6,9 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
+use runtime::internal::launch;
 use rustix::process::Signal;
-use server::{admin, dev::datadir, process::launch};
+use server::{admin, dev::datadir};
 use world::World;
 
 use crate::{args::Stop, dev_cluster::DevCluster, output::Output};

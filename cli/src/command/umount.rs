@@ -12,11 +12,8 @@ use client::{
     mount_table::Origin,
 };
 use fuse::Mounted;
-use runtime::control;
-use server::{
-    mounts::{mountpoint, superblock::Superblock},
-    process::launch,
-};
+use mountd::{mountpoint, superblock::Superblock};
+use runtime::{control, internal::launch};
 
 use crate::{
     args::{Umount, UmountCall},
@@ -122,7 +119,7 @@ fn daemon_pid(mounted: &Mounted, daemon: &Result<control::Daemon, control::Error
 
 /// Returns whether the daemon has finished. It may be unable to exit if its disk cache hangs.
 fn wait_for_daemon(pid: u32, timeout: Duration) -> bool {
-    let has_finished = launch::wait(timeout, || server::internal::has_finished(pid));
+    let has_finished = launch::wait(timeout, || launch::has_finished(pid));
     if has_finished && !launch::wait(EXIT_GRACE, || !launch::is_alive(pid)) {
         output::notice(&format!(
             "warning: process {pid} has finished, but a local disk keeps it from exiting"

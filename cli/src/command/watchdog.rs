@@ -4,7 +4,7 @@
 
 use client::failure::{Kind, OrFail as _, Outcome};
 use fuse::watchdog::{WatchOutcome, watch};
-use server::mounts::crash;
+use mountd::crash;
 use world::World;
 
 use crate::args::Watchdog;

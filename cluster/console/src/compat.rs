@@ -1,7 +1,7 @@
 //! Aliases for the log targets of earlier releases.
 
-/// The modules that logged as part of `plumeria_cli` in release 0.2.0, and their log targets today.
-const MOVED_LOG_TARGETS: &[(&str, &str)] = &[
+/// The modules that logged as part of `plumeria_cli` in release 0.2.0, and their log targets in 0.3.0.
+const MOVED_FROM_CLI: &[(&str, &str)] = &[
     ("command::dev", "server::dev"),
     ("command::dev", "server::process::supervisor"),
     ("command::mr::report", "plumeria_job::report"),
@@ -33,17 +33,23 @@ const MOVED_LOG_TARGETS: &[(&str, &str)] = &[
     ("role::writer_lock", "server::session::writer_lock"),
 ];
 
-/// Extends a log filter, so that a directive for `plumeria_cli` also applies to the modules that
-/// left it.
+/// The modules that logged as part of `server` in release 0.3.0, and their log targets today.
+const MOVED_FROM_SERVER: &[(&str, &str)] = &[("mounts", "mountd"), ("process", "runtime::process")];
+
+/// Extends a log filter, so that a directive for a crate also applies to the modules that left it.
 pub(crate) fn with_moved_log_targets(filter: &str) -> String {
+    with_aliases(&with_aliases(filter, "plumeria_cli", MOVED_FROM_CLI), "server", MOVED_FROM_SERVER)
+}
+
+fn with_aliases(filter: &str, old_crate: &str, moves: &[(&str, &str)]) -> String {
     let mut aliases = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_once('=').unwrap_or((directive, "trace"));
-        if !target.starts_with("plumeria") {
+        if target.is_empty() {
             continue;
         }
-        for (old, new) in MOVED_LOG_TARGETS {
-            let old = format!("plumeria_cli::{old}");
+        for (old, new) in moves {
+            let old = format!("{old_crate}::{old}");
             if let Some(rest) = target.strip_prefix(&old).or(old.starts_with(target).then_some(""))
             {
                 aliases.push((target.len(), format!("{new}{rest}={level},")));
@@ -68,5 +74,10 @@ mod tests {
         );
         let all = with_moved_log_targets("warn,plumeria_cli=debug");
         assert!(all.contains("client::tls=debug,") && all.contains("server::role=debug,"), "{all}");
+        assert!(all.contains("mountd::watchdog=debug,"), "{all}");
+        assert_eq!(
+            with_moved_log_targets("server=off"),
+            "mountd=off,runtime::process=off,server=off"
+        );
     }
 }

@@ -3,6 +3,7 @@
 //! | module | subject |
 //! |---|---|
 //! | [`parent`], [`signals`], [`log_file`] | starting, stopping and logging |
+//! | `process` | child processes and their supervision |
 //! | [`directory`], [`endpoint`] | a server's directory and addresses |
 //! | [`session`], [`membership`] | a client's session and its entry in the registry |
 //! | [`reporting`] | metrics and probes |
@@ -22,6 +23,8 @@ pub mod membership;
 pub mod mount_state;
 pub mod parent;
 mod presence;
+#[doc(hidden)]
+mod process;
 pub mod reporting;
 pub mod session;
 pub mod signals;
@@ -32,6 +35,7 @@ mod volume_path;
 pub mod internal {
     pub use crate::control::cluster::{describe_daemon, is_of_other_cluster};
     pub use crate::presence::Presence;
+    pub use crate::process::{child, launch, logs, successor, supervisor};
     pub use crate::volume_path::{
         VolumePath, canonicalize, canonicalize_existing, shows_whole_volume,
     };

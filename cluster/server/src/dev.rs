@@ -18,15 +18,12 @@ use client::{
     mount_table::Origin,
 };
 use job::worker::Worker;
+use mountd::{Plan, attachment::Attachment, mounted::Mounted, options::MountOptions};
 use runtime::{parent, signals::Shutdown};
 use world::World;
 
 pub use self::gateway::S3Login;
 use self::{datadir::DataDir, embedded::Embedded, processes::Processes};
-use crate::mounts::{
-    Plan, attachment::Attachment, handover::supervision::Supervision, mounted::Mounted,
-    options::MountOptions,
-};
 
 /// How often the child processes are checked.
 const TICK: Duration = Duration::from_millis(200);
@@ -53,10 +50,10 @@ pub async fn run_embedded(
         cluster: Some(plan.client.cluster),
         job_proxy: None,
     };
-    let (access, supervision) = (embedded.access(), Supervision::of_embedded_mount()?);
+    let access = embedded.access();
     // After a crash, each may need locks of the session that the other one replaces.
     let (mounted, gateway) = tokio::join!(
-        Mounted::start(world, access, &plan, &attachment, supervision, None, None, timeout),
+        Mounted::start_embedded(world, access, &plan, &attachment, timeout),
         gateway::start(world, dir, access, s3, timeout),
     );
     let ((mounted, mut listener, mut shutdown), gateway) = match (mounted, gateway) {

@@ -1,6 +1,6 @@
 //! Runs and administers the servers and mounts of a cluster.
 //!
-//! [`role`], [`mounts`] and [`gateway`] assemble one role each from the library crates. [`dev`] runs a whole
+//! [`role`] and [`gateway`] assemble one role each from the library crates. [`dev`] runs a whole
 //! cluster, and [`node`] the servers of one machine. [`admin`] reads and changes a running cluster, and
 //! [`recover`] rebuilds one that has lost its coordinators.
 //!
@@ -15,28 +15,25 @@
 pub mod admin;
 mod backup_record;
 pub mod backups;
+mod compat;
 pub mod dev;
 pub mod doctor;
 pub mod drain;
 pub mod gateway;
-pub mod mounts;
 pub mod node;
-pub mod process;
 pub mod recover;
 pub mod repair;
 pub mod role;
 pub mod session;
 pub mod shell;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the deprecated aliases")]
+pub use compat::{mounts, process};
+
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::admin::remaining::check_without_coordinator;
     pub use crate::session::export::{lock_for_export, pause_for_snapshots, sole_writer};
-
-    /// Whether a process has done its work. A thread that waits for a hung disk may keep it alive.
-    #[must_use]
-    pub fn has_finished(pid: u32) -> bool {
-        crate::process::launch::main_thread_and_count(pid).is_none_or(|(is_running, _)| !is_running)
-    }
 }

@@ -8,12 +8,12 @@ use std::{
 
 use backup::{Backup, Listing};
 use client::failure::{Failure, Outcome};
-use runtime::parent;
-use server::{
-    backups::{failure, mount},
-    mounts::{mountpoint, options::MountOptions},
-    process::{child, logs},
+use mountd::{mountpoint, options::MountOptions};
+use runtime::{
+    internal::{child, logs},
+    parent,
 };
+use server::backups::{failure, mount};
 use world::World;
 
 use super::repository::{describe, list, newest, open, place, title};

@@ -12,13 +12,11 @@ use client::{
     mount_table::Origin,
 };
 use fs::Fs;
+use mountd::{attachment::Attachment, disk_cache::DiskCache, options::MountOptions, watchdog};
 use runtime::{parent, signals::Shutdown};
 use world::World;
 
 use super::failure;
-use crate::mounts::{
-    attachment::Attachment, disk_cache::DiskCache, options::MountOptions, watchdog,
-};
 
 /// With the repository's own caches, the process stays below 512 MiB.
 const CACHE_BYTES: u64 = 160 << 20;

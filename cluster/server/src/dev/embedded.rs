@@ -14,15 +14,13 @@ use client::{
 };
 use job::worker::Worker;
 use lockservice::{Router, Service};
+use mountd::mounted::Mounted;
 use runtime::parent;
 use wire::{Identity, NodeId, Role};
 use world::World;
 
 use super::datadir::DataDir;
-use crate::{
-    mounts::mounted::Mounted,
-    role::{block::BlockServer, coordinator::Coordinator, disk, rollback},
-};
+use crate::role::{block::BlockServer, coordinator::Coordinator, disk, rollback};
 
 /// How long a command waits for the servers of a stopped cluster, in addition to one lease.
 const START_TIMEOUT: Duration = Duration::from_secs(120);

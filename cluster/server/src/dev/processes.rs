@@ -8,11 +8,11 @@ use std::{
 };
 
 use client::{config, failure::Outcome};
+use runtime::internal::supervisor::{self, Restart, Service, Spec, Tier};
 use serde::Serialize;
 use world::World;
 
 use super::datadir::DataDir;
-use crate::process::supervisor::{self, Restart, Service, Spec, Tier};
 
 /// The processes of one data directory.
 pub(super) struct Processes<'a> {

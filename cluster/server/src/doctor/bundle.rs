@@ -16,11 +16,9 @@ use client::{
     config::{self, Client},
     failure::{Kind, OrFail as _, Outcome},
 };
-use runtime::reporting::VERSION;
+use runtime::{internal::logs, reporting::VERSION};
 use serde::{Serialize, de::DeserializeOwned};
 use zip::{ZipWriter, write::SimpleFileOptions};
-
-use crate::process::logs;
 
 /// How much of the end of each log is included.
 const LOG_TAIL_BYTES: u64 = 1 << 20;

@@ -1,10 +1,10 @@
 //! The checks of this machine.
 
 use fuse::KernelVersion;
+use mountd::mountpoint;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::{check::Check, mounts};
-use crate::mounts::mountpoint;
 
 /// The oldest kernel on which the tests run.
 const OLDEST_KERNEL: KernelVersion = KernelVersion(6, 1);

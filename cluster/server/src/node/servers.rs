@@ -21,7 +21,11 @@ use client::{
     tls::{self, renewal},
 };
 use nodes::{Agent, EnrollmentClient, Machine, NodeDir, NodeSettings};
-use runtime::{parent, signals::Shutdown};
+use runtime::{
+    internal::supervisor::{self, Restart, Service, Spec, Tier},
+    parent,
+    signals::Shutdown,
+};
 use tokio::sync::watch;
 use wire::{
     ClusterId, NodeId,
@@ -34,7 +38,6 @@ use super::{
     status_reports::{StatusReports, record_machine},
     traded_disks,
 };
-use crate::process::supervisor::{self, Restart, Service, Spec, Tier};
 
 /// How often the children are checked.
 const TICK: Duration = Duration::from_millis(100);

@@ -13,10 +13,10 @@ use std::{
 
 use blockstore::ids::{Incarnation, ServerId};
 use client::{coordinators::members_file::stored_in, failure::Outcome, remote::Remote};
-use runtime::signals::Shutdown;
+use runtime::{internal::launch, signals::Shutdown};
 use world::World;
 
-use crate::{process::launch, role::disk};
+use crate::role::disk;
 
 /// How often the server checks whether it has a new incarnation.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);

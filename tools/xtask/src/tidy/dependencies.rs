@@ -48,6 +48,22 @@ const ALLOWED: &[(&str, Allowed)] = &[
         ]),
     ),
     ("csi", Allowed::Only(&["runtime", "client", "fs", "wire", "world"])),
+    (
+        "mountd",
+        Allowed::Only(&[
+            "mount",
+            "fuse",
+            "runtime",
+            "client",
+            "monitor",
+            "fs",
+            "lockservice",
+            "blockstore",
+            "wire",
+            "world",
+            "metrics",
+        ]),
+    ),
     ("history", Allowed::Only(&["runtime", "client", "fs"])),
     ("console", Allowed::Only(&["runtime", "client", "monitor", "wire"])),
     (

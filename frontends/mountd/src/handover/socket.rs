@@ -10,13 +10,12 @@ use std::{
 
 use client::failure::{Failure, Kind, Outcome};
 use fuse::Mounted;
-use runtime::control;
+use runtime::{control, internal::logs::ensure_private_dir};
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixStream};
 use world::World;
 
 use super::{channel::Channel, message::Message};
-use crate::process::logs::ensure_private_dir;
 
 const ROOT_DIRECTORY: &str = "/run/plumeria-mounts";
 /// How long a peer may take to send its request, or a daemon to describe itself.

@@ -56,7 +56,7 @@ pub struct MountOptions {
     /// `.snapshots` has the names that Samba needs for Previous Versions.
     pub(crate) previous_versions: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
-    pub(crate) http: Option<Address>,
+    pub http: Option<Address>,
     /// The volume to mount instead of the configuration's.
     pub volume: Option<String>,
     /// The snapshot to mount instead of the volume.

@@ -21,7 +21,7 @@ use super::{
     message::{Message, Offer, Subject, TakeOver},
     socket, test_signal,
 };
-use crate::mounts::{Plan, attachment::Attachment, mountpoint};
+use crate::{Plan, attachment::Attachment, mountpoint};
 
 /// How much longer than the old daemon this one waits, so that it learns why that gave up.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);

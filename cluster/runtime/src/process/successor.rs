@@ -11,7 +11,6 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use parking_lot::Mutex;
-use runtime::parent::{REPORT_ENV, TIED_ENV};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
@@ -22,12 +21,13 @@ use super::{
     child::{POLL_INTERVAL, Progress, read_reports},
     launch,
 };
+use crate::parent::{REPORT_ENV, TIED_ENV};
 
 /// How long a successor whose handover has failed may take to close its session and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Dropping this kills the process, unless it was [detached](Self::detach).
-pub(crate) struct Successor {
+pub struct Successor {
     pid: u32,
     /// Unlike the id, this never names a later process. Linux has it from 5.3 on.
     pidfd: Option<OwnedFd>,
@@ -46,7 +46,7 @@ struct Started {
 impl Successor {
     /// Starts the installed program, with this process's log and its tie to a parent. With
     /// `for_systemd`, it becomes a child of the service manager, and gets its socket.
-    pub(crate) fn start(arguments: &[OsString], for_systemd: bool) -> Outcome<Self> {
+    pub fn start(arguments: &[OsString], for_systemd: bool) -> Outcome<Self> {
         let cannot = || "cannot start the installed program".to_owned();
         let mut command = launch::own_command().or_fail(Kind::Failed, cannot)?;
         command.args(arguments).env(REPORT_ENV, "1").stdout(Stdio::piped());
@@ -72,12 +72,12 @@ impl Successor {
         Ok(Self { pid, pidfd, progress, is_detached: false })
     }
 
-    pub(crate) const fn id(&self) -> u32 {
+    pub const fn id(&self) -> u32 {
         self.pid
     }
 
     /// Waits until the process has failed to start.
-    pub(crate) async fn failure(&self, world: &World) -> Failure {
+    pub async fn failure(&self, world: &World) -> Failure {
         loop {
             let progress = self.progress.lock().clone();
             if let Progress::Failed(kind, message) = progress {
@@ -88,20 +88,20 @@ impl Successor {
     }
 
     /// Lets the process run on.
-    pub(crate) const fn detach(&mut self) {
+    pub const fn detach(&mut self) {
         self.is_detached = true;
     }
 
     /// Ends the process after a failed handover. It may hold the FUSE device, so after a crash of the
     /// daemon that serves, calls would wait instead of failing.
-    pub(crate) async fn discard(self, world: &World) {
+    pub async fn discard(self, world: &World) {
         if !self.wait_for_exit(world, EXIT_TIMEOUT).await {
             self.signal(Signal::KILL);
             self.wait_for_exit(world, EXIT_TIMEOUT).await;
         }
     }
 
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         match &self.pidfd {
             Some(pidfd) => _ = pidfd_send_signal(pidfd, signal),
             None => launch::signal(self.pid, signal),
@@ -109,7 +109,7 @@ impl Successor {
     }
 
     /// Returns whether the process has exited within `timeout`.
-    pub(crate) async fn wait_for_exit(&self, world: &World, timeout: Duration) -> bool {
+    pub async fn wait_for_exit(&self, world: &World, timeout: Duration) -> bool {
         let deadline = world.clock.now() + timeout;
         while !self.has_exited() {
             if world.clock.now() >= deadline {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::{VolumeRef, config::Client};
 use serde::{Deserialize, Serialize};
 
-use crate::mounts::options::MountOptions;
+use crate::options::MountOptions;
 
 /// See the table in [`super`] for the order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -170,7 +170,7 @@ fn resolve_existing_part(path: &Path) -> PathBuf {
 }
 
 /// The cause and the remedy, if this user cannot open the FUSE device.
-pub(crate) fn fuse_problem() -> Option<(String, &'static str)> {
+pub fn fuse_problem() -> Option<(String, &'static str)> {
     let error = std::fs::File::options().read(true).write(true).open("/dev/fuse").err()?;
     let remedy = if error.raw_os_error() == Some(rustix::io::Errno::ACCESS.raw_os_error()) {
         "run as root, or as a user in the group that owns the device"

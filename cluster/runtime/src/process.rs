@@ -3,5 +3,5 @@
 pub mod child;
 pub mod launch;
 pub mod logs;
-pub(crate) mod successor;
+pub mod successor;
 pub mod supervisor;

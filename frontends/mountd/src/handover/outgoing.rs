@@ -9,7 +9,7 @@ use client::{
 use futures_util::FutureExt as _;
 use lockservice::Locks as _;
 use mount::{Mount, State, handover::FORMAT};
-use runtime::{reporting::VERSION, signals::Shutdown};
+use runtime::{internal::successor::Successor, reporting::VERSION, signals::Shutdown};
 use rustix::process::{Signal, geteuid};
 use world::{Time, World};
 
@@ -22,7 +22,7 @@ use super::{
     supervision::Supervision,
     test_signal,
 };
-use crate::{mounts::Plan, process::successor::Successor};
+use crate::Plan;
 
 /// The longest time for which calls wait before the switch. The transfer of the locks follows.
 const MAX_PAUSE: Duration = Duration::from_millis(1500);
@@ -34,7 +34,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Serves the requests to replace this daemon.
-pub(crate) struct Listener {
+pub struct Listener {
     world: World,
     socket: Option<ControlSocket>,
     subject: Subject,
@@ -47,7 +47,7 @@ pub(crate) struct Listener {
 }
 
 /// A handover after its switch. This daemon no longer serves the mount.
-pub(crate) struct Switched {
+pub struct Switched {
     handover: Handover,
     /// Whether this process has let go of the FUSE device.
     handed_off: Result<(), mount::Error>,
@@ -100,7 +100,7 @@ impl Listener {
 
     /// Serves requests until one has reached its switch. Returns `None` after a shutdown signal or an
     /// unmount. `outgoing` is called for each request.
-    pub(crate) async fn run(
+    pub async fn run(
         &mut self,
         mount: &Mount,
         shutdown: &mut Shutdown,
@@ -395,7 +395,7 @@ impl Listener {
     }
 
     /// The last step of a daemon, which ends with `outcome` unless it must supervise its successor.
-    pub(crate) async fn exit(self, outcome: Outcome, shutdown: &mut Shutdown) -> Outcome {
+    pub async fn exit(self, outcome: Outcome, shutdown: &mut Shutdown) -> Outcome {
         let Some((command, successor)) = self.reload else {
             self.supervision.report_exit(&self.world, &outcome).await;
             return outcome;

@@ -1,16 +1,21 @@
-//! The mount role, and requests to the mounts on this machine.
+//! The life of a mount's daemon: its options, its start, reconnects, the watchdog, reloads and crashes.
+//!
+//! `mount` answers the kernel's requests, and this crate connects it to a cluster. It is no part of the
+//! API, apart from the released items that `server::mounts` exports.
+#![doc(hidden)]
+#![expect(clippy::disallowed_methods, reason = "this crate manages mounts and processes directly")]
 
-pub(crate) mod attachment;
+pub mod attachment;
 pub mod crash;
-pub(crate) mod disk_cache;
-pub(crate) mod handover;
+pub mod disk_cache;
+pub mod handover;
 mod job_proxy;
 mod kernel_monitor;
 pub mod mounted;
 pub mod mountpoint;
 pub mod options;
 pub mod reload;
-pub mod snapshot;
+mod snapshot;
 mod state;
 pub mod superblock;
 pub mod watchdog;

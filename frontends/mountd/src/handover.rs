@@ -17,7 +17,7 @@
 pub(super) mod channel;
 pub(crate) mod incoming;
 pub(crate) mod message;
-pub(crate) mod outgoing;
+pub mod outgoing;
 mod pause;
 pub(super) mod socket;
 pub(crate) mod supervision;

@@ -3,10 +3,10 @@
 use std::{ffi::OsString, path::PathBuf, process::ExitStatus, time::Duration};
 
 use client::failure::{Failure, Kind, Outcome};
-use runtime::parent;
 use world::{Time, World};
 
 use super::child::{self, Lifetime, Process, Progress};
+use crate::parent;
 
 /// The limits on the pause before a restart. The pause doubles with each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
@@ -21,7 +21,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(3);
 
 /// The position of a service in the order of stopping.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tier {
+pub enum Tier {
     /// Mounts and workers stop first, so that they can still write back.
     Client,
     Block,
@@ -29,7 +29,7 @@ pub(crate) enum Tier {
 }
 
 /// What follows the end of a service's process.
-pub(crate) enum Restart {
+pub enum Restart {
     Never,
     Immediately,
     /// After a growing pause, unless the process has refused this configuration file.
@@ -37,23 +37,23 @@ pub(crate) enum Restart {
 }
 
 /// How a service is run.
-pub(crate) struct Spec {
+pub struct Spec {
     /// The subject of log messages, such as `block 101`.
-    pub(crate) name: String,
-    pub(crate) tier: Tier,
+    pub name: String,
+    pub tier: Tier,
     /// The command line, starting with the subcommand.
-    pub(crate) arguments: Vec<OsString>,
+    pub arguments: Vec<OsString>,
     /// Without a log, the process shares this one's standard error.
-    pub(crate) log: Option<PathBuf>,
-    pub(crate) restart: Restart,
+    pub log: Option<PathBuf>,
+    pub restart: Restart,
     /// If set, a process that is not ready after this time is killed.
-    pub(crate) start_timeout: Option<Duration>,
+    pub start_timeout: Option<Duration>,
 }
 
 /// A supervised service. Its owner recognizes it by `id`.
-pub(crate) struct Service<Id> {
-    pub(crate) id: Id,
-    pub(crate) spec: Spec,
+pub struct Service<Id> {
+    pub id: Id,
+    pub spec: Spec,
     backoff: Duration,
     /// The failures since the process last ran for [`STABLE_AFTER`], and the reason of the last.
     failures: u32,
@@ -81,7 +81,7 @@ enum End {
 
 impl<Id> Service<Id> {
     /// A service that starts at its first [`tick`](Self::tick).
-    pub(crate) const fn new(id: Id, spec: Spec) -> Self {
+    pub const fn new(id: Id, spec: Spec) -> Self {
         let state = State::Waiting(Time::ZERO);
         Self { id, spec, backoff: MIN_BACKOFF, failures: 0, last_error: String::new(), state }
     }
@@ -93,20 +93,20 @@ impl<Id> Service<Id> {
         }
     }
 
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.progress() == Some(Progress::Ready)
     }
 
-    pub(crate) fn waits_for_disk(&self) -> bool {
+    pub fn waits_for_disk(&self) -> bool {
         matches!(self.progress(), Some(Progress::Waiting(_)))
     }
 
-    pub(crate) const fn has_ended(&self) -> bool {
+    pub const fn has_ended(&self) -> bool {
         matches!(self.state, State::Ended)
     }
 
     /// Why the service does not stay running, if it keeps failing or was given up.
-    pub(crate) fn failure(&self, now: Time) -> Option<&str> {
+    pub fn failure(&self, now: Time) -> Option<&str> {
         let is_failing = match &self.state {
             State::Ended => self.failures > 0,
             State::Running { since, .. }
@@ -120,7 +120,7 @@ impl<Id> Service<Id> {
     }
 
     /// Ends the pause before a restart.
-    pub(crate) fn restart_now(&mut self) {
+    pub fn restart_now(&mut self) {
         if let State::Waiting(until) = &mut self.state {
             (*until, self.backoff) = (Time::ZERO, MIN_BACKOFF);
         }
@@ -128,7 +128,7 @@ impl<Id> Service<Id> {
 
     /// Notices the end of the process, and starts a new one if that is due. Never waits, because one
     /// service may not get ready before another has been restarted.
-    pub(crate) fn tick(&mut self, now: Time) {
+    pub fn tick(&mut self, now: Time) {
         if let Some(end) = self.poll(now) {
             self.state = self.state_after(&end, now);
         }
@@ -229,7 +229,7 @@ impl<Id> Service<Id> {
 ///
 /// The servers start together, because each needs a Raft quorum to get ready. The clients start
 /// afterwards, so that a server's failure is reported without waiting for a client's timeout.
-pub(crate) async fn start_all<Id>(world: &World, services: &mut [Service<Id>]) -> Outcome {
+pub async fn start_all<Id>(world: &World, services: &mut [Service<Id>]) -> Outcome {
     for is_client in [false, true] {
         let is_next = |service: &&mut Service<Id>| (service.spec.tier == Tier::Client) == is_client;
         for service in services.iter_mut().filter(is_next) {
@@ -245,7 +245,7 @@ pub(crate) async fn start_all<Id>(world: &World, services: &mut [Service<Id>]) -
 }
 
 /// Stops the services, and gives each tier `timeout`. Returns the names of those that were killed.
-pub(crate) async fn stop_all<Id>(
+pub async fn stop_all<Id>(
     world: &World,
     services: &mut [Service<Id>],
     timeout: Duration,

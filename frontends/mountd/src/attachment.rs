@@ -17,22 +17,22 @@ use world::World;
 use super::{mountpoint, options::MountOptions, state};
 
 /// How a mount appears on this machine.
-pub(crate) struct Attachment {
+pub struct Attachment {
     /// The canonical mount point.
-    pub(crate) mountpoint: PathBuf,
+    pub mountpoint: PathBuf,
     /// The source in the kernel's mount table.
-    pub(crate) source: PathBuf,
-    pub(crate) origin: Origin,
+    pub source: PathBuf,
+    pub origin: Origin,
     /// The id of the cluster; `None` for a backup.
-    pub(crate) cluster: Option<u128>,
+    pub cluster: Option<u128>,
     /// The name of the job proxy's socket, if the mount has one.
-    pub(crate) job_proxy: Option<String>,
+    pub job_proxy: Option<String>,
 }
 
 impl Attachment {
     /// Mounts `fs`, instead of a dead or failed mount if there is one.
     #[world::internal::compile_once]
-    pub(crate) async fn mount(
+    pub async fn mount(
         &self,
         world: &World,
         fs: Arc<Fs>,

@@ -16,12 +16,11 @@ use std::{
 };
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use runtime::{log_file, parent, signals::Shutdown};
+use runtime::{internal::launch, log_file, parent, signals::Shutdown};
 use rustix::process::Signal;
 use world::World;
 
 use super::{channel::Channel, message::Message};
-use crate::process::launch;
 
 /// Who must know which process serves a mount.
 pub(crate) enum Supervision {
@@ -150,7 +149,7 @@ fn exec_supervisor(link: &Channel, command: &Channel) -> io::Result<std::convert
 }
 
 /// Forwards shutdown signals to the current daemon, until all daemons have closed `link`.
-pub(in crate::mounts) async fn supervise(link: &Channel, shutdown: &mut Shutdown) -> Outcome {
+pub(crate) async fn supervise(link: &Channel, shutdown: &mut Shutdown) -> Outcome {
     let mut outcome = Err(Failure::new(Kind::Failed, "the mount's daemon has died"));
     let (mut daemon, mut is_stopping, mut next) = (None, false, Box::pin(link.receive()));
     loop {

@@ -5,16 +5,16 @@ use std::{
     fs,
     os::unix::{ffi::OsStrExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::OnceLock,
     time::Duration,
 };
 
-use fuse::watchdog::HeartbeatSender;
-use runtime::{
+use crate::{
     log_file,
     parent::{REPORT_ENV, TIED_ENV},
 };
+
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A log file in `dir` that no running process uses: `NAME.log`, or else `NAME-2.log` and so on.
@@ -81,41 +81,6 @@ fn strip_deleted_suffix(found: PathBuf) -> PathBuf {
     original.filter(|path| path.exists() && !found.exists()).unwrap_or(found)
 }
 
-/// A watchdog process. Dropping this kills the process.
-pub(crate) struct WatchdogProcess {
-    pub(crate) heartbeats: HeartbeatSender,
-    child: Child,
-}
-
-/// Starts a watchdog for the kernel connection `connection`. It shares this process's log.
-pub(crate) fn watchdog(connection: u32, config: Option<&Path>) -> std::io::Result<WatchdogProcess> {
-    let mut child = own_command()?
-        .args(["watchdog", &connection.to_string()])
-        .args(config)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        // A signal from the daemon's terminal must not kill the watchdog first.
-        .process_group(0)
-        .spawn()?;
-    let pipe = child.stdin.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
-    Ok(WatchdogProcess { heartbeats: HeartbeatSender::new(pipe.into())?, child })
-}
-
-impl WatchdogProcess {
-    /// Whether a signal killed the process. If it exited by itself, a restart would not help.
-    pub(crate) fn was_killed(mut self) -> bool {
-        self.child.wait().is_ok_and(|status| status.code().is_none())
-    }
-}
-
-impl Drop for WatchdogProcess {
-    fn drop(&mut self) {
-        // While the daemon lives the watchdog only reads heartbeats, so killing it is safe.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Sends a signal, and ignores a process that no longer exists.
 pub fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
@@ -129,8 +94,13 @@ pub fn is_alive(pid: u32) -> bool {
     main_thread_and_count(pid).is_some_and(|(is_running, threads)| is_running || threads > 1)
 }
 
+/// Whether a process has done its work. A thread that waits for a hung disk may keep it alive.
+pub fn has_finished(pid: u32) -> bool {
+    main_thread_and_count(pid).is_none_or(|(is_running, _)| !is_running)
+}
+
 /// Whether the main thread of a process runs, and the number of its threads.
-pub(crate) fn main_thread_and_count(pid: u32) -> Option<(bool, u32)> {
+fn main_thread_and_count(pid: u32) -> Option<(bool, u32)> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The format is `pid (name) state ...`, and the name may contain any character.
     let (_, rest) = stat.rsplit_once(") ")?;

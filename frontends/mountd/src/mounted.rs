@@ -37,7 +37,7 @@ use super::{
 };
 
 /// A mounted file system.
-pub(crate) struct Mounted {
+pub struct Mounted {
     frontend: Arc<FuseFrontend>,
     /// The registry handle of the first session.
     registry: Registry,
@@ -181,25 +181,35 @@ impl Mounted {
         Ok((Self { frontend, registry, reconnect_task, schedule_task }, listener, shutdown))
     }
 
-    pub(crate) fn mount(&self) -> &Mount {
+    /// Starts the mount of `dev`, whose process also runs the servers.
+    pub async fn start_embedded(
+        world: &World,
+        access: &Access,
+        plan: &Plan,
+        attachment: &Attachment,
+        timeout: Duration,
+    ) -> Outcome<(Self, Listener, Shutdown)> {
+        let supervision = Supervision::of_embedded_mount()?;
+        Self::start(world, access, plan, attachment, supervision, None, None, timeout).await
+    }
+
+    pub fn mount(&self) -> &Mount {
         &self.frontend.mount
     }
 
     /// The current session, as the source of a handover.
-    pub(crate) fn outgoing(&self) -> Outcome<Outgoing> {
+    pub fn outgoing(&self) -> Outcome<Outgoing> {
         let outgoing = self.frontend.session.lock().as_ref().map(|it| it.connection.outgoing());
         outgoing.ok_or_else(|| Failure::new(Kind::Failed, "the mount has no session"))
     }
 
     /// The file system, for workers that use it as a library in this process.
-    pub(crate) fn fs(&self) -> Arc<Fs> {
+    pub fn fs(&self) -> Arc<Fs> {
         self.frontend.fs()
     }
 
     /// A function that returns the file system and the registry of the current session.
-    pub(crate) fn session_reader(
-        &self,
-    ) -> impl Fn() -> Option<(Arc<Fs>, Registry)> + Send + Sync + use<> {
+    pub fn session_reader(&self) -> impl Fn() -> Option<(Arc<Fs>, Registry)> + Send + Sync + use<> {
         let frontend = Arc::downgrade(&self.frontend);
         move || {
             let frontend = frontend.upgrade()?;
@@ -219,12 +229,12 @@ impl Mounted {
     }
 
     /// The registry handle of this mount's first session.
-    pub(crate) const fn registry(&self) -> &Registry {
+    pub const fn registry(&self) -> &Registry {
         &self.registry
     }
 
     /// Completes a handover, and ends the session without unmounting.
-    pub(crate) async fn hand_over(self, listener: &mut Listener, switched: Switched) -> Outcome {
+    pub async fn hand_over(self, listener: &mut Listener, switched: Switched) -> Outcome {
         self.reconnect_task.abort();
         self.schedule_task.iter().for_each(Task::abort);
         let released = listener.release(&self.frontend.mount, switched).await;
@@ -238,7 +248,7 @@ impl Mounted {
 
     /// Writes everything back and unmounts, even if files are still open.
     #[world::internal::compile_once]
-    pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
+    pub async fn stop(self, timeout: Duration) -> Outcome {
         self.reconnect_task.abort();
         self.schedule_task.iter().for_each(Task::abort);
         let unmounted = self.frontend.mount.unmount(timeout, true).await;

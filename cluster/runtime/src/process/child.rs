@@ -13,14 +13,14 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use parking_lot::Mutex;
-use runtime::{
-    log_file,
-    parent::{self, REPORT_ENV, TIED_ENV, WAITING},
-};
 use rustix::process::Signal;
 use world::{Time, World};
 
 use super::launch;
+use crate::{
+    log_file,
+    parent::{self, REPORT_ENV, TIED_ENV, WAITING},
+};
 
 /// How often a starting or stopping process is checked.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,13 +1,18 @@
 //! The daemon's side of the watchdog: starts the process, sends it heartbeats, and restarts it if
 //! it is killed. `fuse::watchdog` implements the other side.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
+    sync::Arc,
+    time::Duration,
+};
 
 use fuse::watchdog::{HeartbeatSender, clock};
 use lockservice::{Clerk, Locks as _};
+use runtime::internal::launch;
 use world::{Task, World};
-
-use crate::process::launch;
 
 /// Stands for the lease of a mount that has none: how long its daemon may be frozen.
 const LEASE_WITHOUT_SESSION: Duration = Duration::from_secs(30);
@@ -24,7 +29,7 @@ pub(crate) fn spawn(
 }
 
 /// As [`spawn`], for the mount of a snapshot.
-pub(crate) fn spawn_without_lease(world: &World, connection: u32) -> Task {
+pub fn spawn_without_lease(world: &World, connection: u32) -> Task {
     world.spawn("watchdog", supervise(world.clone(), None, connection, None))
 }
 
@@ -35,7 +40,7 @@ async fn supervise(
     config: Option<PathBuf>,
 ) {
     loop {
-        let process = match launch::watchdog(connection, config.as_deref()) {
+        let process = match start_process(connection, config.as_deref()) {
             Ok(process) => process,
             Err(error) => {
                 return tracing::warn!(%error, "cannot start the watchdog; the mount runs without one");
@@ -63,4 +68,39 @@ fn heartbeat_deadline(world: &World, clerk: Option<&Clerk>) -> Duration {
     let now = clock();
     let Some(clerk) = clerk else { return now + LEASE_WITHOUT_SESSION };
     now + clerk.valid_until().since(world.clock.now()) + clerk.lease() / 2
+}
+
+/// A watchdog process. Dropping this kills the process.
+struct WatchdogProcess {
+    heartbeats: HeartbeatSender,
+    child: Child,
+}
+
+/// Starts a watchdog for the kernel connection `connection`. It shares this process's log.
+fn start_process(connection: u32, config: Option<&Path>) -> std::io::Result<WatchdogProcess> {
+    let mut child = launch::own_command()?
+        .args(["watchdog", &connection.to_string()])
+        .args(config)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        // A signal from the daemon's terminal must not kill the watchdog first.
+        .process_group(0)
+        .spawn()?;
+    let pipe = child.stdin.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
+    Ok(WatchdogProcess { heartbeats: HeartbeatSender::new(pipe.into())?, child })
+}
+
+impl WatchdogProcess {
+    /// Whether a signal killed the process. If it exited by itself, a restart would not help.
+    fn was_killed(mut self) -> bool {
+        self.child.wait().is_ok_and(|status| status.code().is_none())
+    }
+}
+
+impl Drop for WatchdogProcess {
+    fn drop(&mut self) {
+        // While the daemon lives the watchdog only reads heartbeats, so killing it is safe.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
 }

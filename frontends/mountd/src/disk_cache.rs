@@ -45,7 +45,7 @@ const READ_ONLY: Error = Error::Invalid("a cached disk cannot be changed");
 
 /// The cache of one mount.
 #[derive(Clone)]
-pub(crate) struct DiskCache {
+pub struct DiskCache {
     store: Arc<Store>,
     calls: Arc<Calls>,
     /// Follows each identity. Two copies of a cluster can give one to different snapshots, but only
@@ -89,7 +89,7 @@ impl Calls {
 
 impl DiskCache {
     /// The cache that `options` name. A mount works without one that cannot be opened.
-    pub(crate) async fn open(
+    pub async fn open(
         world: &World,
         options: &MountOptions,
         mountpoint: &Path,

@@ -16,11 +16,10 @@ use std::{
 };
 
 use client::{config::Client, mount_table::Origin};
-use runtime::log_file;
+use runtime::{internal::launch, log_file};
 use world::{Task, World};
 
 use super::options::MountOptions;
-use crate::process::launch;
 
 /// The most proxies that run at a time.
 const MAX_PROXIES: usize = 128;

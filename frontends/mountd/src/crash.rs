@@ -16,6 +16,7 @@ use std::{
 
 use client::{config::Client, failure::Outcome, remote::Remote};
 use lockservice::{Clerk, Locks as _, Service, SessionId};
+use runtime::internal::logs::ensure_private_dir;
 use rustix::{
     fs::{FlockOperation, flock},
     process::geteuid,
@@ -24,7 +25,6 @@ use serde::{Deserialize, Serialize};
 use world::World;
 
 use super::superblock::Superblock;
-use crate::process::logs::ensure_private_dir;
 
 /// The bounds on the pause between two searches, which grows with the time since the start.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);

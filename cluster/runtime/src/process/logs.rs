@@ -39,7 +39,7 @@ pub fn for_mount(source: &Path, mountpoint: &Path) -> Outcome<PathBuf> {
 }
 
 /// The directories for logs that cannot be beside the configuration file.
-pub(crate) fn fallbacks() -> Vec<PathBuf> {
+pub fn fallbacks() -> Vec<PathBuf> {
     let variable =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let defaults = if geteuid().is_root() {
@@ -53,7 +53,7 @@ pub(crate) fn fallbacks() -> Vec<PathBuf> {
 }
 
 /// Creates `dir` if needed. Returns whether this user owns it and others cannot write to it.
-pub(crate) fn ensure_private_dir(dir: &Path) -> bool {
+pub fn ensure_private_dir(dir: &Path) -> bool {
     let _ = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     dir.symlink_metadata().is_ok_and(|found| {
         found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o002 == 0
