@@ -1,21 +1,16 @@
 //! `plumeria fsck`: checks the volume, and with `--repair` repairs it first.
-//!
-//! The check holds shared locks on everything it reads. So live mounts write back their changes,
-//! dead mounts are recovered, and writers wait until the check of the metadata ends.
 
-use std::{cell::Cell, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use blockstore::VirtualDisk;
-use client::failure::{Failure, Kind, OrFail as _, Outcome};
+use client::failure::{Failure, Kind, Outcome};
 use fs::{
     InodeNo,
     check::{Counts, Finding, Report},
 };
-use lockservice::Locks;
 use server::{
     dev::embedded::Embedded,
+    internal::{Check, Checked},
     repair::{self, Repaired, Step},
-    session::{reader, snapshots::Target},
 };
 use world::World;
 
@@ -30,22 +25,6 @@ const MAX_LISTED_ORPHANS: usize = 100;
 /// The most damaged paths that the terminal shows. The JSON has all.
 const MAX_LISTED_PATHS: usize = 100;
 
-/// The results of all steps of a check.
-struct Checked {
-    report: Report,
-    /// The files and directories whose metadata is damaged.
-    damaged_paths: Vec<String>,
-    /// The orphans that no mount has open or is freeing. Known only for a live volume.
-    abandoned: Option<Vec<InodeNo>>,
-    contents: Option<Contents>,
-}
-
-/// The result of reading all files.
-struct Contents {
-    bytes: u64,
-    damaged_files: Vec<String>,
-}
-
 pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: Output) -> Outcome {
     if fsck.repair {
         let repair = async |has_own_servers| {
@@ -54,23 +33,11 @@ pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: O
         return Embedded::run_unmounted(world, &fsck.target.cluster, repair).await;
     }
     let client = find_client(&fsck.target)?;
+    let progress = |total| show_progress(total, output);
+    let check = Check { world, client, timeout, read_files: fsck.data.then_some(&progress) };
     let checked = match &fsck.snapshot {
-        Some(name) => {
-            let target = Target::open(world, client, timeout).await?;
-            target.connector.volume().require_file_system()?;
-            let check = async |snapshot: &_| {
-                let disk = target.connector.open_snapshot_disk(snapshot).await?;
-                let checked = check(world, &disk, None, fsck, output).await;
-                checked.or_fail(Kind::Failed, || "cannot check the snapshot".into())
-            };
-            target.with_snapshot(name.as_deref(), "fsck", check).await?
-        }
-        None => {
-            let check = async |disk: &_, locks: &dyn Locks| {
-                check(world, disk, Some(locks), fsck, output).await
-            };
-            reader::read_volume(world, &client, "fsck", timeout, check).await?
-        }
+        Some(name) => check.snapshot(name.as_deref()).await?,
+        None => check.volume().await?,
     };
     print_report(&checked, None, output);
     verdict(&checked.report, "nothing was repaired; `plumeria fsck --repair` repairs metadata")
@@ -83,15 +50,12 @@ async fn repair_and_check(
     output: Output,
 ) -> Outcome {
     let client = find_client(&fsck.target)?;
-    let Repaired { mut report, json, .. } =
+    let Repaired { report, json, .. } =
         repair::run(world, &client, timeout, has_own_servers, &|step| print_step(step, output))
             .await?;
-    let mut contents = None;
-    if fsck.data {
-        let read = async |disk: &_, _: &dyn Locks| read_contents(disk, &mut report, output).await;
-        contents = Some(reader::read_volume(world, &client, "fsck", timeout, read).await?);
-    }
-    let checked = Checked { report, damaged_paths: Vec::new(), abandoned: None, contents };
+    let progress = |total| show_progress(total, output);
+    let check = Check { world, client, timeout, read_files: fsck.data.then_some(&progress) };
+    let checked = check.after_repair(report).await?;
     print_report(&checked, Some(&json), output);
     verdict(&checked.report, "the repair cannot fix that")
 }
@@ -106,44 +70,9 @@ fn verdict(report: &Report, remedy: &str) -> Outcome {
     ))
 }
 
-async fn check(
-    world: &World,
-    disk: &Arc<dyn VirtualDisk>,
-    locks: Option<&dyn Locks>,
-    fsck: &Fsck,
-    output: Output,
-) -> Result<Checked, fs::Error> {
-    let mut report = fs::check::check(disk.clone(), locks).await?;
-    let damaged_paths = fs::salvage::find_damaged_paths(disk, &report).await?;
-    let abandoned = match locks {
-        Some(_) if report.counts.orphans == 0 => Some(Vec::new()),
-        Some(locks) => match fs::orphans::abandoned(world, &**disk, locks).await {
-            // The report has the unreadable bitmap.
-            Err(fs::Error::Disk(blockstore::Error::Damaged { .. })) => None,
-            abandoned => Some(abandoned?),
-        },
-        None => None,
-    };
-    report.notes += abandoned.as_ref().map_or(0, Vec::len) as u64;
-    let contents =
-        if fsck.data { Some(read_contents(disk, &mut report, output).await?) } else { None };
-    Ok(Checked { report, damaged_paths, abandoned, contents })
-}
-
-/// Reads all files, and counts the unreadable ones as damage in `report`.
-async fn read_contents(
-    disk: &Arc<dyn VirtualDisk>,
-    report: &mut Report,
-    output: Output,
-) -> Result<Contents, fs::Error> {
-    let (bar, bytes) = (output::bytes_bar(report.counts.bytes, !output.json), Cell::new(0));
-    let progress = |length| {
-        bytes.set(bytes.get() + length);
-        bar.inc(length);
-    };
-    let damaged_files = fs::salvage::find_unreadable_files(disk, progress).await?;
-    report.damage += damaged_files.len() as u64;
-    Ok(Contents { bytes: bytes.get(), damaged_files })
+fn show_progress(total: u64, output: Output) -> Box<dyn Fn(u64)> {
+    let bar = output::bytes_bar(total, !output.json);
+    Box::new(move |bytes| bar.inc(bytes))
 }
 
 fn describe_abandoned(ino: InodeNo) -> String {

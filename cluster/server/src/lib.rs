@@ -15,6 +15,8 @@
 pub mod admin;
 mod backup_record;
 pub mod backups;
+#[doc(hidden)]
+mod check;
 mod compat;
 pub mod dev;
 pub mod doctor;
@@ -35,5 +37,6 @@ pub use compat::{mounts, process};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::admin::remaining::check_without_coordinator;
+    pub use crate::check::{Check, Checked, Contents};
     pub use crate::session::export::{lock_for_export, pause_for_snapshots, sole_writer};
 }
