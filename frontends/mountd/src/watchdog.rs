@@ -28,7 +28,7 @@ pub(crate) fn spawn(
     world.spawn("watchdog", supervise(world.clone(), Some(clerk), connection, config))
 }
 
-/// As [`spawn`], for the mount of a snapshot.
+/// Keeps a watchdog running for the mount of a snapshot or a backup, until the task is aborted.
 pub fn spawn_without_lease(world: &World, connection: u32) -> Task {
     world.spawn("watchdog", supervise(world.clone(), None, connection, None))
 }
