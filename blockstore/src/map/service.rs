@@ -2,6 +2,10 @@
 //!
 //! Leases exist only in the leader's memory. A new leader gives every server a full lease before it
 //! expires any.
+//!
+//! Each part of `LeaderState` owns the state of one subject, and decides on a `View` of the map without
+//! waiting. [`MapServer`] runs the steps that wait: it checks its leadership, asks a part, and proposes
+//! the result.
 
 mod admission;
 mod balancer;
@@ -15,6 +19,7 @@ mod handover;
 mod initial;
 mod journals;
 mod leases;
+mod local_map;
 mod losses;
 mod machines;
 mod maintenance;
@@ -24,6 +29,7 @@ mod pending_fence;
 mod polls;
 mod prune;
 mod publications;
+mod repairs;
 mod reports;
 mod requests;
 mod rollbacks;
@@ -32,7 +38,7 @@ mod snapshots;
 mod space;
 mod space_account;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{
     StreamExt,
@@ -42,7 +48,10 @@ use parking_lot::Mutex;
 use replica::Host;
 use world::{Time, World, watch};
 
-use self::{leases::Lease, monitor::ActiveLease, polls::Polls, row_index::RowIndex};
+use self::{
+    leases::Lease,
+    local_map::{LocalMap, View},
+};
 use super::{
     api::MapError,
     codec,
@@ -50,7 +59,7 @@ use super::{
     machine::{Command, Map},
 };
 use crate::{
-    disk::{Fence, SpaceRequest},
+    disk::SpaceRequest,
     ids::{GroupBits, Incarnation, ServerId},
 };
 
@@ -63,34 +72,25 @@ struct LeaderState {
     /// The random number of this leadership.
     leadership: u128,
     refusals: admission::Refusals,
-    newcomers: duplicates::Newcomers,
-    clones: duplicates::Clones,
+    processes: duplicates::Processes,
     waiting: disks::Waiting,
     rolled_back: rollbacks::RolledBack,
-    machines: machines::Machines,
     balancer: balancer::Balancer,
     /// This leader has proposed the creation of the map, and has yet to give it its settings.
     creates_map: bool,
     /// When this leadership began.
     since: Time,
-    servers: BTreeMap<ServerId, Lease>,
-    fences: BTreeMap<Fence, leases::FenceProgress>,
+    leases: leases::Leases,
+    fences: pending_fence::Fences,
     /// The earliest time at which the watermark is advanced without a whole batch of fences.
     next_pruning: Time,
     down: monitor::DownServers,
-    backlog: monitor::Backlog,
-    repair: monitor::RepairLog,
+    repair: repairs::RepairLog,
     space: space_account::SpaceAccount,
-    peer_reports: peer_reports::PeerReports,
     exclusions: exclusions::Exclusions,
     followers: followers::Followers,
     blocked_recoveries: losses::BlockedRecoveries,
-    /// When each session last requested space.
-    last_grant_request: BTreeMap<Fence, Time>,
 }
-
-/// How long a space grant lasts without a renewal. Sessions renew every few seconds.
-const GRANT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The version from which on commands carry the leadership, and the map has an id.
 const MAP_ID_VERSION: wire::Version = wire::Version(5);
@@ -101,21 +101,19 @@ const SETTINGS_VERSION: wire::Version = wire::Version(6);
 /// The volume map's service on one coordinator.
 pub struct MapServer {
     world: World,
-    log: Arc<dyn Log>,
+    map: LocalMap,
     config: MapConfig,
     /// The failure domain of the initial servers, if the service was opened for growth.
     initial_domain: Option<String>,
+    /// Locked before the map.
     leader: Mutex<LeaderState>,
     /// Incremented when a server reports something, to wake waiting requests.
     reports_changed: watch::Sender<u64>,
     /// Incremented when a server reports a newer disk version.
     disks_advanced: watch::Sender<u64>,
-    /// Locked after the map.
-    index: Mutex<RowIndex>,
-    polls: Polls,
     /// The source of the fence watermark, if pruning is enabled.
     pruning: Mutex<Option<prune::PruneConfig>>,
-    journals: Mutex<journals::JournalSearches>,
+    journals: journals::JournalSearches,
 }
 
 impl MapServer {
@@ -124,21 +122,16 @@ impl MapServer {
     }
 
     fn unshared(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Self {
-        let (world, reports_changed) = (world.clone(), watch::Sender::new(0));
-        let (leader, pruning) = (Mutex::default(), Mutex::default());
-        let (index, polls) = (Mutex::default(), Polls::default());
         Self {
-            world,
-            log,
+            world: world.clone(),
+            map: LocalMap::new(log),
             config,
             initial_domain: None,
-            leader,
-            reports_changed,
+            leader: Mutex::default(),
+            reports_changed: watch::Sender::new(0),
             disks_advanced: watch::Sender::new(0),
-            index,
-            polls,
-            pruning,
-            journals: Mutex::default(),
+            pruning: Mutex::default(),
+            journals: journals::JournalSearches::new(world),
         }
     }
 
@@ -165,22 +158,26 @@ impl MapServer {
     pub(super) async fn run_monitor(&self) -> Result<(), MapError> {
         let deadline = self.world.clock.now() + self.config.lease;
         self.check_leader(deadline).await?;
-        rollbacks::Rollbacks(self).record_disk_versions(deadline).await?;
-        for command in self.due() {
+        self.record_disk_versions(deadline).await?;
+        let mut due = self.decide(|it, view| {
+            monitor::due(&mut it.leases, &mut it.down, view, self.config.replace)
+        });
+        due.extend(self.map.read(|map| maintenance::end_expired(map, &self.world)));
+        for command in due {
             monitor::log_command(&command);
             self.propose(&command, deadline).await?;
         }
         self.balance(false, deadline).await?;
-        let unsettled = self.with_map(monitor::unsettled_groups);
+        let unsettled = self.map.read(repairs::unsettled_groups);
         self.leader.lock().repair.update(unsettled, self.world.clock.now());
-        if let Some(bits) = self.with_map(|map| map.next_split(self.config.spread)) {
+        if let Some(bits) = self.map.read(|map| map.next_split(self.config.spread)) {
             tracing::info!(
                 groups = bits.groups(),
                 "cluster has grown; splitting every group in two"
             );
             self.split(bits, deadline).await?;
         }
-        for session in self.abandoned_grants() {
+        for session in self.decide(|it, view| it.space.abandoned_grants(view)) {
             let request = SpaceRequest::default();
             self.propose(&Command::Grant { session, request, available: 0 }, deadline).await?;
         }
@@ -198,54 +195,10 @@ impl MapServer {
         self.propose(&Command::Split(bits), deadline).await.map(drop)
     }
 
-    /// Sessions that stopped renewing their grants, and are presumed to have ended.
-    fn abandoned_grants(&self) -> Vec<Fence> {
-        let now = self.world.clock.now();
-        let mut leader = self.leader.lock();
-        let since = leader.since;
-        leader.last_grant_request.retain(|_, at| now.since(*at) < GRANT_LIFETIME);
-        let is_abandoned = |session: &Fence| !leader.last_grant_request.contains_key(session);
-        if now.since(since) < GRANT_LIFETIME {
-            return Vec::new();
-        }
-        self.with_map(|map| map.grants.keys().copied().filter(is_abandoned).collect())
-    }
-
-    /// The monitor's due commands. Servers that are about to be expired get no further lease.
-    fn due(&self) -> Vec<Command> {
-        let now = self.world.clock.now();
-        let (lease, replace) = (self.config.lease, self.config.replace);
-        let mut leader = self.leader.lock();
-        let active = self.active_servers();
-        let active: Vec<ActiveLease> = active
-            .into_iter()
-            .map(|(server, incarnation)| {
-                let Lease { until, contacted, .. } =
-                    *leader.lease_mut(server, incarnation, now + lease);
-                ActiveLease { id: (server, incarnation), until, contacted }
-            })
-            .collect();
-        let (since, mut down) = (leader.since, std::mem::take(&mut leader.down));
-        let mut due =
-            self.with_map(|map| monitor::due(map, &active, &mut down, now, since, lease, replace));
-        due.extend(self.with_map(|map| maintenance::end_expired(map, &self.world)));
-        leader.down = down;
-        for command in &due {
-            if let Command::Expire(incarnations) = command {
-                leader.revoke(incarnations);
-            }
-        }
-        due
-    }
-
     /// Drops the volatile state, as a change of leader does.
     #[cfg(test)]
     pub(super) fn reset_leader_state(&self) {
         *self.leader.lock() = LeaderState::default();
-    }
-
-    fn active_servers(&self) -> Vec<(ServerId, Incarnation)> {
-        self.with_map(Map::active_servers)
     }
 
     /// Checks that this node is the leader, and that no block server has suspended the map.
@@ -254,10 +207,20 @@ impl MapServer {
         self.suspension().map_or(Ok(()), |reason| Err(MapError::NotYet(reason)))
     }
 
+    /// Like [`MapServer::check_leader`], but a suspension is a final error, shown to the user.
+    async fn check_leader_or_refuse(&self, deadline: Time) -> Result<(), MapError> {
+        self.init_leader(deadline).await?;
+        self.suspension().map_or(Ok(()), |reason| Err(MapError::Refused(reason)))
+    }
+
+    fn suspension(&self) -> Option<String> {
+        self.leader.lock().refusals.suspension(self.world.clock.now())
+    }
+
     /// Checks that this node is the leader, and resets the volatile state in a new term. Creates
     /// the map if there is none, and gives it an id once all coordinators know version 5.
     async fn init_leader(&self, deadline: Time) -> Result<(), MapError> {
-        let term = self.log.lead()?;
+        let term = self.map.log.lead()?;
         {
             let mut leader = self.leader.lock();
             if leader.term != term {
@@ -267,8 +230,10 @@ impl MapServer {
                 *leader = LeaderState { term, leadership, since, ..LeaderState::default() };
             }
         }
-        let (cluster, has_id) = self.with_map(|map| (map.cluster, map.history.is_some()));
-        if cluster == Some(self.config.cluster) && (has_id || self.log.version() < MAP_ID_VERSION) {
+        let (cluster, has_id) = self.map.read(|map| (map.cluster, map.history.is_some()));
+        if cluster == Some(self.config.cluster)
+            && (has_id || self.map.log.version() < MAP_ID_VERSION)
+        {
             return self.enable_weights_of_new_map(deadline).await;
         }
         let command = self.initial_command(cluster.is_some())?;
@@ -277,36 +242,41 @@ impl MapServer {
         self.enable_weights_of_new_map(deadline).await
     }
 
-    /// The reason why `feature` cannot be used yet, if a coordinator still runs version 4.
-    fn needs_upgrade(&self, feature: &str) -> Option<String> {
-        (self.log.version() < MAP_ID_VERSION)
-            .then(|| format!("{feature} needs all coordinators to be upgraded and running"))
-    }
-
     /// Whether a chain waits for a server that is down, by this replica's copy of the map.
     #[must_use]
     pub fn has_blocked_chain(&self) -> bool {
-        self.with_map(|map| {
+        self.map.read(|map| {
             let is_down = |server| map.servers.get(&server).is_some_and(|row| !row.up);
             map.rows.iter().any(|row| row.chain.iter().any(|replica| is_down(replica.server)))
         })
     }
 
-    fn with_map<R>(&self, read: impl FnOnce(&Map) -> R) -> R {
-        let (mut read, mut result) = (Some(read), None);
-        self.log.look(&mut |map| {
-            if let Some(read) = read.take() {
-                result = Some(read(map));
-            }
-        });
-        result.expect("`Log::look` calls its closure once")
+    /// Makes one decision, with the leader's state and the map locked.
+    fn decide<R>(&self, decide: impl FnOnce(&mut LeaderState, View<'_>) -> R) -> R {
+        let leader = &mut *self.leader.lock();
+        let (now, lease, since) = (self.world.clock.now(), self.config.lease, leader.since);
+        let polls = &self.map.polls;
+        self.map
+            .with_index(|map, index| decide(leader, View { map, index, polls, now, lease, since }))
+    }
+
+    /// As [`Self::decide`], for a block server. Fails unless its incarnation is current.
+    fn decide_for<R>(
+        &self,
+        (server, incarnation): (ServerId, Incarnation),
+        decide: impl FnOnce(&mut LeaderState, View<'_>) -> R,
+    ) -> Result<R, MapError> {
+        self.decide(|leader, view| {
+            view.map.check_incarnation(server, incarnation).map(|()| decide(leader, view))
+        })
     }
 
     async fn propose(&self, command: &Command, deadline: Time) -> Result<u64, MapError> {
         let leadership =
-            (self.log.version() >= MAP_ID_VERSION).then(|| self.leader.lock().leadership);
-        let reply = self.log.propose(codec::encode_command(command, leadership), deadline).await?;
-        self.wake_polls();
+            (self.map.log.version() >= MAP_ID_VERSION).then(|| self.leader.lock().leadership);
+        let reply =
+            self.map.log.propose(codec::encode_command(command, leadership), deadline).await?;
+        self.map.wake_polls();
         codec::decode_outcome(&reply)?
     }
 
@@ -318,7 +288,7 @@ impl MapServer {
         limit: Time,
         is_done: impl Fn(&LeaderState, T) -> bool,
     ) -> Result<(), MapError> {
-        let (mut changes, mut reports) = (self.log.moves(), self.reports_changed.subscribe());
+        let (mut changes, mut reports) = (self.map.log.moves(), self.reports_changed.subscribe());
         loop {
             drop(reports.borrow_and_update());
             {
@@ -339,10 +309,6 @@ impl MapServer {
         }
     }
 
-    fn check(&self, server: ServerId, incarnation: Incarnation) -> Result<(), MapError> {
-        self.with_map(|map| map.check_incarnation(server, incarnation))
-    }
-
     /// Updates the lease record of a current incarnation, and wakes waiting requests.
     fn update_lease(
         &self,
@@ -350,11 +316,8 @@ impl MapServer {
         incarnation: Incarnation,
         update: impl FnOnce(&mut Lease),
     ) -> Result<(), MapError> {
-        self.check(server, incarnation)?;
-        {
-            let mut leader = self.leader.lock();
-            let lease =
-                leader.lease_mut(server, incarnation, self.world.clock.now() + self.config.lease);
+        self.decide_for((server, incarnation), |leader, view| {
+            let lease = leader.leases.of(view, (server, incarnation));
             // A server that is being expired must get no lease, or it could escape a fence.
             if lease.revoked {
                 return Err(MapError::Expired(server));
@@ -364,7 +327,8 @@ impl MapServer {
             }
             lease.contacted = true;
             update(lease);
-        }
+            Ok(())
+        })??;
         self.reports_changed.send_modify(|count| *count += 1);
         Ok(())
     }

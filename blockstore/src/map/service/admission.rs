@@ -8,11 +8,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::{MapServer, rollbacks::Rollbacks};
+use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
     bug::InternalBug,
     ids::ServerId,
     map::{
+        Map,
         api::{MapError, call_unchecked},
         machine::Mismatch,
     },
@@ -34,6 +35,28 @@ impl Refusals {
         self.0.retain(|_, (_, expiry)| now < *expiry);
         self.0.values().map(|(refusal, _)| refusal)
     }
+
+    /// Why the map is not served, if a running block server casts doubt on it.
+    pub(super) fn suspension(&mut self, now: Time) -> Option<String> {
+        self.current(now).find(|refusal| refusal.suspends).map(|refusal| refusal.reason.clone())
+    }
+
+    /// Remembers a refusal and returns its message.
+    fn record(
+        &mut self,
+        view: View<'_>,
+        server: ServerId,
+        directory: u128,
+        mismatch: Mismatch,
+    ) -> String {
+        let suspends = view.map.is_doubted(mismatch, server, directory);
+        let reason = mismatch.explain(server);
+        let refusal = MapRefusal { server, reason: reason.clone(), suspends };
+        if self.0.insert((server, directory), (refusal, view.now + REFUSAL_LIFETIME)).is_none() {
+            tracing::error!(map_suspended = suspends, "{reason}");
+        }
+        reason
+    }
 }
 
 /// Why a claim does not hold.
@@ -45,20 +68,6 @@ enum Violation {
 }
 
 impl MapServer {
-    /// Why the map is not served, if a running block server casts doubt on it.
-    pub(super) fn suspension(&self) -> Option<String> {
-        let now = self.world.clock.now();
-        let mut leader = self.leader.lock();
-        let refusal = leader.refusals.current(now).find(|refusal| refusal.suspends);
-        refusal.map(|refusal| refusal.reason.clone())
-    }
-
-    /// Like [`MapServer::check_leader`], but a suspension is a final error, shown to the user.
-    pub(super) async fn check_leader_or_refuse(&self, deadline: Time) -> Result<(), MapError> {
-        self.init_leader(deadline).await?;
-        self.suspension().map_or(Ok(()), |reason| Err(MapError::Refused(reason)))
-    }
-
     /// Executes `call` if the map satisfies `claim` and is not suspended.
     pub(super) async fn admit(
         &self,
@@ -68,13 +77,16 @@ impl MapServer {
     ) -> Result<Checked, MapError> {
         self.init_leader(deadline).await?;
         let server = call.server();
-        if self.verify(claim, &call).is_err() {
+        let verify = || self.decide(|it, view| verify(&it.leases, view.map, claim, &call));
+        if verify().is_err() {
             // A deposed leader lags behind the block servers and must not take that for a mismatch.
-            self.log.barrier(deadline).await?;
-            match self.verify(claim, &call) {
+            self.map.log.barrier(deadline).await?;
+            match verify() {
                 Ok(()) => {}
                 Err(Violation::Disk(mismatch)) => {
-                    let reason = self.note_refusal(server, claim.directory, mismatch);
+                    let reason = self.decide(|it, view| {
+                        it.refusals.record(view, server, claim.directory, mismatch)
+                    });
                     return Ok(Answer::WrongMap(reason).into());
                 }
                 Err(Violation::Memory) => {
@@ -89,18 +101,19 @@ impl MapServer {
             return Ok(Answer::WrongMap(reason).into());
         }
         if !claim.knows_epochs {
-            self.check_without_epochs(server)?;
+            self.map.check_without_epochs(server)?;
         }
-        Rollbacks(self).check_not_rolled_back(claim, &call, deadline).await?;
+        self.check_not_rolled_back(claim, &call, deadline).await?;
         if let Call::Register(registration) = &mut call {
-            self.distrust_old_copy(claim, registration);
+            self.map.read(|map| distrust_old_copy(map, claim, registration));
         }
         let known = call.known();
         if let Call::Heartbeat(heartbeat) = &call {
             let mut leader = self.leader.lock();
             let now = self.world.clock.now();
-            if self.check(server, heartbeat.incarnation).is_ok() {
-                let lease = leader.lease_mut(server, heartbeat.incarnation, now + self.lease());
+            if self.map.check(server, heartbeat.incarnation).is_ok() {
+                let lease =
+                    leader.leases.lease_mut(server, heartbeat.incarnation, now + self.lease());
                 lease.knows_epochs = claim.knows_epochs;
                 lease.report.connected_at = Some(now);
                 let recorded = claim.recorded.map_or(0, |stamp| stamp.version);
@@ -111,94 +124,69 @@ impl MapServer {
             }
         }
         let mut answer = call_unchecked(self, call, deadline).await?;
-        Ok(self.with_map(|map| {
+        Ok(self.map.read(|map| {
             let provisional = !map.is_formatted() && map.absent().next().is_some();
             let catalog = map.catalog_for(server, known, &mut answer);
             Checked { answer, stamp: map.stamp(), provisional, catalog }
         }))
     }
 
-    /// Treats a clean stop as a crash if the server has registered since. The directory may be an
-    /// image of a server that then ran too briefly for the map to record a disk version, and its
-    /// copies would otherwise overwrite those of members that have lost power.
-    ///
-    /// A server records the version of its registration before it serves. One that stopped before
-    /// that looks the same, and loses nothing by this.
-    fn distrust_old_copy(&self, claim: &Claim, new: &mut Registration) {
-        let registered_at =
-            self.with_map(|map| map.servers.get(&new.server).map_or(0, |it| it.registered_at));
-        if new.past == RestartState::Clean
-            && claim.recorded.is_some_and(|stamp| stamp.version < registered_at)
-            && !InternalBug::TrustOldCopy.is_enabled()
-        {
-            new.past = RestartState::Lost;
-        }
-    }
-
-    fn verify(&self, claim: &Claim, call: &Call) -> Result<(), Violation> {
-        // A server that held a lease of this leader before its upgrade has served these chains.
-        let served =
-            self.leader.lock().servers.get(&call.server()).is_some_and(|lease| lease.contacted);
-        let samples = if served { &[] } else { &claim.samples[..] };
-        self.with_map(|map| {
-            if let Some(recorded) = claim.recorded {
-                map.check_stamp(recorded).map_err(Violation::Disk)?;
-            } else if let Call::Register(registration) = call {
-                map.check_blocks(registration, samples).map_err(Violation::Disk)?;
-            }
-            let received = claim.received.map_or(Ok(()), |stamp| map.check_stamp(stamp));
-            received.map_err(|_| Violation::Memory)
-        })
-    }
-
-    /// Remembers a refusal and returns its message.
-    fn note_refusal(&self, server: ServerId, directory: u128, mismatch: Mismatch) -> String {
-        let suspends = self.with_map(|map| map.is_doubted(mismatch, server, directory));
-        let reason = mismatch.explain(server);
-        let refusal = MapRefusal { server, reason: reason.clone(), suspends };
-        let expiry = self.world.clock.now() + REFUSAL_LIFETIME;
-        let known = self.leader.lock().refusals.0.insert((server, directory), (refusal, expiry));
-        if known.is_none() {
-            tracing::error!(map_suspended = suspends, "{reason}");
-        }
-        reason
-    }
-
     /// See [`crate::map::MapService::status`].
     pub(super) async fn report(&self, deadline: Time) -> Result<MapStatus, MapError> {
         self.init_leader(deadline).await?;
-        self.log.barrier(deadline).await?;
-        let now = self.world.clock.now();
-        let refusals = self.leader.lock().refusals.current(now).cloned().collect();
-        let (slow, filled) = self.leader.lock().exclusions.reported_and_filled(now);
-        let broken_paths = self.leader.lock().peer_reports.broken_paths(now);
-        let journal_losses = self.journal_losses();
-        let waiting = self.waiting_servers();
-        let rolled_back = Rollbacks(self).rolled_back_servers();
-        let (clones, failures) = self.with_processes(|processes| processes.clones_and_failures());
-        let reweighting = {
-            let mut leader = self.leader.lock();
-            self.with_map(|map| leader.estimate_reweighting(map, now, self.lease()))
-        };
-        Ok(self.with_map(|map| MapStatus {
-            clones,
-            failures,
-            reweighting,
-            maintenance: map.settings.maintenance.clone(),
-            rates: map.settings.rates,
-            weighs_by_size: map.settings.weighs_by_size,
-            fixed_weights: map.fixed_weights().collect(),
-            slow,
-            broken_paths,
-            filled,
-            waiting,
-            rolled_back,
-            journal_losses,
-            last_loss: map.last_loss,
-            stamp: map.stamp(),
-            formatted: map.is_formatted(),
-            absent: map.absent().collect(),
-            refusals,
+        self.map.log.barrier(deadline).await?;
+        Ok(self.decide(|leader, view @ View { map, now, .. }| {
+            let (slow, filled) = leader.exclusions.reported_and_filled(now);
+            let (clones, failures) = leader.processes.clones_and_failures(&leader.leases, view);
+            MapStatus {
+                clones,
+                failures,
+                reweighting: leader.balancer.estimate_reweighting(&leader.leases, view),
+                maintenance: map.settings.maintenance.clone(),
+                rates: map.settings.rates,
+                weighs_by_size: map.settings.weighs_by_size,
+                fixed_weights: map.fixed_weights().collect(),
+                slow,
+                broken_paths: leader.exclusions.peer_reports.broken_paths(now),
+                filled,
+                waiting: leader.waiting.list(view, &self.journals),
+                rolled_back: leader.rolled_back.list(view),
+                journal_losses: leader.blocked_recoveries.with_accepted_losses(view),
+                last_loss: map.last_loss,
+                stamp: map.stamp(),
+                formatted: map.is_formatted(),
+                absent: map.absent().collect(),
+                refusals: leader.refusals.current(now).cloned().collect(),
+            }
         }))
     }
+}
+
+/// Treats a clean stop as a crash if the server has registered since. The directory may be an
+/// image of a server that then ran too briefly for the map to record a disk version, and its
+/// copies would otherwise overwrite those of members that have lost power.
+///
+/// A server records the version of its registration before it serves. One that stopped before
+/// that looks the same, and loses nothing by this.
+fn distrust_old_copy(map: &Map, claim: &Claim, new: &mut Registration) {
+    let registered_at = map.servers.get(&new.server).map_or(0, |it| it.registered_at);
+    if new.past == RestartState::Clean
+        && claim.recorded.is_some_and(|stamp| stamp.version < registered_at)
+        && !InternalBug::TrustOldCopy.is_enabled()
+    {
+        new.past = RestartState::Lost;
+    }
+}
+
+fn verify(leases: &Leases, map: &Map, claim: &Claim, call: &Call) -> Result<(), Violation> {
+    // A server that held a lease of this leader before its upgrade has served these chains.
+    let served = leases.servers.get(&call.server()).is_some_and(|lease| lease.contacted);
+    let samples = if served { &[] } else { &claim.samples[..] };
+    if let Some(recorded) = claim.recorded {
+        map.check_stamp(recorded).map_err(Violation::Disk)?;
+    } else if let Call::Register(registration) = call {
+        map.check_blocks(registration, samples).map_err(Violation::Disk)?;
+    }
+    let received = claim.received.map_or(Ok(()), |stamp| map.check_stamp(stamp));
+    received.map_err(|_| Violation::Memory)
 }

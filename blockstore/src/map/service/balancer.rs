@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::{LeaderState, MapServer};
+use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
     disk::Fence,
     ids::ServerId,
     map::{
-        Map, MapError, Reweighting,
+        MapError, Reweighting,
         machine::{Command, Server},
         weights::{DiskUsage, Disks},
     },
@@ -70,61 +70,57 @@ impl Balancer {
         }
         is_due
     }
-}
-
-impl LeaderState {
-    fn disk_usage(&self, id: ServerId, server: &Server) -> Option<DiskUsage> {
-        let lease = self.current_lease(id, server)?;
-        Some(DiskUsage { space: lease.space?, stored: lease.stored? })
-    }
 
     /// What weighing by size would do, if the cluster does not do that.
     pub(super) fn estimate_reweighting(
         &mut self,
-        map: &Map,
-        now: Time,
-        lease: Duration,
+        leases: &Leases,
+        View { map, now, lease, .. }: View<'_>,
     ) -> Option<Reweighting> {
         if map.settings.weighs_by_size {
             return None;
         }
-        if self.balancer.estimate.as_ref().is_none_or(|(_, until)| now >= *until) {
+        if self.estimate.as_ref().is_none_or(|(_, until)| now >= *until) {
             let usage = |id: ServerId, server: &Server| {
-                let space = self.space(id, server);
+                let space = leases.space(id, server);
                 let whole_disk =
                     DiskUsage { space, stored: space.total.saturating_sub(space.free) };
-                Some(self.disk_usage(id, server).unwrap_or(whole_disk))
+                Some(disk_usage(leases, id, server).unwrap_or(whole_disk))
             };
             let estimate = Disks::of(map, usage).map(|disks| disks.estimate());
-            self.balancer.estimate = Some((estimate, now + lease / 4));
+            self.estimate = Some((estimate, now + lease / 4));
         }
-        self.balancer.estimate.as_ref()?.0.clone()
+        self.estimate.as_ref()?.0.clone()
     }
+
+    /// The command that sets new weights, if they are due.
+    fn due(&mut self, leases: &Leases, view: View<'_>, at_once: bool) -> Option<Command> {
+        let due_since = self.due_since.take().unwrap_or(view.now);
+        let disks = || Disks::of(view.map, |id, server| disk_usage(leases, id, server));
+        let plan = view.map.settings.weighs_by_size.then(disks)??.plan()?;
+        let has_settled = view.now.since(due_since) >= view.lease * SETTLE_LEASES;
+        if !(at_once || plan.is_urgent || has_settled) {
+            self.due_since = Some(due_since);
+            return None;
+        }
+        tracing::info!(
+            servers = plan.weights.len(),
+            "adapting the weights of block servers to the size and the free space of their disks"
+        );
+        Some(Command::Reweight(plan.weights))
+    }
+}
+
+fn disk_usage(leases: &Leases, id: ServerId, server: &Server) -> Option<DiskUsage> {
+    let lease = leases.current_lease(id, server)?;
+    Some(DiskUsage { space: lease.space?, stored: lease.stored? })
 }
 
 impl MapServer {
     /// Proposes new weights if they are due. With `at_once`, they need not have been due before.
     pub(super) async fn balance(&self, at_once: bool, deadline: Time) -> Result<(), MapError> {
-        let now = self.world.clock.now();
-        let weights = {
-            let mut leader = self.leader.lock();
-            let plan = self.with_map(|map| {
-                let disks = || Disks::of(map, |id, server| leader.disk_usage(id, server));
-                map.settings.weighs_by_size.then(disks)??.plan()
-            });
-            let due_since = leader.balancer.due_since.take().unwrap_or(now);
-            let Some(plan) = plan else { return Ok(()) };
-            let has_settled = now.since(due_since) >= self.config.lease * SETTLE_LEASES;
-            if !(at_once || plan.is_urgent || has_settled) {
-                leader.balancer.due_since = Some(due_since);
-                return Ok(());
-            }
-            plan.weights
-        };
-        tracing::info!(
-            servers = weights.len(),
-            "adapting the weights of block servers to the size and the free space of their disks"
-        );
-        self.propose(&Command::Reweight(weights), deadline).await.map(drop)
+        let due = self.decide(|it, view| it.balancer.due(&it.leases, view, at_once));
+        let Some(command) = due else { return Ok(()) };
+        self.propose(&command, deadline).await.map(drop)
     }
 }

@@ -2,7 +2,7 @@
 
 use world::Time;
 
-use super::{LeaderState, MapServer, SETTINGS_VERSION, rollbacks::Rollbacks};
+use super::{MapServer, SETTINGS_VERSION, maintenance::check_can_leave};
 use crate::map::{
     Setting,
     api::{Change, MapError, configure_before_version_6},
@@ -18,17 +18,19 @@ impl MapServer {
     ) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
         if matches!(change, Change::Undrain(_))
-            && let Some(reason) = self.needs_upgrade("cancelling a drain")
+            && let Some(reason) = self.map.needs_upgrade("cancelling a drain")
         {
             return Err(MapError::Refused(reason));
         }
         let removed = if let Change::Remove(server) = change { Some(server) } else { None };
-        removed.map_or(Ok(()), |server| self.check_removal(server))?;
+        removed.map_or(Ok(()), |server| {
+            self.map.read(|map| self.journals.check_removal(map, server))
+        })?;
         tracing::info!(?change, "applying an operator's change to the block servers");
         self.propose(&Command::Change(change), deadline).await?;
         if let Some(server) = removed {
             // A version 4 map lets the server be added again, with incarnations from 1.
-            self.leader.lock().servers.remove(&server);
+            self.leader.lock().leases.servers.remove(&server);
         }
         Ok(())
     }
@@ -40,21 +42,17 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        if self.log.version() < SETTINGS_VERSION {
+        if self.map.log.version() < SETTINGS_VERSION {
             return configure_before_version_6(self, setting, deadline).await;
         }
         if let Setting::AcceptRollback(servers) = &setting {
-            return Rollbacks(self).consent_to_rollback(servers, deadline).await;
+            return self.consent_to_rollback(servers, deadline).await;
         }
         let leaving = match &setting {
             Setting::BeginMaintenance { servers, .. } => servers.clone(),
             _ => Vec::new(),
         };
-        let check_can_leave = |leader: &LeaderState| {
-            let now = self.world.clock.now();
-            self.with_index(|map, index| leader.check_can_leave(map, index, &leaving, now))
-        };
-        check_can_leave(&self.leader.lock())?;
+        self.decide(|it, view| check_can_leave(&it.leases, view, &leaving))?;
         let changes_weights = matches!(setting, Setting::WeighBySize | Setting::AutomaticWeight(_));
         tracing::info!(?setting, "applying an operator's change to the settings");
         let now = self.world.clock.wall().seconds;
@@ -63,10 +61,12 @@ impl MapServer {
             self.balance(true, deadline).await?;
         }
         // Another server may have left its chains meanwhile.
-        let mut leader = self.leader.lock();
-        check_can_leave(&leader)?;
-        let running = self.active_servers().into_iter().filter(|(id, _)| leaving.contains(id));
-        running.for_each(|incarnation| self.end_lease(&mut leader, incarnation));
-        Ok(())
+        self.decide(|leader, view| {
+            check_can_leave(&leader.leases, view, &leaving)?;
+            let running =
+                view.map.active_servers().into_iter().filter(|(id, _)| leaving.contains(id));
+            running.for_each(|incarnation| leader.leases.end(view, incarnation));
+            Ok(())
+        })
     }
 }

@@ -10,11 +10,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::MapServer;
+use super::{MapServer, journals::JournalSearches, local_map::View};
 use crate::{
     bug::InternalBug,
     ids::ServerId,
-    map::api::MapError,
+    map::{Map, api::MapError},
     protocol::{
         empty_disk::{DiskReport, DiskVerdict, EmptyDiskPolicy, WaitingServer},
         link::{Registration, RestartState},
@@ -52,6 +52,18 @@ impl Waiting {
     pub(super) fn remove(&mut self, server: ServerId) {
         self.0.remove(&server);
     }
+
+    pub(super) fn list(
+        &mut self,
+        view: View<'_>,
+        journals: &JournalSearches,
+    ) -> Vec<WaitingServer> {
+        let describe = |(&server, waiter): (&ServerId, &Waiter)| {
+            let risk = replacement_risk(view.map, journals, server);
+            WaitingServer { server, found: waiter.report.found.clone(), risk }
+        };
+        self.current(view.now).iter().map(describe).collect()
+    }
 }
 
 impl MapServer {
@@ -63,9 +75,9 @@ impl MapServer {
     ) -> Result<DiskVerdict, MapError> {
         self.init_leader(deadline).await?;
         // A deposed leader may not know that the server has registered.
-        self.log.barrier(deadline).await?;
+        self.map.log.barrier(deadline).await?;
         let DiskReport { server, process, directory, policy, .. } = report;
-        let registered = self.with_map(|map| map.registered_directory(server));
+        let registered = self.map.read(|map| map.registered_directory(server));
         let is_other = matches!(registered, Ok(Some(old)) if Some(old) != directory);
         if directory.is_some() && !is_other {
             // The directory may hold data, and the registration checks that against the map.
@@ -74,18 +86,19 @@ impl MapServer {
         if registered?.is_none() && policy != EmptyDiskPolicy::Wait {
             return Ok(DiskVerdict::Start);
         }
-        let newcomer = self.with_processes(|processes| processes.check_newcomer(server, process));
+        let newcomer =
+            self.decide(|it, view| it.processes.check_newcomer(&it.leases, view, server, process));
         if let Err(refusal @ MapError::Refused(_)) = newcomer {
             return Err(refusal);
         }
         let is_automatic = policy == EmptyDiskPolicy::ReplaceIfSafe
             || InternalBug::ReplaceWithoutConsent.is_enabled();
         if is_automatic {
-            self.with_map(|map| map.check_expired(server))?;
+            self.map.read(|map| map.check_expired(server))?;
         }
         let now = self.world.clock.now();
         let has_consent = self.leader.lock().waiting.record(report, now);
-        Ok(match self.replacement_risk(server) {
+        Ok(match self.map.read(|map| replacement_risk(map, &self.journals, server)) {
             Some(risk) => DiskVerdict::at_risk(&risk),
             None if is_automatic || has_consent => DiskVerdict::Start,
             None => DiskVerdict::needs_consent(server),
@@ -99,11 +112,11 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        self.with_map(|map| map.registered_directory(server))?;
+        self.map.read(|map| map.registered_directory(server))?;
         let now = self.world.clock.now();
         let is_waiting = self.leader.lock().waiting.current(now).contains_key(&server);
         if !is_waiting {
-            return Err(match self.with_processes(|processes| processes.last_renewal(server)) {
+            return Err(match self.decide(|it, view| it.leases.last_renewal(view, server)) {
                 Some((address, _)) => MapError::Refused(format!(
                     "block server {server} is running on its disk at {address}; mount an empty disk \
                      in its place first, or move its data with `plumeria disk replace --with`"
@@ -113,8 +126,8 @@ impl MapServer {
                 )),
             });
         }
-        self.with_map(|map| map.check_expired(server))?;
-        self.check_replaceable(server)?;
+        self.map.read(|map| map.check_expired(server))?;
+        self.map.read(|map| check_replaceable(map, &self.journals, server))?;
         let mut leader = self.leader.lock();
         if let Some(waiter) = leader.waiting.current(now).get_mut(&server)
             && !std::mem::replace(&mut waiter.has_consent, true)
@@ -132,63 +145,60 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         self.init_leader(deadline).await?;
-        self.log.barrier(deadline).await?;
-        if self.with_map(|map| map.registered_directory(server))? != Some(directory) {
+        self.map.log.barrier(deadline).await?;
+        if self.map.read(|map| map.registered_directory(server))? != Some(directory) {
             return Err(MapError::Refused(format!(
                 "the disk of block server {server} was replaced, so this one is out of date; empty it"
             )));
         }
-        match self.with_processes(|processes| processes.last_renewal(server)) {
+        match self.decide(|it, view| it.leases.last_renewal(view, server)) {
             Some((address, _)) => Err(MapError::NotYet(format!(
                 "block server {server} is running at {address}, so this disk is a copy"
             ))),
             None => Ok(()),
         }
     }
+}
 
-    /// Delays a registration from a new, empty directory while the old one is needed. The server may
-    /// be too old to ask first, and the risk may have arisen since it asked.
-    pub(super) fn check_new_directory(&self, new: &Registration) -> Result<(), MapError> {
-        let registered = self.with_map(|map| map.registered_directory(new.server));
-        let is_other = registered.is_ok_and(|old| old.is_some_and(|old| old != new.directory));
-        if is_other && new.past == RestartState::Nothing {
-            self.check_replaceable(new.server)?;
-        }
-        Ok(())
+/// Delays a registration from a new, empty directory while the old one is needed. The server may
+/// be too old to ask first, and the risk may have arisen since it asked.
+pub(super) fn check_new_directory(
+    map: &Map,
+    journals: &JournalSearches,
+    new: &Registration,
+) -> Result<(), MapError> {
+    let registered = map.registered_directory(new.server);
+    let is_other = registered.is_ok_and(|old| old.is_some_and(|old| old != new.directory));
+    if is_other && new.past == RestartState::Nothing {
+        check_replaceable(map, journals, new.server)?;
     }
+    Ok(())
+}
 
-    pub(super) fn waiting_servers(&self) -> Vec<WaitingServer> {
-        let now = self.world.clock.now();
-        let found = |waiter: &Waiter| (waiter.report.server, waiter.report.found.clone());
-        let all: Vec<_> = self.leader.lock().waiting.current(now).values().map(found).collect();
-        let describe =
-            |(server, found)| WaitingServer { server, found, risk: self.replacement_risk(server) };
-        all.into_iter().map(describe).collect()
-    }
+fn check_replaceable(
+    map: &Map,
+    journals: &JournalSearches,
+    server: ServerId,
+) -> Result<(), MapError> {
+    let Some(risk) = replacement_risk(map, journals, server) else { return Ok(()) };
+    Err(MapError::NotYet(format!(
+        "the disk of block server {server} cannot be replaced now, because {risk}"
+    )))
+}
 
-    fn check_replaceable(&self, server: ServerId) -> Result<(), MapError> {
-        let Some(risk) = self.replacement_risk(server) else { return Ok(()) };
-        Err(MapError::NotYet(format!(
-            "the disk of block server {server} cannot be replaced now, because {risk}"
-        )))
+/// What may be lost without the registered directory of `server`.
+fn replacement_risk(map: &Map, journals: &JournalSearches, server: ServerId) -> Option<String> {
+    map.registered_directory(server).ok()??;
+    let groups = map.sole_copies(server);
+    if groups > 0 {
+        return Some(format!("no running server has a copy of {groups} of its groups"));
     }
-
-    /// What may be lost without the registered directory of `server`.
-    fn replacement_risk(&self, server: ServerId) -> Option<String> {
-        self.with_map(|map| map.registered_directory(server)).ok()??;
-        let groups = self.with_map(|map| map.sole_copies(server));
-        if groups > 0 {
-            return Some(format!("no running server has a copy of {groups} of its groups"));
-        }
-        if self.has_journal_search() {
-            return self.journal_risk(server);
-        }
-        self.with_map(|map| {
-            let mut others = map.servers.iter().filter(|(id, _)| **id != server);
-            let (down, _) = others.find(|(_, row)| !row.up && row.incarnation.0 > 0)?;
-            Some(format!(
-                "block server {down} is down too, and the two may have the only copies of recent syncs"
-            ))
-        })
+    if journals.is_enabled() {
+        return journals.risk(map, server);
     }
+    let mut others = map.servers.iter().filter(|(id, _)| **id != server);
+    let (down, _) = others.find(|(_, row)| !row.up && row.incarnation.0 > 0)?;
+    Some(format!(
+        "block server {down} is down too, and the two may have the only copies of recent syncs"
+    ))
 }

@@ -33,7 +33,7 @@ impl MapServer {
     /// Makes a map that this leader has created weigh by size. A new Raft group reaches the necessary
     /// version only after its first commands. An existing cluster must opt in, because data moves.
     pub(super) async fn enable_weights_of_new_map(&self, deadline: Time) -> Result<(), MapError> {
-        if !self.leader.lock().creates_map || self.log.version() < SETTINGS_VERSION {
+        if !self.leader.lock().creates_map || self.map.log.version() < SETTINGS_VERSION {
             return Ok(());
         }
         let (setting, now) = (Setting::WeighBySize, self.world.clock.wall().seconds);
@@ -50,7 +50,7 @@ impl MapServer {
         match self.initial_domain.clone() {
             Some(domain) if !exists && (is_short || !domain.is_empty()) => {
                 let feature = "creating a map with `domain`, or with fewer servers than copies,";
-                match self.needs_upgrade(feature) {
+                match self.map.needs_upgrade(feature) {
                     Some(reason) => Err(MapError::NotYet(reason)),
                     None => Ok(Command::Create { cluster, servers, replication, bits, domain }),
                 }

@@ -7,13 +7,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use world::Time;
+use world::{Time, World};
 
 use super::MapServer;
 use crate::{
     bug::InternalBug,
     ids::{Incarnation, ServerId},
-    map::api::MapError,
+    map::{Map, api::MapError},
 };
 
 /// How long the result of a search is used. A server that is down or drained gets no new replica.
@@ -25,10 +25,10 @@ const NOT_SEARCHED: &str = "the search for its journal replicas has not ended ye
 
 type Search = Arc<dyn Fn(ServerId) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
-/// The search, and its recent results.
-#[derive(Default)]
+/// The search, and its recent results. Locked after the map.
 pub(super) struct JournalSearches {
-    search: Option<Search>,
+    world: World,
+    search: Mutex<Option<Search>>,
     results: Arc<Mutex<BTreeMap<(ServerId, Incarnation), SearchResult>>>,
 }
 
@@ -53,22 +53,23 @@ impl MapServer {
         &self,
         search: impl Fn(ServerId) -> BoxFuture<'static, Option<String>> + Send + Sync + 'static,
     ) {
-        self.journals.lock().search = Some(Arc::new(search));
+        *self.journals.search.lock() = Some(Arc::new(search));
+    }
+}
+
+impl JournalSearches {
+    pub(super) fn new(world: &World) -> Self {
+        Self { world: world.clone(), search: Mutex::default(), results: Arc::default() }
     }
 
     /// Why a journal may need the disk of `server`, which is down or drained. The search runs in the
     /// background, because it can outlast a request. The caller must repeat the call.
-    pub(super) fn journal_risk(&self, server: ServerId) -> Option<String> {
-        let incarnation = self.with_map(|map| map.servers.get(&server).map(|row| row.incarnation));
+    pub(super) fn risk(&self, map: &Map, server: ServerId) -> Option<String> {
+        let incarnation = map.servers.get(&server).map(|row| row.incarnation);
         let key = (server, incarnation.filter(|incarnation| incarnation.0 > 0)?);
-        let (search, results) = {
-            let journals = self.journals.lock();
-            let search = journals.search.clone();
-            (
-                search.filter(|_| !InternalBug::RemoveJournalReplica.is_enabled())?,
-                Arc::clone(&journals.results),
-            )
-        };
+        let search = self.search.lock().clone();
+        let search = search.filter(|_| !InternalBug::RemoveJournalReplica.is_enabled())?;
+        let results = Arc::clone(&self.results);
         let now = self.world.clock.now();
         let risk = {
             let mut results = results.lock();
@@ -91,16 +92,16 @@ impl MapServer {
         risk
     }
 
-    pub(super) fn has_journal_search(&self) -> bool {
-        self.journals.lock().search.is_some()
-    }
-
     /// Delays a removal that the map would accept while a journal needs the server.
-    pub(super) fn check_removal(&self, server: ServerId) -> Result<(), MapError> {
-        self.with_map(|map| map.check_removable(server))?;
-        let Some(risk) = self.journal_risk(server) else { return Ok(()) };
+    pub(super) fn check_removal(&self, map: &Map, server: ServerId) -> Result<(), MapError> {
+        map.check_removable(server)?;
+        let Some(risk) = self.risk(map, server) else { return Ok(()) };
         Err(MapError::NotYet(format!(
             "block server {server} cannot be removed now, because {risk}"
         )))
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.search.lock().is_some()
     }
 }

@@ -1,27 +1,19 @@
 //! The leases of the servers, and their latest reports to the leader.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use world::Time;
+use world::{Address, Time};
 
-use super::{LeaderState, row_index::ServerLoad};
+use super::{local_map::View, repairs::Backlog, row_index::ServerLoad};
 use crate::{
     disk::Space,
     ids::{Incarnation, ServerId},
     map::{
         api::{ServerInfo, ServerState},
-        machine::{Map, Server},
+        machine::Server,
     },
     protocol::link::KnownVersions,
 };
-
-/// What the requests for one pending fence share.
-pub(super) struct FenceProgress {
-    /// When this leader first saw the fence. A retry does not restart the wait for a silent server.
-    pub(super) since: Time,
-    /// The servers that have confirmed this fence ahead of an earlier one.
-    pub(super) confirmed_by: BTreeSet<(ServerId, Incarnation)>,
-}
 
 /// A server's lease and its latest report to this leader.
 #[derive(Clone, Copy, Default)]
@@ -80,7 +72,14 @@ pub(super) struct SpaceReport {
     pub(super) requested: bool,
 }
 
-impl LeaderState {
+/// The leases that this leader has granted or assumes.
+#[derive(Default)]
+pub(super) struct Leases {
+    pub(super) servers: BTreeMap<ServerId, Lease>,
+    pub(super) backlog: Backlog,
+}
+
+impl Leases {
     /// The server's lease record, reset if `incarnation` is new. A new record lasts until `until`,
     /// because the server may hold a lease from the previous leader or may have just registered.
     pub(super) fn lease_mut(
@@ -94,6 +93,59 @@ impl LeaderState {
             *row = Lease { incarnation, until, ..Lease::default() };
         }
         row
+    }
+
+    /// As [`Self::lease_mut`], where a new record lasts a whole lease.
+    pub(super) fn of(&mut self, view: View<'_>, id: (ServerId, Incarnation)) -> &mut Lease {
+        self.lease_mut(id.0, id.1, view.now + view.lease)
+    }
+
+    /// Makes an incarnation send a heartbeat now.
+    pub(super) fn request_report(&mut self, view: View<'_>, id: (ServerId, Incarnation)) {
+        self.of(view, id).report.requested = true;
+        view.polls.wake_server(id.0);
+    }
+
+    /// Makes each running server that is polling and `is_wanted` send a heartbeat. Returns those.
+    pub(super) fn request_reports(
+        &mut self,
+        view: View<'_>,
+        is_wanted: impl Fn(ServerId) -> bool,
+    ) -> Vec<ServerId> {
+        let mut asked = Vec::new();
+        for (server, lease) in self.servers.iter_mut().filter(|(id, _)| is_wanted(**id)) {
+            if lease.report.polls_until > view.now && lease.until > view.now && !lease.revoked {
+                lease.report.requested = true;
+                view.polls.wake_server(*server);
+                asked.push(*server);
+            }
+        }
+        asked
+    }
+
+    /// Whether a heartbeat of `server` is wanted. Each request is returned once.
+    pub(super) fn take_report_request(&mut self, server: ServerId) -> bool {
+        let lease = self.servers.get_mut(&server);
+        lease.is_some_and(|lease| std::mem::take(&mut lease.report.requested))
+    }
+
+    pub(super) fn report_received(&self, server: ServerId) -> Time {
+        self.servers.get(&server).map_or(Time::ZERO, |lease| lease.report.received)
+    }
+
+    /// Makes an incarnation stop serving and register again, by refusing its next heartbeat.
+    pub(super) fn end(&mut self, view: View<'_>, id: (ServerId, Incarnation)) {
+        self.request_report(view, id);
+        self.revoke(&[id]);
+    }
+
+    /// The address and the last renewal of a server that is renewing its lease.
+    pub(super) fn last_renewal(&self, view: View<'_>, id: ServerId) -> Option<(Address, Time)> {
+        let server = view.map.servers.get(&id).filter(|server| server.up)?;
+        let renewed = self.current_lease(id, server)?.report.received;
+        // A running server renews three times per lease.
+        let is_recent = renewed != Time::ZERO && view.now.since(renewed) < view.lease * 2 / 3;
+        Some((server.address.clone()?, renewed)).filter(|_| is_recent)
     }
 
     /// Denies these incarnations any further lease.
@@ -110,7 +162,7 @@ impl LeaderState {
     }
 
     /// Whether the server has a lease, and is not about to stop.
-    pub(super) fn is_running(&self, map: &Map, id: ServerId, now: Time) -> bool {
+    pub(super) fn is_running(&self, View { map, now, .. }: View<'_>, id: ServerId) -> bool {
         let lease = self.servers.get(&id);
         map.servers.get(&id).is_some_and(|it| it.up)
             && lease.is_some_and(|it| it.stop.is_none() && !it.revoked && now < it.until)
@@ -124,15 +176,13 @@ impl LeaderState {
     /// Describes a server for operators.
     pub(super) fn info(
         &self,
-        map: &Map,
+        View { map, index, now, .. }: View<'_>,
         server: ServerId,
-        load: ServerLoad,
-        now: Time,
     ) -> Option<ServerInfo> {
         let row = map.servers.get(&server)?;
         let lease = self.servers.get(&server).filter(|lease| lease.incarnation == row.incarnation);
         let left = lease.map_or(Duration::ZERO, |lease| lease.until.since(now));
-        let ServerLoad { groups, heads, unequal, missing } = load;
+        let ServerLoad { groups, heads, unequal, missing } = index.load(map, server);
         Some(ServerInfo {
             server,
             address: row.address.clone(),
@@ -157,5 +207,24 @@ impl LeaderState {
             weight: row.weight,
             domain: row.domain.clone(),
         })
+    }
+
+    /// Revokes and returns the incarnations to expire now, given the end of each one's time.
+    ///
+    /// Servers that fail together must expire together. Otherwise the last one would count as the only
+    /// up-to-date member, and losing its disk would lose the data despite the other copies. While
+    /// another lease is about to end, expiry is therefore delayed by half a lease.
+    pub(super) fn expire(
+        &mut self,
+        View { now, lease, .. }: View<'_>,
+        ends: &[((ServerId, Incarnation), Time)],
+    ) -> Vec<(ServerId, Incarnation)> {
+        let about_to_end = |until: Time| now < until && until.since(now) < lease / 2;
+        let delay =
+            if ends.iter().any(|row| about_to_end(row.1)) { lease / 2 } else { Duration::ZERO };
+        let expired: Vec<_> =
+            ends.iter().filter(|row| now >= row.1 + delay).map(|row| row.0).collect();
+        self.revoke(&expired);
+        expired
     }
 }

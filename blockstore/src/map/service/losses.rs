@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::MapServer;
+use super::{MapServer, local_map::View};
 use crate::{
     disk::Fence,
     ids::{ServerId, Volume},
@@ -29,6 +29,33 @@ impl BlockedRecoveries {
         self.0.retain(|_, (_, expiry)| now < *expiry);
         &mut self.0
     }
+
+    /// Records a report, unless the loss is accepted. Returns whether it is.
+    fn record(
+        &mut self,
+        View { map, now, .. }: View<'_>,
+        session: Fence,
+        volume: Volume,
+        servers: Vec<ServerId>,
+    ) -> Result<bool, MapError> {
+        if map.losses.contains_key(&session) {
+            return Ok(true);
+        }
+        let name = map.catalog.name_of(volume).filter(|_| map.fences.contains(session));
+        let unknown = || MapError::Refused("no such session awaits recovery".to_owned());
+        let loss = JournalLoss::new(session, name.ok_or_else(unknown)?.to_owned(), servers);
+        self.current(now).insert(session, (loss, now + REPORT_LIFETIME));
+        Ok(false)
+    }
+
+    /// The accepted losses and the blocked recoveries, by session.
+    pub(super) fn with_accepted_losses(&mut self, view: View<'_>) -> Vec<JournalLoss> {
+        let mut all = view.map.losses.clone();
+        for (session, (loss, _)) in self.current(view.now) {
+            all.entry(*session).or_insert_with(|| loss.clone());
+        }
+        all.into_values().collect()
+    }
 }
 
 impl MapServer {
@@ -42,12 +69,12 @@ impl MapServer {
         match request {
             LossRequest::Report { session, volume, servers, recoverer } => {
                 // A mount from before a disaster sees the rebuilt map while all servers are down.
-                if self.with_map(|map| map.fences.contains(recoverer)) {
+                if self.map.read(|map| map.fences.contains(recoverer)) {
                     return Err(MapError::Refused("the recovering session is fenced".to_owned()));
                 }
-                self.note_blocked_recovery(session, volume, servers)
+                self.decide(|it, view| it.blocked_recoveries.record(view, session, volume, servers))
             }
-            _ if self.log.version() < LOSS_VERSION => Err(no_losses()),
+            _ if self.map.log.version() < LOSS_VERSION => Err(no_losses()),
             LossRequest::Accept(loss) => {
                 let (session, now) = (loss.session, self.world.clock.wall().seconds);
                 let loss = JournalLoss { accepted_at: Some(now), ..loss };
@@ -60,34 +87,5 @@ impl MapServer {
                 self.propose(&Command::AcknowledgeLoss(session), deadline).await.map(|_| false)
             }
         }
-    }
-
-    fn note_blocked_recovery(
-        &self,
-        session: Fence,
-        volume: Volume,
-        servers: Vec<ServerId>,
-    ) -> Result<bool, MapError> {
-        let (is_accepted, name) = self.with_map(|map| {
-            let name = map.catalog.name_of(volume).filter(|_| map.fences.contains(session));
-            (map.losses.contains_key(&session), name.map(str::to_owned))
-        });
-        if !is_accepted {
-            let unknown = || MapError::Refused("no such session awaits recovery".to_owned());
-            let loss = JournalLoss::new(session, name.ok_or_else(unknown)?, servers);
-            let (now, mut leader) = (self.world.clock.now(), self.leader.lock());
-            leader.blocked_recoveries.current(now).insert(session, (loss, now + REPORT_LIFETIME));
-        }
-        Ok(is_accepted)
-    }
-
-    /// The accepted losses and the blocked recoveries, by session.
-    pub(super) fn journal_losses(&self) -> Vec<JournalLoss> {
-        let mut all = self.with_map(|map| map.losses.clone());
-        let (now, mut leader) = (self.world.clock.now(), self.leader.lock());
-        for (session, (loss, _)) in leader.blocked_recoveries.current(now) {
-            all.entry(*session).or_insert_with(|| loss.clone());
-        }
-        all.into_values().collect()
     }
 }

@@ -5,7 +5,7 @@
 
 use world::{Time, World};
 
-use super::{LeaderState, MapServer, row_index::RowIndex};
+use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
     ids::ServerId,
     map::{
@@ -15,38 +15,34 @@ use crate::{
     protocol::link::{Registration, ReplicaState, RestartState},
 };
 
-impl LeaderState {
-    /// The members of the chain that would keep serving without `leaving`.
-    fn remaining(&self, map: &Map, row: &Row, leaving: &[ServerId], now: Time) -> usize {
-        let serving = row.chain.iter().filter(|replica| replica.state == ReplicaState::Serving);
-        let stays = |id: &ServerId| {
-            !leaving.contains(id)
-                && !map.settings.is_in_maintenance(*id)
-                && self.is_running(map, *id, now)
-        };
-        serving.map(|replica| replica.server).filter(stays).count()
-    }
+/// The members of the chain that would keep serving without `leaving`.
+fn remaining(leases: &Leases, view: View<'_>, row: &Row, leaving: &[ServerId]) -> usize {
+    let serving = row.chain.iter().filter(|replica| replica.state == ReplicaState::Serving);
+    let stays = |id: &ServerId| {
+        !leaving.contains(id)
+            && !view.map.settings.is_in_maintenance(*id)
+            && leases.is_running(view, *id)
+    };
+    serving.map(|replica| replica.server).filter(stays).count()
+}
 
-    /// Checks that each group of the `leaving` servers keeps at least half of its copies.
-    pub(super) fn check_can_leave(
-        &self,
-        map: &Map,
-        index: &RowIndex,
-        leaving: &[ServerId],
-        now: Time,
-    ) -> Result<(), MapError> {
-        let copies = usize::from(map.replication);
-        let rows = leaving.iter().flat_map(|server| {
-            let has_replica =
-                move |row: &&Row| row.replica(*server).is_some() || row.spare.contains(server);
-            index.rows(map, *server).filter(has_replica)
-        });
-        match rows.map(|row| self.remaining(map, row, leaving, now)).min() {
-            Some(fewest) if fewest < copies.div_ceil(2) => Err(MapError::NotYet(format!(
-                "some data would be left with {fewest} of its {copies} copies"
-            ))),
-            _ => Ok(()),
-        }
+/// Checks that each group of the `leaving` servers keeps at least half of its copies.
+pub(super) fn check_can_leave(
+    leases: &Leases,
+    view: View<'_>,
+    leaving: &[ServerId],
+) -> Result<(), MapError> {
+    let copies = usize::from(view.map.replication);
+    let rows = leaving.iter().flat_map(|server| {
+        let has_replica =
+            move |row: &&Row| row.replica(*server).is_some() || row.spare.contains(server);
+        view.index.rows(view.map, *server).filter(has_replica)
+    });
+    match rows.map(|row| remaining(leases, view, row, leaving)).min() {
+        Some(fewest) if fewest < copies.div_ceil(2) => Err(MapError::NotYet(format!(
+            "some data would be left with {fewest} of its {copies} copies"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -65,14 +61,11 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         let id = new.server;
-        let incarnation = {
-            let leader = self.leader.lock();
-            self.with_map(|map| {
-                let server = map.servers.get(&id).filter(|_| map.settings.is_in_maintenance(id))?;
-                let is_revoked = leader.current_lease(id, server).is_some_and(|it| it.revoked);
-                ((is_revoked || !server.up) && map.is_next_start(new)).then_some(server.incarnation)
-            })
-        };
+        let incarnation = self.decide(|leader, View { map, .. }| {
+            let server = map.servers.get(&id).filter(|_| map.settings.is_in_maintenance(id))?;
+            let is_revoked = leader.leases.current_lease(id, server).is_some_and(|it| it.revoked);
+            ((is_revoked || !server.up) && map.is_next_start(new)).then_some(server.incarnation)
+        });
         let Some(incarnation) = incarnation.filter(|_| new.past == RestartState::Unbroken) else {
             return Ok(());
         };

@@ -1,6 +1,5 @@
 //! The leader's background task. It expires servers whose leases have ended, lets chains continue
-//! without servers that stay down, and replaces those servers. Also tracks the backfill backlog for
-//! operators.
+//! without servers that stay down, and replaces those servers.
 
 use std::{
     collections::BTreeMap,
@@ -10,14 +9,15 @@ use std::{
 
 use world::{Time, World};
 
-use super::MapServer;
+use super::{
+    MapServer,
+    leases::{Lease, Leases},
+    local_map::View,
+};
 use crate::{
     bug::{self, Bug, InternalBug},
     ids::{Incarnation, ServerId},
-    map::{
-        Setting,
-        machine::{Command, Map},
-    },
+    map::{Setting, machine::Command},
 };
 
 /// How many leases a chain waits for a member that is down while all others have restarted. That
@@ -25,10 +25,6 @@ use crate::{
 const ABANDON_AFTER_LEASES: u32 = 4;
 /// How many leases a server has to contact a new leader.
 const FIRST_CONTACT_LEASES: u32 = 2;
-/// The shortest interval over which a backfill rate is measured.
-const RATE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two log lines about the progress of a repair.
-const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Checks the servers four times per lease, until the service is dropped.
 pub(super) async fn run(map: Weak<MapServer>, world: World) {
@@ -43,35 +39,12 @@ pub(super) async fn run(map: Weak<MapServer>, world: World) {
 }
 
 /// Spawns the leader's background tasks.
-pub(super) fn spawn(world: &World, map: &Arc<MapServer>) {
-    world.spawn("map-monitor", run(Arc::downgrade(map), world.clone()));
-    world.spawn("map-polls", super::polls::run(Arc::downgrade(map), map.log.moves()));
-    let reports = map.disks_advanced.subscribe();
-    world.spawn("map-disks", super::rollbacks::run(Arc::downgrade(map), world.clone(), reports));
-}
-
-/// The lease of an incarnation that the map has not expired.
-pub(super) struct ActiveLease {
-    pub(super) id: (ServerId, Incarnation),
-    pub(super) until: Time,
-    /// The server has contacted this leader.
-    pub(super) contacted: bool,
-}
-
-/// The incarnations to expire now.
-///
-/// Servers that fail together must expire together. Otherwise the last one would count as the only
-/// up-to-date member, and losing its disk would lose the data despite the other copies. While
-/// another lease is about to end, expiry is therefore delayed by half a lease.
-pub(super) fn to_expire(
-    leases: &[((ServerId, Incarnation), Time)],
-    now: Time,
-    lease: Duration,
-) -> Vec<(ServerId, Incarnation)> {
-    let about_to_end = |until: Time| now < until && until.since(now) < lease / 2;
-    let delay =
-        if leases.iter().any(|row| about_to_end(row.1)) { lease / 2 } else { Duration::ZERO };
-    leases.iter().filter(|row| now >= row.1 + delay).map(|row| row.0).collect()
+pub(super) fn spawn(world: &World, service: &Arc<MapServer>) {
+    world.spawn("map-monitor", run(Arc::downgrade(service), world.clone()));
+    world.spawn("map-polls", super::polls::run(Arc::downgrade(service), service.map.log.moves()));
+    let reports = service.disks_advanced.subscribe();
+    world
+        .spawn("map-disks", super::rollbacks::run(Arc::downgrade(service), world.clone(), reports));
 }
 
 /// The servers that this leader has seen down.
@@ -95,27 +68,22 @@ struct Absence {
     blocking_since: Option<Time>,
 }
 
-/// The commands that are due for unresponsive servers. `since` is the start of this leadership.
+/// The commands that are due for unresponsive servers. Those that they expire get no further lease.
 pub(super) fn due(
-    map: &Map,
-    active: &[ActiveLease],
+    leases: &mut Leases,
     down: &mut DownServers,
-    now: Time,
-    since: Time,
-    lease: Duration,
+    view: View<'_>,
     replace: Duration,
 ) -> Vec<Command> {
+    let View { map, now, since, lease, .. } = view;
     let mut due = Vec::new();
-    let until = |entry: &ActiveLease| {
-        let until = if entry.contacted {
-            entry.until
-        } else {
-            entry.until.max(since + lease * FIRST_CONTACT_LEASES)
-        };
-        if bug::is_enabled(Bug::CutTooEarly) { until - lease / 2 } else { until }
+    let with_end = |id| {
+        let Lease { until, contacted, .. } = *leases.of(view, id);
+        let until = if contacted { until } else { until.max(since + lease * FIRST_CONTACT_LEASES) };
+        (id, if bug::is_enabled(Bug::CutTooEarly) { until - lease / 2 } else { until })
     };
-    let leases: Vec<_> = active.iter().map(|entry| (entry.id, until(entry))).collect();
-    let expired = to_expire(&leases, now, lease);
+    let ends: Vec<_> = map.active_servers().into_iter().map(with_end).collect();
+    let expired = leases.expire(view, &ends);
     if !expired.is_empty() {
         due.push(Command::Expire(expired));
     }
@@ -137,6 +105,7 @@ pub(super) fn due(
         let can_leave = || map.rows.iter().any(|row| row.can_lose(server, &map.servers));
         if incarnation.0 == 0 {
             if now >= since + lease * (FIRST_CONTACT_LEASES + 1) && can_leave() {
+                leases.revoke(&[(server, incarnation)]);
                 due.push(Command::Expire(vec![(server, incarnation)]));
             }
         } else if now >= from + lease * ABANDON_AFTER_LEASES && can_leave() {
@@ -150,91 +119,6 @@ pub(super) fn due(
     }
     down.0 = still_down;
     due
-}
-
-/// The backfill backlog of each joiner, as the heads report it.
-#[derive(Default)]
-pub(super) struct Backlog {
-    by_head: BTreeMap<ServerId, Vec<(ServerId, u64)>>,
-    /// For each joiner: the time and backlog of the last sample, and the smoothed rate.
-    rates: BTreeMap<ServerId, (Time, u64, u64)>,
-}
-
-impl Backlog {
-    /// Records a head's report.
-    pub(super) fn record(&mut self, head: ServerId, backlog: Vec<(ServerId, u64)>, now: Time) {
-        let known: Vec<ServerId> = backlog.iter().map(|(joiner, _)| *joiner).collect();
-        self.by_head.insert(head, backlog);
-        for joiner in known {
-            let bytes = self.bytes(joiner);
-            let (at, before, rate) = *self.rates.entry(joiner).or_insert((now, bytes, 0));
-            let passed = now.since(at);
-            if passed >= RATE_SAMPLE_INTERVAL {
-                let done = u128::from(before.saturating_sub(bytes)) * 1_000_000_000;
-                let sample = u64::try_from(done / passed.as_nanos().max(1)).unwrap_or(u64::MAX);
-                let rate = if rate == 0 { sample } else { rate / 2 + sample / 2 };
-                self.rates.insert(joiner, (now, bytes, rate));
-            }
-        }
-    }
-
-    /// Drops the report of an expired head.
-    pub(super) fn remove_head(&mut self, head: ServerId) {
-        self.by_head.remove(&head);
-    }
-
-    /// The joiner's backlog in bytes.
-    pub(super) fn bytes(&self, joiner: ServerId) -> u64 {
-        let of = |rows: &Vec<(ServerId, u64)>| -> u64 {
-            rows.iter().filter(|(id, _)| *id == joiner).map(|(_, bytes)| bytes).sum()
-        };
-        self.by_head.values().map(of).sum()
-    }
-
-    /// The joiner's backfill rate in bytes per second.
-    pub(super) fn rate(&self, joiner: ServerId) -> u64 {
-        self.rates.get(&joiner).map_or(0, |(_, _, rate)| *rate)
-    }
-}
-
-/// The number of groups that are resyncing, or have a replica that is down or being backfilled.
-pub(super) fn unsettled_groups(map: &Map) -> usize {
-    map.rows.iter().filter(|row| !row.in_sync || !row.spare.is_empty()).count()
-}
-
-/// Logs the beginning, the progress and the end of a repair.
-#[derive(Default)]
-pub(super) struct RepairLog(Option<Repair>);
-
-struct Repair {
-    began: Time,
-    logged_at: Time,
-    logged_groups: usize,
-}
-
-impl RepairLog {
-    /// Takes the current result of [`unsettled_groups`].
-    pub(super) fn update(&mut self, groups: usize, now: Time) {
-        match &mut self.0 {
-            None if groups > 0 => {
-                tracing::info!(groups, "placement groups need repair or rebalancing");
-                self.0 = Some(Repair { began: now, logged_at: now, logged_groups: groups });
-            }
-            Some(repair) if groups == 0 => {
-                let seconds = now.since(repair.began).as_secs();
-                tracing::info!(seconds, "repair finished: all replicas are in sync");
-                self.0 = None;
-            }
-            Some(repair)
-                if groups != repair.logged_groups
-                    && now.since(repair.logged_at) >= PROGRESS_LOG_INTERVAL =>
-            {
-                tracing::info!(groups, "repair continues");
-                (repair.logged_at, repair.logged_groups) = (now, groups);
-            }
-            Some(_) | None => {}
-        }
-    }
 }
 
 /// Logs a command of the monitor.

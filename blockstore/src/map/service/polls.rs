@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::Time;
 
-use super::{MapServer, row_index::RowIndex};
+use super::MapServer;
 use crate::{
     ids::{Incarnation, ServerId},
-    map::{Map, MapError},
+    map::MapError,
     protocol::link::{KnownVersions, MapUpdate},
 };
 
@@ -40,12 +40,16 @@ impl Polls {
         self.state.lock().servers.get(&server).iter().for_each(|poll| poll.notify_waiters());
     }
 
+    pub(super) fn wake_clients(&self) {
+        self.clients.notify_waiters();
+    }
+
     /// Makes all servers learn version `map`.
     pub(super) fn broadcast(&self, map: u64) {
         self.require(KnownVersions { map, fences: 0 });
     }
 
-    fn require(&self, KnownVersions { map, fences }: KnownVersions) {
+    pub(super) fn require(&self, KnownVersions { map, fences }: KnownVersions) {
         let mut state = self.state.lock();
         let old = state.required;
         state.required = KnownVersions { map: old.map.max(map), fences: old.fences.max(fences) };
@@ -55,7 +59,7 @@ impl Polls {
     }
 
     /// Wakes all polls if the leadership has changed.
-    fn set_term(&self, term: Option<u64>) {
+    pub(super) fn set_term(&self, term: Option<u64>) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.term, term) != term {
             state.servers.values().for_each(|poll| poll.notify_waiters());
@@ -70,35 +74,13 @@ pub(super) async fn run(service: Weak<MapServer>, mut changes: BoxStream<'static
         let has_ended = changes.next().await.is_none();
         let Some(service) = service.upgrade() else { return };
         if has_ended {
-            return service.polls.set_term(None);
+            return service.map.polls.set_term(None);
         }
-        service.wake_polls();
+        service.map.wake_polls();
     }
 }
 
 impl MapServer {
-    /// Calls `read` with the map and its current index. Wakes the polls that new changes concern.
-    pub(super) fn with_index<R>(&self, read: impl FnOnce(&Map, &mut RowIndex) -> R) -> R {
-        self.with_map(|map| {
-            let mut index = self.index.lock();
-            if let Some(servers) = index.refresh(map) {
-                servers.into_iter().for_each(|server| self.polls.wake_server(server));
-                self.polls.clients.notify_waiters();
-            }
-            self.polls
-                .require(KnownVersions { map: map.catalog.changed, fences: map.fences.version });
-            read(map, &mut index)
-        })
-    }
-
-    pub(super) fn wake_polls(&self) {
-        let term = self.log.lead().ok();
-        self.polls.set_term(term);
-        if term.is_some() {
-            self.with_index(|_, _| ());
-        }
-    }
-
     /// Waits for an update that concerns a server. Returns `None` at the deadline, or when the leader
     /// wants a heartbeat.
     pub(super) async fn wait_for_update(
@@ -108,20 +90,20 @@ impl MapServer {
         known: KnownVersions,
         deadline: Time,
     ) -> Result<Option<MapUpdate>, MapError> {
-        let poll = Arc::clone(self.polls.state.lock().servers.entry(server).or_default());
-        self.wake_polls();
+        let poll = Arc::clone(self.map.polls.state.lock().servers.entry(server).or_default());
+        self.map.wake_polls();
         loop {
             let woken = pin!(poll.notified());
-            self.log.lead()?;
-            self.check(server, incarnation)?;
-            let update = self.with_index(|map, index| {
-                let required = self.polls.state.lock().required;
+            self.map.log.lead()?;
+            self.map.check(server, incarnation)?;
+            let update = self.map.with_index(|map, index| {
+                let required = self.map.polls.state.lock().required;
                 let is_behind = required.map.max(index.last_change(server)).max(1) > known.map
                     || required.fences > known.fences;
                 is_behind.then(|| index.update_for(map, server, known))
             });
             if update.is_some()
-                || self.leader.lock().take_report_request(server)
+                || self.leader.lock().leases.take_report_request(server)
                 || self.world.until(deadline, woken).await.is_err()
             {
                 return Ok(update);
@@ -136,11 +118,11 @@ impl MapServer {
         deadline: Time,
     ) -> Result<bool, MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        self.wake_polls();
+        self.map.wake_polls();
         loop {
-            let woken = pin!(self.polls.clients.notified());
-            self.log.lead()?;
-            if self.with_map(|map| map.version > known) {
+            let woken = pin!(self.map.polls.clients.notified());
+            self.map.log.lead()?;
+            if self.map.read(|map| map.version > known) {
                 return Ok(true);
             }
             if self.world.until(deadline, woken).await.is_err() {

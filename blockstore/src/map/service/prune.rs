@@ -15,8 +15,6 @@ use crate::{
 const END_SESSIONS_VERSION: wire::Version = wire::Version(6);
 /// The leases between two prunings of less than a batch. Each pruning sends an update to all servers.
 const PRUNE_INTERVAL_LEASES: u32 = 2;
-/// For how many leases a fence that awaits confirmation is not pruned.
-const CONFIRMATION_LEASES: u32 = 4;
 
 /// The source of the watermark, and the number of fences that are pruned without delay.
 pub(super) struct PruneConfig {
@@ -43,13 +41,13 @@ impl MapServer {
     pub(super) async fn prune_fences(&self, deadline: Time) -> Result<(), MapError> {
         let Some((batch, watermark)) = self.ended_sessions() else { return Ok(()) };
         let now = self.world.clock.now();
-        let can_end_sessions = self.log.version() >= END_SESSIONS_VERSION
+        let can_end_sessions = self.map.log.version() >= END_SESSIONS_VERSION
             && !InternalBug::KeepEndedSessions.is_enabled();
         let is_time = can_end_sessions && now >= self.leader.lock().next_pruning;
-        let is_due = self.with_map(|map| {
+        let is_due = self.map.read(|map| {
             map.fences.count_covered(&watermark) >= batch || (is_time && map.lags(&watermark))
         });
-        if !is_due || self.awaits_confirmation(&watermark, now) {
+        if !is_due || self.decide(|it, view| it.fences.await_confirmation(view, &watermark)) {
             return Ok(());
         }
         self.leader.lock().next_pruning = now + self.lease() * PRUNE_INTERVAL_LEASES;
@@ -74,16 +72,6 @@ impl MapServer {
     /// The batch size and the source's current watermark, if pruning is enabled.
     fn ended_sessions(&self) -> Option<(usize, FenceWatermark)> {
         self.pruning.lock().as_ref().map(|pruning| (pruning.batch, (pruning.watermark)()))
-    }
-
-    /// Whether a caller waits for a fence that `watermark` covers. A server that received the fence and
-    /// its pruning together would confirm it without waiting for the session's mutations.
-    fn awaits_confirmation(&self, watermark: &FenceWatermark, now: Time) -> bool {
-        let timeout = self.lease() * CONFIRMATION_LEASES;
-        let pending = &mut self.leader.lock().fences;
-        // A request that has timed out leaves its entry for a retry, which may never come.
-        pending.retain(|session, it| !watermark.covers(*session) || now.since(it.since) < timeout);
-        pending.keys().any(|session| watermark.covers(*session))
     }
 }
 

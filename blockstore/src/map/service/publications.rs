@@ -24,7 +24,7 @@ impl MapServer {
     /// Empty unless this coordinator leads.
     #[must_use]
     pub fn followed_volumes(&self) -> BTreeMap<Volume, Duration> {
-        let term = self.log.lead().ok();
+        let term = self.map.log.lead().ok();
         let mut leader = self.leader.lock();
         match term == Some(leader.term) {
             true => leader.followers.intervals(self.world.clock.now()),

@@ -5,7 +5,11 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use world::{Address, Time};
 
-use super::{MapServer, duplicates, exclusions::Excluder, machines, peer_reports::Symptom};
+use super::{
+    MapServer, disks, duplicates, handover, machines,
+    peer_reports::{PeerReport, Symptom},
+    reports,
+};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId, Volume},
@@ -38,13 +42,15 @@ impl MapService for MapServer {
     ) -> Result<Incarnation, MapError> {
         self.check_leader(deadline).await?;
         if matches!(registration.address, Address::Name { .. })
-            && let Some(reason) = self.needs_upgrade("advertising a host name")
+            && let Some(reason) = self.map.needs_upgrade("advertising a host name")
         {
             return Err(MapError::NotYet(reason));
         }
-        self.with_processes(|processes| processes.check_not_running(&registration))?;
-        self.check_new_directory(&registration)?;
-        Excluder(self).check_not_excluded(&registration, deadline).await?;
+        self.decide(|it, view| {
+            it.processes.check_not_running(&mut it.leases, view, &registration)
+        })?;
+        self.map.read(|map| disks::check_new_directory(map, &self.journals, &registration))?;
+        self.check_not_excluded(&registration, deadline).await?;
         self.check_not_in_maintenance(&registration, deadline).await?;
         let (server, space) = (registration.server, registration.space);
         let address = registration.address.clone();
@@ -52,8 +58,14 @@ impl MapService for MapServer {
         let incarnation = Incarnation(number);
         tracing::info!(%server, %address, incarnation = number, "block server joined");
         self.update_lease(server, incarnation, |lease| lease.space = Some(space))?;
-        self.leader.lock().waiting.remove(server);
-        self.request_reports_of_host(server, &address);
+        self.decide(|leader, view| {
+            leader.waiting.remove(server);
+            // The other servers of this host may now share their space with this one.
+            let host_of = |id| view.map.servers.get(&id)?.address.as_ref().map(Address::host);
+            leader
+                .leases
+                .request_reports(view, |id| id != server && host_of(id) == Some(address.host()));
+        });
         Ok(incarnation)
     }
 
@@ -64,14 +76,14 @@ impl MapService for MapServer {
     ) -> Result<LeaseGrant, MapError> {
         let received = self.world.clock.now();
         self.check_leader(deadline).await?;
-        self.log.barrier(deadline).await?;
-        self.check(heartbeat.server, heartbeat.incarnation)?;
-        let groups = self.unrecorded_resyncs(&heartbeat);
+        self.map.log.barrier(deadline).await?;
+        self.map.check(heartbeat.server, heartbeat.incarnation)?;
+        let groups = self.map.read(|map| reports::unrecorded_resyncs(map, &heartbeat));
         if !groups.is_empty() {
             let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
             self.propose(&Command::Resynced { server, incarnation, groups }, deadline).await?;
         }
-        let groups = self.unrecorded_joiners(&heartbeat.ready);
+        let groups = self.map.read(|map| reports::unrecorded_joiners(map, &heartbeat.ready));
         if !groups.is_empty() {
             let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
             self.propose(&Command::Ready { server, incarnation, groups }, deadline).await?;
@@ -80,7 +92,7 @@ impl MapService for MapServer {
         let until = now + self.config.lease;
         {
             let mut leader = self.leader.lock();
-            leader.backlog.record(heartbeat.server, heartbeat.owed, now);
+            leader.leases.backlog.record(heartbeat.server, heartbeat.owed, now);
             leader.space.note_report();
         }
         let mut knows_epochs = false;
@@ -93,12 +105,13 @@ impl MapService for MapServer {
             lease.dirty = heartbeat.dirty_bytes;
         })?;
         if !knows_epochs {
-            self.check_without_epochs(heartbeat.server)?;
+            self.map.check_without_epochs(heartbeat.server)?;
         }
         // Read the map after renewing the lease, so that the lease comes with every earlier fence.
-        let news =
-            self.with_index(|map, index| index.update_for(map, heartbeat.server, heartbeat.known));
-        let rate = self.with_map(|map| map.settings.rates.repair).unwrap_or(self.config.rate);
+        let news = self
+            .map
+            .with_index(|map, index| index.update_for(map, heartbeat.server, heartbeat.known));
+        let rate = self.map.read(|map| map.settings.rates.repair).unwrap_or(self.config.rate);
         Ok(LeaseGrant { lease: self.config.lease, news, rate })
     }
 
@@ -134,7 +147,7 @@ impl MapService for MapServer {
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
         let is_newer = self.wait_for_version(newer_than, deadline).await?;
-        Ok(is_newer.then(|| self.with_map(Map::view)))
+        Ok(is_newer.then(|| self.map.read(Map::view)))
     }
 
     async fn view_update(
@@ -143,7 +156,7 @@ impl MapService for MapServer {
         deadline: Time,
     ) -> Result<Option<ViewUpdate>, MapError> {
         let is_newer = self.wait_for_version(known, deadline).await?;
-        let changes = || self.with_index(|map, index| index.changes_since(map, known));
+        let changes = || self.map.with_index(|map, index| index.changes_since(map, known));
         Ok(is_newer.then(|| ViewUpdate::Changes(changes())))
     }
 
@@ -162,18 +175,28 @@ impl MapService for MapServer {
         deadline: Time,
     ) -> Result<Verdict, MapError> {
         self.check_leader(deadline).await?;
+        let blame = |suspect, symptom| {
+            let report = PeerReport { suspect, reporter: sender.0, symptom };
+            self.decide_for(sender, |it, view| {
+                it.exclusions.note_peer_report(&mut it.leases, view, report)
+            })
+        };
         match notice {
-            Notice::Stopping => self.decide_handover(sender, false),
+            Notice::Stopping => self.decide_for(sender, |it, view| {
+                handover::note_stop(&mut it.leases, view, sender, false)
+            }),
             Notice::Stopped => self.remove_stopped(sender, deadline).await,
-            Notice::SlowPeer(peer) => Excluder(self).note_peer_report(sender, peer, Symptom::Slow),
-            Notice::StalledPeer(peer) => {
-                Excluder(self).note_peer_report(sender, peer, Symptom::Stalled)
+            Notice::SlowPeer(peer) => blame(peer, Symptom::Slow),
+            Notice::StalledPeer(peer) => blame(peer, Symptom::Stalled),
+            Notice::UnreachablePeer(peer) => blame(peer, Symptom::Unreachable),
+            Notice::DiskFilled => self.decide_for(sender, |it, view| {
+                it.exclusions.note_filled_disk(&mut it.leases, view, sender)
+            }),
+            Notice::Fenced(session) => {
+                self.decide_for(sender, |it, _| it.fences.confirm(sender, session))?;
+                self.reports_changed.send_modify(|count| *count += 1);
+                Ok(Verdict::Accepted)
             }
-            Notice::UnreachablePeer(peer) => {
-                Excluder(self).note_peer_report(sender, peer, Symptom::Unreachable)
-            }
-            Notice::DiskFilled => Excluder(self).note_filled_disk(sender),
-            Notice::Fenced(session) => self.confirm_one_fence(sender, session),
             Notice::AbandonedJournal(session) => Ok(self.judge_abandoned_journal(session)),
             Notice::RunsEarlierRelease => self.note_earlier_release(sender),
         }
@@ -194,13 +217,8 @@ impl MapService for MapServer {
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
         self.init_leader(deadline).await?;
-        let now = self.world.clock.now();
-        let leader = self.leader.lock();
-        Ok(self.with_index(|map, index| {
-            map.servers
-                .keys()
-                .filter_map(|id| leader.info(map, *id, index.load(map, *id), now))
-                .collect()
+        Ok(self.decide(|it, view| {
+            view.map.servers.keys().filter_map(|id| it.leases.info(view, *id)).collect()
         }))
     }
 
@@ -226,15 +244,13 @@ impl MapService for MapServer {
 
     async fn report_usage(
         &self,
-        (server, incarnation): (ServerId, Incarnation),
+        sender: (ServerId, Incarnation),
         stored: u64,
         deadline: Time,
     ) -> Result<Rates, MapError> {
         self.check_leader(deadline).await?;
-        self.check(server, incarnation)?;
-        let until = self.world.clock.now() + self.config.lease;
-        self.leader.lock().lease_mut(server, incarnation, until).stored = Some(stored);
-        Ok(self.with_map(|map| map.settings.rates))
+        self.decide_for(sender, |it, view| it.leases.of(view, sender).stored = Some(stored))?;
+        Ok(self.map.read(|map| map.settings.rates))
     }
 
     async fn report_machine(
@@ -243,8 +259,8 @@ impl MapService for MapServer {
         deadline: Time,
     ) -> Result<MachineStatus, MapError> {
         self.init_leader(deadline).await?;
-        let status = self.with_map(|map| machines::status(map, &report));
-        self.leader.lock().machines.record(report, self.world.clock.now());
+        let status = self.map.read(|map| machines::status(map, &report));
+        self.leader.lock().processes.machines.record(report, self.world.clock.now());
         Ok(status)
     }
 
@@ -262,7 +278,7 @@ impl MapService for MapServer {
     }
 
     fn local_catalog(&self) -> Arc<Catalog> {
-        self.with_map(|map| Arc::clone(&map.catalog))
+        self.map.read(|map| Arc::clone(&map.catalog))
     }
 
     async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
@@ -307,7 +323,7 @@ impl MapService for MapServer {
 
     async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        if self.with_map(|map| map.history.is_none() || map.is_formatted()) {
+        if self.map.read(|map| map.history.is_none() || map.is_formatted()) {
             return Ok(());
         }
         self.propose(&Command::MarkFormatted, deadline).await.map(drop)

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
 use world::{Time, World, watch};
 
-use super::{LeaderState, MapServer};
+use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
     bug::InternalBug,
     ids::ServerId,
@@ -38,7 +38,7 @@ pub(super) async fn run(map: Weak<MapServer>, world: World, mut reports: watch::
         let deadline = world.clock.now() + lease;
         // The monitor repeats a command that fails.
         if map.check_leader(deadline).await.is_ok() {
-            let _ = Rollbacks(&map).record_disk_versions(deadline).await;
+            let _ = map.record_disk_versions(deadline).await;
         }
         drop(map);
         world.clock.sleep(lease / MAX_COMMANDS_PER_LEASE).await;
@@ -49,12 +49,12 @@ pub(super) async fn run(map: Weak<MapServer>, world: World, mut reports: watch::
 #[derive(Default)]
 pub(super) struct RolledBack(BTreeMap<ServerId, Time>);
 
-impl LeaderState {
+impl RolledBack {
     /// The servers that wait on old images.
-    pub(super) fn rolled_back_servers(&mut self, map: &Map, now: Time) -> Vec<RolledBackServer> {
+    pub(super) fn list(&mut self, View { map, now, .. }: View<'_>) -> Vec<RolledBackServer> {
         let is_held = |id: &ServerId| map.servers.get(id).is_some_and(|it| !it.up);
-        self.rolled_back.0.retain(|id, expiry| now < *expiry && is_held(id));
-        let waiting = &self.rolled_back.0;
+        self.0.retain(|id, expiry| now < *expiry && is_held(id));
+        let waiting = &self.0;
         let describe = |&server: &ServerId| {
             let members = map.rows_that_depend_on(server).flat_map(|row| &row.chain);
             let mut awaited: Vec<ServerId> = members.map(|replica| replica.server).collect();
@@ -65,33 +65,27 @@ impl LeaderState {
         };
         waiting.keys().map(describe).collect()
     }
-
-    /// The reports of heartbeats that the map has not recorded.
-    fn new_disk_versions(&self, map: &Map) -> Vec<DiskVersion> {
-        let running = map.servers.iter().filter(|(_, server)| server.up);
-        let new = running.filter_map(|(id, server)| {
-            let version = self.current_lease(*id, server)?.disk_version;
-            let report = DiskVersion { server: *id, incarnation: server.incarnation, version };
-            (version > server.disk_version).then_some(report)
-        });
-        new.collect()
-    }
 }
 
-/// The part of the map's service that deals with old images.
-pub(super) struct Rollbacks<'a>(pub(super) &'a MapServer);
+/// The reports of heartbeats that the map has not recorded.
+fn new_disk_versions(leases: &Leases, map: &Map) -> Vec<DiskVersion> {
+    let running = map.servers.iter().filter(|(_, server)| server.up);
+    let new = running.filter_map(|(id, server)| {
+        let version = leases.current_lease(*id, server)?.disk_version;
+        let report = DiskVersion { server: *id, incarnation: server.incarnation, version };
+        (version > server.disk_version).then_some(report)
+    });
+    new.collect()
+}
 
-impl Rollbacks<'_> {
+impl MapServer {
     /// Records the disk versions of all servers with one command, because each command wakes the clients.
     pub(super) async fn record_disk_versions(&self, deadline: Time) -> Result<(), MapError> {
-        let reports = {
-            let leader = self.0.leader.lock();
-            self.0.with_map(|map| leader.new_disk_versions(map))
-        };
-        if reports.is_empty() || self.0.log.version() < DISK_VERSIONS_VERSION {
+        let reports = self.decide(|it, view| new_disk_versions(&it.leases, view.map));
+        if reports.is_empty() || self.map.log.version() < DISK_VERSIONS_VERSION {
             return Ok(());
         }
-        self.0.propose(&Command::RecordDiskVersions(reports), deadline).await.map(drop)
+        self.propose(&Command::RecordDiskVersions(reports), deadline).await.map(drop)
     }
 
     /// Fails if `call` comes from an old image that must not serve yet.
@@ -102,19 +96,19 @@ impl Rollbacks<'_> {
         deadline: Time,
     ) -> Result<(), MapError> {
         let server = call.server();
-        let is_rolled_back = || self.0.with_map(|map| map.is_rolled_back(server, claim));
+        let is_rolled_back = || self.map.read(|map| map.is_rolled_back(server, claim));
         if !is_rolled_back() || InternalBug::AdmitOldImage.is_enabled() {
             return Ok(());
         }
         // A deposed leader may not know that the rollback was accepted.
-        self.0.log.barrier(deadline).await?;
+        self.map.log.barrier(deadline).await?;
         let incarnation = match call {
             _ if !is_rolled_back() => return Ok(()),
             Call::Register(new) => return self.admit_old_image(new, deadline).await,
             Call::Heartbeat(heartbeat) => heartbeat.incarnation,
             Call::News(_, incarnation, _) => *incarnation,
         };
-        self.0.check(server, incarnation)?;
+        self.map.check(server, incarnation)?;
         // The call may only be late, so this changes nothing. A process that was resumed from an image
         // of its memory stops serving, and registers again.
         Err(MapError::Expired(server))
@@ -128,28 +122,28 @@ impl Rollbacks<'_> {
                 "block server {server} runs on an old image of its disk, and waits because {reason}"
             )))
         };
-        self.0.with_processes(|processes| processes.check_not_running(new))?;
-        let row = self.0.with_map(|map| map.servers.get(&server).map(|it| (it.up, it.incarnation)));
+        self.decide(|it, view| it.processes.check_not_running(&mut it.leases, view, new))?;
+        let row = self.map.read(|map| map.servers.get(&server).map(|it| (it.up, it.incarnation)));
         let Some((false, incarnation)) = row else {
             return wait("its previous lease has not expired");
         };
-        let now = self.0.world.clock.now();
-        let last = self.0.leader.lock().rolled_back.0.insert(server, now + ATTEMPT_LIFETIME);
+        let now = self.world.clock.now();
+        let last = self.leader.lock().rolled_back.0.insert(server, now + ATTEMPT_LIFETIME);
         if last.is_none_or(|expiry| expiry <= now) {
             tracing::warn!(%server, "block server runs on an old image of its disk; its data is not used");
         }
-        if self.0.with_map(|map| map.rows.iter().any(|row| row.can_lose(server, &map.servers))) {
-            self.0.propose(&Command::Abandon { server, incarnation }, deadline).await?;
+        if self.map.read(|map| map.rows.iter().any(|row| row.can_lose(server, &map.servers))) {
+            self.propose(&Command::Abandon { server, incarnation }, deadline).await?;
         }
         let chains = self
-            .0
-            .with_map(|map| map.rows.iter().filter(|row| row.replica(server).is_some()).count());
+            .map
+            .read(|map| map.rows.iter().filter(|row| row.replica(server).is_some()).count());
         if chains > 0 {
             return wait(&format!(
                 "no running server has a current copy of {chains} of its groups; see `plumeria health`"
             ));
         }
-        match self.0.journal_risk(server) {
+        match self.map.read(|map| self.journals.risk(map, server)) {
             Some(risk) => wait(&risk),
             None => self.accept_rollback(vec![server], deadline).await,
         }
@@ -161,7 +155,7 @@ impl Rollbacks<'_> {
         servers: &[ServerId],
         deadline: Time,
     ) -> Result<(), MapError> {
-        let waiting = self.rolled_back_servers();
+        let waiting = self.decide(|it, view| it.rolled_back.list(view));
         let mut needed = Vec::new();
         for &id in servers {
             let is_held = |map: &Map| {
@@ -169,7 +163,7 @@ impl Rollbacks<'_> {
             };
             match waiting.iter().find(|it| it.server == id) {
                 Some(found) if found.unavailable_groups > 0 => needed.push(id),
-                None if self.0.with_map(is_held) => {
+                None if self.map.read(is_held) => {
                     return Err(MapError::NotYet(format!(
                         "block server {id} is not running on an old image"
                     )));
@@ -184,19 +178,14 @@ impl Rollbacks<'_> {
         self.accept_rollback(needed, deadline).await
     }
 
-    pub(super) fn rolled_back_servers(&self) -> Vec<RolledBackServer> {
-        let (now, mut leader) = (self.0.world.clock.now(), self.0.leader.lock());
-        self.0.with_map(|map| leader.rolled_back_servers(map, now))
-    }
-
     async fn accept_rollback(
         &self,
         servers: Vec<ServerId>,
         deadline: Time,
     ) -> Result<(), MapError> {
         // A chain must not continue with the first of these servers before the others have registered.
-        self.0.leader.lock().down.reset(&servers);
-        let (setting, now) = (Setting::AcceptRollback(servers), self.0.world.clock.wall().seconds);
-        self.0.propose(&Command::Configure { setting, now }, deadline).await.map(drop)
+        self.leader.lock().down.reset(&servers);
+        let (setting, now) = (Setting::AcceptRollback(servers), self.world.clock.wall().seconds);
+        self.propose(&Command::Configure { setting, now }, deadline).await.map(drop)
     }
 }

@@ -1,7 +1,10 @@
 //! An index of the map's rows by server and by the version of their last change, so that a request
 //! reads only the rows that concern it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use crate::{
     ids::{GroupBits, ServerId},
@@ -25,7 +28,7 @@ struct ServerRows {
     /// The last version that changed one of those rows.
     changed: u64,
     /// Computed on demand.
-    load: Option<ServerLoad>,
+    load: Cell<Option<ServerLoad>>,
 }
 
 /// The index for one version of the map.
@@ -60,12 +63,13 @@ impl RowIndex {
             for server in servers {
                 let rows = self.by_server.entry(server).or_default();
                 rows.groups.remove(&group);
-                rows.load = None;
+                rows.load.set(None);
             }
             for server in row.involved() {
                 let rows = self.by_server.entry(server).or_default();
                 rows.groups.insert(group);
-                (rows.changed, rows.load) = (rows.changed.max(row.changed), None);
+                rows.changed = rows.changed.max(row.changed);
+                rows.load.set(None);
                 touched.insert(server);
             }
         }
@@ -108,8 +112,9 @@ impl RowIndex {
         MapView { version, bits, replication, chains, absent: self.absent.clone() }
     }
 
-    pub(super) fn load(&mut self, map: &Map, server: ServerId) -> ServerLoad {
-        if let Some(load) = self.by_server.get(&server).and_then(|rows| rows.load) {
+    pub(super) fn load(&self, map: &Map, server: ServerId) -> ServerLoad {
+        let Some(rows) = self.by_server.get(&server) else { return ServerLoad::default() };
+        if let Some(load) = rows.load.get() {
             return load;
         }
         let mut load = ServerLoad::default();
@@ -120,7 +125,7 @@ impl RowIndex {
             load.unequal += u32::from(is_member && !row.in_sync);
             load.missing += u32::from(row.spare.contains(&server));
         }
-        self.by_server.entry(server).and_modify(|rows| rows.load = Some(load));
+        rows.load.set(Some(load));
         load
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use world::Time;
 
-use super::MapServer;
+use super::{MapServer, leases::Leases};
 use crate::{
     ids::{Incarnation, ServerId, Volume},
     map::{
@@ -20,7 +20,7 @@ impl MapServer {
     /// See [`crate::map::MapService::catalog`].
     pub(super) async fn read_catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        self.log.barrier(deadline).await?;
+        self.map.log.barrier(deadline).await?;
         Ok(self.local_catalog())
     }
 
@@ -32,13 +32,13 @@ impl MapServer {
         deadline: Time,
     ) -> Result<Arc<Catalog>, MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        if let Some(reason) = self.needs_upgrade("a snapshot or a named volume") {
+        if let Some(reason) = self.map.needs_upgrade("a snapshot or a named volume") {
             return Err(MapError::Refused(reason));
         }
         if matches!(
             command,
             Command::BeginQuarterHourly { .. } | Command::ScheduleWithQuarterHourly(..)
-        ) && self.log.version() < QUARTER_HOURLY_VERSION
+        ) && self.map.log.version() < QUARTER_HOURLY_VERSION
         {
             let reason =
                 "quarter-hourly snapshots need all coordinators to be upgraded and running";
@@ -49,77 +49,64 @@ impl MapServer {
             &mut command
         {
             *created = self.world.clock.wall().seconds;
-            if self.local_catalog().needs_spare_epochs(volume) && self.all_know_spare_epochs() {
+            if self.local_catalog().needs_spare_epochs(volume)
+                && self.map.log.version() >= SPARE_EPOCHS_VERSION
+                && self.decide(|it, view| all_know_spare_epochs(&it.leases, view.map))
+            {
                 self.propose(&machine::Command::ReserveEpochs(volume), deadline).await?;
             }
         }
-        let is_first = command.begins_epoch() && !self.with_map(|map| map.catalog.is_in_use());
+        let is_first = command.begins_epoch() && !self.map.read(|map| map.catalog.is_in_use());
         if is_first {
-            self.check_servers_upgraded()?;
+            self.decide(|it, view| check_servers_upgraded(&it.leases, view.map))?;
         }
         self.propose(&machine::Command::Snapshot(volume, command), deadline).await?;
         if is_first {
             // A server may have been started with the old release meanwhile.
-            self.check_servers_upgraded()?;
+            self.decide(|it, view| check_servers_upgraded(&it.leases, view.map))?;
         }
         Ok(self.local_catalog())
-    }
-
-    fn check_servers_upgraded(&self) -> Result<(), MapError> {
-        let active = self.active_servers();
-        let leader = self.leader.lock();
-        for (server, incarnation) in active {
-            match leader.servers.get(&server).filter(|it| it.incarnation == incarnation) {
-                Some(lease) if lease.knows_epochs => {}
-                // A server reports its space with its first heartbeat to this leader.
-                Some(lease) if lease.report.received > Time::ZERO => {
-                    return Err(MapError::Refused(format!(
-                        "block server {server} runs a release without snapshots; upgrade it first"
-                    )));
-                }
-                _ => {
-                    let reason = format!("block server {server} has not reported its release yet");
-                    return Err(MapError::NotYet(reason));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn all_know_spare_epochs(&self) -> bool {
-        let (active, version) = (self.active_servers(), self.log.version());
-        let leader = self.leader.lock();
-        let knows = |(server, incarnation): (ServerId, Incarnation)| {
-            let lease = leader.servers.get(&server).filter(|it| it.incarnation == incarnation);
-            lease.is_some_and(|it| it.knows_epochs && !it.runs_earlier_release)
-        };
-        version >= SPARE_EPOCHS_VERSION && active.into_iter().all(knows)
     }
 
     /// Keeps the catalog free of spare epochs while this incarnation runs. Declines if it has some:
     /// the server would take their blocks for garbage.
     pub(super) fn note_earlier_release(
         &self,
-        (server, incarnation): (ServerId, Incarnation),
+        sender: (ServerId, Incarnation),
     ) -> Result<Verdict, MapError> {
         if self.local_catalog().has_spare_epochs() {
             return Ok(Verdict::Declined);
         }
-        self.check(server, incarnation)?;
-        let until = self.world.clock.now() + self.lease();
-        self.leader.lock().lease_mut(server, incarnation, until).runs_earlier_release = true;
+        self.decide_for(sender, |it, view| it.leases.of(view, sender).runs_earlier_release = true)?;
         Ok(Verdict::Accepted)
     }
+}
 
-    /// Refuses a block server of version 4 once any volume has had a snapshot.
-    pub(super) fn check_without_epochs(&self, server: ServerId) -> Result<(), MapError> {
-        if !self.with_map(|map| map.catalog.is_in_use()) {
-            return Ok(());
+fn check_servers_upgraded(leases: &Leases, map: &Map) -> Result<(), MapError> {
+    for (server, incarnation) in map.active_servers() {
+        match leases.servers.get(&server).filter(|it| it.incarnation == incarnation) {
+            Some(lease) if lease.knows_epochs => {}
+            // A server reports its space with its first heartbeat to this leader.
+            Some(lease) if lease.report.received > Time::ZERO => {
+                return Err(MapError::Refused(format!(
+                    "block server {server} runs a release without snapshots; upgrade it first"
+                )));
+            }
+            _ => {
+                let reason = format!("block server {server} has not reported its release yet");
+                return Err(MapError::NotYet(reason));
+            }
         }
-        Err(MapError::Refused(format!(
-            "the cluster uses snapshots, which block server {server} does not support; upgrade it"
-        )))
     }
+    Ok(())
+}
+
+fn all_know_spare_epochs(leases: &Leases, map: &Map) -> bool {
+    let knows = |(server, incarnation): (ServerId, Incarnation)| {
+        let lease = leases.servers.get(&server).filter(|it| it.incarnation == incarnation);
+        lease.is_some_and(|it| it.knows_epochs && !it.runs_earlier_release)
+    };
+    map.active_servers().into_iter().all(knows)
 }
 
 impl Map {
