@@ -27,6 +27,11 @@ pub trait Log: Send + Sync {
     fn version(&self) -> wire::Version {
         wire::VERSIONS.newest
     }
+
+    /// Tries to pass the leadership to another replica. Returns whether this node has lost it.
+    async fn step_down(&self, _deadline: Time) -> bool {
+        false
+    }
 }
 
 /// Applies an encoded command. A malformed command changes nothing.
@@ -105,5 +110,9 @@ impl Log for Replicated {
 
     fn version(&self) -> wire::Version {
         self.0.version()
+    }
+
+    async fn step_down(&self, deadline: Time) -> bool {
+        self.0.step_down(deadline).await.is_ok()
     }
 }

@@ -34,6 +34,7 @@ mod reports;
 mod requests;
 mod rollbacks;
 mod row_index;
+mod slow_leader;
 mod snapshots;
 mod space;
 mod space_account;
@@ -158,6 +159,7 @@ impl MapServer {
     pub(super) async fn run_monitor(&self) -> Result<(), MapError> {
         let deadline = self.world.clock.now() + self.config.lease;
         self.check_leader(deadline).await?;
+        self.step_down_if_slow().await;
         self.record_disk_versions(deadline).await?;
         let mut due = self.decide(|it, view| {
             monitor::due(&mut it.leases, &mut it.down, view, self.config.replace)

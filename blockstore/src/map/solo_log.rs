@@ -40,7 +40,6 @@ impl SoloLog {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Log for SoloLog {
     async fn propose(&self, command: Bytes, _: Time) -> Result<Bytes, MapError> {
         let reply = apply(&mut self.map.lock(), &command);
@@ -62,9 +61,5 @@ impl Log for SoloLog {
 
     fn moves(&self) -> BoxStream<'static, ()> {
         self.applied.subscribe().into_changes().boxed()
-    }
-
-    fn version(&self) -> wire::Version {
-        wire::VERSIONS.newest
     }
 }

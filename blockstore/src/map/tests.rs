@@ -9,6 +9,7 @@ mod machines;
 mod placement;
 mod rollbacks;
 mod service;
+mod slow_leader;
 mod snapshots;
 mod space;
 mod weights;

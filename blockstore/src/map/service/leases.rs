@@ -77,6 +77,8 @@ pub(super) struct SpaceReport {
 pub(super) struct Leases {
     pub(super) servers: BTreeMap<ServerId, Lease>,
     pub(super) backlog: Backlog,
+    /// Until then, the leader takes itself for the cause of missing renewals.
+    pub(super) no_expiry_until: Time,
 }
 
 impl Leases {
@@ -219,6 +221,9 @@ impl Leases {
         View { now, lease, .. }: View<'_>,
         ends: &[((ServerId, Incarnation), Time)],
     ) -> Vec<(ServerId, Incarnation)> {
+        if now < self.no_expiry_until {
+            return Vec::new();
+        }
         let about_to_end = |until: Time| now < until && until.since(now) < lease / 2;
         let delay =
             if ends.iter().any(|row| about_to_end(row.1)) { lease / 2 } else { Duration::ZERO };

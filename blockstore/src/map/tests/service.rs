@@ -21,7 +21,7 @@ use crate::{
 
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 
-fn config() -> MapConfig {
+pub(super) fn config() -> MapConfig {
     MapConfig {
         cluster: 7,
         servers: three(),
