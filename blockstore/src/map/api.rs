@@ -9,6 +9,7 @@ use world::{Address, Time};
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{Group, GroupBits, Incarnation, ServerId, Volume},
+    pb,
     protocol::{
         empty_disk::{DiskReport, DiskVerdict, EmptyDiskPolicy},
         identity::{Claim, MapStatus},
@@ -216,6 +217,16 @@ pub enum MapError {
     Stopped(String),
 }
 
+/// A request in its form on the wire, which transports pass on unread. A new one needs its message in
+/// `blockstore.proto`, a method of `MapClient`, and an arm in `service/requests.rs`. Only operators may
+/// send it, unless `rpc/access.rs` says otherwise.
+#[derive(Clone)]
+pub struct MapRequest(pub(crate) pb::ask::What);
+
+/// The reply to a [`MapRequest`].
+#[derive(Clone)]
+pub struct MapReply(pub(crate) Option<pb::answer::What>);
+
 /// One coordinator's volume map. All but the leader answer [`MapError::NotLeader`].
 #[async_trait]
 pub trait MapService: Send + Sync {
@@ -357,7 +368,7 @@ pub trait MapService: Send + Sync {
         _directory: u128,
         _deadline: Time,
     ) -> Result<(), MapError> {
-        Err(needs_version_6("adopting a disk"))
+        Err(needs_upgrade("adopting a disk"))
     }
 
     /// Reports, accepts or acknowledges the loss of a journal's last commits. Returns whether the
@@ -393,17 +404,6 @@ pub trait MapService: Send + Sync {
         Err(no_snapshots())
     }
 
-    /// Returns the newest published snapshot of `volume`, and asks for a single new one if it is older
-    /// than `max_age`. The request lasts for a few seconds.
-    async fn publish(
-        &self,
-        volume: Volume,
-        _max_age: Duration,
-        deadline: Time,
-    ) -> Result<Publication, MapError> {
-        self.follow(volume, Duration::MAX, deadline).await
-    }
-
     /// Records the `report` of a read replica of `volume`, if any, and returns the latest one's age.
     async fn replicas(
         &self,
@@ -423,6 +423,12 @@ pub trait MapService: Send + Sync {
     ) -> Result<Arc<Catalog>, MapError> {
         Err(no_snapshots())
     }
+
+    /// Answers any request that has no method above. This is no part of the API.
+    #[doc(hidden)]
+    async fn call(&self, _request: MapRequest, _deadline: Time) -> Result<MapReply, MapError> {
+        Err(needs_upgrade("this request"))
+    }
 }
 
 /// The error of a coordinator that does not support snapshots.
@@ -431,7 +437,7 @@ pub(crate) fn no_snapshots() -> MapError {
 }
 
 /// The error for a `feature` that some coordinator does not support.
-pub(crate) fn needs_version_6(feature: &str) -> MapError {
+pub(crate) fn needs_upgrade(feature: &str) -> MapError {
     MapError::Refused(format!("{feature} needs all coordinators to be upgraded and running"))
 }
 
@@ -446,7 +452,7 @@ pub(crate) async fn configure_before_version_6(
     let Setting::AddServer { server, domain } = setting else {
         // A follower redirects the caller here.
         service.servers(deadline).await?;
-        return Err(needs_version_6("this setting"));
+        return Err(needs_upgrade("this setting"));
     };
     service.change(Change::Add { server, weight: WEIGHT, domain }, deadline).await
 }

@@ -8,10 +8,18 @@ use futures_util::future::{Either, select};
 use tokio::sync::Notify;
 use world::{Time, World, watch};
 
-use super::api::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate};
+use super::{
+    api::{
+        Change, MapError, MapReply, MapRequest, MapService, MapView, Publication, ServerInfo,
+        ViewUpdate,
+    },
+    codec::follow,
+    rpc::unexpected_reply,
+};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId, Volume},
+    pb,
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, MapStatus},
@@ -176,6 +184,14 @@ impl MapClient {
             }
         }
         Err(last)
+    }
+
+    async fn call(&self, request: pb::ask::What, deadline: Time) -> Result<MapReply, MapError> {
+        let request = &MapRequest(request);
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.call(request.clone(), limit).await
+        })
+        .await
     }
 
     /// Long-polls for a view newer than version `newer_than`; returns `None` at the deadline.
@@ -402,7 +418,8 @@ impl MapClient {
         .await
     }
 
-    /// See [`MapService::publish`].
+    /// Returns the newest published snapshot of `volume`, and asks for a single new one if it is older
+    /// than `max_age`. The request lasts for a few seconds.
     ///
     /// # Errors
     /// As [`Self::follow`].
@@ -413,10 +430,10 @@ impl MapClient {
         max_age: Duration,
         deadline: Time,
     ) -> Result<Publication, MapError> {
-        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
-            peer.publish(volume, max_age, limit).await
-        })
-        .await
+        match self.call(follow::ask(volume, Duration::MAX, Some(max_age)), deadline).await?.0 {
+            Some(pb::answer::What::Publication(x)) => Ok(follow::from_publication(x)),
+            _ => unexpected_reply(),
+        }
     }
 
     /// See [`MapService::replicas`].

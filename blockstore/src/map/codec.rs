@@ -4,6 +4,7 @@
 mod checkpoint;
 mod command;
 pub(crate) mod empty_disk;
+pub(crate) mod follow;
 pub(crate) mod identity;
 pub(crate) mod loss;
 pub(crate) mod machines;

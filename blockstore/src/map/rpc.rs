@@ -3,7 +3,6 @@
 
 mod access;
 mod checked;
-mod follow;
 mod notice;
 mod remote;
 mod serve;
@@ -15,6 +14,6 @@ pub use remote::RemoteMap;
 pub use serve::MapRpc;
 
 /// The error for a reply that does not match its request.
-fn unexpected_reply<T>() -> Result<T, MapError> {
+pub(super) fn unexpected_reply<T>() -> Result<T, MapError> {
     Err(MapError::Stopped("unexpected reply type".to_owned()))
 }

@@ -15,7 +15,8 @@ use crate::{
     ids::{Incarnation, ServerId, Volume},
     map::{
         Change, LossRequest, MapError, MapService, MapView, Publication, ReplicaActivity,
-        ReplicaReport, ServerInfo, ViewUpdate, api::check_disk_from_servers,
+        ReplicaReport, ServerInfo, ViewUpdate,
+        api::{MapReply, MapRequest, check_disk_from_servers},
     },
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
@@ -241,7 +242,7 @@ impl MapService for Survey {
         unavailable()
     }
 
-    async fn publish(&self, _: Volume, _: Duration, _: Time) -> Result<Publication, MapError> {
+    async fn call(&self, _: MapRequest, _: Time) -> Result<MapReply, MapError> {
         unavailable()
     }
 

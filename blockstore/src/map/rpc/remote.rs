@@ -5,17 +5,17 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use world::{Address, Time, World};
 
-use super::{checked, follow, notice, unexpected_reply};
+use super::{checked, notice, unexpected_reply};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId, Volume},
     map::{
         api::{
-            Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate,
-            check_disk_from_servers, configure_before_version_6, needs_version_6,
+            Change, MapError, MapReply, MapRequest, MapService, MapView, Publication, ServerInfo,
+            ViewUpdate, check_disk_from_servers, configure_before_version_6, needs_upgrade,
             no_disk_replacement, no_snapshots, status_from_view,
         },
-        codec::{self, Malformed, empty_disk, machines, settings},
+        codec::{self, Malformed, empty_disk, follow, machines, settings},
         replicas::{ReplicaActivity, ReplicaReport},
     },
     pb::{
@@ -337,7 +337,7 @@ impl MapService for RemoteMap {
         if !answer.checks_disks {
             // A follower redirects the caller here.
             self.servers(deadline).await?;
-            return Err(needs_version_6("adopting a disk"));
+            return Err(needs_upgrade("adopting a disk"));
         }
         unpack(answer).map(drop)
     }
@@ -381,15 +381,13 @@ impl MapService for RemoteMap {
         unpack_publication(self.send(follow::ask(volume, interval, None), deadline).await?)
     }
 
-    async fn publish(
-        &self,
-        volume: Volume,
-        max_age: Duration,
-        deadline: Time,
-    ) -> Result<Publication, MapError> {
-        unpack_publication(
-            self.send(follow::ask(volume, Duration::MAX, Some(max_age)), deadline).await?,
-        )
+    async fn call(&self, request: MapRequest, deadline: Time) -> Result<MapReply, MapError> {
+        let answer = self.send(request.0, deadline).await?;
+        if answer.checks_claims {
+            unpack(answer).map(MapReply)
+        } else {
+            Err(needs_upgrade("this request"))
+        }
     }
 
     async fn snapshot(

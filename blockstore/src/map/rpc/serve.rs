@@ -8,14 +8,14 @@ use world::{Time, World};
 
 use super::{
     access::{self, RecoveringNode},
-    checked, follow, notice,
+    checked, notice,
 };
 use crate::{
     disk::{Fence, SpaceRequest},
-    ids::{Incarnation, ServerId},
+    ids::{Incarnation, ServerId, Volume},
     map::{
-        api::{MapError, MapService, ViewUpdate},
-        codec::{self, Malformed, empty_disk, machines, settings},
+        api::{MapError, MapRequest, MapService, ViewUpdate},
+        codec::{self, Malformed, empty_disk, follow, machines, settings},
     },
     pb::{
         self,
@@ -194,13 +194,20 @@ impl MapRpc {
                 map.check_adoption(server, directory, deadline).await.map(|()| None)?
             }
             RequestBody::Loss(x) => Some(self.journal_loss(x, deadline).await?),
-            RequestBody::Follow(x) => Some(follow::serve(&**map, x, deadline).await?),
-            RequestBody::Replicas(x) => Some(follow::serve_replicas(&**map, x, deadline).await?),
+            RequestBody::Follow(pb::FollowAsk { volume, interval_nanos, max_age_nanos: None }) => {
+                let interval = Duration::from_nanos(interval_nanos);
+                Some(follow::publication(map.follow(Volume(volume), interval, deadline).await?))
+            }
+            RequestBody::Replicas(x) => {
+                let report = x.report.map(follow::from_report);
+                Some(follow::activity(map.replicas(Volume(x.volume), report, deadline).await?))
+            }
             RequestBody::Snapshot(x) => {
                 let (volume, command) = codec::from_snapshot_command(x)?;
                 let catalog = map.snapshot(volume, command, deadline).await?;
                 Some(ReplyBody::Catalog(catalog.to_message()))
             }
+            other => map.call(MapRequest(other), deadline).await?.0,
         })
     }
 }

@@ -14,10 +14,15 @@ use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId, Volume},
     map::{
-        api::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
+        api::{
+            Change, MapError, MapReply, MapRequest, MapService, MapView, Publication, ServerInfo,
+            ViewUpdate, needs_upgrade,
+        },
+        codec::follow,
         machine::{Command, Map},
         replicas::{ReplicaActivity, ReplicaReport},
     },
+    pb,
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, MapStatus},
@@ -303,13 +308,15 @@ impl MapService for MapServer {
         self.serve_follower(volume, interval, deadline).await
     }
 
-    async fn publish(
-        &self,
-        volume: Volume,
-        max_age: Duration,
-        deadline: Time,
-    ) -> Result<Publication, MapError> {
-        self.serve_reader(volume, max_age, deadline).await
+    async fn call(&self, request: MapRequest, deadline: Time) -> Result<MapReply, MapError> {
+        let reply = match request.0 {
+            pb::ask::What::Follow(pb::FollowAsk { volume, max_age_nanos: Some(nanos), .. }) => {
+                let max_age = Duration::from_nanos(nanos);
+                follow::publication(self.serve_reader(Volume(volume), max_age, deadline).await?)
+            }
+            _ => return Err(needs_upgrade("this request")),
+        };
+        Ok(MapReply(Some(reply)))
     }
 
     async fn snapshot(

@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use blockstore::{
     BLOCK, Fence, SpaceRequest,
     ids::{Incarnation, ServerId, Volume},
+    internal::{MapReply, MapRequest},
     map::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
@@ -557,15 +558,9 @@ impl MapService for MapConnection {
         self.relay(deadline, ask).await
     }
 
-    async fn publish(
-        &self,
-        volume: Volume,
-        max_age: Duration,
-        deadline: Time,
-    ) -> Result<Publication, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.publish(volume, max_age, until).await
-        };
+    async fn call(&self, request: MapRequest, deadline: Time) -> Result<MapReply, MapError> {
+        let ask =
+            move |map: Arc<dyn MapService>, until| async move { map.call(request, until).await };
         self.relay(deadline, ask).await
     }
 
