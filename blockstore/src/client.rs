@@ -34,7 +34,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::{Either, join_all, select};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use world::{Address, Task, Time, World};
+use world::{Address, Task, Time, World, internal::Backoff};
 
 pub use self::changes::ChangeList;
 use self::{
@@ -64,8 +64,7 @@ use crate::{
 const MAP_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The shortest time between two polls. A failure changes the map many times in a row.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The initial delay before a retry.
-const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), MAX_BACKOFF);
 /// The longest delay before a retry.
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Timeout for fetching the current map view.
@@ -392,7 +391,7 @@ impl ClientCore {
 
     /// Waits before a retry, with exponential backoff. A new map view ends the wait.
     async fn backoff(&self, retries: u32) {
-        let delay = (MIN_BACKOFF * (1 << retries.min(8))).min(MAX_BACKOFF);
+        let delay = BACKOFF.after(retries).next_pause(self.world.rng());
         let changed = self.map_cache.changed();
         futures_util::pin_mut!(changed);
         select(changed, self.world.clock.sleep(delay)).await;

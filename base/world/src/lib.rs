@@ -21,6 +21,7 @@ pub mod task;
 pub mod testing;
 pub mod watch;
 
+mod backoff;
 mod compat;
 mod real;
 mod result_channel;

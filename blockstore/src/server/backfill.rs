@@ -12,7 +12,7 @@ use std::{
 use futures_util::{FutureExt, TryStreamExt, future::try_join_all, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use world::{Time, watch};
+use world::{Time, internal::Backoff, watch};
 
 use super::{
     context::Context,
@@ -46,8 +46,7 @@ const MIN_BLOCK_COST: usize = 16 << 10;
 /// After this many rounds the joiner is added anyway, even if the chain changes faster than it is
 /// copied.
 const MAX_ROUNDS: u32 = 8;
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// The backfills of one head, and the limits that they share.
 pub(super) struct Backfills {
@@ -132,7 +131,7 @@ impl Backfills {
 
     /// Retries the backfill until the joiner is ready or the chain changes.
     async fn run(self: Arc<Self>, replica: Arc<ChainReplica>, target: (ChainVersion, Member)) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         let wanted =
             || self.joiner(&replica).as_ref() == Some(&target) && !self.context.lease.is_stopped();
         while wanted() {
@@ -150,12 +149,11 @@ impl Backfills {
                     tracing::debug!(group = replica.group.0, server = member.server.0, %refusal, "backfill failed; retrying");
                     if matches!(refusal, Refusal::NoSpace(_)) {
                         // Space rarely becomes free quickly.
-                        backoff = MAX_BACKOFF;
+                        backoff = BACKOFF.after(u32::MAX);
                     }
                 }
             }
-            self.context.world.clock.sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            backoff.wait(&self.context.world).await;
         }
         let mut backfill_target = replica.backfill_target.lock();
         if backfill_target.as_ref() == Some(&target) {

@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::{FutureExt, future::join};
 use tokio::sync::Semaphore;
-use world::Time;
+use world::{Time, internal::Backoff};
 
 use self::{
     admit::{Origin, note_forwarded},
@@ -44,8 +44,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an out-of-order mutation waits for its predecessor before the head must resend it.
 /// Waiting mutations occupy the flow-control window that the predecessor needs.
 const REORDER_TIMEOUT: Duration = Duration::from_millis(250);
-const MIN_BACKOFF: Duration = Duration::from_millis(2);
-const MAX_BACKOFF: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 
 /// Orders, applies and forwards the mutations of all chains of a server.
 pub(super) struct Replication {
@@ -238,7 +237,7 @@ impl Replication {
     /// Retries until all successors have the mutation. Returns `false` if the chain changed or the
     /// server stopped.
     async fn forward_until_done(&self, replica: &ChainReplica, ordered: &OrderedMutation) -> bool {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             if replica.machine.lock().check_version(ordered.chain).is_err()
                 || self.context.lease.is_stopped()
@@ -258,8 +257,7 @@ impl Replication {
                     tracing::debug!(group = replica.group.0, %refusal, "cannot forward a mutation; retrying");
                 }
             }
-            self.context.world.clock.sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            backoff.wait(&self.context.world).await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
 use tokio::sync::Semaphore;
+use world::internal::Backoff;
 
 use super::{
     context::Context,
@@ -25,8 +26,7 @@ use crate::{
     },
 };
 
-const MIN_BACKOFF: Duration = Duration::from_millis(5);
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 /// Limit on the blocks that one resync copies concurrently.
 const MAX_CONCURRENT_COPIES: usize = 16;
 /// Limit on the chains that one head resyncs concurrently.
@@ -61,7 +61,7 @@ impl Resyncs {
 
     /// Retries the resync until it succeeds or the chain version changes.
     async fn run(self: Arc<Self>, replica: Arc<ChainReplica>, chain: ChainVersion) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             {
                 let machine = replica.machine.lock();
@@ -92,8 +92,7 @@ impl Resyncs {
                     });
                 }
             }
-            self.context.world.clock.sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            backoff.wait(&self.context.world).await;
         }
     }
 

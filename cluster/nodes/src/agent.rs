@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use wire::{pki::ca_fingerprint, tls::Credentials};
-use world::{Address, File, Time, World};
+use world::{Address, File, Time, World, internal::Backoff};
 
 use crate::{
     ca_record::CaRecord, client::EnrollmentClient, error::Error, proto, record::Machine,
@@ -23,6 +23,7 @@ const POLLS_PER_LEASE: u32 = 5;
 /// The limits on the interval between polls and between checks of the certificate.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(MIN_INTERVAL, MAX_INTERVAL);
 /// The minimum timeout of a poll at one coordinator.
 const MIN_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a poll for which a command waits.
@@ -120,20 +121,19 @@ impl Agent {
         let mut client = EnrollmentClient::new(&self.world, cluster, &[]);
         let interval =
             |lease: Duration| (lease / POLLS_PER_LEASE).clamp(MIN_INTERVAL, MAX_INTERVAL);
-        let mut retry = MIN_INTERVAL;
+        let mut backoff = BACKOFF;
         loop {
             let timeout = interval(lease).max(MIN_POLL_TIMEOUT);
             let pause = match self.poll(&mut client, timeout).await {
                 Ok(reply) => {
-                    (lease, retry) = (Duration::from_millis(reply.lease_ms), MIN_INTERVAL);
+                    (lease, backoff) = (Duration::from_millis(reply.lease_ms), BACKOFF);
                     self.apply(reply).await;
                     interval(lease)
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot poll for revocations");
                     self.apply_stored_revocations().await;
-                    retry = (retry * 2).min(interval(lease));
-                    retry
+                    backoff.next_pause(self.world.rng()).min(interval(lease))
                 }
             };
             if let Err(error) = self.check_not_revoked() {

@@ -11,7 +11,7 @@ mod process;
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use world::Task;
+use world::{Task, internal::Backoff};
 
 use self::process::Process;
 use crate::{
@@ -28,8 +28,7 @@ use crate::{
 /// A lock without a heartbeat in this time is taken for dead.
 const EXPIRY: Duration = Duration::from_secs(600);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(15));
 
 /// What a lock is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +100,7 @@ impl Lock {
         wait: Duration,
     ) -> Result<Self> {
         let (world, process) = (&repository.world, Process::current(repository.world.rng()));
-        let (deadline, mut interval) = (world.clock.now() + wait, MIN_RETRY_INTERVAL);
+        let (deadline, mut backoff) = (world.clock.now() + wait, BACKOFF);
         loop {
             let (id, time) = (random(world.rng()), world.clock.wall().seconds);
             let name = LockName { id, time, holder: Some((purpose, process)) };
@@ -113,13 +112,11 @@ impl Lock {
             if world.clock.now() >= deadline {
                 return Err(Error::Busy(format!("{repository} is in use by {holder}")));
             }
-            if interval == MIN_RETRY_INTERVAL {
+            if backoff == BACKOFF {
                 tracing::warn!("the repository is in use by {holder}; waiting");
             }
-            // Two commands that keep each other out must not retry in step.
-            let pause = interval.mul_f64(0.5 + f64::from(world.rng().next_u64() as u8) / 256.0);
+            let pause = backoff.next_pause(world.rng());
             world.clock.sleep_until(deadline.min(world.clock.now() + pause)).await;
-            interval = (interval * 2).min(MAX_RETRY_INTERVAL);
         }
     }
 

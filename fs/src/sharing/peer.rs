@@ -8,6 +8,7 @@ use lockservice::{
     relay::{Recipient, RelayError},
 };
 use prost::Message as _;
+use world::internal::Backoff;
 
 use super::message::{Body, Request, Urgency};
 use crate::{
@@ -63,7 +64,7 @@ impl Sharing {
         let request = body.encode_request();
         let clock = &self.ctx.world.clock;
         let mut timeout = ATTEMPT_TIMEOUT;
-        let mut pause = RETRY_INTERVAL;
+        let mut backoff = Backoff::new(RETRY_INTERVAL, ATTEMPT_TIMEOUT);
         loop {
             self.ctx.state.lock().status.check()?;
             check()?;
@@ -80,10 +81,7 @@ impl Sharing {
                 Err(RelayError::Unreachable) if clock.now() >= deadline => {
                     timeout = (timeout * 2).min(self.ctx.config.patience / 4);
                 }
-                Err(RelayError::Unreachable) => {
-                    clock.sleep(pause).await;
-                    pause = (pause * 2).min(ATTEMPT_TIMEOUT);
-                }
+                Err(RelayError::Unreachable) => backoff.wait(&self.ctx.world).await,
             }
             if urgency == Urgency::Background && self.wait_while_silent(peer).await? {
                 timeout = ATTEMPT_TIMEOUT;

@@ -17,14 +17,13 @@ use std::{
 
 use raft::{Event, HardState, Node, Stored, Term};
 use wire::NodeId;
-use world::World;
+use world::{World, internal::Backoff};
 
 use super::{driver::Shared, runtime::Work};
 use crate::{error::Error, machine::StateMachine, status::Status};
 
-/// The first delay between rounds of queries.
-const MIN_BACKOFF: Duration = Duration::from_millis(10);
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
+/// The pauses between rounds of queries.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 /// The timeout of one status query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -35,7 +34,7 @@ pub(crate) async fn run<M: StateMachine>(
     shared: Weak<Shared<M>>,
     initial_voters: Vec<NodeId>,
 ) {
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let Some(shared) =
             shared.upgrade().filter(|shared| shared.lock_core(|core| core.is_rebuilding()))
@@ -66,8 +65,7 @@ pub(crate) async fn run<M: StateMachine>(
             ));
         }
         drop(shared);
-        world.clock.sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        backoff.wait(&world).await;
     }
 }
 

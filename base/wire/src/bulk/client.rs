@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use world::{Address, Time, World};
+use world::{Address, Time, World, internal::Backoff};
 
 use super::{
     connection::{Permits, Reader, Writer, send_control},
@@ -33,8 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// With calls in flight, one interval without a frame triggers a ping, and a second one closes the
 /// connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const MIN_BACKOFF: Duration = Duration::from_millis(10);
-const MAX_BACKOFF: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 
 /// A client of one bulk server. Cheap to clone; clones share the connection.
 #[derive(Clone)]
@@ -51,7 +50,7 @@ struct Shared {
 
 #[derive(Default)]
 struct ConnectState {
-    backoff: Duration,
+    backoff: Option<Backoff>,
     not_before: Time,
     /// The time and error of the last failed attempt.
     failed: Option<(Time, Error)>,
@@ -214,9 +213,9 @@ impl Client {
                 Ok(connection)
             }
             Err(error) => {
-                attempt.backoff = (attempt.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+                let pause = attempt.backoff.get_or_insert(BACKOFF).next_pause(shared.world.rng());
                 let now = shared.world.clock.now();
-                attempt.not_before = now + attempt.backoff;
+                attempt.not_before = now + pause;
                 attempt.failed = Some((now, error.clone()));
                 Err(error)
             }

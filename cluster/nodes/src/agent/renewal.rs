@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use wire::pki::{self, Authority, CertificateInfo, SigningRequest};
-use world::{Time, Wall};
+use world::{Time, Wall, internal::Backoff};
 
 use super::{Agent, MAX_INTERVAL, MIN_INTERVAL};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 /// The timeout of one renewal in the background.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The first pause after a failed renewal. It doubles with each failure.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_INTERVAL);
 /// The minimum time between two warnings about a failed renewal.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -162,13 +162,14 @@ impl Agent {
     }
 
     pub(super) async fn renew_forever(self) {
-        let (mut warn_at, mut retry) = (Time::ZERO, self.is_renewal_due().then_some(FIRST_RETRY));
+        let (mut warn_at, mut retry) = (Time::ZERO, self.is_renewal_due().then_some(BACKOFF));
         loop {
             // Short sleeps also notice a wall clock that has jumped.
             let CertificateInfo { issued_at, expires_at, .. } = self.credentials.certificate();
             let lifetime = Duration::from_secs(expires_at.seconds.abs_diff(issued_at.seconds));
             let interval = (lifetime / 20).clamp(MIN_INTERVAL, MAX_INTERVAL);
-            let wake_at = self.world.clock.now() + retry.map_or(interval, |it| it.min(interval));
+            let pause = retry.as_mut().map_or(interval, |it| it.next_pause(self.world.rng()));
+            let wake_at = self.world.clock.now() + pause.min(interval);
             let _ = self.world.until(wake_at, self.ca_changed.notified()).await;
             let status = self.with_dir(|dir| Ok(dir.ca_status())).await.ok().flatten();
             if !self.is_renewal_due() && status.is_none_or(|status| status.is_complete) {
@@ -178,7 +179,7 @@ impl Agent {
             let now = self.world.clock.now();
             let result = self.renew_and_fetch_key(false, now + RENEWAL_TIMEOUT).await;
             let is_repeated = retry.is_some();
-            retry = Some(retry.map_or(FIRST_RETRY, |pause| (pause * 2).min(MAX_INTERVAL)));
+            retry.get_or_insert(BACKOFF);
             // The first failure is normal while the coordinators switch to a new CA.
             if let Err(error) = result
                 && is_repeated

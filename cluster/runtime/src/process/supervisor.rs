@@ -3,14 +3,13 @@
 use std::{ffi::OsString, path::PathBuf, process::ExitStatus, time::Duration};
 
 use client::failure::{Failure, Kind, Outcome};
-use world::{Time, World};
+use world::{Time, World, internal::Backoff};
 
 use super::child::{self, Lifetime, Process, Progress};
 use crate::parent;
 
-/// The limits on the pause before a restart. The pause doubles with each failure.
-const MIN_BACKOFF: Duration = Duration::from_millis(200);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The pauses before restarts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
 /// A process that was ready and has run this long restarts with the minimum pause.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
@@ -54,7 +53,7 @@ pub struct Spec {
 pub struct Service<Id> {
     pub id: Id,
     pub spec: Spec,
-    backoff: Duration,
+    backoff: Backoff,
     /// The failures since the process last ran for [`STABLE_AFTER`], and the reason of the last.
     failures: u32,
     last_error: String,
@@ -83,7 +82,7 @@ impl<Id> Service<Id> {
     /// A service that starts at its first [`tick`](Self::tick).
     pub const fn new(id: Id, spec: Spec) -> Self {
         let state = State::Waiting(Time::ZERO);
-        Self { id, spec, backoff: MIN_BACKOFF, failures: 0, last_error: String::new(), state }
+        Self { id, spec, backoff: BACKOFF, failures: 0, last_error: String::new(), state }
     }
 
     fn progress(&self) -> Option<Progress> {
@@ -122,20 +121,21 @@ impl<Id> Service<Id> {
     /// Ends the pause before a restart.
     pub fn restart_now(&mut self) {
         if let State::Waiting(until) = &mut self.state {
-            (*until, self.backoff) = (Time::ZERO, MIN_BACKOFF);
+            (*until, self.backoff) = (Time::ZERO, BACKOFF);
         }
     }
 
     /// Notices the end of the process, and starts a new one if that is due. Never waits, because one
     /// service may not get ready before another has been restarted.
-    pub fn tick(&mut self, now: Time) {
+    pub fn tick(&mut self, world: &World) {
+        let now = world.clock.now();
         if let Some(end) = self.poll(now) {
-            self.state = self.state_after(&end, now);
+            self.state = self.state_after(&end, world);
         }
         if matches!(self.state, State::Waiting(until) if until <= now)
             && let Err(failure) = self.spawn(now)
         {
-            self.state = self.state_after(&End::NotStarted(failure), now);
+            self.state = self.state_after(&End::NotStarted(failure), world);
         }
     }
 
@@ -165,12 +165,13 @@ impl<Id> Service<Id> {
         let State::Running { process, since } = &mut self.state else { return None };
         let status = process.exit_status()?;
         if process.progress() == Progress::Ready && now.since(*since) >= STABLE_AFTER {
-            (self.backoff, self.failures) = (MIN_BACKOFF, 0);
+            (self.backoff, self.failures) = (BACKOFF, 0);
         }
         Some(End::Exited(status, process.failure()))
     }
 
-    fn state_after(&mut self, end: &End, now: Time) -> State {
+    fn state_after(&mut self, end: &End, world: &World) -> State {
+        let now = world.clock.now();
         self.failures = self.failures.saturating_add(1);
         self.last_error = match end {
             End::Exited(_, Some(error)) => error.clone(),
@@ -203,12 +204,8 @@ impl<Id> Service<Id> {
                     End::Exited(status, _) => format!("has exited ({status})"),
                     End::NotStarted(failure) => format!("cannot start: {failure:#}"),
                 };
-                let pause = self.backoff;
-                tracing::warn!(
-                    "{name} {reason}; restarting it in {}",
-                    humantime::format_duration(pause)
-                );
-                self.backoff = (pause * 2).min(MAX_BACKOFF);
+                let pause = self.backoff.next_pause(world.rng());
+                tracing::warn!("{name} {reason}; restarting it in {pause:.1?}");
                 State::Waiting(now + pause)
             }
         }

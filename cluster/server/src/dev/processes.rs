@@ -95,7 +95,7 @@ impl<'a> Processes<'a> {
             tracing::error!("{failure:#}");
         }
         for service in &mut self.services {
-            service.tick(self.world.clock.now());
+            service.tick(self.world);
             if service.has_ended() {
                 return;
             }

@@ -31,7 +31,7 @@ use wire::{
     ClusterId, NodeId,
     auth::{Grant, GrantKind},
 };
-use world::{Time, World};
+use world::{Time, World, internal::Backoff};
 
 use super::{
     setup::disks::settings_of,
@@ -43,9 +43,8 @@ use super::{
 const TICK: Duration = Duration::from_millis(100);
 /// How often the node directory is checked for changes.
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
-/// The limits on the pause between two attempts at an admission or at the first renewal.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The pauses between attempts at an admission or at the first renewal.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// How long each of the three kinds of server may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -211,13 +210,14 @@ impl Node {
 
     /// Loads the certificate. If it has expired, waits until the cluster renews it.
     async fn enable_tls(&self) -> Outcome {
+        let mut backoff = BACKOFF;
         loop {
             match tls::enable(&self.world, &self.client) {
                 Err(failure) if failure.kind == Kind::Unreachable => {
                     tracing::warn!("{failure:#}; retrying");
                     let status = "waiting for the renewal of the certificate";
                     parent::notify(&format!("STATUS={status}\nREADY=1"));
-                    self.world.clock.sleep(MIN_RETRY_INTERVAL).await;
+                    backoff.wait(&self.world).await;
                 }
                 result => return result,
             }
@@ -239,7 +239,7 @@ impl Node {
                 _ => !is_new_block,
             };
             if may_run {
-                child.tick(self.world.clock.now());
+                child.tick(&self.world);
             }
             if is_pending && (is_new_block || child.is_ready()) {
                 self.admissions.entry(grant.clone()).or_insert_with(|| {
@@ -404,7 +404,7 @@ fn spawn_admission(world: &World, client: &Client, grant: Grant, machine: &Machi
     let (task_world, machine) = (world.clone(), machine.clone());
     let cluster_id = ClusterId(client.cluster);
     Task::spawn(world, "admission", async move {
-        let mut pause = MIN_RETRY_INTERVAL;
+        let mut backoff = BACKOFF;
         loop {
             let addresses = renewal::agent().map(Agent::coordinators).unwrap_or_default();
             let mut cluster = EnrollmentClient::new(&task_world, cluster_id, &addresses);
@@ -412,8 +412,7 @@ fn spawn_admission(world: &World, client: &Client, grant: Grant, machine: &Machi
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%error, "{grant} is not admitted yet; retrying"),
             }
-            task_world.clock.sleep(pause).await;
-            pause = (pause * 2).min(MAX_RETRY_INTERVAL);
+            backoff.wait(&task_world).await;
         }
     })
 }

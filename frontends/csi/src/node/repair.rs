@@ -4,19 +4,18 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tonic::Status;
-use world::{Time, World};
+use world::{Time, World, internal::Backoff};
 
 use super::{mounts::Mounts, records::Record};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed repair starts at [`CHECK_INTERVAL`], and doubles up to this.
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(30));
 
 /// When a failed repair is tried again.
 #[derive(Clone, Copy)]
 struct Retry {
     at: Time,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 pub(super) struct Repairs {
@@ -66,7 +65,8 @@ impl Repairs {
         };
         let status = self.world.blocking(repair).await.err()?;
         tracing::warn!(mount = key, error = status.message(), "cannot repair a shared mount yet");
-        let pause = previous.map_or(CHECK_INTERVAL, |it| (it.pause * 2).min(MAX_RETRY_INTERVAL));
-        Some((key, Retry { at: self.world.clock.now() + pause, pause }))
+        let mut backoff = previous.map_or(BACKOFF, |it| it.backoff);
+        let pause = backoff.next_pause(self.world.rng());
+        Some((key, Retry { at: self.world.clock.now() + pause, backoff }))
     }
 }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use fuse::Ino;
-use world::World;
+use world::{World, internal::Backoff};
 
 use super::MountedFs;
 use crate::{
@@ -18,9 +18,8 @@ use crate::{
     names::REPLY_DELAY,
 };
 
-/// The first and the longest pause while waiting for requests that have locked pages.
-const FIRST_PAUSE: Duration = Duration::from_micros(200);
-const MAX_PAUSE: Duration = Duration::from_millis(20);
+/// The pauses while waiting for requests that have locked pages.
+const BACKOFF: Backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(20));
 /// How long the reply to a write waits for a READ that is lowering the kernel's size.
 const MAX_WRITE_DELAY: Duration = Duration::from_millis(200);
 
@@ -162,9 +161,8 @@ impl MountedFs {
 
 /// Waits until the `pending` requests on `ino` have completed. Each has a deadline.
 async fn wait_for_requests(world: &World, all: &InFlightIo, ino: Ino, pending: &[(u64, Range)]) {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = BACKOFF;
     while all.overlapping(ino, ALL).iter().any(|io| pending.contains(io)) {
-        world.clock.sleep(pause).await;
-        pause = MAX_PAUSE.min(pause * 2);
+        backoff.wait(world).await;
     }
 }

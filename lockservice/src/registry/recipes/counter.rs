@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use world::Time;
+use world::{Time, internal::Backoff};
 
 use crate::{
     protocol::error::Error,
@@ -15,9 +15,8 @@ pub struct Counter {
     node: NodePath,
 }
 
-/// The first and the longest backoff after a conflicting update.
-const MIN_BACKOFF: Duration = Duration::from_millis(1);
-const MAX_BACKOFF: Duration = Duration::from_millis(256);
+/// The pauses after conflicting updates.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(256));
 
 impl Counter {
     /// The counter at `node`.
@@ -52,7 +51,7 @@ impl Counter {
             self.registry.ensure(&parent).await?;
         }
         let world = self.registry.world().clone();
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let (version, value) = self.read_versioned().await?;
             let next = value.wrapping_add(by);
@@ -78,11 +77,7 @@ impl Counter {
             if world.clock.now() >= deadline {
                 return Err(Error::Deadline);
             }
-            // Jitter between 50% and 100% of the backoff, so that competing clients spread out.
-            let nanos = u64::try_from(backoff.as_nanos()).unwrap_or(u64::MAX);
-            let delay = Duration::from_nanos(nanos / 2 + world.rng().next_u64() % (nanos / 2 + 1));
-            world.clock.sleep(delay).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            backoff.wait(&world).await;
         }
     }
 }

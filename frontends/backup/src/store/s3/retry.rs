@@ -6,15 +6,14 @@
 use std::time::Duration;
 
 use object_store::Extensions;
-use world::World;
+use world::{World, internal::Backoff};
 
 use super::{
     causes, describe,
     http::{StallTimeout, Transient},
 };
 
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// The bounds on the time without progress after which a first attempt is given up.
 const MIN_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,7 +43,7 @@ impl Retries {
         attempt: impl Fn(Extensions) -> F,
     ) -> object_store::Result<T> {
         let (clock, mut stall_timeout) = (&self.world.clock, self.first_stall_timeout());
-        let (mut attempts, mut first_failure, mut interval) = (0, None, MIN_RETRY_INTERVAL);
+        let (mut attempts, mut first_failure, mut backoff) = (0, None, BACKOFF);
         loop {
             let mut extensions = Extensions::new();
             extensions.insert(stall_timeout);
@@ -62,10 +61,7 @@ impl Retries {
                 Some(_) => {}
             }
             tracing::info!(cause = describe(&error), attempts, "an S3 request failed; retrying");
-            // Requests that have failed together must not return together.
-            let jitter = 0.5 + f64::from(self.world.rng().next_u64() as u8) / 512.0;
-            clock.sleep(interval.mul_f64(jitter)).await;
-            interval = (interval * 2).min(MAX_RETRY_INTERVAL);
+            backoff.wait(&self.world).await;
         }
     }
 }
