@@ -34,7 +34,10 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::{Either, join_all, select};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use world::{Address, Task, Time, World, internal::Backoff};
+use world::{
+    Address, Task, Time, World,
+    internal::{Backoff, background},
+};
 
 pub use self::changes::ChangeList;
 use self::{
@@ -202,7 +205,7 @@ impl Client {
             last_refusal: Mutex::default(),
             counters: Counters::default(),
         });
-        let watch = world.spawn("volume map watch", watch_map(Arc::downgrade(&core)));
+        let watch = background::spawn(world, "volume map watch", watch_map(Arc::downgrade(&core)));
         Ok(Arc::new(Self { core, watch }))
     }
 
@@ -287,6 +290,7 @@ async fn watch_map(client: Weak<ClientCore>) {
                 fetch_update(&map, known, world.clock.now() + MAP_FETCH_TIMEOUT).await
             }
         };
+        background::record(&result);
         match result {
             Ok(Some(update)) => {
                 let Some(core) = client.upgrade() else { return };

@@ -19,7 +19,7 @@ use metrics::{Counter, Snapshot, catalog};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use world::{Time, World};
+use world::{Time, World, internal::background};
 
 pub use self::status::{Command, DamagedBlock, Pass, Status};
 use crate::{
@@ -202,6 +202,7 @@ impl Scrubber {
                 }
                 Ok(None) => {}
                 Err(refusal) if clock.now().since(progressed) > GROUP_TIMEOUT => {
+                    background::failed(&format_args!("skipped a group: {refusal}"));
                     tracing::warn!(server, %refusal, "scrub skips a group");
                     self.update(number, |pass| pass.skipped_groups += 1);
                 }
@@ -283,7 +284,13 @@ impl Scrubber {
         let stored = Stored { status, unrepaired_reads: self.unrepaired_reads() };
         let bytes = serde_json::to_vec(&stored).unwrap_or_default();
         if let Err(error) = self.world.blocking(move || disk.replace(&file, &bytes)).await {
+            background::failed(&format_args!(
+                "cannot write {}: {error}",
+                self.config.file.display()
+            ));
             tracing::warn!(%error, file = ?self.config.file, "cannot store the scrub's progress");
+        } else {
+            background::succeeded();
         }
     }
 }

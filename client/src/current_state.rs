@@ -4,7 +4,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use blockstore::{VirtualDisk, ids::Volume, map::ReplicaReport};
-use world::Task;
+use world::internal::background::Owned;
 
 use crate::{
     connect::Connector,
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct CurrentState {
     /// The snapshot's disk.
     pub disk: Arc<dyn VirtualDisk>,
-    reports: Task,
+    _reports: Owned,
 }
 
 impl CurrentState {
@@ -33,14 +33,9 @@ impl CurrentState {
         let disk =
             connector.open_waiting_reader(connector.volume.handle).await?.view_snapshot(snapshot);
         let hold = hold(connector.clone(), snapshot);
-        let reports = connector.world.spawn("hold snapshot", async move { match hold.await {} });
-        Ok(Self { disk, reports })
-    }
-}
-
-impl Drop for CurrentState {
-    fn drop(&mut self) {
-        self.reports.abort();
+        let reports =
+            Owned::spawn(&connector.world, "hold snapshot", async move { match hold.await {} });
+        Ok(Self { disk, _reports: reports })
     }
 }
 

@@ -1,5 +1,7 @@
 //! The errors of connecting and disconnecting.
 
+use std::error::Error as _;
+
 use blockstore::map::MapError;
 
 type Source = Box<dyn std::error::Error + Send + Sync>;
@@ -55,4 +57,8 @@ pub(crate) fn map_error(error: MapError) -> Error {
             source: other.into(),
         },
     }
+}
+
+pub(crate) fn describe(error: &Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }

@@ -1,17 +1,17 @@
 //! Publishes snapshots for read replicas. One publisher serves all replicas of a volume, so their
 //! number and their health make no difference to the writers.
 
-use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use blockstore::{ids::Volume, map::MapServer, snapshot::Snapshot};
 use lockservice::Purpose;
 use tokio::sync::mpsc;
-use world::{Time, World, watch};
+use world::{Time, World, internal::background, watch};
 
 use crate::{
     change_watch::ChangeWatch,
     connect::Connector,
-    error::Error,
+    error::{Error, describe},
     follow::INTERVALS_PER_MAX_LAG,
     publication_rate::PublicationRate,
     snapshots::{Requester, SnapshotSession},
@@ -51,7 +51,7 @@ pub async fn run_publisher(
                 let ((sender, interval), alive) = (watch::channel(interval), alive.clone());
                 let run =
                     Publisher::new(connect(), volume, rate.clone()).run(Arc::clone(&map), interval);
-                world.spawn("publisher", async move {
+                background::spawn(&world, "publisher", async move {
                     run.await;
                     drop(alive);
                 });
@@ -117,6 +117,7 @@ impl Publisher {
                 let volume = &self.connector.volume.name;
                 tracing::warn!(volume, reason, "cannot publish for read replicas; retrying");
             }
+            background::record(&outcome);
             has_failed = outcome.is_err();
             self.announced = outcome.as_ref().ok().map(|(_, as_of)| *as_of).or(self.announced);
             map.announce(self.volume, outcome);
@@ -184,8 +185,4 @@ impl Publisher {
 fn max_waiting_lag(interval: Duration) -> Duration {
     let max_lag = interval * INTERVALS_PER_MAX_LAG;
     max_lag.saturating_sub(MIN_LAG_RESERVE.max(max_lag / 2))
-}
-
-pub(crate) fn describe(error: &Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }

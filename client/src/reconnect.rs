@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use fs::Fs;
 use lockservice::{Locks as _, message::Kind};
+use world::internal::background;
 
 use crate::{
     connect::{Connection, Connector},
@@ -74,6 +75,7 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
         let next = match connected {
             Ok(next) => next,
             Err(error) => {
+                background::failed(&crate::error::describe(&error));
                 tracing::info!(?error, "{role} cannot reconnect yet; retrying");
                 continue;
             }
@@ -88,9 +90,11 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
                 );
                 return;
             }
+            background::failed(&error);
             tracing::warn!(%error, "mount cannot switch to its new session yet; retrying");
             continue;
         }
+        background::succeeded();
         failures = 0;
         let session = next.clerk().session().0;
         tracing::warn!(session, "{role} reconnected to the cluster");

@@ -19,7 +19,7 @@ use lockservice::{
     Clerk, Held, Locks as _, Namespace, RecoverError, Recoverer, Server, SessionId, clerk,
     message::{Kind, SessionRow},
 };
-use world::{World, watch};
+use world::{World, internal::background, watch};
 
 use crate::{
     connect::Connector,
@@ -56,12 +56,16 @@ pub async fn run_recoverer(
             let current = without_recoverer(&locks);
             let due: BTreeSet<Namespace> = current.intersection(&previous).map(|it| it.0).collect();
             previous = current;
+            if due.is_empty() {
+                background::succeeded();
+            }
             for namespace in due {
                 match RecoverySession::start(connect(), Arc::clone(&locks), namespace).await {
                     Ok(session) => {
                         drop(world.spawn("recoverer", session.run(stopping.subscribe())));
                     }
                     Err(error) => {
+                        background::failed(&crate::error::describe(&error));
                         tracing::warn!(?error, "cannot start to recover a dead session; retrying");
                         world.clock.sleep(RETRY_INTERVAL).await;
                     }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use blockstore::snapshot::{Catalog, Series, Snapshot};
+use world::internal::background;
 
 use crate::{
     connect::Connector, error::Error, failure::Failure, snapshot_names::scheduled_name,
@@ -27,6 +28,7 @@ pub async fn run_schedule(connector: Connector) {
             }
             let failure = taken.err().map(|error| format!("{:#}", Failure::from(error)));
             connector.hooks.schedule_checked(failure.as_deref());
+            background::record(&failure.as_ref().map_or(Ok(()), Err));
             if let Some(error) = failure {
                 tracing::warn!(error, "cannot take a scheduled snapshot; retrying in ten minutes");
                 pause = RETRY_INTERVAL;

@@ -14,7 +14,7 @@ use lockservice::{
     server::SessionEnd,
 };
 use parking_lot::Mutex;
-use world::{World, watch};
+use world::{World, internal::background, watch};
 
 use self::schedule::Schedule;
 use crate::{connect::Connector, volume_ref::VolumeRef};
@@ -49,6 +49,9 @@ pub async fn run_orphan_sweeper(
             biased;
             () = &mut stop => break,
             Some((volume, result)) = rounds.next() => {
+                if let Err(error) = &result {
+                    background::failed(&crate::error::describe(error));
+                }
                 schedule.finish(&volume, result, world.clock.now());
             }
             () = world.clock.sleep(TICK) => {}
@@ -58,6 +61,9 @@ pub async fn run_orphan_sweeper(
             schedule.set_volumes(file_systems(&catalog), now);
         }
         schedule.set_term(locks.leading_term(), now);
+        if !schedule.has_failure() {
+            background::succeeded();
+        }
         let ends = std::mem::take(&mut *ended.lock());
         for (namespace, end) in ends {
             schedule.request_scan(namespace, end, now);

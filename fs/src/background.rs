@@ -7,6 +7,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{Either, select};
 use tokio::sync::Notify;
+use world::internal::background;
 
 use crate::{context::signals::Signals, error::Error, fs::Fs};
 
@@ -50,7 +51,7 @@ fn spawn_loop<F>(
     let weak = Arc::downgrade(fs);
     let signals = Arc::clone(&fs.ctx.signals);
     let world = fs.ctx.world.clone();
-    fs.ctx.world.spawn(name, async move {
+    background::spawn(&fs.ctx.world, name, async move {
         loop {
             let signalled = {
                 let notified = pin!(signal(&signals).notified());
@@ -121,9 +122,7 @@ async fn replicas_task(fs: Arc<Fs>, _signalled: bool) {
 }
 
 async fn intents_task(fs: Arc<Fs>, _signalled: bool) {
-    if let Err(error) = fs.writeback.trim_intents().await {
-        tracing::debug!(%error, "cannot trim the write intents; will retry");
-    }
+    background::record(&fs.writeback.trim_intents().await);
 }
 
 async fn reclaim_task(fs: Arc<Fs>, signalled: bool) {
@@ -139,7 +138,10 @@ async fn reclaim_task(fs: Arc<Fs>, signalled: bool) {
         && let Err(error) = fs.reclaim.run().await
         && error != Error::Closed
     {
+        background::failed(&error);
         tracing::warn!(%error, "cannot free deleted files; will retry");
+    } else {
+        background::succeeded();
     }
     if fs.quotas.take_reclaim_awaited() {
         // A separate task, because on a full disk the commit waits for further reclaim.

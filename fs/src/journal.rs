@@ -23,6 +23,7 @@ use std::sync::{
 use async_trait::async_trait;
 use blockstore::quorum::Quorum;
 use tokio::sync::{Mutex, Notify};
+use world::internal::background;
 
 pub use self::{
     replicas::replica_sets,
@@ -153,8 +154,6 @@ impl JournalWriter {
     /// Reviews which block servers hold the journal's replicas.
     pub(crate) async fn maintain_replicas(&self) {
         let (Some(journal), Some(quorum)) = (self.ring.get(), self.quorum.get()) else { return };
-        if let Err(error) = journal.maintain_replicas(*quorum).await {
-            tracing::debug!(%error, "cannot update the journal's replicas; will retry");
-        }
+        background::record(&journal.maintain_replicas(*quorum).await);
     }
 }

@@ -45,7 +45,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use world::{Task, Time, World, watch};
+use world::{Task, Time, World, internal::background, watch};
 
 use crate::{
     clerk::api::{Holder, Pin, Recoverer},
@@ -208,7 +208,11 @@ impl Clerk {
         let uses_relay = holder.uses_relay();
         self.shared.attached.send_replace(Some(Attached { holder, recoverer }));
         if uses_relay {
-            let task = self.shared.world.spawn("lock-relay", relay::run(Arc::clone(&self.shared)));
+            let task = background::spawn(
+                &self.shared.world,
+                "peer requests",
+                relay::run(Arc::clone(&self.shared)),
+            );
             self.shared.tasks.lock().push(task);
         }
         if able {
@@ -238,7 +242,7 @@ impl Clerk {
     pub fn release_idle_locks(&self, idle: Duration, within: Span) {
         let Some(within) = self.shared.namespace.to_service(within) else { return };
         let task = tasks::release_idle(Arc::clone(&self.shared), idle, within);
-        let task = self.shared.world.spawn("lock-tidy", task);
+        let task = background::spawn(&self.shared.world, "idle locks", task);
         if let Some(before) = self.idle_release_task.lock().replace(task) {
             before.abort();
         }

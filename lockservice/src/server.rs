@@ -38,7 +38,7 @@ use futures_util::StreamExt;
 use metrics::{Counter, Histogram};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use world::{Task, Time, World};
+use world::{Task, Time, World, internal::background};
 
 use crate::{
     protocol::{
@@ -157,7 +157,7 @@ impl Server {
             expirations: Counter::default(),
         });
         let monitor = Self::monitor(Arc::downgrade(&server), server.world.clone());
-        *server.monitor.lock() = Some(server.world.spawn("lock-server", monitor));
+        *server.monitor.lock() = Some(background::spawn(&server.world, "session expiry", monitor));
         server
     }
 

@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use raft::{Configuration, Event, Index, Node, ReadMode};
 use tokio::sync::{oneshot, watch};
 use wire::{Identity, NodeId, Version};
-use world::{Time, World};
+use world::{Time, World, internal::background};
 
 use self::{
     driver::Shared,
@@ -173,10 +173,18 @@ impl<M: StateMachine> Host<M> {
         transport.attach(shared.config.group, Arc::new(HostInbox(Arc::downgrade(&shared))));
         if rebuilding {
             let task = bootstrap::run(world.clone(), Arc::downgrade(&shared), recovered.voters);
-            world.spawn("raft bootstrap", task);
+            background::spawn(world, "raft bootstrap", task);
         }
-        world.spawn("raft upgrade", upgrade::run(world.clone(), Arc::downgrade(&shared)));
-        world.spawn("raft stalled log", stalled_log::run(world.clone(), Arc::downgrade(&shared)));
+        background::spawn(
+            world,
+            "raft upgrade",
+            upgrade::run(world.clone(), Arc::downgrade(&shared)),
+        );
+        background::spawn(
+            world,
+            "raft stalled log",
+            stalled_log::run(world.clone(), Arc::downgrade(&shared)),
+        );
         shared.event(Event::Wake);
         Ok(Self(Arc::new(Handle { shared, owns_runtime })))
     }

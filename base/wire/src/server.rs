@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{body::Body, server::NamedService};
 use tower::Service;
-use world::{Address, Listener, Time, World};
+use world::{Address, Listener, Time, World, internal::background};
 
 use crate::{
     accept::Acceptor,
@@ -117,7 +117,7 @@ impl Server {
         let (handle, stopping, done) = ServerHandle::new(&self.world, listener.address());
         let routes = self.routes.build(self.me, self.rules, self.unavailable);
         let world = self.world.clone();
-        self.world.spawn("grpc server", async move {
+        background::spawn(&self.world, "grpc server", async move {
             accept_all(world, routes, listener, stopping).await;
             let _ = done.send(true);
         });

@@ -1,5 +1,7 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
+pub mod background;
+
 use std::{
     mem::ManuallyDrop,
     pin::Pin,

@@ -12,7 +12,11 @@ use std::{
 use futures_util::{FutureExt, TryStreamExt, future::try_join_all, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use world::{Time, internal::Backoff, watch};
+use world::{
+    Time,
+    internal::{Backoff, background},
+    watch,
+};
 
 use super::{
     context::Context,
@@ -113,9 +117,11 @@ impl Backfills {
         replica.backlog.store(0, SeqCst);
         drop(backfill_target);
         if let Some(target) = target {
-            self.context
-                .world
-                .spawn("block-backfill", Arc::clone(self).run(Arc::clone(replica), target));
+            background::spawn(
+                &self.context.world,
+                "backfill",
+                Arc::clone(self).run(Arc::clone(replica), target),
+            );
         }
     }
 
@@ -146,6 +152,7 @@ impl Backfills {
                     return;
                 }
                 Err((member, refusal)) => {
+                    background::failed(&format_args!("block server {}: {refusal}", member.server));
                     tracing::debug!(group = replica.group.0, server = member.server.0, %refusal, "backfill failed; retrying");
                     if matches!(refusal, Refusal::NoSpace(_)) {
                         // Space rarely becomes free quickly.

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use world::{Task, Time, World, watch};
+use world::{Task, Time, World, internal::background, watch};
 
 use super::{
     backfill::Backfills,
@@ -167,12 +167,16 @@ impl ServerCore {
         let usage_reports = usage_reports::run(context, link, self.scrub_rate.clone());
         let world = &self.context.world;
         Ok(vec![
-            world.spawn("block-lease", heartbeats.run(restart_state)),
-            world.spawn("block-updates", Arc::clone(&self.updates).poll(Arc::clone(&self.map))),
-            world.spawn("block-fence", confirmer.run()),
-            world.spawn("block-probe", Arc::clone(&self.prober).run()),
-            world.spawn("block-disk-probe", disk_probes),
-            world.spawn("block-usage", usage_reports),
+            background::spawn(world, "block lease", heartbeats.run(restart_state)),
+            background::spawn(
+                world,
+                "map updates",
+                Arc::clone(&self.updates).poll(Arc::clone(&self.map)),
+            ),
+            background::spawn(world, "fence confirmation", confirmer.run()),
+            background::spawn(world, "peer probes", Arc::clone(&self.prober).run()),
+            background::spawn(world, "disk probes", disk_probes),
+            background::spawn(world, "usage reports", usage_reports),
         ])
     }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use world::Time;
+use world::{Time, internal::background};
 
 use super::{
     backfill::Backfills,
@@ -61,7 +61,9 @@ impl Heartbeats {
             let is_undecided = self.space.is_filled() && self.report_filled_disk().await;
             let sent = self.context.world.clock.now();
             let mut pause = RETRY_INTERVAL;
-            match self.map.call(Call::Heartbeat(heartbeat), sent + MAP_TIMEOUT).await {
+            let answer = self.map.call(Call::Heartbeat(heartbeat), sent + MAP_TIMEOUT).await;
+            background::record(&answer);
+            match answer {
                 Ok((Answer::Granted(granted), catalog)) => {
                     self.backfills.set_rate(granted.rate);
                     self.reports.acknowledge_dropped(&dropped);

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
 use tokio::sync::Semaphore;
-use world::internal::Backoff;
+use world::internal::{Backoff, background};
 
 use super::{
     context::Context,
@@ -56,7 +56,11 @@ impl Resyncs {
 
     /// Resyncs version `chain` in the background.
     pub(super) fn start(self: &Arc<Self>, replica: &Arc<ChainReplica>, chain: ChainVersion) {
-        self.context.world.spawn("block-resync", Arc::clone(self).run(Arc::clone(replica), chain));
+        background::spawn(
+            &self.context.world,
+            "resync",
+            Arc::clone(self).run(Arc::clone(replica), chain),
+        );
     }
 
     /// Retries the resync until it succeeds or the chain version changes.
@@ -85,6 +89,7 @@ impl Resyncs {
                     return;
                 }
                 Err((server, refusal)) => {
+                    background::failed(&format_args!("block server {}: {refusal}", server.server));
                     tracing::debug!(group = replica.group.0, server = server.server.0, %refusal, "resync failed; retrying");
                     *replica.blocked_by.lock() = Some(match refusal {
                         Refusal::Waiting(server) => server,

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use world::internal::background;
 
 use super::{
     backfill::Backfills,
@@ -79,7 +80,9 @@ impl MapUpdates {
             }
             let deadline = self.context.world.clock.now() + POLL_TIMEOUT;
             let call = Call::News(self.context.server, incarnation, known);
-            match map.call(call, deadline).await {
+            let answer = map.call(call, deadline).await;
+            background::record(&answer);
+            match answer {
                 Ok((Answer::News(update), catalog)) => {
                     if let Some(update) = update {
                         self.apply(incarnation, &update, catalog);

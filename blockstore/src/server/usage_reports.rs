@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use world::watch;
+use world::{internal::background, watch};
 
 use super::{context::Context, map_session::MAP_TIMEOUT};
 use crate::{disk::BLOCK, protocol::link::MapLink};
@@ -21,10 +21,9 @@ pub(super) async fn run(
     while !lease.is_stopped() {
         if lease.check().is_ok() {
             let (sender, stored) = ((*server, lease.incarnation()), store.usage().slots * BLOCK);
-            // The heartbeats handle every failure that matters.
-            if let Ok(rates) =
-                link.report_usage(sender, stored, world.clock.now() + MAP_TIMEOUT).await
-            {
+            let reply = link.report_usage(sender, stored, world.clock.now() + MAP_TIMEOUT).await;
+            background::record(&reply);
+            if let Ok(rates) = reply {
                 scrub_rate
                     .send_if_modified(|rate| std::mem::replace(rate, rates.scrub) != rates.scrub);
             }

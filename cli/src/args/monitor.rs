@@ -84,6 +84,9 @@ pub(crate) struct Info {
 pub(crate) struct Doctor {
     #[command(flatten)]
     pub(crate) cluster: DefaultCluster,
+    /// List all background tasks of the servers, mounts and gateways, with their last errors.
+    #[arg(long)]
+    pub(crate) tasks: bool,
     /// Also write a new ZIP file with the results, the status, metrics, configuration and logs. It
     /// has no keys, tokens or file contents.
     #[arg(long, value_name = "FILE")]

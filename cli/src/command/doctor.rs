@@ -1,6 +1,7 @@
 //! `plumeria doctor`: checks this machine and a cluster, and writes a support bundle.
 
 mod cluster;
+mod tasks;
 
 use std::time::Duration;
 
@@ -29,16 +30,19 @@ pub(crate) async fn run(
     let mut checks = machine::checks();
     print("this machine", &checks, output);
     let name = default_cluster::locate(doctor.cluster.cluster.as_deref()).ok();
-    let mut evidence = Vec::new();
+    let (mut evidence, mut processes) = (Vec::new(), Vec::new());
     if let Some(name) = &name {
         let examined = cluster::examine(world, name, timeout).await;
         print("the cluster", &examined.checks, output);
         checks.extend(examined.checks);
-        evidence = examined.evidence;
+        (evidence, processes) = (examined.evidence, examined.processes);
     } else {
         output.line("no cluster was checked: pass CLUSTER, or set PLUMERIA_CLUSTER");
     }
-    let mut json = json!({ "checks": checks });
+    if doctor.tasks {
+        tasks::print(&processes, output);
+    }
+    let mut json = json!({ "checks": checks, "tasks": tasks::to_json(&processes) });
     if let Some(file) = &doctor.bundle {
         evidence.push(("doctor.json".to_owned(), format!("{json:#}")));
         let entries = bundle::write(file, name.as_deref(), evidence)?;

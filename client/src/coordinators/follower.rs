@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lockservice::{Router, Service};
 use tokio::sync::{Notify, watch};
 use wire::{Identity, Role};
-use world::{Address, Task, Time, World};
+use world::{Address, Time, World, internal::background::Owned};
 
 use super::{
     directory::Directory,
@@ -36,7 +36,7 @@ pub struct Follower {
     directory: Arc<Directory>,
     /// Requests a survey.
     refresh: Arc<Notify>,
-    task: Task,
+    task: Owned,
 }
 
 impl Follower {
@@ -49,7 +49,7 @@ impl Follower {
     pub fn of(world: &World, directory: Directory, delay: Duration) -> Arc<Self> {
         let (directory, refresh) = (Arc::new(directory), Arc::new(Notify::new()));
         let work = follow(world.clone(), directory.clone(), refresh.clone(), delay);
-        Arc::new(Self { directory, refresh, task: world.spawn("coordinators", work) })
+        Arc::new(Self { directory, refresh, task: Owned::spawn(world, "coordinators", work) })
     }
 
     /// The list of coordinators.
@@ -114,12 +114,6 @@ impl Follower {
             }
         });
         receiver
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        self.stop();
     }
 }
 

@@ -100,7 +100,7 @@ impl Schedule {
         let entry = self.entries.get_mut(&volume.namespace).filter(|it| it.volume == *volume);
         let Some(entry) = entry else { return };
         if let Some(error) = result.as_ref().err().filter(|_| !entry.has_failed) {
-            let (volume, reason) = (&volume.name, crate::publisher::describe(error));
+            let (volume, reason) = (&volume.name, crate::error::describe(error));
             tracing::info!(volume, reason, "cannot sweep the volume for orphans; will retry");
         }
         (entry.is_running, entry.has_failed) = (false, result.is_err());
@@ -109,6 +109,11 @@ impl Schedule {
             Err(_) => Some(Task::Scan),
         };
         entry.follow_up = task.map(|task| (now + RECHECK_INTERVAL, task));
+    }
+
+    /// Whether a failed sweep has yet to be repeated.
+    pub(super) fn has_failure(&self) -> bool {
+        self.term.is_some() && self.entries.values().any(|entry| entry.has_failed)
     }
 }
 

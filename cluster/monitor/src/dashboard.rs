@@ -31,7 +31,7 @@ use futures_util::future::join;
 use metrics::{Snapshot, catalog};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use world::{Listener, World};
+use world::{Listener, World, internal::background};
 
 pub use self::access::{Access, Identity};
 use crate::{
@@ -73,7 +73,11 @@ impl Dashboard {
             scheme: if tls.is_some() { "https" } else { "http" },
             last_known: Mutex::default(),
         });
-        world.spawn("history", record_history(world.clone(), Arc::downgrade(&dashboard)));
+        background::spawn(
+            world,
+            "history",
+            record_history(world.clone(), Arc::downgrade(&dashboard)),
+        );
         let asset = |media_type: &'static str, text: &'static str| {
             get(move || async move { ([(header::CONTENT_TYPE, media_type)], text) })
         };

@@ -23,6 +23,7 @@ mod report;
 pub mod rpc;
 mod sampler;
 mod source;
+mod tasks;
 mod tree_usage;
 mod usage;
 mod usage_cache;
@@ -45,5 +46,6 @@ pub use usage::{QuotaUsage, Usage, VolumeUsage};
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::tasks::{TaskState, Tasks};
     pub use crate::tree_usage::{Share, TreeUsage};
 }

@@ -19,6 +19,7 @@ use crate::{
         monitor_server::{Monitor, MonitorServer, SERVICE_NAME},
     },
     report::{Report, Reporter, Role},
+    tasks::Tasks,
 };
 
 /// The kind of the bulk request and reply. The block store's own kinds are below 256.
@@ -29,7 +30,9 @@ pub struct ReportService(pub Arc<dyn Reporter>);
 
 impl ReportService {
     fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(&self.0.report()).unwrap_or_default()
+        let mut json = serde_json::json!(self.0.report());
+        json[Tasks::KEY] = serde_json::json!(Tasks::current());
+        json.to_string().into_bytes()
     }
 }
 
@@ -92,7 +95,17 @@ impl Client {
     /// # Errors
     /// If the server does not answer by `deadline`, or refuses the caller.
     pub async fn report(&self, deadline: Time) -> Result<Option<Report>, wire::Error> {
-        let json = match self.transport.clone() {
+        Ok(serde_json::from_slice(&self.fetch(deadline).await?).ok())
+    }
+
+    /// Fetches the server's background tasks. This is no part of the API.
+    #[doc(hidden)]
+    pub async fn tasks(&self, deadline: Time) -> Option<Tasks> {
+        Tasks::find_in(&serde_json::from_slice(&self.fetch(deadline).await.ok()?).ok()?)
+    }
+
+    async fn fetch(&self, deadline: Time) -> Result<Vec<u8>, wire::Error> {
+        Ok(match self.transport.clone() {
             Transport::Bulk(client) => {
                 let request = Message::new(BULK_KIND, Vec::new(), Vec::new());
                 client.call(request, deadline).await?.body.into()
@@ -108,7 +121,6 @@ impl Client {
                 };
                 wire::unary(&self.world, deadline, ReportRequest {}, call).await?.json
             }
-        };
-        Ok(serde_json::from_slice(&json).ok())
+        })
     }
 }

@@ -11,7 +11,10 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use wire::{pki::ca_fingerprint, tls::Credentials};
-use world::{Address, File, Time, World, internal::Backoff};
+use world::{
+    Address, File, Time, World,
+    internal::{Backoff, background},
+};
 
 use crate::{
     ca_record::CaRecord, client::EnrollmentClient, error::Error, proto, record::Machine,
@@ -112,8 +115,8 @@ impl Agent {
     /// until the cluster has reported its own.
     pub fn start(&self, machine: &Machine, lease: Duration) {
         *self.machine.lock() = Some(machine.encode());
-        self.world.spawn("renew certificate", self.clone().renew_forever());
-        self.world.spawn("poll revocations", self.clone().poll_forever(lease));
+        background::spawn(&self.world, "renew certificate", self.clone().renew_forever());
+        background::spawn(&self.world, "poll revocations", self.clone().poll_forever(lease));
     }
 
     async fn poll_forever(self, mut lease: Duration) {
@@ -127,10 +130,12 @@ impl Agent {
             let pause = match self.poll(&mut client, timeout).await {
                 Ok(reply) => {
                     (lease, backoff) = (Duration::from_millis(reply.lease_ms), BACKOFF);
+                    background::succeeded();
                     self.apply(reply).await;
                     interval(lease)
                 }
                 Err(error) => {
+                    background::failed(&error);
                     tracing::debug!(%error, "cannot poll for revocations");
                     self.apply_stored_revocations().await;
                     backoff.next_pause(self.world.rng()).min(interval(lease))

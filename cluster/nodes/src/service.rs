@@ -15,7 +15,7 @@ use wire::{
     pki::{self, CertificateInfo, SigningRequest},
     tls::Credentials,
 };
-use world::{Address, World};
+use world::{Address, World, internal::background};
 
 use crate::{
     adoption::Adoption,
@@ -106,7 +106,7 @@ impl Enrollment {
     /// Adds the service and its rules to `server`, and starts the task that watches the CA.
     #[must_use]
     pub fn add_to(self, server: wire::Server) -> wire::Server {
-        self.world.spawn("watch the CA", self.clone().watch_ca());
+        background::spawn(&self.world, "watch the CA", self.clone().watch_ca());
         let service = EnrollmentServer::new(self).max_decoding_message_size(MAX_REQUEST_LEN);
         server.service(service).rules(Self::rules())
     }

@@ -22,9 +22,10 @@ use fs::{Fs, Recovery};
 use lockservice::{
     Clerk, Holder, Locks as _, Recoverer, SessionId, clerk, message::Kind as SessionKind,
 };
+use monitor::internal::Tasks;
 use parking_lot::Mutex;
 use serde_json::json;
-use world::{Task, World};
+use world::{Task, World, internal::background};
 
 use self::client_report::KernelMonitor;
 use crate::membership;
@@ -234,7 +235,7 @@ impl Hooks for StatusPublisher {
             .await;
         }
         let report = self.clone().report_stats(clerk.clone(), disk.clone(), fs.clone());
-        Some(self.world.spawn("report", report))
+        Some(background::spawn(&self.world, "session reports", report))
     }
 
     fn schedule_checked(&self, failure: Option<&str>) {
@@ -270,6 +271,7 @@ impl StatusPublisher {
                 "flushes": traffic.flushes,
                 "discards": traffic.discards,
                 "schedule_failure": self.schedule_failure.lock().clone(),
+                Tasks::KEY: Tasks::current(),
             });
             let kernel = self.identity.kernel_monitor.get().map(Box::as_ref);
             clerk.report(client_report::encode(

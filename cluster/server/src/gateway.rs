@@ -33,7 +33,7 @@ use runtime::{
 use s3::{Keys, Objects, Server, ServerOptions};
 use tokio::sync::Notify;
 use wire::Role;
-use world::{Address, Task, World};
+use world::{Address, Task, World, internal::background};
 
 use self::{certificate::CertificateFiles, keys::Source, state::State};
 
@@ -153,12 +153,16 @@ impl Gateway {
         let connection = Mutex::new(Some(connection));
         let session = Arc::new(Session { state, connection, has_failed: Notify::new() });
         let mut tasks = vec![
-            world.spawn("access keys", async move { keys.follow(&mut source).await }),
-            world.spawn("upload cleanup", async move { objects.run_cleanup().await }),
-            world.spawn("snapshot schedule", client::run_schedule(connector.clone())),
-            world.spawn("reconnect", Arc::clone(&session).keep_connected(connector)),
+            background::spawn(world, "access keys", async move { keys.follow(&mut source).await }),
+            background::spawn(world, "upload cleanup", async move { objects.run_cleanup().await }),
+            background::spawn(world, "snapshot schedule", client::run_schedule(connector.clone())),
+            background::spawn(world, "reconnect", Arc::clone(&session).keep_connected(connector)),
         ];
-        tasks.extend(files.map(|files| world.spawn("certificate", files.follow(world.clone()))));
+        tasks.extend(
+            files.map(|files| {
+                background::spawn(world, "S3 certificate", files.follow(world.clone()))
+            }),
+        );
         tracing::info!(url, version = reporting::VERSION, "S3 gateway started");
         Ok(Self { world: world.clone(), url, server, session, tasks })
     }

@@ -36,6 +36,7 @@ pub use compat::{mounts, process};
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::admin::observer::tasks::background_tasks;
     pub use crate::admin::remaining::check_without_coordinator;
     pub use crate::check::{Check, Checked, Contents};
     pub use crate::session::export::{lock_for_export, pause_for_snapshots, sole_writer};

@@ -6,5 +6,6 @@ pub mod removal;
 pub mod replace_disk;
 pub mod servers;
 pub mod setup;
+mod startup;
 mod status_reports;
 mod traded_disks;

@@ -11,7 +11,7 @@ mod process;
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use world::{Task, internal::Backoff};
+use world::internal::{Backoff, background::Owned};
 
 use self::process::Process;
 use crate::{
@@ -29,6 +29,7 @@ use crate::{
 const EXPIRY: Duration = Duration::from_secs(600);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(15));
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What a lock is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +90,7 @@ impl fmt::Display for LockName {
 pub(crate) struct Lock {
     repository: Repository,
     name: LockName,
-    heartbeats: Task,
+    heartbeats: Owned,
 }
 
 impl Lock {
@@ -106,7 +107,7 @@ impl Lock {
             let name = LockName { id, time, holder: Some((purpose, process)) };
             let Some(holder) = try_acquire(repository, name, purpose, process).await? else {
                 let heartbeats =
-                    world.spawn("lock heartbeats", send_heartbeats(repository.clone(), id));
+                    Owned::spawn(world, "lock heartbeats", send_heartbeats(repository.clone(), id));
                 return Ok(Self { repository: repository.clone(), name, heartbeats });
             };
             if world.clock.now() >= deadline {
@@ -163,16 +164,10 @@ impl Lock {
         };
         let world = &self.repository.world;
         // The command may have failed because the storage does not answer.
-        let released = world.until(world.clock.now() + MAX_RETRY_INTERVAL, release).await;
+        let released = world.until(world.clock.now() + RELEASE_TIMEOUT, release).await;
         if !matches!(released, Ok(Ok(()))) {
             tracing::warn!("cannot release the repository's lock; it ends within ten minutes");
         }
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        self.heartbeats.abort();
     }
 }
 

@@ -17,7 +17,7 @@ use http::{Request, Response};
 use tokio::io::DuplexStream;
 use tonic::{Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt as _, util::BoxCloneSyncService};
-use world::{Address, Listener, Stream, Task, World};
+use world::{Address, Listener, Stream, Task, World, internal::background};
 
 /// Any process that connects can delete and mount every claim.
 const SOCKET_MODE: u32 = 0o660;
@@ -73,7 +73,7 @@ impl Server {
         );
         let serve = serve
             .unwrap_or_else(|error| tracing::error!(%error, "CSI server stopped with an error"));
-        let task = world.spawn("CSI server", serve);
+        let task = background::spawn(world, "CSI server", serve);
         Ok(Self { socket: socket.to_owned(), task })
     }
 }

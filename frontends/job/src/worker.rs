@@ -29,7 +29,7 @@ use runtime::{
     signals::Shutdown,
 };
 use wire::{NodeId, Role, ServerHandle};
-use world::{File, Task, World};
+use world::{File, Task, World, internal::background};
 
 use self::{connection::OwnConnection, member::Member};
 use crate::workers;
@@ -135,7 +135,7 @@ impl Worker {
         latest: impl Fn() -> Option<(Arc<Fs>, Registry)> + Send + Sync + 'static,
     ) {
         let follow = Arc::clone(&self.member).follow_sessions(latest);
-        let task = self.member.world.spawn("follow sessions", follow);
+        let task = background::spawn(&self.member.world, "follow sessions", follow);
         self.follow_task.replace(task).iter().for_each(Task::abort);
     }
 

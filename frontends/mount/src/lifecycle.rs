@@ -11,7 +11,7 @@ use fs::Fs;
 use fuse::{Ended, ExtraOptions, MountFlags, Notifier, Options, Session};
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use world::World;
+use world::{World, internal::background};
 
 use crate::{
     convert::ino_in,
@@ -164,7 +164,7 @@ impl Mount {
     pub(crate) fn attach(session: Session, mounted: Arc<MountedFs>, options: &Options) -> Self {
         let (world, fs) = (&mounted.world, mounted.fs());
         apply_flags(&fs, *session.flags().borrow());
-        world.spawn("mount flags", follow_flags(mounted.clone(), session.flags()));
+        background::spawn(&world, "mount flags", follow_flags(mounted.clone(), session.flags()));
         if let Some(connection) = session.connection() {
             mounted.connection.get_or_init(|| connection);
         }
@@ -172,10 +172,10 @@ impl Mount {
         let notifier = session.notifier();
         let expire =
             expire_while_unreachable(world.clone(), Arc::downgrade(&mounted), notifier.clone());
-        world.spawn("expire names while unreachable", expire);
+        background::spawn(&world, "expire names while unreachable", expire);
         let supervise =
             memory::supervise(world.clone(), Arc::downgrade(&mounted), notifier.clone());
-        world.spawn("mount memory", supervise);
+        background::spawn(&world, "mount memory", supervise);
         let invalidator = Arc::new(Invalidator {
             world: world.clone(),
             in_flight: mounted.in_flight.clone(),

@@ -17,7 +17,7 @@ use std::{
 
 use client::{config::Client, mount_table::Origin};
 use runtime::{internal::launch, log_file};
-use world::{Task, World};
+use world::{Task, World, internal::background};
 
 use super::options::MountOptions;
 
@@ -67,7 +67,7 @@ impl Socket {
             connection.to_string().into(),
         ];
         let for_task = world.clone();
-        world.spawn("job proxy", async move {
+        background::spawn(world, "job proxy", async move {
             match tokio::net::UnixListener::from_std(self.listener) {
                 Ok(listener) => accept(&for_task, &listener, &arguments).await,
                 Err(error) => tracing::warn!(%error, "cannot accept jobs; only root can run them"),

@@ -25,7 +25,7 @@ use std::{ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 use client::{config::Client, failure::Outcome, mount_table::Origin, remote::Remote};
 use monitor::Reporter;
 use runtime::{parent, reporting::Endpoints, session::ClientIdentity};
-use world::{Address, Task, World};
+use world::{Address, Task, World, internal::background};
 
 use self::{
     attachment::Attachment,
@@ -147,7 +147,7 @@ pub async fn serve(
     let records = if *of_dev { None } else { Records::open(client) };
     let crash_task = records.clone().map(|records| {
         let (for_task, locks) = (world.clone(), Arc::clone(&access.services.locks));
-        world.spawn("crashed mounts", async move {
+        background::spawn(world, "crashed mounts", async move {
             records.keep_reporting(&for_task, &*locks).await;
         })
     });

@@ -19,7 +19,7 @@ use runtime::{
     session::{ClientIdentity, client_report},
     signals::Shutdown,
 };
-use world::{Task, World};
+use world::{Task, World, internal::background};
 
 use super::{
     Plan,
@@ -169,9 +169,11 @@ impl Mounted {
         });
         frontend.replace_connection(connection);
         starting.into_iter().for_each(OwnRecord::remove);
-        let schedule = || world.spawn("snapshot schedule", client::run_schedule(connector.clone()));
+        let schedule = || {
+            background::spawn(world, "snapshot schedule", client::run_schedule(connector.clone()))
+        };
         let schedule_task = (!options.read_only).then(schedule);
-        let reconnect_task = world.spawn("reconnect", {
+        let reconnect_task = background::spawn(world, "reconnect", {
             let frontend = frontend.clone();
             async move { client::keep_connected(&connector, &*frontend).await }
         });

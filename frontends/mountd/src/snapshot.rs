@@ -9,7 +9,7 @@ use client::{
 use fs::Fs;
 use monitor::Reporter;
 use runtime::{reporting, session::client_report, signals::Shutdown};
-use world::{Task, World};
+use world::{Task, World, internal::background};
 
 use super::{
     Plan,
@@ -50,7 +50,7 @@ pub(crate) async fn serve_snapshot(
     let subject = Subject::new(&plan.client, connector.volume(), content, options);
     let outgoing =
         replica.as_ref().map_or_else(|| Outgoing::of_snapshot(fs.clone()), ReadReplica::outgoing);
-    let follow = |replica: ReadReplica| world.spawn("read replica", replica.run());
+    let follow = |replica: ReadReplica| background::spawn(world, "read replica", replica.run());
     let mut shutdown = Shutdown::listen()?;
     let (mount, confirmation, following) = match predecessor {
         Some(predecessor) => {

@@ -13,7 +13,7 @@ use runtime::{
     session::client_report,
 };
 use serde_json::json;
-use world::{Task, Time, World};
+use world::{Task, Time, World, internal::background};
 
 /// The most lost files that the state names. The log has all.
 const MAX_LOST_FILES: usize = 20;
@@ -77,7 +77,8 @@ impl Announcer {
 
     /// Announces the reports of `reporter` from now on.
     pub(super) fn start(self: &Arc<Self>, reporter: Arc<dyn Reporter>) {
-        *self.task.lock() = Some(self.world.spawn("mount state", Arc::clone(self).run(reporter)));
+        *self.task.lock() =
+            Some(background::spawn(&self.world, "mount state", Arc::clone(self).run(reporter)));
     }
 
     pub(super) async fn stop(&self) {

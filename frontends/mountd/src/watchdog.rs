@@ -12,7 +12,7 @@ use std::{
 use fuse::watchdog::{HeartbeatSender, clock};
 use lockservice::{Clerk, Locks as _};
 use runtime::internal::launch;
-use world::{Task, World};
+use world::{Task, World, internal::background};
 
 /// Stands for the lease of a mount that has none: how long its daemon may be frozen.
 const LEASE_WITHOUT_SESSION: Duration = Duration::from_secs(30);
@@ -25,12 +25,12 @@ pub(crate) fn spawn(
     connection: u32,
     config: Option<PathBuf>,
 ) -> Task {
-    world.spawn("watchdog", supervise(world.clone(), Some(clerk), connection, config))
+    background::spawn(world, "watchdog", supervise(world.clone(), Some(clerk), connection, config))
 }
 
 /// Keeps a watchdog running for the mount of a snapshot or a backup, until the task is aborted.
 pub fn spawn_without_lease(world: &World, connection: u32) -> Task {
-    world.spawn("watchdog", supervise(world.clone(), None, connection, None))
+    background::spawn(world, "watchdog", supervise(world.clone(), None, connection, None))
 }
 
 async fn supervise(

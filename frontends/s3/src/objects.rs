@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Duration};
 use fs::{Fs, permissions::SEARCH};
 use parking_lot::RwLock;
 use s3s::{S3Request, dto::Owner};
-use world::World;
+use world::{World, internal::background};
 
 pub(crate) use self::{api::Unparsed, multipart::LateFailure};
 use crate::{
@@ -116,7 +116,9 @@ impl Objects {
         let expiry = self.options.upload_expiry;
         loop {
             let now = self.world.clock.wall();
-            if let Err(error) = cleanup::remove_expired(&self.fs(), now, expiry).await {
+            let removed = cleanup::remove_expired(&self.fs(), now, expiry).await;
+            background::record(&removed.as_ref().map_err(|error| format!("{error:?}")));
+            if let Err(error) = removed {
                 tracing::warn!(
                     ?error,
                     "S3 gateway cannot remove abandoned uploads; retrying later"

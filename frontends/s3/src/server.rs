@@ -20,7 +20,7 @@ use std::{sync::Arc, time::Duration};
 
 use s3s::service::{S3Service, S3ServiceBuilder};
 use wire::Acceptor;
-use world::{Listener, Task, Time, World, watch};
+use world::{Listener, Task, Time, World, internal::background, watch};
 
 use self::{
     auth::{Authenticator, Gate},
@@ -135,7 +135,7 @@ impl Server {
             phase: watch::Sender::new(Phase::Serving),
         });
         let accept = accept(Arc::clone(&shared), Acceptor::new(world, listener));
-        Self { shared, accept_task: world.spawn("s3 server", accept) }
+        Self { shared, accept_task: background::spawn(world, "s3 server", accept) }
     }
 
     /// Closes new and idle connections at once, and the others after their current request or at

@@ -2,7 +2,7 @@
 
 use std::{sync::Weak, time::Duration};
 
-use world::{Time, World};
+use world::{Time, World, internal::background};
 
 use crate::{context::wait::COORDINATORS, error::Error, fs::Fs};
 
@@ -16,7 +16,11 @@ impl Fs {
     pub fn set_outage_timeout(&self, timeout: Duration) {
         if self.ctx.outage.set_timeout(timeout) && self.has_lease() {
             let world = &self.ctx.world;
-            world.spawn("lease watch", watch_lease(world.clone(), self.weak_self.clone()));
+            background::spawn(
+                world,
+                "lease watch",
+                watch_lease(world.clone(), self.weak_self.clone()),
+            );
         }
     }
 

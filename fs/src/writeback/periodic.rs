@@ -1,6 +1,7 @@
 //! The write-back that no call waits for: of old data, under memory pressure, and after a failure.
 
 use futures_util::future::join_all;
+use world::internal::background;
 
 use crate::{disk::MAX_CONCURRENT_WRITES, layout::geometry::InodeNo, writeback::Writeback};
 
@@ -16,7 +17,12 @@ impl Writeback {
             let due = self.files_due();
             // A file whose write-back failed is skipped until its error is reported, or until
             // `retry_failed` succeeds.
-            if due.is_empty() || self.write_back(due.clone()).await.is_err() {
+            if due.is_empty() {
+                return background::succeeded();
+            }
+            let written = self.write_back(due.clone()).await;
+            background::record(&written);
+            if written.is_err() {
                 return;
             }
             let state = &mut *self.ctx.state.lock();
@@ -34,8 +40,12 @@ impl Writeback {
                 .filter(|ino| state.cache.inode(*ino).is_some_and(|it| it.error.is_some()))
                 .collect()
         };
+        if failed.is_empty() {
+            background::succeeded();
+        }
         for batch in failed.chunks(MAX_CONCURRENT_WRITES) {
-            join_all(batch.iter().map(|ino| self.write_back(vec![*ino]))).await;
+            let written = join_all(batch.iter().map(|ino| self.write_back(vec![*ino]))).await;
+            background::record(&written.into_iter().try_for_each(|result| result));
             let state = &mut *self.ctx.state.lock();
             for ino in batch.iter().filter(|ino| !state.open_files.is_open(**ino)) {
                 let Some(cached) = state.cache.inode_mut(*ino) else { continue };

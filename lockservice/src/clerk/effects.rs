@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use world::internal::background;
+
 use super::{
     Delivery, Shared,
     machine::{Completion, Effect},
@@ -25,7 +27,7 @@ impl Shared {
                 Effect::Recover(dead, held) => {
                     if self.state.lock().recovering.insert(dead) {
                         let task = tasks::recover(Arc::clone(self), dead, held);
-                        self.world.spawn("lock-recover", task);
+                        background::spawn(&self.world, "session recovery", task);
                     }
                 }
                 Effect::Claimed(ticket, claimed) => {

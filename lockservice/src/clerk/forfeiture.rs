@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use world::internal::background;
+
 use super::{Clerk, RPC_TIMEOUT, Shared, outage::RETAIN_RETRY_INTERVAL};
 use crate::protocol::{error::Error, forfeiture::Resume, group::Shard, name::Span};
 
@@ -12,7 +14,11 @@ use crate::protocol::{error::Error, forfeiture::Resume, group::Shard, name::Span
 pub fn allow_forfeiture(clerk: &Clerk, within: Span) {
     let shared = &clerk.shared;
     let Some(forfeitable) = shared.namespace.to_service(within) else { return };
-    let task = shared.world.spawn("lock-resume", keep_resuming(Arc::clone(shared), forfeitable));
+    let task = background::spawn(
+        &shared.world,
+        "session resumption",
+        keep_resuming(Arc::clone(shared), forfeitable),
+    );
     shared.tasks.lock().push(task);
 }
 

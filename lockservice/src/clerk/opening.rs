@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use world::{Time, World, watch};
+use world::{Time, World, internal::background, watch};
 
 use super::{Clerk, Config, RETRY_INTERVAL, Shared, tasks, usable_lease};
 use crate::{
@@ -155,7 +155,8 @@ impl Clerk {
         let renewing = Arc::clone(&shared);
         world.spawn_dedicated("lock-renew", move |world| {
             let service = renewal_service(&world);
-            tasks::renew(renewing, world, service, sent)
+            let renew = tasks::renew(renewing, world.clone(), service, sent);
+            background::listed(&world, "session lease", Box::pin(renew))
         });
         shared.open_link(Shard::HOME, Arc::clone(&shared.service));
         let store: Arc<dyn Store> = Arc::clone(&shared.service) as _;

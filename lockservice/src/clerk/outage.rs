@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use world::Time;
+use world::{Time, internal::background};
 
 use super::{Clerk, RPC_TIMEOUT, Shared};
 use crate::protocol::error::Error;
@@ -29,7 +29,11 @@ impl Clerk {
         let shared = &self.shared;
         shared.outlasts_outages.store(true, Ordering::Release);
         if !retention.is_zero() {
-            let task = shared.world.spawn("lock-retain", retain(Arc::clone(shared), retention));
+            let task = background::spawn(
+                &shared.world,
+                "session retention",
+                retain(Arc::clone(shared), retention),
+            );
             shared.tasks.lock().push(task);
         }
     }

@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::StreamExt;
 use tokio::sync::Notify;
-use world::{Time, World};
+use world::{Time, World, internal::background};
 
 use super::{
     Attached, RETRY_INTERVAL, RPC_TIMEOUT, ShardLink, Shared, machine::RevocationId, recovery,
@@ -33,8 +33,8 @@ impl Shared {
         let listens = listen(Arc::clone(self), Arc::clone(&link));
         self.links.lock().push(link);
         let mut tasks = self.tasks.lock();
-        tasks.push(self.world.spawn("lock-send", sends));
-        tasks.push(self.world.spawn("lock-listen", listens));
+        tasks.push(background::spawn(&self.world, "lock requests", sends));
+        tasks.push(background::spawn(&self.world, "lock events", listens));
     }
 
     pub(super) fn open_links(self: &Arc<Self>, shards: u32) {
@@ -69,7 +69,10 @@ async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
         let deadline = shared.world.clock.now() + RPC_TIMEOUT;
         let request = link.service.request(shared.session, seq, &ops, deadline);
         match shared.world.until(deadline, request).await {
-            Ok(Ok(())) => shared.state.lock().machine.acked(link.shard, seq),
+            Ok(Ok(())) => {
+                background::succeeded();
+                shared.state.lock().machine.acked(link.shard, seq);
+            }
             Ok(Err(Error::Moved { group, by })) => {
                 let moved = (group, by);
                 let effects = shared.state.lock().machine.batch_rejected(link.shard, seq, moved);
@@ -81,10 +84,11 @@ async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
                 return shared.end(Error::Expired);
             }
             Ok(Err(error)) => {
+                background::failed(&error);
                 tracing::debug!(%error, "sending a batch of lock operations failed; retrying");
                 shared.world.clock.sleep(RETRY_INTERVAL).await;
             }
-            Err(_) => {}
+            Err(_) => background::failed(&Error::Unreachable),
         }
     }
 }
@@ -106,6 +110,7 @@ async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
         let stream = shared.world.until(deadline, listen).await;
         match stream {
             Ok(Ok(mut events)) => 'stream: loop {
+                background::succeeded();
                 let relisten = std::pin::pin!(link.relisten.notified());
                 let next = futures_util::future::select(events.next(), relisten).await;
                 let futures_util::future::Either::Left((Some(group), _)) = next else { break };
@@ -124,9 +129,10 @@ async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
             },
             Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
             Ok(Err(error)) => {
+                background::failed(&error);
                 tracing::debug!(%error, "cannot open the lock event stream; retrying");
             }
-            Err(_) => {}
+            Err(_) => background::failed(&Error::Unreachable),
         }
         shared.world.clock.sleep(RETRY_INTERVAL).await;
     }
@@ -170,6 +176,7 @@ pub(super) async fn renew(
             }
             result => result.unwrap_or(Err(Error::Unreachable)),
         };
+        background::record(&renewed);
         match renewed {
             Ok(()) => {
                 // Without jeopardy, a lapse that `held` may have reported is final.
@@ -276,6 +283,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
         match recoverer.recover(dead, held.clone()).await {
             Ok(()) => break,
             Err(error) => {
+                background::failed(&error);
                 tracing::warn!(dead = dead.0, %error, "session recovery failed; retrying");
             }
         }
@@ -300,6 +308,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
                 break;
             }
             Ok(Err(error)) => {
+                background::failed(&error);
                 tracing::debug!(%error, "cannot report a completed recovery; retrying");
                 shared.world.clock.sleep(RETRY_INTERVAL).await;
             }

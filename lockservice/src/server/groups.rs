@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, future::join_all};
-use world::{Task, Time, World};
+use world::{Task, Time, World, internal::background};
 
 use super::{Inner, Server};
 use crate::{
@@ -90,8 +90,8 @@ impl Server {
                 let announcer =
                     announce_sessions(Arc::downgrade(server), world.clone(), peers.to_vec());
                 let moves = execute_moves(Arc::downgrade(server), world.clone(), peers.to_vec());
-                tasks.push(world.spawn("lock-news", announcer));
-                tasks.push(world.spawn("lock-moves", moves));
+                tasks.push(background::spawn(world, "shard updates", announcer));
+                tasks.push(background::spawn(world, "lock group moves", moves));
             }
             *server.peers.lock() = Peers { shards: peers.to_vec(), tasks };
         }
@@ -271,10 +271,13 @@ async fn announce_sessions(server: Weak<Server>, world: World, peers: Vec<Arc<dy
             match failed {
                 None => seen = Some(version),
                 Some(error) => {
+                    background::failed(&error);
                     tracing::debug!(%error, "cannot send a session update to a shard; retrying");
                     pause = RETRY_INTERVAL;
                 }
             }
+        } else {
+            background::succeeded();
         }
         drop(server);
         world.clock.sleep(MIN_ROUND_INTERVAL).await;
@@ -290,6 +293,7 @@ async fn execute_moves(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Se
         let Some(server) = server.upgrade() else { return };
         let recorded_shards = server.look(|table| table.shards()) as usize;
         let mut pause = server.config.lease / 20;
+        let mut has_failed = false;
         if server.engine.leading().is_some() {
             let deadline = world.clock.now() + RPC_TIMEOUT;
             if recorded_shards < peers.len() {
@@ -303,10 +307,14 @@ async fn execute_moves(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Se
             for row in rows {
                 let Some((to, by)) = row.moving else { continue };
                 if let Err(error) = server.execute_move(&row, to, by, &peers).await {
+                    background::failed(&error);
                     tracing::debug!(%error, group = row.group.number(), "lock group move failed; retrying");
-                    pause = RETRY_INTERVAL;
+                    (pause, has_failed) = (RETRY_INTERVAL, true);
                 }
             }
+        }
+        if !has_failed {
+            background::succeeded();
         }
         drop(server);
         world.clock.sleep(MIN_ROUND_INTERVAL).await;

@@ -20,7 +20,7 @@ use parking_lot::{Condvar, Mutex};
 use raft::{Checkpoint, HardState, Index, Persist, Position, Sequence};
 use tokio::sync::{Notify, oneshot};
 use wire::{Identity, NodeId};
-use world::{Disk, File, OpenMode, Time, World};
+use world::{Disk, File, OpenMode, Time, World, internal::background};
 
 use crate::{
     config::GroupId,
@@ -145,7 +145,7 @@ impl Runtime {
         let thread = inner.clone();
         world.tasks.thread("raft log", Box::new(move || thread.run(log, lock)));
         let timer = inner.clone();
-        world.spawn("raft timer", async move { timer.run_timer().await });
+        background::spawn(world, "raft timer", async move { timer.run_timer().await });
         Ok(Self(Arc::new(Handle(inner))))
     }
 

@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use futures_util::future::{BoxFuture, Either, poll_fn, select};
 use tokio::sync::{Semaphore, mpsc, watch};
-use world::{Listener, Stream, World};
+use world::{Listener, Stream, World, internal::background};
 
 use super::{
     Service,
@@ -58,7 +58,7 @@ pub fn serve(
     let (handle, stopping, done) = ServerHandle::new(world, listener.address());
     let context = world.clone();
     let clients = [byte_credits(CLIENT_WINDOWS.0), byte_credits(CLIENT_WINDOWS.1)];
-    world.spawn("bulk server", async move {
+    background::spawn(world, "bulk server", async move {
         let (alive, mut all_gone) = mpsc::channel::<()>(1);
         let mut signal = stopping.clone();
         let address = listener.address();

@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use world::{Clock, Disk, Task, Time, Wall, World};
+use world::{Clock, Disk, Task, Time, Wall, World, internal::background};
 
 use super::{config::Configs, live::LiveConnections, paths::Paths};
 use crate::{
@@ -169,12 +169,14 @@ impl Credentials {
     /// Starts a task that calls [`Credentials::reload`] once a second.
     pub fn watch_files(&self, world: &World) -> Task {
         let (credentials, context) = (self.clone(), world.clone());
-        world.spawn("tls reload", async move {
+        background::spawn(world, "tls reload", async move {
             let mut failures: u64 = 0;
             loop {
                 context.clock.sleep(RELOAD_INTERVAL).await;
                 let credentials = credentials.clone();
-                match context.blocking(move || credentials.reload()).await {
+                let reloaded = context.blocking(move || credentials.reload()).await;
+                background::record(&reloaded);
+                match reloaded {
                     Ok(changed) => {
                         failures = 0;
                         if changed {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use world::{Time, World};
+use world::{Time, World, internal::background};
 
 use super::{
     MapServer,
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     bug::{self, Bug, InternalBug},
     ids::{Incarnation, ServerId},
-    map::{Setting, machine::Command},
+    map::{MapError, Setting, machine::Command},
 };
 
 /// How many leases a chain waits for a member that is down while all others have restarted. That
@@ -29,8 +29,9 @@ const FIRST_CONTACT_LEASES: u32 = 2;
 /// Checks the servers four times per lease, until the service is dropped.
 pub(super) async fn run(map: Weak<MapServer>, world: World) {
     while let Some(map) = map.upgrade() {
-        if let Err(error) = map.run_monitor().await {
-            tracing::debug!(%error, "server check skipped; not the leader, or the map is unavailable");
+        match map.run_monitor().await {
+            Err(MapError::NotLeader { .. }) => background::succeeded(),
+            outcome => background::record(&outcome),
         }
         let interval = map.lease() / 4;
         drop(map);
@@ -40,11 +41,18 @@ pub(super) async fn run(map: Weak<MapServer>, world: World) {
 
 /// Spawns the leader's background tasks.
 pub(super) fn spawn(world: &World, service: &Arc<MapServer>) {
-    world.spawn("map-monitor", run(Arc::downgrade(service), world.clone()));
-    world.spawn("map-polls", super::polls::run(Arc::downgrade(service), service.map.log.moves()));
+    background::spawn(world, "map monitor", run(Arc::downgrade(service), world.clone()));
+    background::spawn(
+        world,
+        "map polls",
+        super::polls::run(Arc::downgrade(service), service.map.log.moves()),
+    );
     let reports = service.disks_advanced.subscribe();
-    world
-        .spawn("map-disks", super::rollbacks::run(Arc::downgrade(service), world.clone(), reports));
+    background::spawn(
+        world,
+        "disk versions",
+        super::rollbacks::run(Arc::downgrade(service), world.clone(), reports),
+    );
 }
 
 /// The servers that this leader has seen down.

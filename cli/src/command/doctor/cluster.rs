@@ -13,6 +13,7 @@ use server::{
 };
 use world::World;
 
+use super::tasks;
 use crate::command::{cert, status};
 
 /// A larger difference between clocks confuses `make` and similar tools.
@@ -23,6 +24,7 @@ const MAX_SYNC_SECONDS: f64 = 0.05;
 #[derive(Default)]
 pub(super) struct Examination {
     pub(super) checks: Vec<Check>,
+    pub(super) processes: Vec<tasks::Process>,
     /// Names and contents of files for the support bundle.
     pub(super) evidence: Vec<(String, String)>,
 }
@@ -37,7 +39,7 @@ struct Answer<'a> {
 pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Examination {
     let unusable = |failure: Failure| {
         let check = Check::ok("configuration", format!("{failure:#}"));
-        Examination { checks: vec![check.error("correct this first")], evidence: Vec::new() }
+        Examination { checks: vec![check.error("correct this first")], ..Examination::default() }
     };
     let observer = match Client::find(name).and_then(|client| Observer::new(world, &client)) {
         Ok(observer) => observer,
@@ -64,6 +66,8 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
         checks.extend([releases(&answers), clocks(&answers)]);
         checks.extend(disks(&answers));
     }
+    let processes = server::internal::background_tasks(&observer, &observation).await;
+    checks.extend(tasks::checks(&processes));
     let status = status::status_json(observer.client(), &observation);
     let mut evidence = vec![("status.json".to_owned(), format!("{status:#}"))];
     let file = |id: &str, report: &Report| (format!("metrics/{id}.txt"), report.metrics.to_text());
@@ -72,7 +76,7 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
     }
     let mounts = Process::all(&observation.state);
     evidence.extend(mounts.iter().filter_map(|mount| Some(file(&mount.id, mount.mount_report()?))));
-    Examination { checks, evidence }
+    Examination { checks, processes, evidence }
 }
 
 fn reports<'a>(

@@ -33,6 +33,28 @@ fn doctor_finds_a_dead_mount_and_an_unreachable_server() {
 }
 
 #[test]
+fn doctor_follows_a_failing_background_task() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes"]);
+    let (data, progress) = (cluster.text("data"), cluster.path("data/block-12/scrub"));
+    let shows_after_scrub = |words: &[&str]| {
+        assert!(plumeria(&["server", "scrub", &data]).status.success());
+        eventually(super::TIMEOUT, || {
+            let text = String::from_utf8(plumeria(&["doctor", &data, "--tasks"]).stdout).unwrap();
+            words.iter().all(|word| text.contains(word)).then_some(()).ok_or(text)
+        });
+    };
+    shows_after_scrub(&["tasks: none of", "tasks of the mount", "journal commit", "map monitor"]);
+    eventually(super::TIMEOUT, || {
+        let _ = fs::remove_file(&progress);
+        fs::create_dir(&progress).map_err(|error| error.to_string())
+    });
+    shows_after_scrub(&["warning  tasks: `scrub` of block server 12", "Is a directory"]);
+    fs::remove_dir(&progress).unwrap();
+    shows_after_scrub(&["tasks: none of", "s ago: cannot write"]);
+}
+
+#[test]
 fn bundle_has_logs_and_metrics_but_no_secrets() {
     let cluster = Cluster::new();
     cluster.start(&["--processes"]);

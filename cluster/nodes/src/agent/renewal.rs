@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use wire::pki::{self, Authority, CertificateInfo, SigningRequest};
-use world::{Time, Wall, internal::Backoff};
+use world::{
+    Time, Wall,
+    internal::{Backoff, background},
+};
 
 use super::{Agent, MAX_INTERVAL, MIN_INTERVAL};
 use crate::{
@@ -173,11 +176,13 @@ impl Agent {
             let _ = self.world.until(wake_at, self.ca_changed.notified()).await;
             let status = self.with_dir(|dir| Ok(dir.ca_status())).await.ok().flatten();
             if !self.is_renewal_due() && status.is_none_or(|status| status.is_complete) {
+                background::succeeded();
                 retry = None;
                 continue;
             }
             let now = self.world.clock.now();
             let result = self.renew_and_fetch_key(false, now + RENEWAL_TIMEOUT).await;
+            background::record(&result);
             let is_repeated = retry.is_some();
             retry.get_or_insert(BACKOFF);
             // The first failure is normal while the coordinators switch to a new CA.

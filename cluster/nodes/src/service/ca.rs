@@ -11,7 +11,7 @@ use wire::{
     auth::{Denied, GrantKind, Principal},
     pki::{self, Authority, CertificateInfo},
 };
-use world::Time;
+use world::{Time, internal::background};
 
 use super::Enrollment;
 use crate::{
@@ -141,9 +141,7 @@ impl Enrollment {
                 finish_at = now + FINISH_INTERVAL;
                 result = self.catalog.finish_ca_replacement(false).await.map(drop);
             }
-            if let Err(error) = result {
-                tracing::debug!(%error, "cannot check for a replacement of the CA");
-            }
+            background::record(&result);
             self.world.clock.sleep(READ_INTERVAL).await;
         }
     }

@@ -6,6 +6,7 @@ mod jobs;
 mod model;
 mod reports;
 mod schedules;
+pub(crate) mod tasks;
 mod voters;
 
 use std::{
@@ -338,16 +339,16 @@ impl Observer {
 
     /// Returns `None` from a server that answers but has no report.
     pub async fn fetch_report(&self, role: Role, address: &str) -> Result<Option<Report>, String> {
-        let parsed = address.parse().map_err(|_| format!("the {role} has not registered"))?;
-        let connect = || rpc::Client::new(&self.world, self.handles().0.me, role, &parsed);
-        let client = self
-            .connections
-            .lock()
-            .entry((role, address.to_owned()))
-            .or_insert_with(connect)
-            .clone();
+        let client = self.connection(role, address)?;
         let report = client.report(self.world.clock.now() + SERVER_TIMEOUT).await;
         report.map_err(|error| error.to_string())
+    }
+
+    fn connection(&self, role: Role, address: &str) -> Result<rpc::Client, String> {
+        let parsed = address.parse().map_err(|_| format!("the {role} has not registered"))?;
+        let connect = || rpc::Client::new(&self.world, self.handles().0.me, role, &parsed);
+        let mut connections = self.connections.lock();
+        Ok(connections.entry((role, address.to_owned())).or_insert_with(connect).clone())
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use blockstore::map::{ServerInfo, ServerState};
 use lockservice::{Name, SessionVolume, message::Kind};
-use monitor::{ClientReport, SessionState};
+use monitor::{ClientReport, SessionState, internal::Tasks};
 use runtime::session::client_report::MONITOR_KEY;
 use serde_json::{Value, json};
 use wire::rights::MAIN_VOLUME;
@@ -152,11 +152,16 @@ pub struct SessionRow {
     pub stats: Value,
     /// The metrics and paths from that renewal.
     pub latest: ClientReport,
+    pub(crate) tasks: Option<Tasks>,
 }
 
 impl From<lockservice::message::SessionRow> for SessionRow {
     fn from(row: lockservice::message::SessionRow) -> Self {
         let mut stats: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
+        let tasks = Tasks::find_in(&stats);
+        if let Some(stats) = stats.as_object_mut() {
+            stats.remove(Tasks::KEY);
+        }
         let latest = stats.as_object_mut().and_then(|stats| stats.remove(MONITOR_KEY));
         let latest = latest.and_then(|latest| serde_json::from_value(latest).ok());
         let latest = latest.unwrap_or_default();
@@ -180,6 +185,7 @@ impl From<lockservice::message::SessionRow> for SessionRow {
             lease_left: row.lease_left,
             locks: row.spans,
             stats,
+            tasks,
             latest,
         }
     }

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use client::failure::{Failure, Outcome};
 use s3::Certificate;
-use world::World;
+use world::{World, internal::background};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,7 +51,9 @@ impl CertificateFiles {
                 continue;
             }
             self.contents = contents.clone();
-            match contents.and_then(|[chain, key]| self.certificate.replace(&chain, &key)) {
+            let replaced = contents.and_then(|[chain, key]| self.certificate.replace(&chain, &key));
+            background::record(&replaced);
+            match replaced {
                 Ok(()) => tracing::info!("S3 gateway has loaded a new certificate"),
                 Err(reason) => tracing::warn!(reason, "S3 gateway keeps its previous certificate"),
             }

@@ -26,15 +26,18 @@ use runtime::{
     parent,
     signals::Shutdown,
 };
-use tokio::sync::watch;
 use wire::{
     ClusterId, NodeId,
     auth::{Grant, GrantKind},
 };
-use world::{Time, World, internal::Backoff};
+use world::{
+    Time, World,
+    internal::{Backoff, background::Owned},
+};
 
 use super::{
     setup::disks::settings_of,
+    startup::{Child, Startup},
     status_reports::{StatusReports, record_machine},
     traded_disks,
 };
@@ -47,9 +50,6 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// How long each of the three kinds of server may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
-
-/// The process of one server.
-type Child = Service<Grant>;
 
 /// Runs the servers of the node directory `dir` until a shutdown signal arrives. Once all run, calls
 /// `on_running` with the node's settings, its status and the servers.
@@ -96,28 +96,6 @@ pub async fn run(
     result.and(node.stop().await)
 }
 
-/// Work in the background.
-struct Task(watch::Receiver<bool>);
-
-impl Task {
-    fn spawn(
-        world: &World,
-        name: &'static str,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) -> Self {
-        let (done, receiver) = watch::channel(false);
-        world.spawn(name, async move {
-            work.await;
-            done.send_replace(true);
-        });
-        Self(receiver)
-    }
-
-    fn is_done(&self) -> bool {
-        *self.0.borrow()
-    }
-}
-
 /// A running node.
 struct Node {
     world: World,
@@ -126,9 +104,9 @@ struct Node {
     settings: NodeSettings,
     children: Vec<Child>,
     /// The admissions that this process has started.
-    admissions: BTreeMap<Grant, Task>,
+    admissions: BTreeMap<Grant, Owned>,
     /// The servers that are being stopped while the node keeps running.
-    stopping: BTreeMap<Grant, Task>,
+    stopping: BTreeMap<Grant, Owned>,
     /// When each role file was last modified.
     modified: BTreeMap<Grant, SystemTime>,
     /// The machine is a copy of one that is running. It starts no server, and only reports itself.
@@ -151,8 +129,7 @@ impl Node {
         let _members = Remote::new(&self.world, &self.client, wire::Role::Tool, 0)?;
         let reports = StatusReports::start(&self.world, &self.client, &self.settings);
         let (mut scan_at, mut is_recorded) = (Time::ZERO, false);
-        let ready_by = self.world.clock.now() + timeout;
-        let (mut last_status, mut notified, mut announced) = (String::new(), false, false);
+        let mut startup = Startup::new(self.world.clock.now() + timeout);
         loop {
             renewal::agent()?.check_not_revoked().map_err(|e| Failure::usage(e.to_string()))?;
             let cluster = reports.status();
@@ -177,33 +154,7 @@ impl Node {
                 reports.update(|report| self.describe(report));
             }
             self.tick(cluster.as_ref())?;
-            let is_running =
-                |child: &&Child| child.is_ready() && !self.settings.pending.contains(&child.id);
-            let (running, waiting): (Vec<&Child>, Vec<&Child>) =
-                self.children.iter().partition(is_running);
-            let status = match waiting[..] {
-                [] if running.is_empty() => "running no server".to_owned(),
-                [] => format!("running {}", names(&running)),
-                _ => format!("waiting for {}", names(&waiting)),
-            };
-            let node = self.settings.node;
-            if waiting.is_empty() && !std::mem::replace(&mut announced, true) {
-                let grants: Vec<Grant> = running.iter().map(|child| child.id.clone()).collect();
-                on_running(&self.settings, &status, &grants);
-            }
-            if status != last_status {
-                parent::notify_status(&status);
-            }
-            // A wait for a disk or for other machines must not make systemd give up on this one.
-            let lacks_disk = waiting.iter().any(|child| child.waits_for_disk());
-            if !notified && (announced || lacks_disk || self.world.clock.now() >= ready_by) {
-                notified = true;
-                parent::notify("READY=1");
-                if !announced && !lacks_disk {
-                    tracing::warn!("node {node} is still {status}; are the other machines up?");
-                }
-            }
-            last_status = status;
+            startup.announce(&self.settings, &self.children, self.world.clock.now(), &on_running);
             self.world.clock.sleep(TICK).await;
         }
     }
@@ -259,7 +210,7 @@ impl Node {
 
     /// Takes the servers that were admitted off the pending ones.
     fn record_admissions(&mut self) -> Outcome {
-        let is_admitted = |grant: &&Grant| self.admissions.get(*grant).is_some_and(Task::is_done);
+        let is_admitted = |grant: &&Grant| self.admissions.get(*grant).is_some_and(Owned::is_done);
         let admitted: Vec<Grant> =
             self.settings.pending.iter().filter(is_admitted).cloned().collect();
         if admitted.is_empty() {
@@ -331,7 +282,7 @@ impl Node {
             let stop = async move {
                 supervisor::stop_all(&world, &mut [child], STOP_TIMEOUT).await;
             };
-            self.stopping.insert(grant, Task::spawn(&self.world, "stop server", stop));
+            self.stopping.insert(grant, Owned::spawn(&self.world, "stop server", stop));
         }
     }
 
@@ -357,8 +308,8 @@ impl Node {
 
     /// Stops the worker first, so that it can still write back, and the coordinator last.
     async fn stop(&mut self) -> Outcome {
-        for task in self.stopping.values_mut() {
-            let _ = task.0.wait_for(|is_done| *is_done).await;
+        for task in std::mem::take(&mut self.stopping).into_values() {
+            task.await;
         }
         let killed = supervisor::stop_all(&self.world, &mut self.children, STOP_TIMEOUT).await;
         if killed.is_empty() {
@@ -391,19 +342,11 @@ fn service(grant: Grant, file: PathBuf, timeout: Duration) -> Child {
     Service::new(grant, spec)
 }
 
-fn names(children: &[&Child]) -> String {
-    let name = |child: &&Child| match child.waits_for_disk() {
-        true => format!("the disk of {}", child.spec.name),
-        false => child.spec.name.clone(),
-    };
-    children.iter().map(name).collect::<Vec<_>>().join(", ")
-}
-
 /// Asks the cluster to admit a server, until it does.
-fn spawn_admission(world: &World, client: &Client, grant: Grant, machine: &Machine) -> Task {
+fn spawn_admission(world: &World, client: &Client, grant: Grant, machine: &Machine) -> Owned {
     let (task_world, machine) = (world.clone(), machine.clone());
     let cluster_id = ClusterId(client.cluster);
-    Task::spawn(world, "admission", async move {
+    Owned::spawn(world, "admission", async move {
         let mut backoff = BACKOFF;
         loop {
             let addresses = renewal::agent().map(Agent::coordinators).unwrap_or_default();

@@ -19,7 +19,7 @@ use nodes::{Agent, EnrollmentClient, Machine, NodeSettings};
 use runtime::endpoint::source_ip;
 use tokio::sync::watch;
 use wire::ClusterId;
-use world::World;
+use world::{World, internal::background};
 
 use crate::admin::Connect as _;
 
@@ -47,7 +47,7 @@ impl StatusReports {
         let (context, seeds, listen) = (world.clone(), client.clone(), node.listen);
         let is_clone = Arc::new(AtomicBool::new(false));
         let verdict = is_clone.clone();
-        world.spawn("report machine", async move {
+        background::spawn(world, "report machine", async move {
             if let Err(error) =
                 report_forever(&context, &seeds, listen, reports, (&answers, &*verdict)).await
             {

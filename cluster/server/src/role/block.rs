@@ -23,7 +23,7 @@ use client::{
 use monitor::{Reporter, rpc::ReportService};
 use runtime::{endpoint::Endpoint, reporting};
 use wire::{NodeId, Role, bulk::Extended};
-use world::{Task, World};
+use world::{Task, World, internal::background};
 
 /// How long a shutdown waits for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,7 +92,7 @@ impl BlockServer {
         let config::Scrub { period, rate, .. } = config.scrub;
         let scrub = ScrubConfig { period, rate, file: config.dir.join("scrub") };
         let scrubber = Scrubber::new(world, server.clone(), scrub).await;
-        let scrub_task = world.spawn("scrub", scrubber.clone().run());
+        let scrub_task = background::spawn(world, "scrub", scrubber.clone().run());
         let dir = config.dir.display().to_string();
         let reporter = reporter(world.clone(), dir, server.clone(), engine, scrubber.clone());
         let service = BulkService::new(world, server.clone());

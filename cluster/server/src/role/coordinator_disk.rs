@@ -10,7 +10,11 @@ use std::{
 use metrics::{Snapshot, catalog};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
-use world::{File, Time, World, disk::Space, internal::UsedFiles};
+use world::{
+    File, Time, World,
+    disk::Space,
+    internal::{UsedFiles, background},
+};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -36,7 +40,7 @@ impl DiskWatch {
             files: UsedFiles::watch(dir.join(super::disk::COORDINATOR_STATE)),
             failure: SetOnce::new(),
         });
-        world.spawn("coordinator disk", watch.clone().run(Arc::downgrade(lock)));
+        background::spawn(world, "coordinator disk", watch.clone().run(Arc::downgrade(lock)));
         watch
     }
 

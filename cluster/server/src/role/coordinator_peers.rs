@@ -21,7 +21,7 @@ use lockservice::{Server, Service, Shard};
 use replica::Mesh;
 use tokio::sync::watch;
 use wire::{Identity, NodeId};
-use world::{Address, World};
+use world::{Address, World, internal::background};
 
 /// How long a starting coordinator waits for the status of the others.
 const START_SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,7 +86,11 @@ pub(crate) fn open_mesh(
     let mesh = Mesh::new(world, me, &addresses);
     let settings = serde_json::to_string(&Settings::of(&config.client));
     mesh.publish_settings(settings.unwrap_or_default());
-    world.spawn("raft peers", introduce(follower.directory().subscribe(), Arc::downgrade(&mesh)));
+    background::spawn(
+        world,
+        "raft peers",
+        introduce(follower.directory().subscribe(), Arc::downgrade(&mesh)),
+    );
     (mesh, addresses.into_keys().collect())
 }
 

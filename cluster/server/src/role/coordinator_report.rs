@@ -8,7 +8,7 @@ use monitor::{Peer, Report, Reporter};
 use replica::{Host, Role, Runtime, Status};
 use runtime::{membership, reporting};
 use tokio::sync::watch;
-use world::World;
+use world::{World, internal::background};
 
 use super::coordinator_disk::DiskWatch;
 use crate::admin::raft_groups;
@@ -36,7 +36,7 @@ impl CoordinatorReporter {
         let groups = lock_hosts.iter().map(|host| (host.status(), host.role()));
         for (status, role) in groups.chain([(map_host.status(), map_host.role())]) {
             let name = raft_groups::name(status.group);
-            world.spawn("election log", log_roles(status.me.0, name, role));
+            background::spawn(world, "election log", log_roles(status.me.0, name, role));
         }
         Arc::new(Self {
             world: world.clone(),

@@ -11,7 +11,7 @@ use client::{
 };
 use nodes::{Adoption, BackupSnapshots, ClusterSettings, Enrollment, Error, Membership, TlsDir};
 use wire::{Identity, tls::Credentials};
-use world::{Address, World};
+use world::{Address, World, internal::background};
 
 use crate::{
     admin::{self, raft_admin},
@@ -38,7 +38,11 @@ pub(crate) fn server(
     let (Some(credentials), Some(tls)) = (wire::tls::credentials(world), &config.client.tls) else {
         return Ok(server);
     };
-    world.spawn("expire revoked", expire_revoked(world.clone(), credentials.clone(), home.clone()));
+    background::spawn(
+        world,
+        "expire revoked",
+        expire_revoked(world.clone(), credentials.clone(), home.clone()),
+    );
     let membership = Arc::new(Servers {
         world: world.clone(),
         config: config.clone(),

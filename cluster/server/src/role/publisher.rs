@@ -12,7 +12,7 @@ use client::{config::Client, coordinators::follower::Follower, remote::Remote};
 use futures_util::{FutureExt as _, future::select};
 use runtime::session::ClientIdentity;
 use tokio::sync::oneshot;
-use world::World;
+use world::{World, internal::background};
 
 /// The timeout of each step of a snapshot.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -68,7 +68,12 @@ impl Publisher {
             )
         };
         let publish = client::run_publisher(world.clone(), map, connect, stopped);
-        let run = futures_util::future::join4(publish, recover, sweep, report);
+        let run = futures_util::future::join4(
+            publish,
+            background::listed(world, "dead sessions", recover.boxed()),
+            background::listed(world, "orphan sweeps", sweep.boxed()),
+            background::listed(world, "storage outages", report.boxed()),
+        );
         world.spawn("publishers", async move {
             run.await;
             drop(end);

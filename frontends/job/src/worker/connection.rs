@@ -14,7 +14,7 @@ use lockservice::Registry;
 use parking_lot::Mutex;
 use runtime::session::ClientIdentity;
 use tokio::sync::watch;
-use world::{Task, World};
+use world::{Task, World, internal::background};
 
 use crate::workers;
 
@@ -65,8 +65,8 @@ impl OwnConnection {
             failure: watch::Sender::new(None),
         });
         let tasks = [
-            world.spawn("reconnect", Arc::clone(&state).reconnect(reconnector)),
-            world.spawn("snapshot schedule", client::run_schedule(connector)),
+            background::spawn(world, "reconnect", Arc::clone(&state).reconnect(reconnector)),
+            background::spawn(world, "snapshot schedule", client::run_schedule(connector)),
         ];
         Ok(Self { world: world.clone(), timeout, state, tasks })
     }

@@ -8,7 +8,7 @@ use mapreduce::Peers;
 use parking_lot::Mutex;
 use runtime::membership;
 use serde_json::json;
-use world::{Address, World};
+use world::{Address, World, internal::background};
 
 use crate::workers;
 
@@ -62,9 +62,11 @@ impl Member {
             self.worker.rejoin(&workers::job_cluster(files, registry.clone(), peers, &self.volume));
             while fs.failure().is_none() {
                 let Err(error) = self.register(&registry).await else {
+                    background::succeeded();
                     tracing::warn!(node = self.node, "the worker has rejoined the cluster");
                     break;
                 };
+                background::failed(&error);
                 tracing::debug!(%error, "cannot register the worker; retrying");
                 clock.sleep(RETRY_INTERVAL).await;
             }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use s3s::auth::SecretKey;
 use tokio::sync::Notify;
-use world::{Time, World, watch};
+use world::{Time, World, internal::background, watch};
 
 use crate::Identity;
 
@@ -100,7 +100,14 @@ impl Keys {
         let clock = &self.world.clock;
         loop {
             let (started_at, was_current) = (clock.now(), self.failure().is_none());
-            match (self.refresh(source).await, was_current) {
+            let refreshed = self.refresh(source).await;
+            match &refreshed {
+                Ok(()) => background::succeeded(),
+                Err(KeyError::Refused(reason) | KeyError::Unreachable(reason)) => {
+                    background::failed(reason);
+                }
+            }
+            match (refreshed, was_current) {
                 (Err(error), true) => {
                     tracing::warn!(?error, "S3 gateway cannot read the access keys; requests stop");
                 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use world::{Time, World};
+use world::{Time, World, internal::background};
 
 use crate::{
     bug::{self, Bug},
@@ -88,13 +88,9 @@ pub(super) async fn watch<W>(
         let jitter = Duration::from_nanos(world.rng().next_u64() % pause.as_nanos() as u64);
         world.clock.sleep(pause + jitter).await;
         pause = SCAN_INTERVAL;
-        let found = match election.orphans().await {
-            Ok(found) => found,
-            Err(error) => {
-                tracing::debug!(%error, "cannot list orphaned jobs");
-                Vec::new()
-            }
-        };
+        let found = election.orphans().await;
+        background::record(&found);
+        let found = found.unwrap_or_default();
         if is_secured && let Err(error) = election.prune_submitters().await {
             tracing::debug!(%error, "cannot delete the submitter records of finished jobs");
         }

@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use world::{Task, Time, World};
+use world::{Task, Time, World, internal::background};
 
 use super::{
     orphans,
@@ -78,7 +78,7 @@ impl Standbys {
             let watch =
                 orphans::watch(world.clone(), weak, election.clone(), is_secured, Self::adopt);
             // The task exits once the standbys are dropped.
-            world.spawn("job-orphans", watch);
+            background::spawn(world, "orphaned jobs", watch);
         }
         standbys
     }
