@@ -15,6 +15,9 @@ use world::Wall;
 
 use crate::status::{LossKind, Losses, LostFile};
 
+/// An inode and one of its handles.
+pub(crate) type OpenFile = (Ino, u64);
+
 /// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
 /// because `fcntl` can change them.
 pub(crate) const DIRECT: u64 = 1 << 63;

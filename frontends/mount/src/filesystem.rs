@@ -3,24 +3,10 @@
 mod attributes;
 mod copy;
 mod links;
-mod locks;
-mod long_lifetime;
-mod names;
 mod open;
-mod pages;
-mod read;
-mod size;
-mod sync;
-mod verify;
 mod write;
 
-use std::{
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use fs::{
@@ -29,114 +15,54 @@ use fs::{
 };
 use fuse::{
     Allocate, Attributes, Caller, DirEntry, Entry, Errno, FileLock, FileSystem, Found, Ino,
-    Interrupted, NewNode, Notifier, OpenFlags, Opened, Operation, Process, RenameFlags, Result,
+    Interrupted, NewNode, OpenFlags, Opened, Operation, Process, RenameFlags, Result,
     SetAttributes, Space, Whence, WriteOptions, XattrMode, internal::CopyRange,
 };
-use parking_lot::{Mutex, RwLock};
-use world::{Time, Wall, World};
+use parking_lot::Mutex;
+use world::{Wall, World};
 
 use crate::{
+    advisory_locks::AdvisoryLocks,
     control,
-    convert::{
-        attributes_out, caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out,
-    },
-    in_flight::{ALL, InFlightIo},
-    lifetimes::Lifetimes,
+    convert::{caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out},
+    in_flight::ALL,
+    kernel::Kernel,
     listings::{Listings, PendingLookup},
-    lock_owners::LockOwners,
     lookups::{CachedInode, LookupCounts},
     monitoring::Monitor,
-    names::{Names, Target},
-    retry_handles::RetryHandles,
+    names::Target,
+    page_cache::{PageCache, Pages},
+    replies::Replies,
     sessions::Sessions,
-    size_hints::SizeHints,
+    stale_retries::StaleRetries,
     teardown::Teardown,
-    walks::Walks,
+    tool_requests::ToolRequests,
 };
 
-/// The state of a mount that kernel requests use.
+/// Passes each kernel request to the file system, and through the parts that it concerns. A part
+/// calls only those above it.
 pub(crate) struct MountedFs {
     pub(crate) world: World,
-    /// Replaced after a reconnect. Requests wait while the write lock is held.
-    pub(crate) fs: Arc<RwLock<Arc<Fs>>>,
-    pub(crate) lookups: Arc<LookupCounts>,
-    pub(crate) in_flight: Arc<InFlightIo>,
-    pub(crate) size_hints: Arc<SizeHints>,
-    pub(crate) lock_owners: LockOwners,
-    pub(crate) sessions: Arc<Sessions>,
-    /// The timeout of one invalidation.
-    pub(crate) invalidate_timeout: Duration,
-    /// Until this time, a lookup may be the kernel's retry of a call that got `ESTALE`.
-    pub(crate) estale_retry_until: Mutex<Time>,
-    pub(crate) retry_handles: RetryHandles,
-    /// Set once revocations reach the kernel. Before that, the kernel may cache nothing.
-    pub(crate) attached: AtomicBool,
-    /// The names that the kernel caches.
-    pub(crate) names: Arc<Mutex<Names>>,
-    pub(crate) lifetimes: Lifetimes,
-    pub(crate) listings: Arc<Mutex<Listings>>,
-    pub(crate) walks: Walks,
+    pub(crate) kernel: Arc<Kernel>,
     pub(crate) monitor: Arc<Monitor>,
+    pub(crate) lookups: Arc<LookupCounts>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) stale: Arc<StaleRetries>,
+    pub(crate) pages: Arc<PageCache>,
+    pub(crate) replies: Replies,
+    pub(crate) locks: AdvisoryLocks,
+    pub(crate) tools: ToolRequests,
+    pub(crate) listings: Arc<Mutex<Listings>>,
+    pub(crate) teardown: Teardown,
     /// Every change is made durable before its reply.
     pub(crate) synchronous: bool,
-    pub(crate) teardown: Teardown,
-    /// The value of [`control::DAEMON`].
-    pub(crate) description: Bytes,
-    /// Makes the value of [`control::STATE`].
-    pub(crate) describe_status: OnceLock<Box<dyn Fn(&crate::Status) -> String + Send + Sync>>,
-    /// See [`fuse::ExtraOptions::source_omits_volume`].
-    pub(crate) source_omits_volume: bool,
     /// The directory of the volume that is mounted.
     pub(crate) root: fs::InodeNo,
-    /// Set once the file system is mounted.
-    pub(crate) notifier: RwLock<Option<Notifier>>,
-    /// The number of the kernel's connection. Set together with the notifier.
-    pub(crate) connection: Arc<OnceLock<u32>>,
 }
 
 impl MountedFs {
     pub(crate) fn fs(&self) -> Arc<Fs> {
-        Arc::clone(&self.fs.read())
-    }
-
-    /// The reply for an inode, with a name that the kernel may not cache.
-    fn entry(&self, entry: &fs::Entry) -> Entry {
-        self.lookups.add(ino_out(entry.attributes.ino), entry.attributes.generation);
-        self.note_reply(&entry.attributes);
-        Entry {
-            attributes: attributes_out(&entry.attributes),
-            name_for: Duration::ZERO,
-            attributes_for: self.attribute_lifetime(entry),
-        }
-    }
-
-    /// The cache lifetime of a reply that is valid until `valid_until`.
-    fn cache_lifetime(&self, valid_until: Time) -> Duration {
-        // A reply that waited for the disk may predate a revocation that happened meanwhile.
-        let attached = self.attached.load(Ordering::Relaxed) && !self.synchronous;
-        if attached { valid_until.since(self.world.clock.now()) } else { Duration::ZERO }
-    }
-
-    /// Whether the kernel drops its pages before a write that bypasses them.
-    fn drops_before_writing(&self) -> bool {
-        self.notifier.read().as_ref().is_some_and(Notifier::drops_pages_before_direct_write)
-    }
-
-    fn attributes(&self, entry: &fs::Entry) -> (Attributes, Duration) {
-        self.note_reply(&entry.attributes);
-        (attributes_out(&entry.attributes), self.attribute_lifetime(entry))
-    }
-
-    /// As [`MountedFs::attributes`], for an inode that the kernel has cached.
-    fn current_attributes(&self, ino: Ino, entry: &fs::Entry) -> Result<(Attributes, Duration)> {
-        // Another mount removed a process's working directory, and the inode number was reused. The
-        // kernel fetches the permissions before any operation there, so the stale inode is caught
-        // here.
-        if self.lookups.is_reused(ino, entry.attributes.generation) {
-            return self.check_stale(Err(fs::Error::Stale));
-        }
-        let (attributes, lifetime) = self.attributes(entry);
-        Ok((attributes, long_lifetime::extend(self, entry, lifetime)))
+        self.sessions.fs()
     }
 
     /// As [`Sessions::retry`], for a change. On a synchronous mount, also makes the change durable.
@@ -149,7 +75,7 @@ impl MountedFs {
         F: Future<Output = std::result::Result<T, E>> + Send,
         T: Send,
     {
-        let (fs, result) = self.check_stale(self.sessions.retry_on(inodes, call).await)?;
+        let (fs, result) = self.stale.check(self.sessions.retry_on(inodes, call).await)?;
         self.commit_if_sync(&fs).await?;
         Ok(result)
     }
@@ -160,6 +86,13 @@ impl MountedFs {
             fs.sync_metadata().await.map_err(error_out)?;
         }
         Ok(())
+    }
+
+    /// Adds the result of a read to the mount's metrics.
+    fn count_read(&self, read: Result<Vec<Bytes>>) -> Result<Vec<Bytes>> {
+        read.inspect(|buffers| {
+            self.monitor.read_bytes.add(buffers.iter().map(|it| it.len() as u64).sum());
+        })
     }
 }
 
@@ -176,8 +109,8 @@ impl FileSystem for MountedFs {
     fn failing_early(&self, call: fuse::internal::Call) {
         // The kernel assumes that a failed copy has changed nothing.
         let copied = (call.operation == Operation::CopyRange).then_some(ALL);
-        if let Some(range) = self.in_flight.take_write(call.ino, call.id).or(copied) {
-            drop(pages::Pages::new(self, call.ino, range).drop_refused_write(&self.world));
+        if let Some(range) = self.pages.in_flight.take_write(call.ino, call.id).or(copied) {
+            drop(Pages::new(&self.pages, call.ino, range).drop_refused_write(&self.world));
         }
     }
 
@@ -186,19 +119,20 @@ impl FileSystem for MountedFs {
     }
 
     async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found> {
-        if let Some(entry) = self.walks.on_lookup().and_then(|it| verify::expiring_entry(self, it))
+        if let Some(entry) =
+            self.replies.walks.on_lookup().and_then(|it| self.replies.expiring_entry(it))
         {
             return Ok(Found::Entry(entry));
         }
-        let request = self.name_request(parent, name);
+        let request = self.replies.name_request(parent, name);
         let _pending = PendingLookup::begin(&self.listings, parent, request.received);
-        Ok(match self.lookup_name(parent, name).await? {
+        Ok(match self.stale.lookup_name(parent, name).await? {
             fs::Lookup::Found(mut entry) => {
-                self.announce(&mut entry).await;
-                Found::Entry(self.found_entry(request, &entry))
+                self.pages.announce(&mut entry).await;
+                Found::Entry(self.replies.found_entry(request, &entry))
             }
             fs::Lookup::Absent { valid_until } => {
-                Found::Nothing(self.name_lifetime(request, Target::Absent, valid_until))
+                Found::Nothing(self.replies.name_lifetime(request, Target::Absent, valid_until))
             }
         })
     }
@@ -207,8 +141,8 @@ impl FileSystem for MountedFs {
         // The kernel compares the generation with that in the file handle.
         let lookup = |fs: Arc<Fs>| async move { fs.lookup_inode(ino_in(ino), None).await };
         let mut found = self.sessions.retry(&[], lookup).await.map_err(error_out)?;
-        self.announce(&mut found).await;
-        Ok(self.entry(&found))
+        self.pages.announce(&mut found).await;
+        Ok(self.replies.entry(&found))
     }
 
     async fn lookup_parent(&self, ino: Ino) -> Result<Entry> {
@@ -216,7 +150,7 @@ impl FileSystem for MountedFs {
             .sessions
             .retry(&[ino], |fs| async move { fs.lookup_parent(ino_in(ino)).await })
             .await;
-        Ok(self.entry(&found.map_err(error_out)?))
+        Ok(self.replies.entry(&found.map_err(error_out)?))
     }
 
     fn forget(&self, ino: Ino, count: u64) {
@@ -248,7 +182,7 @@ impl FileSystem for MountedFs {
     async fn inode_flags(&self, ino: Ino) -> Result<u32> {
         let found =
             self.sessions.retry(&[ino], |fs| async move { fs.statx(ino_in(ino)).await }).await;
-        Ok(self.check_stale(found)?.flags.bits())
+        Ok(self.stale.check(found)?.flags.bits())
     }
 
     async fn set_inode_flags(&self, ino: Ino, flags: u32) -> Result<()> {
@@ -276,7 +210,7 @@ impl FileSystem for MountedFs {
 
     async fn readlink(&self, ino: Ino) -> Result<Bytes> {
         let read = |fs: Arc<Fs>| async move { fs.readlink(ino_in(ino)).await };
-        self.check_stale(self.sessions.retry(&[ino], read).await)
+        self.stale.check(self.sessions.retry(&[ino], read).await)
     }
 
     async fn make(&self, parent: Ino, name: &[u8], new: NewNode) -> Result<Entry> {
@@ -286,12 +220,12 @@ impl FileSystem for MountedFs {
             rdev: new.rdev,
             target: Bytes::new(),
         };
-        let request = self.name_request(parent, name);
+        let request = self.replies.name_request(parent, name);
         let (node, new) = (&node, &new);
         let make = |fs: Arc<Fs>| async move {
             Changes(&fs).make(ino_in(parent), name, node.clone(), creator_in(new)).await
         };
-        self.change(&[parent], make).await.map(|entry| self.created_entry(request, &entry))
+        self.change(&[parent], make).await.map(|entry| self.replies.created_entry(request, &entry))
     }
 
     async fn create(
@@ -320,32 +254,32 @@ impl FileSystem for MountedFs {
         target: &[u8],
         caller: Caller,
     ) -> Result<Entry> {
-        let request = self.name_request(parent, name);
+        let request = self.replies.name_request(parent, name);
         let make = |fs: Arc<Fs>| async move {
             let node = fs::Node::symlink(Bytes::copy_from_slice(target));
             Changes(&fs).make(ino_in(parent), name, node, caller_in(caller)).await
         };
-        self.change(&[parent], make).await.map(|entry| self.created_entry(request, &entry))
+        self.change(&[parent], make).await.map(|entry| self.replies.created_entry(request, &entry))
     }
 
     async fn link(&self, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
-        links::link(self, ino, parent, name).await
+        self.add_link(ino, parent, name).await
     }
 
     async fn unlink(&self, parent: Ino, name: &[u8]) -> Result<()> {
         self.change(&[parent], |fs| async move { fs.unlink(ino_in(parent), name).await }).await?;
-        self.name_removed((parent, name));
+        self.replies.name_removed((parent, name));
         Ok(())
     }
 
     async fn rmdir(&self, parent: Ino, name: &[u8]) -> Result<()> {
         self.change(&[parent], |fs| async move { fs.rmdir(ino_in(parent), name).await }).await?;
-        self.name_removed((parent, name));
+        self.replies.name_removed((parent, name));
         Ok(())
     }
 
     async fn rename(&self, from: (Ino, &[u8]), to: (Ino, &[u8]), flags: RenameFlags) -> Result<()> {
-        links::rename(self, from, to, flags).await
+        self.rename_entry(from, to, flags).await
     }
 
     async fn rename_whiteout(
@@ -355,7 +289,7 @@ impl FileSystem for MountedFs {
         flags: RenameFlags,
         caller: Caller,
     ) -> Result<()> {
-        links::rename_whiteout(self, from, to, flags, caller).await
+        self.rename_with_whiteout(from, to, flags, caller).await
     }
 
     async fn open(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
@@ -372,7 +306,7 @@ impl FileSystem for MountedFs {
 
     async fn read(&self, ino: Ino, handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let range = (offset, offset.saturating_add(length.into()));
-        self.count_read(self.read_from_fs((ino, handle), range).await)
+        self.count_read(self.sessions.read((ino, handle), range).await)
     }
 
     async fn read_into_cache(
@@ -384,7 +318,7 @@ impl FileSystem for MountedFs {
         process: Process,
     ) -> Result<Vec<Bytes>> {
         let range = (offset, offset.saturating_add(length.into()));
-        self.count_read(self.read_pages((ino, handle), range, process).await)
+        self.count_read(self.pages.read_pages((ino, handle), range, process).await)
     }
 
     async fn write(
@@ -412,7 +346,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn flush(&self, ino: Ino, handle: u64) -> Result<()> {
-        self.lock_owners.records.lock().note_close(ino, handle, self.world.clock.now());
+        self.locks.owners.records.lock().note_close(ino, handle, self.world.clock.now());
         if !open::is_writable(handle) {
             return Ok(());
         }
@@ -425,7 +359,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn getlk(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
-        self.test_lock(ino, lock).await
+        self.locks.test_lock(ino, lock).await
     }
 
     async fn setlk(
@@ -435,7 +369,7 @@ impl FileSystem for MountedFs {
         lock: FileLock,
         wait: Option<Interrupted>,
     ) -> Result<()> {
-        self.set_record_lock(ino, handle, lock, wait).await
+        self.locks.set_record_lock(ino, handle, lock, wait).await
     }
 
     async fn flock(
@@ -445,13 +379,13 @@ impl FileSystem for MountedFs {
         lock: FileLock,
         wait: Option<Interrupted>,
     ) -> Result<()> {
-        self.set_flock(ino, handle, lock, wait).await
+        self.locks.set_flock(ino, handle, lock, wait).await
     }
 
     async fn unlock(&self, ino: Ino, owner: Option<u64>, handle: Option<u64>) -> Result<()> {
         match (handle, owner) {
-            (Some(handle), _) => self.unlock_at_release(ino, handle).await,
-            (None, Some(owner)) => self.unlock_at_close(ino, LockOwner(owner)).await,
+            (Some(handle), _) => self.locks.unlock_at_release(ino, handle).await,
+            (None, Some(owner)) => self.locks.unlock_at_close(ino, LockOwner(owner)).await,
             (None, None) => Ok(()),
         }
     }
@@ -464,7 +398,7 @@ impl FileSystem for MountedFs {
 
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
         let open = |fs: Arc<Fs>| async move { fs.open(ino_in(ino), false).await };
-        let (fs, _) = self.check_stale(self.sessions.retry_on(&[ino], open).await)?;
+        let (fs, _) = self.stale.check(self.sessions.retry_on(&[ino], open).await)?;
         Ok(self.new_handle(&fs, ino, 0))
     }
 
@@ -475,14 +409,14 @@ impl FileSystem for MountedFs {
         max: usize,
         attributes: bool,
     ) -> Result<Vec<DirEntry>> {
-        let request = self.name_request(ino, b"");
+        let request = self.replies.name_request(ino, b"");
         let attributes = attributes
-            && !self.names.lock().is_contended(ino, request.received)
+            && !self.replies.names.lock().is_contended(ino, request.received)
             && self.listings.lock().wants_attributes(ino, cookie);
         let read =
             |fs: Arc<Fs>| async move { fs.readdir(ino_in(ino), cookie, max, attributes).await };
         let mut entries = self.sessions.retry(&[ino], read).await.map_err(error_out)?;
-        self.announce_listing(&mut entries).await;
+        self.pages.announce_listing(&mut entries).await;
         if attributes {
             self.listings.lock().note_reply(ino, self.world.clock.now());
         }
@@ -492,7 +426,7 @@ impl FileSystem for MountedFs {
             cookie: dirent.cookie,
             entry: dirent
                 .entry
-                .map(|entry| self.found_entry(request.with_name(&dirent.name), &entry)),
+                .map(|entry| self.replies.found_entry(request.with_name(&dirent.name), &entry)),
             name: dirent.name.into(),
         };
         Ok(entries.into_iter().map(dirent).collect())
@@ -510,12 +444,14 @@ impl FileSystem for MountedFs {
     }
 
     async fn syncfs(&self) -> Result<()> {
-        self.sync_mount().await?;
+        self.sessions.sync_mount().await?;
         if self.sessions.descriptors.take_unreported_loss() { Err(Errno::IO) } else { Ok(()) }
     }
 
     async fn destroy(&self) -> Result<()> {
-        self.sync_before_unmount().await
+        // `Mount::unmount` does the write-back and reports its errors.
+        self.teardown.request().await;
+        Ok(())
     }
 
     async fn space(&self) -> Result<Space> {
@@ -537,10 +473,10 @@ impl FileSystem for MountedFs {
 
     async fn getxattr(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
         if name.starts_with(control::PREFIX) {
-            return self.read_control_attribute(ino, name).await;
+            return self.tools.read_control_attribute(ino, name).await;
         }
         let get = |fs: Arc<Fs>| async move { fs.getxattr(ino_in(ino), name).await };
-        self.check_stale(self.sessions.retry(&[ino], get).await)
+        self.stale.check(self.sessions.retry(&[ino], get).await)
     }
 
     async fn listxattr(&self, ino: Ino) -> Result<Vec<Vec<u8>>> {

@@ -88,7 +88,7 @@ impl<'a> Pause<'a> {
     pub async fn finish_requests(&mut self) -> Result<(), Error> {
         self.mount.session.pause_requests().await?;
         self.mount.mounted.sessions.held_writes.wait_for_all().await;
-        self.retry_handles.extend(self.mount.mounted.retry_handles.take());
+        self.retry_handles.extend(self.mount.mounted.stale.take());
         Ok(())
     }
 
@@ -99,10 +99,10 @@ impl<'a> Pause<'a> {
         let (session, mounted) = (&self.mount.session, &self.mount.mounted);
         session.pause_notifications().await;
         let (device, connection) = session.save();
-        let (last_handle, lock_records) = mounted.lock_owners.save();
-        let directories = mounted.names.lock().save();
+        let (last_handle, lock_records) = mounted.locks.owners.save();
+        let directories = mounted.replies.names.lock().save();
         let paths = mounted.monitor.paths.lock().save();
-        let estale_retry_until = mounted.estale_retry_until.lock().0;
+        let estale_retry_until = mounted.stale.until.lock().0;
         let saved = SavedMount {
             connection: Some(connection),
             fs: fs.encode(),
@@ -133,7 +133,7 @@ impl<'a> Pause<'a> {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         if !self.is_handed_off {
-            self.retry_handles.iter().for_each(|ino| self.mount.mounted.release_after_retry(*ino));
+            self.retry_handles.iter().for_each(|ino| self.mount.mounted.stale.release_later(*ino));
             self.mount.session.resume();
         }
     }
@@ -159,17 +159,17 @@ pub async fn take_over(
     mounted.lookups.restore(&saved.inodes);
     mounted.sessions.descriptors.import(state.descriptors.clone());
     mounted.sessions.lost_locks.restore(&saved.lost_locks);
-    mounted.lock_owners.restore(saved.last_handle, &saved.lock_records);
-    mounted.names.lock().restore(&saved.directories);
+    mounted.locks.owners.restore(saved.last_handle, &saved.lock_records);
+    mounted.replies.names.lock().restore(&saved.directories);
     *mounted.monitor.paths.lock() = Paths::restore(&saved.paths);
-    *mounted.estale_retry_until.lock() = Time(saved.estale_retry_until);
+    *mounted.stale.until.lock() = Time(saved.estale_retry_until);
     let connection = (device, &state.connection);
     let session = fuse::take_over(world, mounted.clone(), path, options, connection).await?;
     let mount = Mount::attach(session, mounted, options);
     for inode in &saved.inodes {
         inode.invalid.iter().for_each(|range| restore_range(&mount, Ino(inode.ino), range));
     }
-    saved.retry_handles.iter().for_each(|ino| mount.mounted.release_after_retry(InodeNo(*ino)));
+    saved.retry_handles.iter().for_each(|ino| mount.mounted.stale.release_later(InodeNo(*ino)));
     Ok(mount)
 }
 

@@ -16,6 +16,6 @@ pub async fn end_long_lifetimes(
     deadline: Time,
 ) -> Result<Suspension<'_>, InvalidationTimeout> {
     let (mounted, notifier) = (&mount.mounted, &mount.invalidator.notifier);
-    let kernel = Expiry { world: &mounted.world, notifier, names: &mounted.names };
-    mounted.lifetimes.suspend(&kernel, &mounted.lookups, deadline).await
+    let kernel = Expiry { world: &mounted.world, notifier, names: &mounted.replies.names };
+    mounted.replies.lifetimes.suspend(&kernel, &mounted.lookups, deadline).await
 }

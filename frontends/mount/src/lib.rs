@@ -4,6 +4,7 @@
 //! and tracks what the kernel has cached so that it can be invalidated. It does no network or disk
 //! I/O.
 
+mod advisory_locks;
 mod cached_file;
 mod compat;
 mod convert;
@@ -18,6 +19,7 @@ mod in_flight;
 #[doc(hidden)]
 pub mod internal;
 mod invalidate;
+mod kernel;
 mod lifecycle;
 mod lifetimes;
 mod listings;
@@ -27,15 +29,18 @@ mod lost_locks;
 mod memory;
 mod monitoring;
 mod names;
+mod page_cache;
 mod paths;
-mod retry_handles;
+mod replies;
 mod saved;
 mod sessions;
 mod sharing;
 mod size_hints;
+mod stale_retries;
 mod status;
 mod subdir;
 mod teardown;
+mod tool_requests;
 mod walks;
 
 #[doc(hidden)]

@@ -14,22 +14,24 @@ use tokio::sync::watch;
 use world::{World, internal::background};
 
 use crate::{
+    advisory_locks::AdvisoryLocks,
     convert::ino_in,
     error::Error,
     filesystem::MountedFs,
-    in_flight::InFlightIo,
     invalidate::Invalidator,
+    kernel::Kernel,
     lifetimes::{Expiry, Lifetimes},
-    lock_owners::LockOwners,
     lookups::LookupCounts,
     memory,
     monitoring::Monitor,
     names::{Names, SHORT_LIFETIME},
-    retry_handles::RetryHandles,
+    page_cache::PageCache,
+    replies::Replies,
     sessions::Sessions,
-    size_hints::SizeHints,
+    stale_retries::StaleRetries,
     status::Status,
     teardown::Teardown,
+    tool_requests::ToolRequests,
     walks::Walks,
 };
 
@@ -98,32 +100,51 @@ pub(crate) fn new_mounted_fs(
     let lookups = Arc::new(LookupCounts::default());
     let current = Arc::new(RwLock::new(fs.clone()));
     let monitor = Arc::new(Monitor::new(extra.log_slower_than));
-    let connection = Arc::default();
-    let mounted = Arc::new(MountedFs {
-        world: world.clone(),
-        sessions: Arc::new(Sessions::new(world, &current, &lookups, &monitor, &connection)),
-        fs: current,
-        lookups: lookups.clone(),
-        in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
-        size_hints: Arc::new(SizeHints::new(lookups)),
-        lock_owners: LockOwners::default(),
-        retry_handles: RetryHandles::default(),
+    let kernel = Arc::new(Kernel {
+        notifier: OnceLock::new(),
+        connection: Arc::default(),
         invalidate_timeout: options.answer_within.saturating_add(INVALIDATE_MARGIN),
-        estale_retry_until: world.clock.now().into(),
-        attached: false.into(),
+    });
+    let sessions = Arc::new(Sessions::new(world, &current, &lookups, &monitor, &kernel.connection));
+    let stale = Arc::new(StaleRetries::new(world, &sessions));
+    let pages = Arc::new(PageCache::new(world, &sessions, &lookups, &kernel));
+    let root = extra.root.map_or(fs::InodeNo::ROOT, ino_in);
+    let replies = Replies {
+        world: world.clone(),
+        sessions: sessions.clone(),
+        lookups: lookups.clone(),
+        kernel: kernel.clone(),
+        pages: pages.clone(),
+        stale: stale.clone(),
+        monitor: monitor.clone(),
+        allows_caching: !options.synchronous,
         names: Arc::new(Names::new(fs.cache_capacity()).into()),
         lifetimes: Lifetimes::default(),
-        listings: Arc::default(),
         walks: Walks::default(),
-        monitor,
-        notifier: None.into(),
-        connection,
-        synchronous: options.synchronous,
-        teardown: Teardown::new(extra.fuseblk),
+    };
+    let tools = ToolRequests {
+        sessions: sessions.clone(),
+        stale: stale.clone(),
         description: description.into(),
         describe_status: OnceLock::new(),
         source_omits_volume: extra.source_omits_volume,
-        root: extra.root.map_or(fs::InodeNo::ROOT, ino_in),
+        root,
+    };
+    let mounted = Arc::new(MountedFs {
+        world: world.clone(),
+        locks: AdvisoryLocks::new(world, &sessions),
+        kernel,
+        monitor,
+        lookups,
+        sessions,
+        stale,
+        pages,
+        replies,
+        tools,
+        listings: Arc::default(),
+        teardown: Teardown::new(extra.fuseblk),
+        synchronous: options.synchronous,
+        root,
     });
     fs.show_snapshots_in(mounted.root);
     mounted
@@ -139,7 +160,7 @@ async fn follow_flags(mounted: Arc<MountedFs>, mut flags: watch::Receiver<Option
         if current.is_none_or(|current| current.read_only) {
             let mounted = mounted.clone();
             mounted.world.clone().spawn("write-back after remount", async move {
-                if let Err(error) = mounted.sync_mount().await {
+                if let Err(error) = mounted.sessions.sync_mount().await {
                     tracing::debug!(%error, "write-back after a remount or unmount failed");
                 }
             });
@@ -164,34 +185,34 @@ impl Mount {
     pub(crate) fn attach(session: Session, mounted: Arc<MountedFs>, options: &Options) -> Self {
         let (world, fs) = (&mounted.world, mounted.fs());
         apply_flags(&fs, *session.flags().borrow());
-        background::spawn(&world, "mount flags", follow_flags(mounted.clone(), session.flags()));
+        background::spawn(world, "mount flags", follow_flags(mounted.clone(), session.flags()));
         if let Some(connection) = session.connection() {
-            mounted.connection.get_or_init(|| connection);
+            mounted.kernel.connection.get_or_init(|| connection);
         }
-        mounted.walks.walkers.get_or_init(|| fuse::internal::walkers(&session));
+        mounted.replies.walks.walkers.get_or_init(|| fuse::internal::walkers(&session));
         let notifier = session.notifier();
         let expire =
             expire_while_unreachable(world.clone(), Arc::downgrade(&mounted), notifier.clone());
-        background::spawn(&world, "expire names while unreachable", expire);
+        background::spawn(world, "expire names while unreachable", expire);
         let supervise =
             memory::supervise(world.clone(), Arc::downgrade(&mounted), notifier.clone());
-        background::spawn(&world, "mount memory", supervise);
+        background::spawn(world, "mount memory", supervise);
         let invalidator = Arc::new(Invalidator {
             world: world.clone(),
-            in_flight: mounted.in_flight.clone(),
+            in_flight: mounted.pages.in_flight.clone(),
             held_writes: mounted.sessions.held_writes.clone(),
-            size_hints: mounted.size_hints.clone(),
+            size_hints: mounted.pages.size_hints.clone(),
             notifier: notifier.clone(),
             lookups: mounted.lookups.clone(),
-            names: mounted.names.clone(),
+            names: mounted.replies.names.clone(),
             listings: mounted.listings.clone(),
-            timeout: mounted.invalidate_timeout,
+            timeout: mounted.kernel.invalidate_timeout,
         });
         fs.attach_kernel(invalidator.clone());
         // Revocations can reach the kernel only from here on. Earlier replies had a cache lifetime of
         // zero.
-        *mounted.notifier.write() = Some(notifier);
-        mounted.attached.store(true, std::sync::atomic::Ordering::SeqCst);
+        let is_first = mounted.kernel.notifier.set(notifier).is_ok();
+        assert!(is_first, "a mount is attached to one connection");
         Self { session, mounted, invalidator, mounted_read_only: options.read_only }
     }
 
@@ -291,7 +312,7 @@ impl Mount {
         }
         next.show_snapshots_in(self.mounted.root);
         next.attach_kernel(self.invalidator.clone());
-        self.mounted.sessions.switch_to(next, &self.invalidator, &self.mounted.lock_owners).await
+        self.mounted.sessions.switch_to(next, &self.invalidator, &self.mounted.locks.owners).await
     }
 
     /// Sets why the cluster refuses a new session, or the mounted snapshot. While it does, the mount
@@ -318,7 +339,7 @@ impl Mount {
         &self,
         describe: impl Fn(&Status) -> String + Send + Sync + 'static,
     ) {
-        self.mounted.describe_status.get_or_init(|| Box::new(describe));
+        self.mounted.tools.describe_status.get_or_init(|| Box::new(describe));
     }
 
     /// The metrics and the recent paths of the mount.
@@ -355,7 +376,8 @@ async fn expire_while_unreachable(world: World, mounted: Weak<MountedFs>, notifi
     loop {
         world.clock.sleep(REACH_CHECK_INTERVAL).await;
         let Some(mounted) = mounted.upgrade() else { return };
-        let (is_reachable, names) = (mounted.walks.reach_everything(), Arc::clone(&mounted.names));
+        let (is_reachable, names) =
+            (mounted.replies.walks.reach_everything(), Arc::clone(&mounted.replies.names));
         // A notification may wait, and must not keep the mount alive.
         drop(mounted);
         if !is_reachable {

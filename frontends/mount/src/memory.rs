@@ -56,9 +56,9 @@ pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: 
         world.clock.sleep(if policy.is_idle() { IDLE_INTERVAL } else { BUSY_INTERVAL }).await;
         let Some(mounted) = mounted.upgrade() else { return };
         // A reconnect holds the write lock.
-        let Some(fs) = mounted.fs.try_read().map(|fs| fs.clone()) else { continue };
-        mounted.names.lock().sweep(world.clock.now(), |ino| mounted.lookups.contains(ino));
-        let names = mounted.names.lock().memory();
+        let Some(fs) = mounted.sessions.fs.try_read().map(|fs| fs.clone()) else { continue };
+        mounted.replies.names.lock().sweep(world.clock.now(), |ino| mounted.lookups.contains(ino));
+        let names = mounted.replies.names.lock().memory();
         let paths = mounted.monitor.paths.lock().memory();
         let references = mounted.lookups.memory();
         let (resident, capacity) = (heap::resident_bytes(), fs.cache_capacity());

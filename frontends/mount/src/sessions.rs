@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use fs::{Fs, internal::FileError};
 use fuse::{Errno, Ino, Result};
 use parking_lot::{Mutex, RwLock};
@@ -18,8 +19,9 @@ use world::{Time, World};
 
 use crate::{
     convert::{error_out, ino_in},
-    descriptors::Descriptors,
+    descriptors::{Descriptors, OpenFile},
     held_writes::HeldWrites,
+    in_flight::Range,
     lookups::LookupCounts,
     lost_locks::{self, LostLocks},
     monitoring::Monitor,
@@ -38,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Sessions {
     world: World,
     /// Requests wait while the write lock is held.
-    fs: Arc<RwLock<Arc<Fs>>>,
+    pub(crate) fs: Arc<RwLock<Arc<Fs>>>,
     lookups: Arc<LookupCounts>,
     monitor: Arc<Monitor>,
     pub(crate) descriptors: Descriptors,
@@ -80,7 +82,7 @@ impl Sessions {
         }
     }
 
-    fn fs(&self) -> Arc<Fs> {
+    pub(crate) fn fs(&self) -> Arc<Fs> {
         Arc::clone(&self.fs.read())
     }
 
@@ -229,6 +231,32 @@ impl Sessions {
     pub(crate) fn check_repeated(&self, ino: Ino, first: &Arc<Fs>, fs: &Arc<Fs>) -> FsResult<()> {
         let may_have_failed = !Arc::ptr_eq(first, fs) && self.descriptors.has_faults(ino);
         if may_have_failed { Err(LOST_DESCRIPTOR) } else { Ok(()) }
+    }
+
+    /// Writes the whole mount back.
+    pub(crate) async fn sync_mount(&self) -> Result<()> {
+        self.held_writes.wait_for_all().await;
+        let sync = |fs: Arc<Fs>| async move {
+            let synced = match fs.failure() {
+                Some(error) => Err(error),
+                None => fs.sync().await,
+            };
+            // If the file system lost nothing but its lease, nothing is left to write.
+            if fs.failure().is_some() && fs.wait_until_failed().await { Ok(()) } else { synced }
+        };
+        self.retry(&[], sync).await.map_err(error_out)
+    }
+
+    pub(crate) async fn read(
+        &self,
+        (ino, handle): OpenFile,
+        (from, to): Range,
+    ) -> Result<Vec<Bytes>> {
+        let read = |fs: Arc<Fs>| async move {
+            self.check_descriptor(ino, handle)?;
+            fs.read(ino_in(ino), from, to - from).await
+        };
+        self.retry(&[ino], read).await.map_err(error_out)
     }
 }
 

@@ -6,7 +6,7 @@ use fs::{Fs, internal::Changes};
 use fuse::{Attributes, Errno, Ino, Notifier, Process, Result, SetAttributes, XattrMode};
 use world::{Time, Wall};
 
-use super::{MountedFs, verify};
+use super::MountedFs;
 use crate::{
     convert::{error_out, ino_in, set_in, xattr_mode_in},
     names::REPLY_DELAY,
@@ -27,8 +27,8 @@ impl MountedFs {
             self.sessions.check_descriptor(ino, handle)?;
             fs.getattr_for_read(ino_in(ino)).await
         };
-        let get = || async move { self.check_stale(self.sessions.retry(&[], get).await) };
-        let mut entry = verify::attributes(self, ino, get).await?;
+        let get = || async move { self.stale.check(self.sessions.retry(&[], get).await) };
+        let mut entry = self.replies.verified(ino, get).await?;
         let is_lowering = self.lookups.with(ino, |inode| {
             if handle.is_some() {
                 inode.note_size_use();
@@ -37,9 +37,9 @@ impl MountedFs {
         });
         // A READ that lowers the kernel's size waits for this reply, which must not wait for its pages.
         if !(is_lowering == Some(true) && process.is_daemon()) {
-            self.announce(&mut entry).await;
+            self.pages.announce(&mut entry).await;
         }
-        self.current_attributes(ino, &entry)
+        self.replies.current_attributes(ino, &entry)
     }
 
     pub(super) async fn attributes_with_birth_time(
@@ -47,10 +47,10 @@ impl MountedFs {
         ino: Ino,
     ) -> Result<(Attributes, Option<Wall>, Duration)> {
         let get = |fs: Arc<Fs>| async move { fs.statx(ino_in(ino)).await };
-        let get = || async move { self.check_stale(self.sessions.retry(&[], get).await) };
-        let fs::Statx { mut entry, btime, .. } = verify::attributes(self, ino, get).await?;
-        self.announce(&mut entry).await;
-        let (attributes, lifetime) = self.current_attributes(ino, &entry)?;
+        let get = || async move { self.stale.check(self.sessions.retry(&[], get).await) };
+        let fs::Statx { mut entry, btime, .. } = self.replies.verified(ino, get).await?;
+        self.pages.announce(&mut entry).await;
+        let (attributes, lifetime) = self.replies.current_attributes(ino, &entry)?;
         Ok((attributes, Some(btime), lifetime))
     }
 
@@ -83,7 +83,7 @@ impl MountedFs {
         set: SetAttributes,
         clear_set_id: bool,
     ) -> Result<(Attributes, Duration)> {
-        self.flush_stores_before_setattr(ino, &set).await;
+        self.pages.flush_stores_before_setattr(ino, &set).await;
         let (first, node, ino) = (&self.fs(), ino, ino_in(ino));
         let (resized, clears) = (set.size.is_some(), clear_set_id && set.mode.is_none());
         let change = |fs: Arc<Fs>| async move {
@@ -98,7 +98,7 @@ impl MountedFs {
             Changes(&fs).setattr(ino, set_in(set, clear_set_id)).await.map(|entry| (old_gid, entry))
         };
         let (fs, (old_gid, mut entry)) =
-            self.check_stale(self.sessions.retry_on(&[node], change).await)?;
+            self.stale.check(self.sessions.retry_on(&[node], change).await)?;
         if set.size == Some(0) {
             // No later sync is about the lost data.
             self.sessions.take_unreported(node);
@@ -108,7 +108,7 @@ impl MountedFs {
             && entry.attributes.mode & SETGID != 0
             && !process.in_group_or_capable(old_gid.unwrap_or(entry.attributes.gid))
         {
-            self.check_stale(fs.strip_privileges(ino, |_| false).await)?;
+            self.stale.check(fs.strip_privileges(ino, |_| false).await)?;
             entry.attributes.mode &= !SETGID;
             entry.valid_until = self.world.clock.now();
         }
@@ -119,18 +119,18 @@ impl MountedFs {
         if resized {
             // The kernel blocks write-back during a truncation, so an invalidation could deadlock.
             // It drops all pages itself afterwards.
-            if self.size_hints.wait_for_pending().await {
+            if self.pages.size_hints.wait_for_pending().await {
                 // The lock may have been revoked during the wait.
                 entry.valid_until = self.world.clock.now();
             }
-            self.note_unconditional_size(node, entry.attributes.size);
+            self.pages.note_unconditional_size(node, entry.attributes.size);
         } else {
-            self.announce_unconditional(&mut entry).await;
+            self.pages.announce_unconditional(&mut entry).await;
         }
-        if !self.notifier.read().as_ref().is_some_and(Notifier::detects_late_setattr_replies) {
+        if !self.kernel.notifier.get().is_some_and(Notifier::detects_late_setattr_replies) {
             entry.valid_until = self.world.clock.now();
         }
-        Ok(self.attributes(&entry))
+        Ok(self.replies.attributes(&entry))
     }
 
     /// Clears the setuid and setgid bits for a write without `CAP_FSETID`. Returns whether the mode
@@ -168,7 +168,7 @@ impl MountedFs {
         };
         self.change(&[ino], set).await?;
         // The kernel does not know that the ioctl changed the ctime.
-        self.invalidate_attributes(ino).await;
+        self.pages.invalidate_attributes(ino).await;
         Ok(())
     }
 }

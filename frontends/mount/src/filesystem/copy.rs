@@ -39,13 +39,13 @@ pub(super) async fn copy_range(mount: &MountedFs, request: CopyRange) -> Result<
         return Ok(0);
     }
     copy.remove_privileges().await?;
-    mount.note_write(target, WriteOptions::default());
+    mount.pages.note_write(target, WriteOptions::default());
     let result = copy.run(length).await;
     if copy.done == 0 {
         return result.map(|()| 0);
     }
     let written = (request.target_offset, request.target_offset + copy.done);
-    mount.announce_write(target, written, false).await;
+    mount.pages.announce_write(target, written, false).await;
     Ok(copy.done as u32)
 }
 
@@ -89,7 +89,7 @@ impl Copier<'_> {
     async fn copy_data(&mut self, length: u64) -> Result<bool> {
         let CopyRange { source, source_offset, target, target_offset, .. } = self.request;
         let from = source_offset + self.done;
-        let mut pieces = self.mount.read_from_fs(source, (from, from + length)).await?;
+        let mut pieces = self.mount.sessions.read(source, (from, from + length)).await?;
         self.mount.fs().drop_behind(ino_in(source.0), from, length);
         let bytes = match pieces.len() {
             0 => return Ok(false),

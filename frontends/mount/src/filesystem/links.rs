@@ -8,61 +8,63 @@ use fuse::{Caller, Entry, Ino, RenameFlags, Result};
 use super::MountedFs;
 use crate::convert::{caller_in, ino_in, ino_out, rename_mode_in};
 
-pub(super) async fn link(mount: &MountedFs, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
-    let request = mount.name_request(parent, name);
-    let link = |fs: Arc<Fs>| async move {
-        mount.sessions.check_link(ino)?;
-        Changes(&fs).link(ino_in(ino), ino_in(parent), name).await
-    };
-    let mut entry = mount.change(&[ino, parent], link).await?;
-    mount.announce_unconditional(&mut entry).await;
-    // The kernel would cache these attributes even if a revocation overtook the reply.
-    entry.valid_until = mount.world.clock.now();
-    Ok(mount.created_entry(request, &entry))
-}
-
-pub(super) async fn rename(
-    mount: &MountedFs,
-    from: (Ino, &[u8]),
-    to: (Ino, &[u8]),
-    flags: RenameFlags,
-) -> Result<()> {
-    let mode = rename_mode_in(flags)?;
-    let (old, new) = (ino_in(from.0), ino_in(to.0));
-    let rename = |fs: Arc<Fs>| async move {
-        mount.sessions.check_rename(&fs, old, from.1).await?;
-        if flags.exchange {
-            mount.sessions.check_rename(&fs, new, to.1).await?;
-        }
-        Changes(&fs).rename_inodes((old, from.1), (new, to.1), mode).await
-    };
-    let inodes = mount.change(&[from.0, to.0], rename).await?;
-    mount.names.lock().renamed(from, to, flags.exchange, mount.world.clock.now());
-    if let Some((source, target)) = inodes {
-        let mut paths = mount.monitor.paths.lock();
-        paths.renamed(ino_out(source), to);
-        if let Some(target) = target.filter(|_| flags.exchange) {
-            paths.renamed(ino_out(target), from);
-        }
+impl MountedFs {
+    pub(super) async fn add_link(&self, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
+        let request = self.replies.name_request(parent, name);
+        let link = |fs: Arc<Fs>| async move {
+            self.sessions.check_link(ino)?;
+            Changes(&fs).link(ino_in(ino), ino_in(parent), name).await
+        };
+        let mut entry = self.change(&[ino, parent], link).await?;
+        self.pages.announce_unconditional(&mut entry).await;
+        // The kernel would cache these attributes even if a revocation overtook the reply.
+        entry.valid_until = self.world.clock.now();
+        Ok(self.replies.created_entry(request, &entry))
     }
-    Ok(())
-}
 
-pub(super) async fn rename_whiteout(
-    mount: &MountedFs,
-    from: (Ino, &[u8]),
-    to: (Ino, &[u8]),
-    flags: RenameFlags,
-    caller: Caller,
-) -> Result<()> {
-    let mode = rename_mode_in(flags)?;
-    let (old, new) = (ino_in(from.0), ino_in(to.0));
-    let rename = |fs: Arc<Fs>| async move {
-        mount.sessions.check_rename(&fs, old, from.1).await?;
-        Changes(&fs).rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
-    };
-    mount.change(&[from.0, to.0], rename).await?;
-    // The kernel drops its entry for the old name, as after any rename.
-    mount.names.lock().renamed(from, to, false, mount.world.clock.now());
-    Ok(())
+    pub(super) async fn rename_entry(
+        &self,
+        from: (Ino, &[u8]),
+        to: (Ino, &[u8]),
+        flags: RenameFlags,
+    ) -> Result<()> {
+        let mode = rename_mode_in(flags)?;
+        let (old, new) = (ino_in(from.0), ino_in(to.0));
+        let rename = |fs: Arc<Fs>| async move {
+            self.sessions.check_rename(&fs, old, from.1).await?;
+            if flags.exchange {
+                self.sessions.check_rename(&fs, new, to.1).await?;
+            }
+            Changes(&fs).rename_inodes((old, from.1), (new, to.1), mode).await
+        };
+        let inodes = self.change(&[from.0, to.0], rename).await?;
+        self.replies.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
+        if let Some((source, target)) = inodes {
+            let mut paths = self.monitor.paths.lock();
+            paths.renamed(ino_out(source), to);
+            if let Some(target) = target.filter(|_| flags.exchange) {
+                paths.renamed(ino_out(target), from);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rename_with_whiteout(
+        &self,
+        from: (Ino, &[u8]),
+        to: (Ino, &[u8]),
+        flags: RenameFlags,
+        caller: Caller,
+    ) -> Result<()> {
+        let mode = rename_mode_in(flags)?;
+        let (old, new) = (ino_in(from.0), ino_in(to.0));
+        let rename = |fs: Arc<Fs>| async move {
+            self.sessions.check_rename(&fs, old, from.1).await?;
+            Changes(&fs).rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
+        };
+        self.change(&[from.0, to.0], rename).await?;
+        // The kernel drops its entry for the old name, as after any rename.
+        self.replies.names.lock().renamed(from, to, false, self.world.clock.now());
+        Ok(())
+    }
 }

@@ -13,16 +13,12 @@ use fs::{
 };
 use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result, internal::current_call};
 
-use super::{MountedFs, long_lifetime};
+use super::MountedFs;
 use crate::{
-    convert::{creator_in, error_out, ino_in, ino_out},
+    convert::{creator_in, ino_in, ino_out},
     descriptors::{DIRECT, NOT_SYNCHRONOUS, WRITABLE},
     in_flight::ALL,
-    retry_handles::ESTALE_RETRY_WINDOW,
 };
-
-/// An inode and one of its handles.
-pub(super) type OpenFile = (Ino, u64);
 
 pub(super) const fn is_direct(handle: u64) -> bool {
     handle & DIRECT != 0
@@ -47,7 +43,7 @@ impl MountedFs {
         let appends = flags.write && flags.append;
         // Caching a new write-only file is useless: the kernel drops the pages when it sees the new
         // mtime.
-        let write_only_new = is_new && !flags.read && self.drops_before_writing();
+        let write_only_new = is_new && !flags.read && self.kernel.drops_before_writing();
         // A descriptor that can write keeps the cache, since direct writes race with mappings.
         let avoids_races = !flags.write && self.is_changing(ino);
         let direct = flags.direct || appends || write_only_new || avoids_races;
@@ -64,8 +60,8 @@ impl MountedFs {
 
     /// Allocates a handle for an inode that was opened on `fs`.
     pub(super) fn new_handle(&self, fs: &Arc<Fs>, ino: Ino, handle_flags: u64) -> Opened {
-        let handle = self.lock_owners.next_handle() | handle_flags;
-        let current = self.fs.read();
+        let handle = self.locks.owners.next_handle() | handle_flags;
+        let current = self.sessions.fs.read();
         self.sessions.descriptors.add(ino, handle, !Arc::ptr_eq(&current, fs));
         // Every close must be reported, since closing any descriptor ends a process's POSIX locks.
         Opened { handle, keep_cache: true, direct: is_direct(handle), skip_flush: false }
@@ -76,47 +72,14 @@ impl MountedFs {
         let now = self.world.clock.wall();
         self.lookups.with(ino, |inode| inode.sharing.is_changing(now)) == Some(true)
             && !ino_in(ino).is_in_snapshots()
-            && !self.fs.read().is_snapshot()
-            && self.notifier.read().as_ref().is_some_and(Notifier::maps_direct_files)
-    }
-
-    /// Converts the result of a request on an inode that the kernel resolved by name. On `ESTALE`,
-    /// starts the retry window.
-    pub(super) fn check_stale<T>(
-        &self,
-        result: std::result::Result<T, impl Into<FileError>>,
-    ) -> Result<T> {
-        let result = result.map_err(Into::into);
-        if matches!(result, Err(FileError::Fs(fs::Error::Stale))) {
-            *self.estale_retry_until.lock() = self.world.clock.now() + ESTALE_RETRY_WINDOW;
-        }
-        result.map_err(error_out)
-    }
-
-    /// Looks up a name. During the retry window, keeps the inode open until the retry must have
-    /// finished.
-    pub(super) async fn lookup_name(&self, parent: Ino, name: &[u8]) -> Result<fs::Lookup> {
-        if self.world.clock.now() >= *self.estale_retry_until.lock() {
-            let lookup = |fs: Arc<Fs>| async move { fs.lookup(ino_in(parent), name).await };
-            return self.check_stale(self.sessions.retry(&[parent], lookup).await);
-        }
-        let lookup = |fs: Arc<Fs>| async move { fs.lookup_open(ino_in(parent), name).await };
-        let found = self.check_stale(self.sessions.retry(&[parent], lookup).await)?;
-        if let fs::Lookup::Found(entry) = &found {
-            self.release_after_retry(entry.attributes.ino);
-        }
-        Ok(found)
-    }
-
-    /// Closes one handle of `ino` at the end of the retry window.
-    pub(crate) fn release_after_retry(&self, ino: fs::InodeNo) {
-        self.retry_handles.release_later(&self.world, &self.fs, ino);
+            && !self.sessions.fs.read().is_snapshot()
+            && self.kernel.notifier.get().is_some_and(Notifier::maps_direct_files)
     }
 
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
         // A revocation may have missed an inode that the kernel had not instantiated yet.
         if self.lookups.with(ino, |inode| inode.file.is_all_invalid()) == Some(true) {
-            Box::pin(self.invalidate_pages(ino, ALL)).await;
+            Box::pin(self.pages.invalidate_pages(ino, ALL)).await;
         }
         let open = |fs: Arc<Fs>| async move {
             let ino = ino_in(ino);
@@ -127,9 +90,9 @@ impl MountedFs {
             }
             if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await }
         };
-        let (fs, ()) = self.check_stale(self.sessions.retry_on(&[ino], open).await)?;
+        let (fs, ()) = self.stale.check(self.sessions.retry_on(&[ino], open).await)?;
         let opened = self.opened(&fs, ino, flags, false);
-        long_lifetime::shorten(self, ino);
+        self.replies.shorten_lifetime(ino);
         Ok(opened)
     }
 
@@ -143,11 +106,11 @@ impl MountedFs {
         let create = |fs: Arc<Fs>| async move {
             Changes(&fs).create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(new)).await
         };
-        let (fs, made) = self.check_stale(self.sessions.retry_on(&[parent], create).await)?;
+        let (fs, made) = self.stale.check(self.sessions.retry_on(&[parent], create).await)?;
         if can_map(flags) {
             fs.map(made.attributes.ino);
         }
-        Ok((self.entry(&made), self.opened(&fs, ino_out(made.attributes.ino), flags, true)))
+        Ok((self.replies.entry(&made), self.opened(&fs, ino_out(made.attributes.ino), flags, true)))
     }
 
     pub(super) async fn create_file(
@@ -157,7 +120,7 @@ impl MountedFs {
         new: NewNode,
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
-        let request = self.name_request(parent, name);
+        let request = self.replies.name_request(parent, name);
         let (new, mode) = (&new, u32::from(new.mode));
         let create = |fs: Arc<Fs>| async move {
             let (parent, creator) = (ino_in(parent), creator_in(new));
@@ -171,15 +134,27 @@ impl MountedFs {
                 made => made,
             }
         };
-        let (fs, mut made) = self.check_stale(self.sessions.retry_on(&[parent], create).await)?;
+        let (fs, mut made) = self.stale.check(self.sessions.retry_on(&[parent], create).await)?;
         self.commit_if_sync(&fs).await?;
         if can_map(flags) {
             // The inode's lock is already held exclusively.
             fs.map(made.attributes.ino);
         }
         // Another mount may have created the file, which the kernel may know by another name.
-        self.announce_unconditional(&mut made).await;
-        let entry = self.created_entry(request, &made);
+        self.pages.announce_unconditional(&mut made).await;
+        let entry = self.replies.created_entry(request, &made);
         Ok((entry, self.opened(&fs, ino_out(made.attributes.ino), flags, true)))
+    }
+
+    /// Ends the effects of a lock that `handle` has lost. The stores that its holders have made through
+    /// mappings are refused first.
+    pub(super) async fn release_lost_lock(&self, handle: u64) {
+        // A reconnection that has found this handle's lock records the loss under the write lock.
+        drop(self.sessions.fs.read());
+        let Some(mappable) = self.sessions.lost_locks.close(handle) else { return };
+        for ino in mappable.iter() {
+            Box::pin(self.pages.invalidate_pages(*ino, ALL)).await;
+        }
+        self.sessions.lost_locks.remove(handle);
     }
 }

@@ -7,17 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fs::{Fs, internal::Changes};
-use fuse::{Allocate, Ino, Process, Result, SetAttributes, Whence, WriteOptions};
+use fuse::{Allocate, Ino, Process, Result, Whence, WriteOptions};
 
-use super::{
-    MountedFs,
-    open::{self, OpenFile},
-    pages::Pages,
-};
+use super::{MountedFs, open};
 use crate::{
     cached_file::RangeState,
     convert::{allocate_in, error_out, ino_in},
-    in_flight::{ALL, IoKind, Range},
+    descriptors::OpenFile,
+    in_flight::{ALL, IoKind},
+    page_cache::Pages,
 };
 
 impl MountedFs {
@@ -35,9 +33,9 @@ impl MountedFs {
         }
         let is_direct = open::is_direct(handle);
         let range = (offset, offset.saturating_add(bytes.len() as u64));
-        let known = self.note_write(ino, options);
+        let known = self.pages.note_write(ino, options);
         let extends_known_size = range.1 > known
-            && self.fs.read().cached_size(ino_in(ino)).is_some_and(|size| size <= known);
+            && self.sessions.fs.read().cached_size(ino_in(ino)).is_some_and(|size| size <= known);
         let at = if is_direct {
             self.write_direct(file, offset, bytes, options, process).await?
         } else {
@@ -53,24 +51,8 @@ impl MountedFs {
                 }
             });
         }
-        self.announce_write(ino, range, !is_direct).await;
+        self.pages.announce_write(ino, range, !is_direct).await;
         Ok(at)
-    }
-
-    /// Notes the arrival of a write by a program. Returns the size that the kernel has for certain.
-    pub(super) fn note_write(&self, ino: Ino, options: WriteOptions) -> u64 {
-        let clock = &self.world.clock;
-        let known = self.lookups.with(ino, |inode| {
-            inode.file.note_serialized_request();
-            if options.append {
-                inode.sharing.note_shared(clock.now());
-                inode.sharing.note_mtime(clock.wall());
-            } else {
-                inode.sharing.note_own_change(clock.now());
-            }
-            inode.file.min_size()
-        });
-        known.unwrap_or(0)
     }
 
     /// A write from the page cache. Returns the offset that was written.
@@ -86,19 +68,19 @@ impl MountedFs {
         let is_non_blocking = (options.mapped || length < fuse::page_size())
             && self.fs().may_have_dirty_mappings(ino_in(ino));
         let kind = if is_non_blocking { IoKind::NonBlockingWrite } else { IoKind::Write };
-        let io = self.in_flight.begin(self.world.clock.now(), ino, offset, length, kind);
+        let io = self.pages.in_flight.begin(self.world.clock.now(), ino, offset, length, kind);
         let written = async {
             if !options.mapped {
                 self.sessions.descriptors.check(ino, handle)?;
             }
             if options.strip && self.clear_set_id(ino, process).await? {
-                self.world.spawn("mode changed", self.invalidate_attributes(ino));
+                self.world.spawn("mode changed", self.pages.invalidate_attributes(ino));
             }
             self.write_to_fs(file, offset, bytes, options).await
         };
         let written = written.await;
         if written.is_err() {
-            let pages = Pages::new(self, ino, (offset, offset.saturating_add(length)));
+            let pages = Pages::new(&self.pages, ino, (offset, offset.saturating_add(length)));
             if options.mapped {
                 Box::pin(pages.drop_refused_stores(&self.world)).await;
             } else {
@@ -110,7 +92,7 @@ impl MountedFs {
         let misplaced = written.is_ok_and(|at| at != offset).then_some(ALL);
         if let Some(range) = misplaced.or(io.finish()) {
             self.lookups.add_invalid(ino, range, RangeState::Dropping);
-            self.world.spawn("deferred invalidation", self.invalidate_pages(ino, range));
+            self.world.spawn("deferred invalidation", self.pages.invalidate_pages(ino, range));
         }
         written
     }
@@ -136,8 +118,8 @@ impl MountedFs {
         let at = self.write_to_fs(file, offset, bytes, options).await?;
         // The kernel dropped the pages at `offset` before the request, but a read may have cached
         // them again.
-        if self.lookups.take_read(ino) || at != offset || !self.drops_before_writing() {
-            self.invalidate_pages(ino, (at, at + length)).await;
+        if self.lookups.take_read(ino) || at != offset || !self.kernel.drops_before_writing() {
+            self.pages.invalidate_pages(ino, (at, at + length)).await;
         }
         Ok(at)
     }
@@ -157,7 +139,7 @@ impl MountedFs {
         };
         if mode_changed {
             // With its cached mode, the kernel would still execute the new contents as setuid.
-            self.invalidate_pages(ino, ALL).await;
+            self.pages.invalidate_pages(ino, ALL).await;
         }
         Ok(())
     }
@@ -208,27 +190,17 @@ impl MountedFs {
         // The kernel keeps its cached mode across fallocate, and would still honor the setuid bit.
         // A call that failed may have cleared the bit too.
         if !matches!(mode_changed, Ok((_, false))) {
-            self.invalidate_attributes(ino).await;
+            self.pages.invalidate_attributes(ino).await;
         }
-        let (fs, _) = self.check_stale(mode_changed)?;
+        let (fs, _) = self.stale.check(mode_changed)?;
         self.commit_if_sync(&fs).await?;
         if self.synchronous {
             fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
         if extends {
-            self.note_unconditional_size(ino, offset.saturating_add(length));
+            self.pages.note_unconditional_size(ino, offset.saturating_add(length));
         }
         Ok(())
-    }
-
-    /// Makes the kernel write back earlier stores through mappings before an mtime is set. Their
-    /// write-back updates the mtime, and would otherwise overwrite the new value later.
-    pub(super) async fn flush_stores_before_setattr(&self, ino: Ino, set: &SetAttributes) {
-        // The kernel blocks the write-back of a file during a truncation, so this would deadlock.
-        let truncates = set.size.is_some();
-        if set.mtime.is_some() && !truncates && self.fs().may_have_dirty_mappings(ino_in(ino)) {
-            self.invalidate_pages(ino, ALL).await;
-        }
     }
 
     /// Serves `SEEK_DATA` and `SEEK_HOLE`. The kernel does not report stores through a mapping, so
@@ -257,7 +229,7 @@ impl MountedFs {
             if start >= end {
                 return found.map_err(error_out);
             }
-            self.invalidate_pages(ino, (start, end)).await;
+            self.pages.invalidate_pages(ino, (start, end)).await;
             flushed = end;
         }
     }
@@ -290,18 +262,5 @@ impl MountedFs {
             fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
         Ok(at)
-    }
-
-    pub(super) fn invalidate_attributes(&self, ino: Ino) -> impl Future<Output = ()> + use<> {
-        self.invalidate_pages(ino, (0, 0))
-    }
-
-    /// Invalidates a range of a file's pages, and its attributes.
-    pub(super) fn invalidate_pages(
-        &self,
-        ino: Ino,
-        range: Range,
-    ) -> impl Future<Output = ()> + use<> {
-        Pages::new(self, ino, range).invalidate()
     }
 }

@@ -2,16 +2,16 @@
 //! because the kernel would return its padding as data. The kernel lowers its size at a short READ
 //! by itself, but not if an invalidation or a write overlaps that READ.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
-use fs::Fs;
 use fuse::{Descriptor, Errno, Ino, Process, Result};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::{MountedFs, open::OpenFile};
+use super::PageCache;
 use crate::{
-    convert::{error_out, ino_in},
+    convert::ino_in,
+    descriptors::OpenFile,
     in_flight::{IoKind, Range},
     lookups::LookupCounts,
 };
@@ -52,26 +52,9 @@ impl Drop for Lowering<'_> {
     }
 }
 
-impl MountedFs {
-    /// Adds the result of a read to the mount's metrics.
-    pub(super) fn count_read(&self, read: Result<Vec<Bytes>>) -> Result<Vec<Bytes>> {
-        read.inspect(|buffers| self.monitor.read_bytes.add(total_length(buffers)))
-    }
-
-    pub(super) async fn read_from_fs(
-        &self,
-        (ino, handle): OpenFile,
-        (from, to): Range,
-    ) -> Result<Vec<Bytes>> {
-        let read = |fs: Arc<Fs>| async move {
-            self.sessions.check_descriptor(ino, handle)?;
-            fs.read(ino_in(ino), from, to - from).await
-        };
-        self.sessions.retry(&[ino], read).await.map_err(error_out)
-    }
-
+impl PageCache {
     /// Serves a READ whose pages the kernel has locked, and will cache.
-    pub(super) async fn read_pages(
+    pub(crate) async fn read_pages(
         &self,
         file @ (ino, _): OpenFile,
         range: Range,
@@ -81,7 +64,7 @@ impl MountedFs {
         let _in_flight = self.in_flight.begin(now, ino, range.0, length, IoKind::Read);
         self.lookups.note_read(ino, range);
         let read = async {
-            let buffers = self.read_from_fs(file, range).await?;
+            let buffers = self.sessions.read(file, range).await?;
             if self.try_pad(ino, (range.0 + total_length(&buffers), range.1))? {
                 return Ok(buffers);
             }
@@ -90,7 +73,7 @@ impl MountedFs {
         let read = read.await;
         let ended = self.world.clock.now();
         self.lookups.with(ino, |inode| inode.file.note_read_end(range, read.is_ok(), now, ended));
-        read.inspect(|_| self.fs().drop_behind(ino_in(ino), range.0, length))
+        read.inspect(|_| self.sessions.fs().drop_behind(ino_in(ino), range.0, length))
     }
 
     /// Whether the kernel may fill `padding` with zeros now. A direct write that waits for a locked page
@@ -122,7 +105,7 @@ impl MountedFs {
             if lowering.is_some() {
                 self.lookups.with(ino, |inode| inode.file.begin_measurement(clock.now()));
             }
-            let buffers = self.read_from_fs(file, range).await?;
+            let buffers = self.sessions.read(file, range).await?;
             let end = range.0 + total_length(&buffers);
             if self.try_pad(ino, (end, range.1))? {
                 return Ok(buffers);
@@ -143,7 +126,7 @@ impl MountedFs {
     /// Measures the kernel's size, and has the kernel fetch it again if it is beyond `end`.
     async fn lower_size(&self, lowering: &mut Lowering<'_>, end: u64, by: Process, attempt: u32) {
         self.size_hints.wait_for_pending().await;
-        let (ino, connection) = (lowering.ino, self.connection.get().copied());
+        let (ino, connection) = (lowering.ino, self.kernel.connection.get().copied());
         let known = lowering.descriptor.take();
         let measure = move || {
             let measure = |it: Descriptor| Some((it.cached_size()?, it));

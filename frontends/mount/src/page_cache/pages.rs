@@ -10,7 +10,7 @@ use fuse::{Ino, Invalidation, Notifier};
 use tokio::sync::oneshot;
 use world::World;
 
-use super::MountedFs;
+use super::PageCache;
 use crate::{
     cached_file::RangeState,
     convert::ino_in,
@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_REPLY_DELAY: Duration = Duration::from_secs(1);
 
 /// A range of a file in the kernel's cache. Its invalidation can outlive the request.
-pub(super) struct Pages {
+pub(crate) struct Pages {
     ino: Ino,
     range: Range,
     fs: Arc<Fs>,
@@ -37,28 +37,28 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) fn new(mounted: &MountedFs, ino: Ino, range: Range) -> Self {
+    pub(crate) fn new(cache: &PageCache, ino: Ino, range: Range) -> Self {
         Self {
             ino,
             range,
-            fs: mounted.fs(),
-            notifier: mounted.notifier.read().clone(),
-            in_flight: Arc::clone(&mounted.in_flight),
-            size_hints: Arc::clone(&mounted.size_hints),
-            lookups: Arc::clone(&mounted.lookups),
-            timeout: mounted.invalidate_timeout,
+            fs: cache.sessions.fs(),
+            notifier: cache.kernel.notifier.get().cloned(),
+            in_flight: Arc::clone(&cache.in_flight),
+            size_hints: Arc::clone(&cache.size_hints),
+            lookups: Arc::clone(&cache.lookups),
+            timeout: cache.kernel.invalidate_timeout,
         }
     }
 
     /// Invalidates the pages and the file's attributes.
-    pub(super) fn invalidate(self) -> impl Future<Output = ()> {
+    pub(crate) fn invalidate(self) -> impl Future<Output = ()> {
         let invalidation = Invalidation::pages(self.range.0, self.range.1);
         self.send(invalidation)
     }
 
     /// Starts to drop the pages of a failed write. Mappings send no GETATTR, so the reply should await
     /// the result. That does not wait for a page that the write has locked, which nobody can read.
-    pub(super) fn drop_refused_write(self, world: &World) -> impl Future<Output = ()> {
+    pub(crate) fn drop_refused_write(self, world: &World) -> impl Future<Output = ()> {
         self.lookups.add_invalid(self.ino, self.range, RangeState::Dropping);
         let invalidation = Invalidation::exact_pages(self.range.0, self.range.1);
         let sent = self.send(invalidation.clone());
@@ -79,7 +79,7 @@ impl Pages {
 
     /// As [`Self::drop_refused_write`], for the write-back of a mapping. The kernel keeps those pages
     /// until the reply, and keeps the attributes that a `read` needs.
-    pub(super) async fn drop_refused_stores(self, world: &World) {
+    pub(crate) async fn drop_refused_stores(self, world: &World) {
         self.lookups.add_invalid(self.ino, self.range, RangeState::Dropping);
         if let Some(notifier) = &self.notifier {
             // After a timeout, the invalidation of the pages still follows.

@@ -1,44 +1,38 @@
-//! Write-back of the whole mount, for `sync` and for unmounting, and the other requests of tools.
+//! Answers the virtual extended attributes through which tools reach the daemon.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use fs::{Fs, internal::SnapshotListing};
+use fs::internal::SnapshotListing;
 use fuse::{Errno, Ino, Result};
 
-use super::MountedFs;
 use crate::{
     control,
     convert::{error_out, ino_in},
+    sessions::Sessions,
+    stale_retries::StaleRetries,
 };
 
-impl MountedFs {
-    pub(crate) async fn sync_mount(&self) -> Result<()> {
-        self.sessions.held_writes.wait_for_all().await;
-        let sync = |fs: Arc<Fs>| async move {
-            let synced = match fs.failure() {
-                Some(error) => Err(error),
-                None => fs.sync().await,
-            };
-            // If the file system lost nothing but its lease, nothing is left to write.
-            if fs.failure().is_some() && fs.wait_until_failed().await { Ok(()) } else { synced }
-        };
-        self.sessions.retry(&[], sync).await.map_err(error_out)
-    }
+pub(crate) struct ToolRequests {
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) stale: Arc<StaleRetries>,
+    /// The value of [`control::DAEMON`].
+    pub(crate) description: Bytes,
+    /// Makes the value of [`control::STATE`].
+    pub(crate) describe_status: OnceLock<Box<dyn Fn(&crate::Status) -> String + Send + Sync>>,
+    /// See [`fuse::ExtraOptions::source_omits_volume`].
+    pub(crate) source_omits_volume: bool,
+    /// The directory of the volume that is mounted.
+    pub(crate) root: fs::InodeNo,
+}
 
-    /// See [`fuse::FileSystem::destroy`]. [`Mount::unmount`](crate::Mount::unmount) does the
-    /// write-back and reports its errors.
-    pub(super) async fn sync_before_unmount(&self) -> Result<()> {
-        self.teardown.request().await;
-        Ok(())
-    }
-
+impl ToolRequests {
     async fn path_of(&self, directory: fs::InodeNo) -> Result<Bytes> {
-        if self.fs().is_snapshot() {
+        if self.sessions.fs().is_snapshot() {
             return Err(Errno::ROFS);
         }
         // Callers take `EIO` for the answer of an earlier release, which has no `subdir`.
-        match fs::path::of_directory(&self.fs(), directory).await {
+        match fs::path::of_directory(&self.sessions.fs(), directory).await {
             Ok(path) => Ok(path.into()),
             Err(fs::Error::NotDirectory) => Err(Errno::NOTDIR),
             Err(_) => Err(Errno::STALE),
@@ -46,17 +40,17 @@ impl MountedFs {
     }
 
     async fn describe_quota(&self, ino: Ino) -> Result<Bytes> {
-        let fs = self.fs();
-        let Some(quota) = self.check_stale(fs.quota(ino_in(ino)).await)? else {
+        let fs = self.sessions.fs();
+        let Some(quota) = self.stale.check(fs.quota(ino_in(ino)).await)? else {
             return Ok(Bytes::new());
         };
         let path = fs::path::of_directory(&fs, quota.root).await.unwrap_or_default();
         Ok(control::encode_quota(&quota, &path).into())
     }
 
-    pub(super) async fn read_control_attribute(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
+    pub(crate) async fn read_control_attribute(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
         if name == control::LAYOUT.as_bytes() {
-            let layout = self.check_stale(self.fs().file_layout(ino_in(ino)).await)?;
+            let layout = self.stale.check(self.sessions.fs().file_layout(ino_in(ino)).await)?;
             return Ok(control::encode_layout(&layout).into());
         }
         if name == control::ROOT.as_bytes() {
@@ -84,19 +78,20 @@ impl MountedFs {
         }
         if name == fs::internal::SAVED.as_bytes() {
             let is_saved = self.sessions.held_writes.is_empty()
-                && fs::internal::is_saved(&self.fs(), ino_in(ino));
+                && fs::internal::is_saved(&self.sessions.fs(), ino_in(ino));
             return is_saved.then(Bytes::new).ok_or(Errno::NODATA);
         }
         if let Some(after) = name.strip_prefix(SnapshotListing::ATTRIBUTE.as_bytes()) {
             let after = str::from_utf8(after).ok().and_then(|id| id.parse().ok());
-            let listing = fs::internal::snapshot_listing(&self.fs()).await.map_err(error_out)?;
+            let listing =
+                fs::internal::snapshot_listing(&self.sessions.fs()).await.map_err(error_out)?;
             return Ok(listing.encode(after.ok_or(Errno::NODATA)?).into());
         }
         if name == control::QUOTA.as_bytes() {
             return self.describe_quota(ino).await;
         }
         if name == control::LAG.as_bytes() {
-            let lag = self.fs().lag().ok_or(Errno::NODATA)?;
+            let lag = self.sessions.fs().lag().ok_or(Errno::NODATA)?;
             return Ok(format!("{:.3}", lag.as_secs_f64()).into());
         }
         if name == control::DAEMON.as_bytes() {
@@ -105,10 +100,10 @@ impl MountedFs {
         if name != control::SYNC.as_bytes() {
             return Err(Errno::NODATA);
         }
-        match self.sync_mount().await {
+        match self.sessions.sync_mount().await {
             Ok(()) if self.sessions.descriptors.take_unreported_loss() => Err(Errno::SHUTDOWN),
             Ok(()) => Ok(Bytes::new()),
-            Err(_) if self.fs().failure().is_some() => Err(Errno::SHUTDOWN),
+            Err(_) if self.sessions.fs().failure().is_some() => Err(Errno::SHUTDOWN),
             Err(error) => Err(error),
         }
     }

@@ -4,14 +4,12 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use fs::{ByteRange, Fs, LockOutcome, LockOwner, LockRequest, WaitMode};
 use fuse::{FileLock, Ino, Interrupted, Result};
-use world::Time;
+use world::{Time, World};
 
-use super::MountedFs;
 use crate::{
     convert::{LAST_BYTE, error_out, ino_in, lock_kind_out, lock_outcome_out, lock_request_in},
-    in_flight::ALL,
-    lock_owners::{Key, Records, RequestGuard},
-    sessions::is_session_lost,
+    lock_owners::{Key, LockOwners, Records, RequestGuard},
+    sessions::{Sessions, is_session_lost},
 };
 
 /// How long after a close a conflicting request waits for the RELEASE that may follow.
@@ -24,8 +22,18 @@ const CYCLE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a close that waits for an unlock checks whether an outage has begun.
 const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl MountedFs {
-    pub(super) async fn test_lock(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
+pub(crate) struct AdvisoryLocks {
+    world: World,
+    sessions: Arc<Sessions>,
+    pub(crate) owners: LockOwners,
+}
+
+impl AdvisoryLocks {
+    pub(crate) fn new(world: &World, sessions: &Arc<Sessions>) -> Self {
+        Self { world: world.clone(), sessions: Arc::clone(sessions), owners: LockOwners::default() }
+    }
+
+    pub(crate) async fn test_lock(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
         match self.try_lock(lock_request_in(ino, &lock)?, WaitMode::Test).await? {
             LockOutcome::Busy(found) => Ok(Some(FileLock {
                 owner: 0,
@@ -39,7 +47,7 @@ impl MountedFs {
     }
 
     /// Sets a POSIX or OFD lock.
-    pub(super) async fn set_record_lock(
+    pub(crate) async fn set_record_lock(
         &self,
         ino: Ino,
         handle: u64,
@@ -64,7 +72,7 @@ impl MountedFs {
 
     /// Sets an flock lock. The handle serves as the lock owner, because the kernel's owner ID is
     /// derived from an address that the next open file may reuse.
-    pub(super) async fn set_flock(
+    pub(crate) async fn set_flock(
         &self,
         ino: Ino,
         handle: u64,
@@ -77,8 +85,8 @@ impl MountedFs {
         if request.mode.is_none() {
             return self.unlock_all(key).await;
         }
-        let _in_flight = self.lock_owners.begin_request(key);
-        let converts = self.lock_owners.records.lock().is_held(key);
+        let _in_flight = self.owners.begin_request(key);
+        let converts = self.owners.records.lock().is_held(key);
         if converts || wait.is_none() {
             let outcome = match wait {
                 Some(_) => self.submit(request, WaitMode::Try).await?,
@@ -104,11 +112,11 @@ impl MountedFs {
     }
 
     /// Ends the POSIX locks of a process that closed a descriptor of the file.
-    pub(super) async fn unlock_at_close(&self, ino: Ino, by: LockOwner) -> Result<()> {
-        if !self.lock_owners.records.lock().close_by(ino, by) {
+    pub(crate) async fn unlock_at_close(&self, ino: Ino, by: LockOwner) -> Result<()> {
+        if !self.owners.records.lock().close_by(ino, by) {
             return Ok(());
         }
-        let fs = self.fs();
+        let fs = self.sessions.fs();
         let mut unlock = Box::pin(release_locks(Arc::clone(&fs), ino, by));
         loop {
             let next_check = self.world.clock.now() + OUTAGE_CHECK_INTERVAL;
@@ -124,48 +132,36 @@ impl MountedFs {
     }
 
     /// Ends the flock and OFD locks of an open file.
-    pub(super) async fn unlock_at_release(&self, ino: Ino, handle: u64) -> Result<()> {
+    pub(crate) async fn unlock_at_release(&self, ino: Ino, handle: u64) -> Result<()> {
         // The request of a killed caller can outlive its open file.
-        self.lock_owners.wait_while(|records| records.has_requests(ino, handle)).await;
-        let keys = self.lock_owners.records.lock().begin_release(ino, handle);
+        self.owners.wait_while(|records| records.has_requests(ino, handle)).await;
+        let keys = self.owners.records.lock().begin_release(ino, handle);
         let mut result = Ok(());
         for key in keys {
             result = result.and(Box::pin(self.unlock_all(key)).await);
-            self.lock_owners.end_release(key);
+            self.owners.end_release(key);
         }
         result
-    }
-
-    /// Ends the effects of a lock that `handle` has lost. The stores that its holders have made through
-    /// mappings are refused first.
-    pub(super) async fn release_lost_lock(&self, handle: u64) {
-        // A reconnection that has found this handle's lock records the loss under the write lock.
-        drop(self.fs.read());
-        let Some(mappable) = self.sessions.lost_locks.close(handle) else { return };
-        for ino in mappable.iter() {
-            Box::pin(self.invalidate_pages(*ino, ALL)).await;
-        }
-        self.sessions.lost_locks.remove(handle);
     }
 
     /// Registers a request for a record lock. An OFD owner id may be that of an open file that was
     /// just closed, whose locks must end first.
     async fn begin_request(&self, key: Key) -> RequestGuard<'_> {
         self.wait_for_release(key.ino, |other| other.by == key.by && other != key).await;
-        let request = self.lock_owners.begin_request(key);
-        self.lock_owners.wait_while(|records| records.is_releasing(key.ino, key.by)).await;
+        let request = self.owners.begin_request(key);
+        self.owners.wait_while(|records| records.is_releasing(key.ino, key.by)).await;
         request
     }
 
     fn finish(&self, key: Key, outcome: LockOutcome) -> Result<()> {
         lock_outcome_out(outcome)?;
-        self.lock_owners.records.lock().set_held(key, true);
+        self.owners.records.lock().set_held(key, true);
         Ok(())
     }
 
     async fn unlock_all(&self, key: Key) -> Result<()> {
-        release_locks(self.fs(), key.ino, key.by).await?;
-        self.lock_owners.records.lock().set_held(key, false);
+        release_locks(self.sessions.fs(), key.ino, key.by).await?;
+        self.owners.records.lock().set_held(key, false);
         Ok(())
     }
 
@@ -182,7 +178,7 @@ impl MountedFs {
         let ino = Ino(request.file);
         let submit = |fs: Arc<Fs>| async move {
             let takes_lock = request.mode.is_some() && wait_mode != WaitMode::Test;
-            let mut keys = self.lock_owners.records.lock().requesters(ino, request.by);
+            let mut keys = self.owners.records.lock().requesters(ino, request.by);
             keys.retain(|_| takes_lock);
             keys.iter().try_for_each(|key| self.sessions.check_descriptor(ino, key.handle))?;
             let cancel = async {
@@ -195,7 +191,7 @@ impl MountedFs {
             if takes_lock && outcome == LockOutcome::Done {
                 // In this order, the loss of the lock is noticed here or by the reconnection.
                 for key in keys {
-                    self.lock_owners.records.lock().set_held(key, true);
+                    self.owners.records.lock().set_held(key, true);
                 }
                 fs.failure().map_or(Ok(()), Err)?;
             }
@@ -229,7 +225,7 @@ impl MountedFs {
         let ino = Ino(request.file);
         let is_other = |key: Key| key.by != request.by;
         let is_closing =
-            self.lock_owners.records.lock().closing(ino, self.release_cutoff()).any(is_other);
+            self.owners.records.lock().closing(ino, self.release_cutoff()).any(is_other);
         let outcome = self.submit(request, wait_mode).await?;
         let LockOutcome::Busy(holder) = outcome else { return Ok(outcome) };
         let is_remote = holder.process == 0;
@@ -252,9 +248,9 @@ impl MountedFs {
     async fn wait_for_release(&self, ino: Ino, select: impl Fn(Key) -> bool + Sync) {
         let since = self.release_cutoff();
         let is_closing = |records: &Records| records.closing(ino, since).any(&select);
-        if is_closing(&self.lock_owners.records.lock()) {
+        if is_closing(&self.owners.records.lock()) {
             let deadline = self.world.clock.now() + RELEASE_WAIT;
-            let _ = self.world.until(deadline, self.lock_owners.wait_while(is_closing)).await;
+            let _ = self.world.until(deadline, self.owners.wait_while(is_closing)).await;
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use fuse::Ino;
 use world::{World, internal::Backoff};
 
-use super::MountedFs;
+use super::PageCache;
 use crate::{
     cached_file::RangeState,
     convert::{ino_in, ino_out},
@@ -23,10 +23,10 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_micros(200), Duration::from
 /// How long the reply to a write waits for a READ that is lowering the kernel's size.
 const MAX_WRITE_DELAY: Duration = Duration::from_millis(200);
 
-impl MountedFs {
+impl PageCache {
     /// Call this last before replying with `entry`. Returns whether it had to wait. The lock may have
     /// moved meanwhile, so the kernel may not cache `entry` then.
-    pub(super) async fn announce(&self, entry: &mut fs::Entry) -> bool {
+    pub(crate) async fn announce(&self, entry: &mut fs::Entry) -> bool {
         let fs::Attributes { ino, kind, size, generation, .. } = entry.attributes;
         let must_wait = |inode: &mut CachedInode| {
             inode.generation == generation
@@ -40,13 +40,13 @@ impl MountedFs {
         true
     }
 
-    /// As [`MountedFs::announce`], for a reply that the kernel never discards.
-    pub(super) async fn announce_unconditional(&self, entry: &mut fs::Entry) {
+    /// As [`PageCache::announce`], for a reply that the kernel never discards.
+    pub(crate) async fn announce_unconditional(&self, entry: &mut fs::Entry) {
         self.announce(entry).await;
         self.note_unconditional_size(ino_out(entry.attributes.ino), entry.attributes.size);
     }
 
-    pub(super) async fn announce_listing(&self, listing: &mut [fs::DirEntry]) {
+    pub(crate) async fn announce_listing(&self, listing: &mut [fs::DirEntry]) {
         let mut has_waited = false;
         for entry in listing.iter_mut().filter_map(|it| it.entry.as_mut()) {
             has_waited |= self.announce(entry).await;
@@ -61,7 +61,7 @@ impl MountedFs {
     /// Call this last before replying to a write. The kernel then raises its size to the end of
     /// `range`, even if an append went elsewhere. A buffered write cannot wait for an invalidation,
     /// because it may have locked a page.
-    pub(super) async fn announce_write(&self, ino: Ino, range: Range, is_buffered: bool) {
+    pub(crate) async fn announce_write(&self, ino: Ino, range: Range, is_buffered: bool) {
         let is_ready = |inode: &mut CachedInode| {
             !inode.file.is_lowering && (is_buffered || inode.file.announce(range.1) == range.1)
         };
@@ -84,13 +84,13 @@ impl MountedFs {
         }
     }
 
-    pub(super) fn note_unconditional_size(&self, ino: Ino, size: u64) {
+    pub(crate) fn note_unconditional_size(&self, ino: Ino, size: u64) {
         let now = self.world.clock.now();
         self.lookups.with(ino, |inode| inode.file.note_unconditional_size(size, now));
     }
 
     /// Notes the attributes in a reply that is about to be sent.
-    pub(super) fn note_reply(&self, attributes: &fs::Attributes) {
+    pub(crate) fn note_reply(&self, attributes: &fs::Attributes) {
         let (ino, size) = (ino_out(attributes.ino), attributes.size);
         let max_size = self.lookups.with(ino, |inode| {
             inode.sharing.note_mtime(attributes.mtime);
@@ -98,8 +98,13 @@ impl MountedFs {
             inode.file.max_size()
         });
         // A reply that has waited may only be older than an extension. The kernel then discards it.
-        let has_shrunk =
-            || self.fs.read().cached_size(attributes.ino).is_some_and(|it| Some(it) < max_size);
+        let has_shrunk = || {
+            self.sessions
+                .fs
+                .read()
+                .cached_size(attributes.ino)
+                .is_some_and(|it| Some(it) < max_size)
+        };
         if Some(size) < max_size && has_shrunk() {
             self.delay_growth(ino, size);
         }
@@ -124,7 +129,7 @@ impl MountedFs {
     }
 
     /// Returns once the kernel may learn `size`.
-    pub(super) async fn drop_invalid_ranges(&self, ino: Ino, size: u64) {
+    pub(crate) async fn drop_invalid_ranges(&self, ino: Ino, size: u64) {
         let is_done = |inode: &mut CachedInode| inode.file.announce(size) == size;
         loop {
             let changed = self.lookups.changed.notified();
@@ -138,7 +143,7 @@ impl MountedFs {
     }
 
     async fn send_size(&self, ino: Ino, size: u64) {
-        let Some(notifier) = self.notifier.read().clone() else { return };
+        let Some(notifier) = self.kernel.notifier.get().cloned() else { return };
         let has_unlocked_page =
             |locked: &[(u64, Range)]| unlocked_page(size, locked, fuse::page_size()).is_some();
         let pending = self.in_flight.overlapping(ino, ALL);
@@ -147,7 +152,7 @@ impl MountedFs {
             wait_for_requests(&self.world, &self.in_flight, ino, &pending).await;
         }
         self.drop_invalid_ranges(ino, size).await;
-        let (fs, locked) = (self.fs(), self.in_flight.overlapping(ino, ALL));
+        let (fs, locked) = (self.sessions.fs(), self.in_flight.overlapping(ino, ALL));
         // The lock may have moved again, and a read may still use this size.
         let current = || fs.cached_size(ino_in(ino)).or(Some(size));
         // The size takes effect before the hint blocks on a page.
