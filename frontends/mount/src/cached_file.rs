@@ -36,6 +36,13 @@ pub(crate) enum RangeState {
     Zeroing,
 }
 
+/// The progress of an append that the kernel has placed beyond the end of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Overshoot {
+    Unanswered,
+    Answered,
+}
+
 /// Bounds of the kernel's size of a file, and the ranges that it must not read.
 #[derive(Default)]
 pub(crate) struct CachedFile {
@@ -50,6 +57,9 @@ pub(crate) struct CachedFile {
     /// If that reply is to a direct write, the bytes before that size whose pages the kernel may still
     /// drop first. It waits for each READ that has locked one.
     undropped_bytes: u32,
+    overshoot: Option<Overshoot>,
+    /// No `read` can have begun since the last overshoot, because the kernel has got no attributes.
+    is_unread: bool,
     /// The number of requests that the kernel has sent under the inode's lock.
     serialized_requests: u64,
     /// Until when the latest of them may keep the kernel from sending write-back.
@@ -111,6 +121,7 @@ impl CachedFile {
     /// Notes a size in a reply. The kernel takes the first one for certain, and may take any other.
     pub(crate) fn note_replied_size(&mut self, size: u64) {
         self.min_size = Some(self.min_size.map_or(size, |known| known.min(size)));
+        self.is_unread = false;
         self.raise(size);
     }
 
@@ -124,6 +135,26 @@ impl CachedFile {
     pub(crate) fn note_direct_write(&mut self, (from, to): Range, now: Time) {
         self.note_unconditional_size(to, now);
         self.undropped_bytes = u32::try_from(to - from).unwrap_or(u32::MAX);
+        self.overshoot = self.overshoot.and(Some(Overshoot::Answered));
+    }
+
+    /// Makes new reads wait for the current write. Returns whether earlier ones may be running.
+    pub(crate) const fn begin_overshoot(&mut self) -> bool {
+        self.overshoot = Some(Overshoot::Unanswered);
+        !std::mem::replace(&mut self.is_unread, true)
+    }
+
+    /// Identifies the write for which a `read` must wait. Once that is answered, also returns the size
+    /// that the kernel will take.
+    pub(crate) fn overshoot(&mut self, now: Time) -> Option<(u64, Option<u64>)> {
+        self.is_unread = false;
+        let size = (self.overshoot? == Overshoot::Answered).then_some(self.unapplied.0);
+        (size.is_none() || now < self.unapplied.1).then_some((self.serialized_requests, size))
+    }
+
+    /// Notes that the kernel has taken the size of `write`.
+    pub(crate) fn end_overshoot(&mut self, write: u64) {
+        self.overshoot.take_if(|_| write == self.serialized_requests);
     }
 
     /// The range of a direct write that a READ may block, and until when such a READ can begin.
@@ -154,6 +185,7 @@ impl CachedFile {
     pub(crate) fn note_serialized_request(&mut self) {
         (self.unapplied, self.undropped_bytes) = ((0, Time::ZERO), 0);
         self.serialized_requests += 1;
+        self.overshoot = None;
         self.blocks_write_back_until = Time::ZERO;
     }
 
@@ -309,6 +341,22 @@ mod tests {
         };
         assert_eq!(read(at(0), at(2)), 800);
         assert_eq!(read(at(2), at(4)), 300, "the write waits only once for a page");
+    }
+
+    #[test]
+    fn reads_wait_for_an_overshoot_and_delay_the_next() {
+        let (mut file, now) = (read_to_end(2000), Time::ZERO);
+        assert!(file.begin_overshoot());
+        assert_eq!(file.overshoot(now + REPLY_DELAY), Some((0, None)));
+        file.note_direct_write((2000, 2010), now);
+        assert_eq!(file.overshoot(now), Some((0, Some(2010))));
+        assert_eq!(file.overshoot(now + REPLY_DELAY), None);
+        for was_read in [true, false] {
+            file.note_serialized_request();
+            assert_eq!(file.begin_overshoot(), was_read);
+        }
+        file.end_overshoot(1);
+        assert_eq!(file.overshoot(now), Some((2, None)));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(crate) struct CachedInode {
     referenced: bool,
     handles: u64,
     /// Whether the file is open, and a read or a seek may use the kernel's size.
-    uses_size: bool,
+    pub(crate) uses_size: bool,
     /// Whether the kernel may cache the attributes [beyond the lease](crate::lifetimes).
     pub(crate) has_long_attributes: bool,
     /// Until when another open is expected, because of an earlier one.

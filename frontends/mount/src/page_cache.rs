@@ -15,6 +15,7 @@ use crate::{
     size_hints::SizeHints,
 };
 
+mod overshoot;
 mod pages;
 mod read;
 mod size;

@@ -150,7 +150,8 @@ impl Replies {
             && self.names.lock().is_unverified(ino_out(entry.attributes.ino));
         // The kernel then names the handle before each read, also of cached pages.
         let has_faults = self.sessions.descriptors.has_faults(ino_out(entry.attributes.ino));
-        if is_unverified || has_faults {
+        let holds_reads = self.pages.overshoot(ino_out(entry.attributes.ino)).is_some();
+        if is_unverified || has_faults || holds_reads {
             Duration::ZERO
         } else {
             self.cache_lifetime(entry.valid_until)

@@ -22,6 +22,20 @@ impl MountedFs {
         handle: Option<u64>,
         process: Process,
     ) -> Result<(Attributes, Duration)> {
+        let mut entry = self.announced_entry(ino, handle, process).await?;
+        if let Some((write, _)) = handle.and_then(|_| self.pages.overshoot(ino)) {
+            Box::pin(self.pages.wait_for_overshoot(ino, write, process)).await;
+            entry = Box::pin(self.announced_entry(ino, handle, process)).await?;
+        }
+        self.replies.current_attributes(ino, &entry)
+    }
+
+    async fn announced_entry(
+        &self,
+        ino: Ino,
+        handle: Option<u64>,
+        process: Process,
+    ) -> Result<fs::Entry> {
         let get = |fs: Arc<Fs>| async move {
             let Some(handle) = handle else { return fs.getattr(ino_in(ino)).await };
             self.sessions.check_descriptor(ino, handle)?;
@@ -39,7 +53,7 @@ impl MountedFs {
         if !(is_lowering == Some(true) && process.is_daemon()) {
             self.pages.announce(&mut entry).await;
         }
-        self.replies.current_attributes(ino, &entry)
+        Ok(entry)
     }
 
     pub(super) async fn attributes_with_birth_time(

@@ -51,6 +51,9 @@ impl MountedFs {
                 }
             });
         }
+        if at < offset && is_direct {
+            Box::pin(self.pages.begin_overshoot(ino)).await;
+        }
         self.pages.announce_write(ino, range, !is_direct).await;
         Ok(at)
     }

@@ -165,7 +165,12 @@ impl PageCache {
 }
 
 /// Waits until the `pending` requests on `ino` have completed. Each has a deadline.
-async fn wait_for_requests(world: &World, all: &InFlightIo, ino: Ino, pending: &[(u64, Range)]) {
+pub(super) async fn wait_for_requests(
+    world: &World,
+    all: &InFlightIo,
+    ino: Ino,
+    pending: &[(u64, Range)],
+) {
     let mut backoff = BACKOFF;
     while all.overlapping(ino, ALL).iter().any(|io| pending.contains(io)) {
         backoff.wait(world).await;
