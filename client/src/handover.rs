@@ -116,7 +116,11 @@ impl Handover {
     ///
     /// # Errors
     /// If the cluster does not answer. The session is then abandoned, which loses nothing.
+    ///
+    /// # Panics
+    /// Before the switch, when this would drop unsaved changes.
     pub async fn finish(self) -> Result<(), Error> {
+        assert!(self.has_switched, "a hand-over finishes only after its switch");
         let context = "cannot close the old session";
         let finished = self.from.fs.finish_handover().await.or_failed(context);
         let Some(clerk) = &self.from.clerk else { return finished };

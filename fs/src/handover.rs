@@ -196,9 +196,18 @@ impl Fs {
     ///
     /// # Errors
     /// If it has failed since the freeze. Nothing is changed then.
+    ///
+    /// # Panics
+    /// If it is not frozen.
     pub fn stop_for_handover(&self) -> Result<(), Error> {
         let mut state = self.ctx.state.lock();
         state.status.check()?;
+        assert!(state.handover == Phase::Frozen, "a hand-over stops only a frozen file system");
+        let is_clean = state.writeback.files().next().is_none();
+        assert!(
+            is_clean || InternalBug::HandoverWithoutFlush.is_enabled(),
+            "L8: a file has changed since the freeze"
+        );
         state.status.begin_close();
         *self.ctx.kernel.write() = None;
         Ok(())

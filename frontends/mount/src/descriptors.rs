@@ -108,7 +108,8 @@ impl Descriptors {
     /// Adds an open handle. `is_late` means that its session has been replaced since the open.
     pub(crate) fn add(&self, ino: Ino, handle: u64, is_late: bool) {
         let mut table = self.table.lock();
-        table.open.insert(handle, ino.0);
+        let earlier = table.open.insert(handle, ino.0);
+        assert_eq!(earlier, None, "handle {handle:#x} is in use");
         if is_late && let Some(kind) = table.last_loss.fault_of(handle, ino.0) {
             table.add_fault(ino.0, handle, kind);
         }

@@ -61,14 +61,21 @@ impl MountState {
 pub struct Pause<'a> {
     mount: &'a Mount,
     retry_handles: Vec<InodeNo>,
-    is_handed_off: bool,
+    step: Step,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Begun,
+    Paused,
+    HandedOff,
 }
 
 impl Mount {
     /// Begins an attempt to pass the mount to another daemon.
     #[must_use]
     pub const fn begin_pause(&self) -> Pause<'_> {
-        Pause { mount: self, retry_handles: Vec::new(), is_handed_off: false }
+        Pause { mount: self, retry_handles: Vec::new(), step: Step::Begun }
     }
 
     /// Begins to serve, after [`take_over`] and the old daemon's [`Pause::hand_off`].
@@ -89,6 +96,7 @@ impl<'a> Pause<'a> {
         self.mount.session.pause_requests().await?;
         self.mount.mounted.sessions.held_writes.wait_for_all().await;
         self.retry_handles.extend(self.mount.mounted.stale.take());
+        self.step = Step::Paused;
         Ok(())
     }
 
@@ -97,6 +105,8 @@ impl<'a> Pause<'a> {
     #[world::internal::compile_once]
     pub async fn save(&self, fs: &FsState) -> (BorrowedFd<'a>, Vec<u8>) {
         let (session, mounted) = (&self.mount.session, &self.mount.mounted);
+        assert_eq!(self.step, Step::Paused, "a running request would change the saved state");
+        assert!(mounted.sessions.held_writes.is_empty(), "the successor would lose held writes");
         session.pause_notifications().await;
         let (device, connection) = session.save();
         let (last_handle, lock_records) = mounted.locks.owners.save();
@@ -124,15 +134,16 @@ impl<'a> Pause<'a> {
     /// # Errors
     /// If the process has no descriptor left. Nothing is changed then.
     pub fn hand_off(&mut self) -> Result<(), Error> {
+        assert_eq!(self.step, Step::Paused, "a running request would get no reply");
         self.mount.session.hand_off()?;
-        self.is_handed_off = true;
+        self.step = Step::HandedOff;
         Ok(())
     }
 }
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
-        if !self.is_handed_off {
+        if self.step != Step::HandedOff {
             self.retry_handles.iter().for_each(|ino| self.mount.mounted.stale.release_later(*ino));
             self.mount.session.resume();
         }

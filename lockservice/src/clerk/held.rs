@@ -112,6 +112,7 @@ impl HeldLocks {
     /// Records `new`, replacing any entries that overlap it.
     pub(crate) fn set(&mut self, new: Held, used: Time) {
         self.remove(new.span);
+        assert!(self.parts(new.span).next().is_none(), "held spans overlap at {new:?}");
         let part = Entry { end: new.span.end(), mode: new.mode, grant: new.grant, used };
         self.map.insert(new.span.start(), part);
     }

@@ -300,6 +300,7 @@ impl Machine {
     }
 
     fn pin(&mut self, span: Span) -> PinId {
+        assert!(!self.is_flushing(span), "L2: {span:?} is pinned while its revocation runs");
         let pin = PinId(self.next_id());
         self.pins.insert(pin, span);
         pin
@@ -433,6 +434,7 @@ impl Machine {
                 self.revocations.remove(&id);
                 effects.push(Effect::Changed);
             } else if let Some(revocation) = self.revocations.get_mut(&id) {
+                assert!(self.end_reason.is_none(), "an ended session holds {parts:?}");
                 revocation.running = Some(parts);
                 effects.push(Effect::Revoke(id, span, keep));
             }
@@ -446,6 +448,8 @@ impl Machine {
             return Vec::new();
         };
         for part in running.into_iter().flatten() {
+            let is_in_use = self.pinned(part.span) && !bug::is_enabled(Bug::GoingIsPinned);
+            assert!(!is_in_use, "L3: {part:?} is released while it is pinned");
             self.held.change(&part, keep, self.now);
             self.queue.push(match keep {
                 None => LockOp::Release(part),

@@ -41,6 +41,7 @@ impl MountedFs {
         } else {
             self.write_buffered(file, offset, bytes, options, process).await?
         };
+        assert!(at == offset || options.append, "only an append chooses its offset");
         if at == offset && (extends_known_size || !is_direct) {
             self.lookups.with(ino, |inode| {
                 if extends_known_size {

@@ -79,7 +79,8 @@ impl PageCache {
     /// Whether the kernel may fill `padding` with zeros now. A direct write that waits for a locked page
     /// drops that page and the later ones before it raises the size, but no earlier one.
     fn try_pad(&self, ino: Ino, padding: Range) -> Result<bool> {
-        if padding.0 >= padding.1 {
+        assert!(padding.0 <= padding.1, "a read has returned more than was requested");
+        if padding.0 == padding.1 {
             return Ok(true);
         }
         let write = self.lookups.with(ino, |inode| inode.file.unapplied_write()).flatten();
