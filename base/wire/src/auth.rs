@@ -3,7 +3,7 @@
 //! Only TLS connections have a [`Principal`]. Unix sockets, in-process calls and plain TCP have
 //! none, and keep all rights.
 
-mod denial;
+pub(crate) mod denial;
 mod grant;
 mod principal;
 mod rules;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use world::{Address, World};
 
+pub use crate::auth::denial::is_revocation;
 use crate::tls::{self, Route};
 
 /// How connections avoid a fault of the direct path.

@@ -147,9 +147,11 @@ impl ClientCore {
                 }
                 // Another member may run a later release.
                 Some(Ok(ServerReply::Refused(Refusal::Invalid(reason)))) => {
-                    refusals.push(match reason == Malformed.to_string() {
-                        true => format!("block server {} is too old: upgrade it", member.server),
-                        false => reason,
+                    refusals.push(match Malformed::from_reason(&reason) {
+                        Some(Malformed) => {
+                            format!("block server {} is too old: upgrade it", member.server)
+                        }
+                        None => reason,
                     });
                 }
                 Some(_) => state.tracker.lock().blocked_by = Some(member.server),

@@ -68,6 +68,18 @@ impl Condition {
     pub const fn has_failed(&self) -> bool {
         matches!(self, Self::Failed { .. })
     }
+
+    /// Decodes the condition in a mount's report, which omits the length of a wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_report(report: &monitor::Report) -> Self {
+        let Some(problem) = &report.not_ready else { return Self::Serving };
+        let without = |prefix| problem.strip_prefix(prefix).unwrap_or(problem).to_owned();
+        match report.metrics.number(&catalog::MOUNT_STATE, "waiting") > Some(0.0) {
+            true => Self::Waiting { cause: without("waiting for "), seconds: 0 },
+            false => Self::Failed { reason: without("failed: ") },
+        }
+    }
 }
 
 impl MountState {

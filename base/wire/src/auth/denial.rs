@@ -1,13 +1,25 @@
 //! The denial of an action that lacks a grant, and its encoding.
 //!
-//! Both transports send a denial as a refusal whose reason has a fixed prefix. No other module
-//! interprets a reason.
+//! Both transports send a denial as a refusal whose reason has a fixed prefix. The refusal of a
+//! revoked certificate has fixed words too. No other module interprets a reason.
 
 use tonic::{Code, Status};
 
 use crate::error::{Error, refusal_status};
 
 const PREFIX: &str = "permission denied: ";
+const REVOKED: &str = " is revoked: ";
+
+/// The reason with which a server refuses a revoked certificate.
+pub(crate) fn encode_revocation(principal: &impl std::fmt::Display) -> String {
+    format!("the certificate of {principal}{REVOKED}join the cluster again as a new node")
+}
+
+/// Whether `reason` includes a server's refusal of a revoked certificate.
+#[must_use]
+pub fn is_revocation(reason: &str) -> bool {
+    reason.contains(REVOKED)
+}
 
 /// The caller may not do what it asked. Clients get it from [`Error::denial`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

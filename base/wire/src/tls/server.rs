@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     accept::Handshake,
-    auth::{Denied, Principal},
+    auth::{Denied, Principal, denial::encode_revocation},
     identity::{ClusterId, Identity},
     pki::CertificateInfo,
 };
@@ -172,9 +172,7 @@ fn admit(
         ));
     }
     let registration = credentials.connections().register(id, Side::Server, &client);
-    let registration = registration.ok_or_else(|| {
-        format!("the certificate of {principal} is revoked: join the cluster again as a new node")
-    })?;
+    let registration = registration.ok_or_else(|| encode_revocation(principal))?;
     Ok(Some((client, registration)))
 }
 

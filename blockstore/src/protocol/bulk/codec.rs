@@ -22,6 +22,13 @@ use crate::{
 #[error("malformed block message")]
 pub struct Malformed;
 
+impl Malformed {
+    /// Decodes the reason of a refusal. Every release refuses a request that it does not know in this way.
+    pub(crate) fn from_reason(reason: &str) -> Option<Self> {
+        (reason == "malformed block message").then_some(Self)
+    }
+}
+
 /// The kind of [`Reply::Data`].
 pub(super) const DATA_REPLY: u16 = 101;
 

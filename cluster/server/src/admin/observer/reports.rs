@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use client::format_time;
 use metrics::catalog::{self, Metric};
 use monitor::{Finding, Machine, Report, Role, Server, SessionState};
+use runtime::mount_state::Condition;
 use wire::rights::SessionOwner;
 
 use crate::admin::rows::SessionRow;
@@ -57,18 +58,16 @@ pub(super) fn client_name(row: &SessionRow) -> String {
 /// the session of a tool.
 pub(super) fn of_mounts(sessions: &[SessionRow]) -> Vec<Finding> {
     let finding = |(row, report): (&SessionRow, &Report)| {
-        let is_waiting = report.metrics.number(&catalog::MOUNT_STATE, "waiting") > Some(0.0);
-        let reason = report.not_ready.clone()?;
-        if is_waiting {
-            let cause = reason.strip_prefix("waiting for ").unwrap_or(&reason).to_owned();
-            return Some(Finding::MountWaiting { client: client_name(row), cause });
-        }
-        let reason = reason.strip_prefix("failed: ").unwrap_or(&reason).to_owned();
         let name = row.location.clone();
-        Some(if row.is_s3_gateway() {
-            Finding::GatewayFailed { name, reason }
-        } else {
-            Finding::MountFailed { name, reason }
+        Some(match Condition::of_report(report) {
+            Condition::Waiting { cause, .. } => {
+                Finding::MountWaiting { client: client_name(row), cause }
+            }
+            Condition::Failed { reason } if row.is_s3_gateway() => {
+                Finding::GatewayFailed { name, reason }
+            }
+            Condition::Failed { reason } => Finding::MountFailed { name, reason },
+            _ => return None,
         })
     };
     reporting(sessions).filter_map(finding).collect()
