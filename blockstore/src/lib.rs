@@ -21,6 +21,7 @@ mod chain;
 pub mod changes;
 pub mod client;
 mod compat;
+mod credit;
 mod disk;
 pub mod engine;
 mod error;

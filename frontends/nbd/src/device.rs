@@ -5,14 +5,16 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use blockstore::{Durability, Error, Offset, PAGE, SECTOR, VirtualDisk};
+use blockstore::{Durability, Error, Offset, PAGE, SECTOR, VirtualDisk, internal::Credit};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use world::World;
 
-use crate::{allocation::Allocation, credit::Credit};
+use crate::allocation::Allocation;
 
+/// The credit that a device asks for when it needs space.
+const TARGET_CREDIT: u64 = 256 << 20;
 /// The largest device: 1 EiB. NBD clients keep offsets in signed 64-bit integers.
 pub const MAX_SIZE: u64 = 1 << 60;
 /// The largest write of zeros.
@@ -187,7 +189,8 @@ impl Device {
         }
         // The servers count a write as used space only once it is durable.
         self.disk.flush().await?;
-        let (request, sent) = (self.credit.lock().request(bytes), self.world.clock.now());
+        let (request, sent) =
+            (self.credit.lock().request(bytes, TARGET_CREDIT), self.world.clock.now());
         let granted = self.disk.reserve(request).await?;
         let mut credit = self.credit.lock();
         credit.grant(granted, sent);

@@ -8,14 +8,12 @@
 //! | Module | Role |
 //! |---|---|
 //! | `protocol` | Encodes and decodes messages; no I/O |
-//! | `credit` | Accounts for the space grant; no I/O |
 //! | `allocation` | Finds the holes in a range |
 //! | `device` | Byte-addressed reads and writes on a virtual disk |
 //! | `handshake` | The negotiation at the start of a connection |
 //! | `server` | Accepts connections and runs their requests |
 
 mod allocation;
-mod credit;
 mod device;
 #[doc(hidden)]
 pub mod fuzz;
