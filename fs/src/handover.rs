@@ -266,8 +266,7 @@ mod tests {
 
     #[test]
     fn first_format_is_read() {
-        let byte = |at| u8::from_str_radix(&FIRST_FORMAT[at..at + 2], 16).unwrap();
-        let bytes: Vec<u8> = (0..FIRST_FORMAT.len()).step_by(2).map(byte).collect();
+        let bytes = world::internal::hex::decode_all(FIRST_FORMAT).unwrap();
         assert_eq!(FsState::decode(&bytes), Some(FsState::sample()));
     }
 

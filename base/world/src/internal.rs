@@ -1,6 +1,7 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
 pub mod background;
+pub mod hex;
 
 use std::{
     mem::ManuallyDrop,
@@ -16,6 +17,12 @@ pub use crate::real::{
     used_files::UsedFiles,
     user::{group_name, user_name},
 };
+
+/// Identifies this boot of the machine. The text ends with a line break.
+#[expect(clippy::disallowed_methods, reason = "only real processes ask")]
+pub fn boot_id() -> Option<String> {
+    String::from_utf8(std::fs::read("/proc/sys/kernel/random/boot_id").ok()?).ok()
+}
 
 /// A boxed future whose code is generated in the crate that creates it; see [`compile_once`].
 ///

@@ -123,7 +123,7 @@ impl FromStr for Token {
 }
 
 fn hash_of(secret: &[u8]) -> String {
-    digest(&SHA256, secret).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    world::internal::hex::encode(digest(&SHA256, secret).as_ref())
 }
 
 /// The ID of the token with this secret.

@@ -203,7 +203,7 @@ impl Gateway {
 /// Identifies this boot of this machine, and the network namespace. Only one process there can
 /// listen on an address, so a successful bind proves that the previous gateway is dead.
 fn network_id() -> Option<u64> {
-    let boot = std::fs::read("/proc/sys/kernel/random/boot_id").ok()?;
+    let boot = world::internal::boot_id()?.into_bytes();
     let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
     let mut hasher = DefaultHasher::new();
     (boot, namespace, identity::host_name()).hash(&mut hasher);

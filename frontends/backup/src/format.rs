@@ -3,10 +3,8 @@
 pub(crate) mod ancestry;
 pub(crate) mod block;
 pub(crate) mod config;
-mod cursor;
 pub(crate) mod first_block;
 pub(crate) mod held;
-pub(crate) mod hex;
 pub(crate) mod index;
 pub(crate) mod key;
 pub(crate) mod manifest;

@@ -6,11 +6,11 @@ use std::{
     path::Path,
 };
 
-use world::{OpenMode, World};
+use world::{OpenMode, World, internal::hex};
 
 use crate::{
     error::{Error, Result},
-    format::{hex, key::Key, names::random},
+    format::{key::Key, names::random},
 };
 
 const MIN_BYTES: usize = 32;

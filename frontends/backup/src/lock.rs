@@ -11,14 +11,13 @@ mod process;
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use world::internal::{Backoff, background::Owned};
+use world::internal::{Backoff, background::Owned, hex};
 
 use self::process::Process;
 use crate::{
     bug::{self, Bug},
     error::{Error, Result},
     format::{
-        hex,
         manifest::Manifest,
         names::{LOCKS, PendingMarker, random},
     },

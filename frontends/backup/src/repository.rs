@@ -10,14 +10,13 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use world::World;
+use world::{World, internal::hex};
 
 pub(crate) use self::folder::Folder;
 use crate::{
     error::{Error, Result},
     format::{
         config::{Config, Unusable, VERSION},
-        hex,
         key::Key,
         manifest::{Manifest, SUMMARY_BYTES, Summary, open_summary},
         names::{

@@ -18,8 +18,7 @@ const FIRST_FORMAT: &str = "\
     080210011a01612001521a0a06080710021802120408021001180122040802180128013001";
 
 fn first_format() -> Vec<u8> {
-    let byte = |at| u8::from_str_radix(&FIRST_FORMAT[at..at + 2], 16).ok();
-    (0..FIRST_FORMAT.len()).step_by(2).filter_map(byte).collect()
+    world::internal::hex::decode_all(FIRST_FORMAT).unwrap_or_default()
 }
 
 fn handover(input: &[u8]) -> Option<()> {

@@ -74,7 +74,7 @@ impl Records {
             Some(runtime) if runtime.is_absolute() => runtime.join("plumeria-sessions"),
             _ => std::env::temp_dir().join(format!("plumeria-sessions-{}", user.as_raw())),
         };
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = world::internal::boot_id()?;
         let prefix = format!("{:032x}-", client.cluster);
         ensure_private_dir(&dir).then_some(Self { dir, prefix, boot })
     }

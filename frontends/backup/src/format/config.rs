@@ -1,8 +1,9 @@
 //! The object `config`, which is plain text. Its checksum tells damage from a wrong key.
 
 use ring::digest::{SHA256, digest};
+use world::internal::hex;
 
-use super::{hex, key::Key};
+use super::key::Key;
 
 /// The version of the format that this release reads and writes.
 pub(crate) const VERSION: u32 = 1;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Buf as _;
+
 use super::{
     BLOCKS_PER_CHUNK, compress,
-    cursor::Cursor,
     key::{Fingerprint, TAG_BYTES},
     names::PackId,
 };
@@ -31,9 +32,12 @@ impl Location {
         into.extend_from_slice(&self.length.to_le_bytes());
     }
 
-    pub(super) fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        let location =
-            Self { pack: PackId(from.array()?), offset: from.u32()?, length: from.u32()? };
+    pub(super) fn decode(from: &mut &[u8]) -> Option<Self> {
+        let location = Self {
+            pack: PackId(take_array(from)?),
+            offset: from.try_get_u32_le().ok()?,
+            length: from.try_get_u32_le().ok()?,
+        };
         (TAG_BYTES..=MAX_BYTES).contains(&(location.length as usize)).then_some(location)
     }
 }
@@ -100,9 +104,12 @@ impl Index {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut from, mut entries, mut next) = (Cursor(bytes), Vec::new(), 0);
-        while !from.0.is_empty() {
-            let block = from.u16().filter(|block| (next..BLOCKS_PER_CHUNK).contains(block))?;
+        let (mut from, mut entries, mut next) = (bytes, Vec::new(), 0);
+        while !from.is_empty() {
+            let block = from
+                .try_get_u16_le()
+                .ok()
+                .filter(|block| (next..BLOCKS_PER_CHUNK).contains(block))?;
             next = block + 1;
             entries.push((block, decode_entry(&mut from)?));
         }
@@ -110,13 +117,20 @@ impl Index {
     }
 }
 
-fn decode_entry(from: &mut Cursor<'_>) -> Option<Entry> {
-    let fingerprint = from.array()?;
-    let count = from.u8().filter(|count| *count > 0)?;
+fn take_array<const N: usize>(from: &mut &[u8]) -> Option<[u8; N]> {
+    from.split_off(..N)?.try_into().ok()
+}
+
+fn decode_entry(from: &mut &[u8]) -> Option<Entry> {
+    let fingerprint = take_array(from)?;
+    let count = from.try_get_u8().ok().filter(|count| *count > 0)?;
     let mut entry = Entry { fingerprint, frames: Vec::with_capacity(count.into()) };
     for _ in 0..count {
-        let frame =
-            Frame { location: Location::decode(from)?, stored: from.u16()?, used: from.u16()? };
+        let frame = Frame {
+            location: Location::decode(from)?,
+            stored: from.try_get_u16_le().ok()?,
+            used: from.try_get_u16_le().ok()?,
+        };
         if frame.used == 0 || frame.used & (!frame.stored | entry.pages()) != 0 {
             return None;
         }

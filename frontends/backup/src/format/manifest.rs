@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Buf as _;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,6 @@ use super::{
     MAX_CHUNKS,
     ancestry::{Ancestry, Point},
     compress,
-    cursor::Cursor,
     first_block::FirstBlock,
     index::{Index, Location},
     key::{Content, Key, TAG_BYTES},
@@ -177,18 +177,19 @@ impl Table {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut from, mut table, mut next) = (Cursor(bytes), Self::default(), 0);
-        for _ in 0..from.u64()? {
-            let number = from.u64().filter(|number| (next..MAX_CHUNKS).contains(number))?;
+        let (mut from, mut table, mut next) = (bytes, Self::default(), 0);
+        for _ in 0..from.try_get_u64_le().ok()? {
+            let number =
+                from.try_get_u64_le().ok().filter(|number| (next..MAX_CHUNKS).contains(number))?;
             next = number + 1;
-            let pages = from.u16()?;
+            let pages = from.try_get_u16_le().ok()?;
             let index = if pages == 0 { None } else { Some(Location::decode(&mut from)?) };
             table.chunks.push(Chunk { number, pages, index });
         }
         table.chunks.shrink_to_fit();
-        if !from.0.is_empty() {
-            let number = from.u64().filter(|number| *number < MAX_CHUNKS)?;
-            table.partial = Some((number, Index::decode(from.0)?));
+        if !from.is_empty() {
+            let number = from.try_get_u64_le().ok().filter(|number| *number < MAX_CHUNKS)?;
+            table.partial = Some((number, Index::decode(from)?));
         }
         Some(table)
     }
@@ -226,7 +227,7 @@ pub(crate) fn open_summary(
     name: ManifestName,
     start: &[u8],
 ) -> Option<(Summary, usize)> {
-    let end = SUMMARY_OFFSET.checked_add(Cursor(start).u32()? as usize)?;
+    let end = SUMMARY_OFFSET.checked_add(u32::from_le_bytes(*start.first_chunk()?) as usize)?;
     let frame = start.get(SUMMARY_OFFSET..end)?;
     let text = key.cipher(name).open(SUMMARY_OFFSET, Content::Summary, frame)?;
     Some((serde_json::from_slice(&text).ok()?, end))

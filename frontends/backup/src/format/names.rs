@@ -2,9 +2,7 @@
 
 use std::fmt;
 
-use world::Rng;
-
-use super::hex;
+use world::{Rng, internal::hex};
 
 pub(crate) const CONFIG: &str = "config";
 pub(crate) const PACKS: &str = "packs";

@@ -23,7 +23,7 @@ impl Process {
         let pid = std::process::id();
         // Otherwise /proc shows another PID namespace.
         (fs::read_link("/proc/self").ok()?.to_str()? == pid.to_string()).then_some(())?;
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = world::internal::boot_id()?;
         let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
         let user = fs::metadata("/proc/self").ok()?.uid();
         let hash = digest(&SHA256, format!("{boot} {} {user}", namespace.display()).as_bytes());
