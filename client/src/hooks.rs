@@ -57,31 +57,4 @@ pub trait SnapshotCache: Send + Sync {
 #[derive(Clone, Copy, Debug)]
 pub struct NoHooks;
 
-#[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
-impl Hooks for NoHooks {
-    fn session_opened(&self, _clerk: &Arc<Clerk>) {}
-
-    fn wrap_disk(&self, _session: SessionId, disk: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
-        disk
-    }
-
-    fn wrap_holder(&self, fs: Arc<Fs>) -> Arc<dyn Holder> {
-        fs
-    }
-
-    fn wrap_recoverer(&self, _session: SessionId, recovery: Arc<Recovery>) -> Arc<dyn Recoverer> {
-        recovery
-    }
-
-    async fn connected(
-        &self,
-        _clerk: &Arc<Clerk>,
-        _disk: &Arc<dyn VirtualDisk>,
-        _fs: &Arc<Fs>,
-    ) -> Option<Task> {
-        None
-    }
-
-    fn schedule_checked(&self, _failure: Option<&str>) {}
-}
+impl Hooks for NoHooks {}

@@ -42,7 +42,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use world::{Task, Time, World, internal::background, watch};
@@ -174,21 +173,12 @@ struct Attached {
 pub struct NoopHolder;
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Holder for NoopHolder {
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
     fn expired(&self) {}
 
     async fn forfeit(&self, _: Span) -> bool {
         true
-    }
-
-    fn uses_relay(&self) -> bool {
-        false
-    }
-
-    async fn answer(&self, _from: SessionId, _request: Bytes) -> Option<Bytes> {
-        None
     }
 }
 

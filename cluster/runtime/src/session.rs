@@ -200,22 +200,7 @@ struct StatusPublisher {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Hooks for StatusPublisher {
-    fn session_opened(&self, _clerk: &Arc<Clerk>) {}
-
-    fn wrap_disk(&self, _session: SessionId, disk: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
-        disk
-    }
-
-    fn wrap_holder(&self, fs: Arc<Fs>) -> Arc<dyn Holder> {
-        fs
-    }
-
-    fn wrap_recoverer(&self, _session: SessionId, recovery: Arc<Recovery>) -> Arc<dyn Recoverer> {
-        recovery
-    }
-
     async fn connected(
         &self,
         clerk: &Arc<Clerk>,

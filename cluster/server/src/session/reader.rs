@@ -19,22 +19,9 @@ use world::World;
 struct NoCache;
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Holder for NoCache {
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
     fn expired(&self) {}
-
-    async fn forfeit(&self, _: Span) -> bool {
-        false
-    }
-
-    fn uses_relay(&self) -> bool {
-        false
-    }
-
-    async fn answer(&self, _from: SessionId, _request: Bytes) -> Option<Bytes> {
-        None
-    }
 }
 
 /// Runs `work` in a session of the command `name`, which also recovers dead mounts.
