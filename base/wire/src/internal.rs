@@ -5,6 +5,7 @@ use std::time::Duration;
 use world::{Address, World};
 
 pub use crate::auth::denial::is_revocation;
+pub use crate::http::{HttpOptions, serve_http};
 use crate::tls::{self, Route};
 
 /// How connections avoid a fault of the direct path.

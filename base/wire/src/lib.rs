@@ -21,6 +21,7 @@ mod compat;
 mod error;
 #[doc(hidden)]
 pub mod fuzz;
+mod http;
 mod identity;
 #[doc(hidden)]
 pub mod internal;

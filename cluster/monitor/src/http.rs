@@ -8,13 +8,11 @@ use axum::{
     http::{Request, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
 use metrics::Snapshot;
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
-use wire::{Acceptor, Handshake};
-use world::{Address, Listener, Stream, Task, World};
+use wire::internal::{HttpOptions, serve_http};
+use world::{Address, Listener, World, internal::background::Owned};
 
 use crate::report::Report;
 
@@ -26,7 +24,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// An HTTP server, which runs until it is dropped.
 pub struct HttpServer {
     url: String,
-    task: Task,
+    _task: Owned,
 }
 
 impl HttpServer {
@@ -40,20 +38,14 @@ impl HttpServer {
             address @ Address::Unix(_) => address.to_string(),
             address => format!("http{}://{address}/", if tls.is_some() { "s" } else { "" }),
         };
-        let context = world.clone();
-        let task = world.spawn("http server", async move {
-            let acceptor = Acceptor::new(&context, listener);
-            loop {
-                let (stream, handshake) = acceptor.accept().await;
-                let served = serve(stream, handshake, router.clone(), tls.clone());
-                let (world, deadline) = (context.clone(), context.clock.now() + CONNECTION_TIMEOUT);
-                context.spawn("http connection", async move {
-                    // Timeouts, disconnects and malformed requests affect only this client.
-                    let _ = world.until(deadline, served).await;
-                });
-            }
-        });
-        Self { url, task }
+        let options = HttpOptions {
+            tls,
+            max_request_bytes: MAX_REQUEST_BYTES,
+            timeout: CONNECTION_TIMEOUT,
+            title_case: false,
+        };
+        let respond = move |request: Request<_>| router.clone().oneshot(request.map(Body::new));
+        Self { url, _task: serve_http(world, listener, options, respond) }
     }
 
     /// The URL of the root page.
@@ -61,36 +53,6 @@ impl HttpServer {
     pub fn url(&self) -> &str {
         &self.url
     }
-}
-
-impl Drop for HttpServer {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-async fn serve(
-    stream: Box<dyn Stream>,
-    handshake: Handshake,
-    router: Router,
-    tls: Option<TlsAcceptor>,
-) -> Option<()> {
-    let stream: Box<dyn Stream> = match tls {
-        Some(tls) => Box::new(tls.accept(stream).await.ok()?),
-        None => stream,
-    };
-    let service = service_fn(|request: Request<Incoming>| {
-        handshake.complete();
-        router.clone().oneshot(request.map(Body::new))
-    });
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .half_close(true)
-        .max_buf_size(MAX_REQUEST_BYTES)
-        // The caller's deadline also limits reading the headers.
-        .header_read_timeout(None)
-        .serve_connection(TokioIo::new(stream), service);
-    connection.await.ok()
 }
 
 /// A plain text response of one line.

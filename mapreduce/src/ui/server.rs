@@ -1,21 +1,19 @@
 //! The HTTP server of a job's status page. The page is read-only and has no authentication, so the
 //! server only listens on local addresses.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
     body::Incoming,
     header::{self, HeaderValue},
-    server::conn::http1,
-    service::service_fn,
 };
-use hyper_util::rt::TokioIo;
 use tokio::sync::{Semaphore, watch};
-use wire::{Acceptor, Handshake};
-use world::{Address, Stream, Task, World};
+use wire::internal::{HttpOptions, serve_http};
+use world::{Address, World, internal::background::Owned};
 
 use super::pages::JobPages;
 use crate::{
@@ -36,7 +34,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inl
 /// A status page server, which runs until it is dropped.
 pub struct StatusPage {
     address: Address,
-    task: Task,
+    _task: Owned,
 }
 
 impl StatusPage {
@@ -59,19 +57,18 @@ impl StatusPage {
             .map_err(|error| Error::disk(format!("listening on {address}"), error))?;
         let address = listener.address();
         let site = Arc::new(Site {
-            world: world.clone(),
             render_slots: Semaphore::new(MAX_CONCURRENT_RENDERS),
             status: watch.page.subscribe(),
             workers: watch.crew.subscribe(),
         });
-        let task = world.spawn("status-page", async move {
-            let acceptor = Acceptor::new(&site.world, listener);
-            loop {
-                let (stream, handshake) = acceptor.accept().await;
-                site.world.spawn("status-request", site.clone().serve(stream, handshake));
-            }
-        });
-        Ok(Self { address, task })
+        let options = HttpOptions {
+            tls: None,
+            max_request_bytes: MAX_REQUEST_BYTES,
+            timeout: CONNECTION_TIMEOUT,
+            title_case: true,
+        };
+        let respond = move |request| Arc::clone(&site).route(request).map(Ok);
+        Ok(Self { address, _task: serve_http(world, listener, options, respond) })
     }
 
     /// The URL of the page.
@@ -81,15 +78,8 @@ impl StatusPage {
     }
 }
 
-impl Drop for StatusPage {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 /// The state that all connections share.
 struct Site {
-    world: World,
     render_slots: Semaphore,
     status: watch::Receiver<JobStatus>,
     /// `None` until the job has started.
@@ -97,28 +87,7 @@ struct Site {
 }
 
 impl Site {
-    /// Serves one request and closes the connection.
-    async fn serve(self: Arc<Self>, stream: Box<dyn Stream>, handshake: Handshake) {
-        let deadline = self.world.clock.now() + CONNECTION_TIMEOUT;
-        let service = service_fn(|request| {
-            handshake.complete();
-            async { Ok::<_, Infallible>(self.route(request).await) }
-        });
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            // A client may close its sending side and still expect the response.
-            .half_close(true)
-            .max_buf_size(MAX_REQUEST_BYTES)
-            .title_case_headers(true)
-            // Hyper must not read the system clock. `deadline` also limits reading the headers.
-            .auto_date_header(false)
-            .header_read_timeout(None)
-            .serve_connection(TokioIo::new(stream), service);
-        // Timeouts, disconnects and malformed requests affect only this client.
-        let _ = self.world.until(deadline, connection).await;
-    }
-
-    async fn route(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn route(self: Arc<Self>, request: Request<Incoming>) -> Response<Full<Bytes>> {
         // The slot is held only while rendering, because the peer controls how long I/O takes.
         let _slot = self.render_slots.acquire().await;
         if request.method() != Method::GET {
