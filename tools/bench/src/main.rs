@@ -69,6 +69,12 @@ enum Command {
     Follow(script::Options),
     /// Compare MapReduce jobs with PySpark, Hadoop's local runner, mrjob and GNU tools.
     Jobs(script::Options),
+    /// Measure backups and restores beside restic.
+    Backups(script::Options),
+    /// Measure the S3 gateway beside a mount and rclone.
+    S3(script::Options),
+    /// Measure `plumeria usage` beside `du`, and `plumeria versions`.
+    Usage(script::Options),
     /// Pack a reproducible source tree from the Cargo cache into a tar file.
     Tree {
         /// The tar file to write.
@@ -116,6 +122,9 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Command::Snapshots(options) => script::run_with_program("snapshot-numbers", &options),
         Command::Follow(options) => script::run("follow-numbers", &options),
         Command::Jobs(options) => script::run("job-numbers", &options),
+        Command::Backups(options) => script::run("backup-numbers", &options),
+        Command::S3(options) => script::run("s3-numbers", &options),
+        Command::Usage(options) => script::run("usage-numbers", &options),
         Command::Data(kind) => data::make(&kind),
         Command::Sorted { input, output } => {
             println!("{}", data::validate_sorted(&input, &output)?);

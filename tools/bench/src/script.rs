@@ -1,4 +1,4 @@
-//! Runs the benchmarks that are Python scripts, on the binaries beside this program.
+//! Runs the benchmarks that are scripts, on the binaries beside this program.
 
 use std::{env, ffi::OsString, os::unix::process::CommandExt as _, path::Path, process::Command};
 
