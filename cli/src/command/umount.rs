@@ -55,7 +55,7 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     if umount.force {
         abort_and_detach(&mounted)?;
         // A live daemon still writes back its cache.
-        if let Some(pid) = pid.filter(|pid| !launch::wait(left(), || !launch::is_alive(*pid))) {
+        if let Some(pid) = pid.filter(|pid| !wait_for_daemon(*pid, left())) {
             output::notice(&format!(
                 "warning: process {pid} is still writing back, and keeps its locks: see `plumeria \
                  health`, or kill it and lose those changes"
