@@ -9,7 +9,12 @@ use crate::{
     connect::Connector,
     coordinators::members_file,
 };
-pub use crate::{current_state::CurrentState, history::History, hooks::SnapshotCache};
+pub use crate::{
+    coordinator_queries::{catalog, current_client, wait_for_version},
+    current_state::CurrentState,
+    history::History,
+    hooks::SnapshotCache,
+};
 
 /// Gives those of the stored coordinators that are in `moved` their new addresses. Returns whether
 /// that changed any.

@@ -23,6 +23,7 @@ mod changes;
 mod cluster;
 pub mod config;
 mod connect;
+mod coordinator_queries;
 pub mod coordinators;
 mod current_state;
 pub mod diagnose;

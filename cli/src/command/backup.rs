@@ -12,9 +12,9 @@ mod verify;
 use std::time::Duration;
 
 use backup::{Backup, Initialized, Repository, internal};
+use backups::{cluster_of, failure};
 use client::{failure::Outcome, format_time};
 use serde_json::json;
-use server::backups::{cluster_of, failure};
 use world::World;
 
 use self::repository::{describe, lineage, list, open, place};

@@ -18,7 +18,6 @@ use server::{
         datadir::{DataDir, Options},
         run_embedded, run_processes,
     },
-    gateway,
     shell::quoted,
 };
 use world::World;

@@ -5,8 +5,8 @@ mod key;
 use std::time::Duration;
 
 use client::{config::Client, failure::Outcome};
+use gateway::Settings;
 use runtime::reporting::Endpoints;
-use server::gateway::{self, Settings};
 use world::World;
 
 use crate::{

@@ -11,8 +11,9 @@ use blockstore::{
 };
 use client::{Connector, config::Client, failure::Outcome, format_time, remote::Remote};
 use futures_util::future::join_all;
+use runtime::internal::snapshots::Target;
 use serde_json::json;
-use server::{admin, dev::embedded::Embedded, session::snapshots::Target, shell::quoted};
+use server::{admin, dev::embedded::Embedded, shell::quoted};
 use world::World;
 
 use crate::{

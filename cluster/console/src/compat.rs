@@ -34,11 +34,22 @@ const MOVED_FROM_CLI: &[(&str, &str)] = &[
 ];
 
 /// The modules that logged as part of `server` in release 0.3.0, and their log targets today.
-const MOVED_FROM_SERVER: &[(&str, &str)] = &[("mounts", "mountd"), ("process", "runtime::process")];
+const MOVED_FROM_SERVER: &[(&str, &str)] = &[
+    ("mounts", "mountd"),
+    ("process", "runtime::process"),
+    ("backups", "backups"),
+    ("gateway", "gateway"),
+    ("session", "runtime::volume_session"),
+];
+
+/// The same for `mount`.
+const MOVED_IN_MOUNT: &[(&str, &str)] =
+    &[("filesystem", "mount::page_cache"), ("filesystem", "mount::replies")];
 
 /// Extends a log filter, so that a directive for a crate also applies to the modules that left it.
 pub(crate) fn with_moved_log_targets(filter: &str) -> String {
-    with_aliases(&with_aliases(filter, "plumeria_cli", MOVED_FROM_CLI), "server", MOVED_FROM_SERVER)
+    let filter = with_aliases(filter, "plumeria_cli", MOVED_FROM_CLI);
+    with_aliases(&with_aliases(&filter, "server", MOVED_FROM_SERVER), "mount", MOVED_IN_MOUNT)
 }
 
 fn with_aliases(filter: &str, old_crate: &str, moves: &[(&str, &str)]) -> String {
@@ -77,7 +88,7 @@ mod tests {
         assert!(all.contains("mountd::watchdog=debug,"), "{all}");
         assert_eq!(
             with_moved_log_targets("server=off"),
-            "mountd=off,runtime::process=off,server=off"
+            "mountd=off,runtime::process=off,backups=off,gateway=off,runtime::volume_session=off,server=off"
         );
     }
 }

@@ -29,6 +29,7 @@ pub mod reporting;
 pub mod session;
 pub mod signals;
 mod volume_path;
+mod volume_session;
 
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
@@ -39,4 +40,5 @@ pub mod internal {
     pub use crate::volume_path::{
         VolumePath, canonicalize, canonicalize_existing, shows_whole_volume,
     };
+    pub use crate::volume_session::{export, reader, snapshots, writer_lock};
 }

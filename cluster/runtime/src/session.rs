@@ -18,10 +18,8 @@ use client::{
     identity,
     remote::{Access, Remote},
 };
-use fs::{Fs, Recovery};
-use lockservice::{
-    Clerk, Holder, Locks as _, Recoverer, SessionId, clerk, message::Kind as SessionKind,
-};
+use fs::Fs;
+use lockservice::{Clerk, Locks as _, clerk, message::Kind as SessionKind};
 use monitor::internal::Tasks;
 use parking_lot::Mutex;
 use serde_json::json;

@@ -11,7 +11,6 @@ pub(crate) mod remaining;
 pub mod replace_ca;
 pub mod rows;
 pub mod usage;
-pub(crate) mod version;
 
 use std::time::Duration;
 
@@ -21,14 +20,15 @@ use blockstore::{
     protocol::identity::MapStatus,
 };
 use client::{
-    config::{Client, Peer},
+    config::Client,
     coordinators::survey::Survey,
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use nodes::Catalog;
 use wire::{NodeId, Role};
 use world::World;
+
+pub use client::internal::{catalog, current_client};
 
 pub use self::connect::Connect;
 use self::rows::{CoordinatorRow, ServerRow, SessionRow};
@@ -172,21 +172,6 @@ pub async fn add_block_server(
     change(world, cluster, request, timeout).await
 }
 
-/// A copy of `client` with the cluster's current coordinators, lease and number of lock shards.
-pub async fn current_client(world: &World, client: &Client, timeout: Duration) -> Outcome<Client> {
-    let remote = Remote::new(world, client, Role::Tool, 0)?;
-    let deadline = world.clock.now() + timeout;
-    // Waits for a leader, without which the membership may be out of date.
-    remote.map(world).servers(deadline).await.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
-    let survey = remote.survey(deadline).await;
-    let peer = |node: NodeId| Some(Peer::new(node.0, survey.address(node)?.clone()));
-    let mut current = client.without_members_file();
-    current.coordinators = survey.members().into_iter().filter_map(peer).collect();
-    current.lease = survey.lease().unwrap_or(client.lease);
-    current.lock_shards = survey.lock_shards().unwrap_or(client.lock_shards);
-    Ok(current)
-}
-
 /// Lists each member's replica of each Raft group. Unreachable members are listed as down.
 pub(crate) fn coordinators(client: &Client, survey: &Survey) -> Vec<CoordinatorRow> {
     let groups = raft_groups::groups(survey.lock_shards().unwrap_or(client.lock_shards));
@@ -200,12 +185,6 @@ pub(crate) fn coordinators(client: &Client, survey: &Survey) -> Vec<CoordinatorR
         }));
     }
     rows
-}
-
-/// The nodes and tokens of the cluster.
-pub fn catalog(world: &World, client: &Client, timeout: Duration) -> Outcome<Catalog> {
-    let locks = Remote::new(world, client, Role::Tool, 0)?.access(world).services.locks;
-    Ok(Catalog::new(world, locks, timeout))
 }
 
 /// Whether a block server holds a lease.

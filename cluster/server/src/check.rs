@@ -12,9 +12,8 @@ use client::{
 };
 use fs::{InodeNo, check::Report};
 use lockservice::Locks;
+use runtime::internal::{reader, snapshots::Target};
 use world::World;
-
-use crate::session::{reader, snapshots::Target};
 
 /// Gets the total bytes to read, and returns the function that gets the length of each read.
 type StartProgress<'a> = &'a dyn Fn(u64) -> Box<dyn Fn(u64)>;

@@ -32,3 +32,22 @@ pub mod process {
     }
     pub mod supervisor {}
 }
+
+#[doc(hidden)]
+#[deprecated(note = "run `plumeria backup` instead")]
+pub mod backups {
+    pub use backups::{check, cluster_of, create, failure, mount, restore, until_signal};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "run `plumeria s3` instead")]
+pub mod gateway {
+    pub use gateway::{DEFAULT_PORT, Settings, keys, run};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "only Plumeria's own commands need these")]
+pub mod session {
+    pub use backups::backup_source;
+    pub use runtime::internal::{reader, snapshots, writer_lock};
+}

@@ -1,6 +1,6 @@
-//! Runs and administers the servers and mounts of a cluster.
+//! Runs and administers the servers of a cluster.
 //!
-//! [`role`] and [`gateway`] assemble one role each from the library crates. [`dev`] runs a whole
+//! [`role`] assembles a coordinator or a block server from the library crates. [`dev`] runs a whole
 //! cluster, and [`node`] the servers of one machine. [`admin`] reads and changes a running cluster, and
 //! [`recover`] rebuilds one that has lost its coordinators.
 //!
@@ -13,25 +13,21 @@
 )]
 
 pub mod admin;
-mod backup_record;
-pub mod backups;
 #[doc(hidden)]
 mod check;
 mod compat;
 pub mod dev;
 pub mod doctor;
 pub mod drain;
-pub mod gateway;
 pub mod node;
 pub mod recover;
 pub mod repair;
 pub mod role;
-pub mod session;
 pub mod shell;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "re-exports the deprecated aliases")]
-pub use compat::{mounts, process};
+pub use compat::{backups, gateway, mounts, process, session};
 
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
@@ -39,5 +35,4 @@ pub mod internal {
     pub use crate::admin::observer::tasks::background_tasks;
     pub use crate::admin::remaining::check_without_coordinator;
     pub use crate::check::{Check, Checked, Contents};
-    pub use crate::session::export::{lock_for_export, pause_for_snapshots, sole_writer};
 }

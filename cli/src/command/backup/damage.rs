@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use backup::{Backup, Damage, Repository};
+use backups::check::{self, DamagedFiles};
 use client::failure::{Failure, Kind, Outcome};
 use serde_json::{Value, json};
-use server::backups::check::{self, DamagedFiles};
 
 use super::repository::title;
 use crate::{

@@ -7,13 +7,13 @@ use std::{
 };
 
 use backup::{Backup, Listing};
+use backups::{failure, mount};
 use client::failure::{Failure, Outcome};
 use mountd::{mountpoint, options::MountOptions};
 use runtime::{
     internal::{child, logs},
     parent,
 };
-use server::backups::{failure, mount};
 use world::World;
 
 use super::repository::{describe, list, newest, open, place, title};

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use backup::{Backup, PruneRequest, Pruned, Repository, internal};
+use backups::{
+    failure,
+    internal::{Chore, Found},
+    until_signal,
+};
 use client::failure::{Failure, Outcome};
 use runtime::signals::Shutdown;
 use serde_json::json;
-use server::{
-    backups::internal::{Chore, Found},
-    backups::{failure, until_signal},
-};
 use world::World;
 
 use super::{damage::damage_found, progress::meter, report::Report};

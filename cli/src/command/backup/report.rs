@@ -3,11 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use backup::Repository;
+use backups::internal::{Chore, Found, Known, Recorder};
 use client::{config::Client, failure::Outcome};
-use server::{
-    backups::internal::{Chore, Found, Known, Recorder},
-    session::snapshots::Target,
-};
+use runtime::internal::snapshots::Target;
 use world::World;
 
 use super::repository::{open, place};

@@ -6,12 +6,12 @@ use backup::{
     Backup, Listing, Place, Repository, Summary,
     internal::{self, Newest},
 };
+use backups::{cluster_of, failure};
 use client::{
     failure::{Failure, Outcome},
     format_time,
 };
 use serde_json::{Value, json};
-use server::backups::{cluster_of, failure};
 use world::World;
 
 use crate::args::backup as args;

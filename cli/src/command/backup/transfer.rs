@@ -3,6 +3,11 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use backup::{Backup, Created, Listing, Meter, Repository, internal};
+use backups::{
+    failure,
+    internal::{Chore, Recorder},
+    restore::Restored,
+};
 use blockstore::snapshot::MAIN_VOLUME;
 use client::{
     config::Client,
@@ -10,12 +15,8 @@ use client::{
     mount_table,
 };
 use monitor::format::time_span;
-use server::{
-    backups::internal::{Chore, Recorder},
-    backups::{self, failure, restore::Restored},
-    dev::embedded::Embedded,
-    session::snapshots::Target,
-};
+use runtime::internal::snapshots::Target;
+use server::dev::embedded::Embedded;
 use world::World;
 
 use super::{

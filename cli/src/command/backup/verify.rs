@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use backup::{Backup, Checked, Repository, Verified};
+use backups::{
+    check, failure,
+    internal::{Chore, Found, Known},
+};
 use client::{failure::Outcome, format_time};
 use serde_json::{Value, json};
-use server::{
-    backups::internal::{Chore, Found, Known},
-    backups::{check, failure},
-};
 use world::World;
 
 use super::{

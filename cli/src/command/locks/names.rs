@@ -8,10 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use fs::layout::geometry::{self, InodeNo};
 use lockservice::{Name, Namespace, SessionId, Span, message::LockRow};
 use monitor::{ClusterState, ContendedFile};
-use server::{
-    admin::{observer, rows::SessionRow},
-    session::writer_lock::LOCK_RAW_WRITER,
-};
+use runtime::internal::writer_lock::LOCK_RAW_WRITER;
+use server::admin::{observer, rows::SessionRow};
 
 /// The names that were current at one listing of the sessions.
 pub(crate) struct Names {

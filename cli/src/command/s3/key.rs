@@ -3,9 +3,9 @@
 use std::{process::Command, time::Duration};
 
 use client::failure::{Failure, Kind, Outcome};
+use gateway::keys::KeyStore;
 use nodes::AccessKey;
 use serde_json::{Value, json};
-use server::gateway::keys::KeyStore;
 use world::World;
 
 use super::find_client;

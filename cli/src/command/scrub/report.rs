@@ -13,9 +13,8 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use monitor::format;
-use runtime::{reporting, session};
+use runtime::{internal::reader, reporting, session};
 use serde_json::{Value, json};
-use server::session::reader;
 use world::World;
 
 use crate::output::{self, Output};

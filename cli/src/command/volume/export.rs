@@ -20,12 +20,15 @@ use nbd::{
     internal::{OtherWriter, fail_after_change_of, report_holes},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use runtime::{parent, session, signals::Shutdown};
-use rustix::{fs::Mode, process::umask};
-use server::{
-    internal::{lock_for_export, pause_for_snapshots},
-    session::writer_lock::WriterLock,
+use runtime::{
+    internal::{
+        export::{lock_for_export, pause_for_snapshots},
+        writer_lock::WriterLock,
+    },
+    parent, session,
+    signals::Shutdown,
 };
+use rustix::{fs::Mode, process::umask};
 use world::{Address, Listener, World};
 
 use crate::{

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use client::{Connector, VolumeRef, config::Client, failure::Outcome};
-use runtime::session;
+use runtime::{internal::snapshots::Target, session};
 use serde_json::json;
-use server::session::snapshots::Target;
 use wire::rights::MAIN_VOLUME;
 use world::World;
 

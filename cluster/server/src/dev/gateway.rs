@@ -13,12 +13,12 @@ use client::{
     failure::{Kind, OrFail as _, Outcome},
     remote::Access,
 };
+use gateway::{Gateway, Settings, keys::KeyStore};
 use rustix::process;
 use serde::{Deserialize, Serialize};
 use world::World;
 
 use super::datadir::DataDir;
-use crate::gateway::{Gateway, Settings, keys::KeyStore};
 
 /// The name of the key, which later starts use again.
 const KEY_NAME: &str = "plumeria dev";
@@ -88,7 +88,8 @@ pub(super) async fn start(
     timeout: Duration,
 ) -> Outcome<Option<Gateway>> {
     let Some(listen) = address else { return Ok(None) };
-    let settings = Settings { listen, of_dev: true, ..Settings::default() };
+    let mut settings = Settings::default();
+    (settings.listen, settings.of_dev) = (listen, true);
     let gateway = Gateway::start(world, &dir.client(), access, settings, timeout).await?;
     if let Err(failure) = S3Login::publish(world, dir, listen, timeout).await {
         gateway.stop(timeout).await;

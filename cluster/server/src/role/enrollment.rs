@@ -4,19 +4,20 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use backups::backup_source;
 use client::{
     config,
     coordinators::follower::Follower,
     failure::{Failure, Kind, Outcome},
 };
 use nodes::{Adoption, BackupSnapshots, ClusterSettings, Enrollment, Error, Membership, TlsDir};
+use runtime::internal::snapshots::Target;
 use wire::{Identity, tls::Credentials};
 use world::{Address, World, internal::background};
 
 use crate::{
     admin::{self, raft_admin},
     role::adoption,
-    session::{backup_source, snapshots::Target},
 };
 
 /// The timeout of one request that the service makes on behalf of a caller.

@@ -64,6 +64,26 @@ const ALLOWED: &[(&str, Allowed)] = &[
             "metrics",
         ]),
     ),
+    (
+        "gateway",
+        Allowed::Only(&[
+            "client", "fs", "metrics", "monitor", "nodes", "runtime", "s3", "wire", "world",
+        ]),
+    ),
+    (
+        "backups",
+        Allowed::Only(&[
+            "backup",
+            "blockstore",
+            "client",
+            "fs",
+            "mountd",
+            "nodes",
+            "runtime",
+            "wire",
+            "world",
+        ]),
+    ),
     ("history", Allowed::Only(&["runtime", "client", "fs"])),
     ("console", Allowed::Only(&["runtime", "client", "monitor", "wire"])),
     (

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use backups::backup_record::{self as record, Chore};
 use client::VolumeRef;
 use futures_util::future::try_join_all;
 use monitor::{BackupAge, BackupFault, Finding};
 use nodes::{Catalog, Error};
-
-use crate::backup_record::{self as record, Chore};
 
 /// How long a chore may go without an end, unless backups may be older than that.
 const MAX_CHORE_SECONDS: u64 = 26 * 3600;

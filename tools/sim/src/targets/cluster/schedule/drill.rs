@@ -10,8 +10,8 @@ mod faults;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backup::{BackupId, testing::MemoryStorage};
+use backups::internal::LastBackup;
 use client::Connector;
-use server::backups::internal::LastBackup;
 use world::World;
 
 use self::faults::Images;

@@ -2,6 +2,12 @@
 
 use std::{future::pending, time::Duration};
 
+use ::backups::{
+    create::Options,
+    failure,
+    internal::{Run, Site, restore},
+    restore::Request,
+};
 use backup::{Backup, Meter, PruneRequest, Repository, internal, testing};
 use blockstore::{
     changes::Granularity,
@@ -13,10 +19,6 @@ use client::{
     failure::{Failure, Outcome},
 };
 use fs::{Caller, path};
-use server::{
-    backups::internal::{Run, Site, restore},
-    backups::{create::Options, failure, restore::Request},
-};
 
 use super::{Drill, Image, PRIMARY, Past, STANDBY};
 use crate::targets::cluster::{check::backups, events};

@@ -22,7 +22,7 @@ use super::{
     base::{self, Base},
     consent,
 };
-use crate::backups::{
+use crate::{
     failure,
     held::{self, PARTIAL, note_for, note_of},
     until, volume_error,

@@ -6,15 +6,13 @@ use std::{collections::BTreeMap, time::Duration};
 use blockstore::snapshot::{Command, Snapshot};
 use client::failure::{Failure, Kind, Outcome};
 use nodes::{BackupAction, EnrollmentClient, MAX_BACKUPS_OF_ROLE, is_backup_snapshot};
+use runtime::internal::{snapshots::Target, writer_lock::Claim};
 use serde_json::Value;
 use wire::{ClusterId, auth::GrantKind};
 use world::Address;
 
-use super::{snapshots::Target, writer_lock::Claim};
-use crate::admin;
-
 /// The limit on each step that a coordinator takes for a node.
-pub(crate) const DELEGATED_STEP_TIMEOUT: Duration = Duration::from_secs(40);
+pub const DELEGATED_STEP_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The volume that a backup reads.
 pub struct BackupSource<'a> {
@@ -76,7 +74,7 @@ impl<'a> BackupSource<'a> {
     }
 
     fn catalog(&self) -> Outcome<nodes::Catalog> {
-        admin::catalog(self.target.world, &self.target.client, self.target.timeout)
+        client::internal::catalog(self.target.world, &self.target.client, self.target.timeout)
     }
 
     /// Everyone is an admin of a plain cluster.
@@ -87,7 +85,8 @@ impl<'a> BackupSource<'a> {
 
     async fn delegate(&self, action: BackupAction) -> Outcome {
         let Target { world, client, timeout, .. } = self.target;
-        let coordinators = admin::current_client(world, client, *timeout).await?.coordinators;
+        let coordinators =
+            client::internal::current_client(world, client, *timeout).await?.coordinators;
         let addresses: Vec<Address> = coordinators.into_iter().map(|peer| peer.address).collect();
         let mut enrollment = EnrollmentClient::new(world, ClusterId(client.cluster), &addresses);
         // A snapshot opens a session, checks the chains, and stops the writers.
@@ -96,7 +95,7 @@ impl<'a> BackupSource<'a> {
 }
 
 /// On a coordinator: takes a snapshot for the role, unless it exists.
-pub(crate) async fn create_for_role(target: &Target<'_>, name: &str) -> Outcome {
+pub async fn create_for_role(target: &Target<'_>, name: &str) -> Outcome {
     let connector = &target.connector;
     let (catalog, volume) = (connector.catalog().await?, connector.volume());
     if catalog.find(volume.handle, name).is_some() {
@@ -122,7 +121,7 @@ pub(crate) async fn create_for_role(target: &Target<'_>, name: &str) -> Outcome 
 }
 
 /// On a coordinator: deletes a snapshot for the role, if it exists.
-pub(crate) async fn delete_for_role(target: &Target<'_>, name: &str) -> Outcome {
+pub async fn delete_for_role(target: &Target<'_>, name: &str) -> Outcome {
     let (connector, catalog) = (&target.connector, target.connector.catalog().await?);
     let id = catalog.find(connector.volume().handle, name).map(|snapshot| snapshot.id);
     if let Some(id) = id {

@@ -1,6 +1,10 @@
 //! The S3 gateway role: serves a volume over S3, and reconnects after a lost session.
 //!
 //! To the cluster a gateway is a mount. It has a cache, a journal and a session of that kind.
+//!
+//! This crate is no part of the API, apart from the released items that `server::gateway` exports.
+#![doc(hidden)]
+#![expect(clippy::disallowed_methods, reason = "the certificate is in this machine's own files")]
 
 mod certificate;
 pub mod keys;
@@ -94,7 +98,7 @@ pub async fn run(
 }
 
 /// A running gateway.
-pub(crate) struct Gateway {
+pub struct Gateway {
     world: World,
     url: String,
     server: Server,
@@ -114,7 +118,7 @@ struct Session {
 impl Gateway {
     /// Connects to the volume of `access`, and starts serving.
     #[world::internal::compile_once]
-    pub(crate) async fn start(
+    pub async fn start(
         world: &World,
         client: &config::Client,
         access: &Access,
@@ -179,7 +183,7 @@ impl Gateway {
     }
 
     /// Lets the requests in flight finish, and closes the session.
-    pub(crate) async fn stop(self, timeout: Duration) {
+    pub async fn stop(self, timeout: Duration) {
         self.session.state.mark_stopping();
         self.server.drain(self.world.clock.now() + DRAIN_TIMEOUT.min(timeout)).await;
         self.tasks.iter().for_each(Task::abort);

@@ -8,10 +8,10 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
-use runtime::{session, signals};
 use world::World;
 
 use super::writer_lock::{Claim, WriterLock};
+use crate::{session, signals};
 
 /// A volume that a command works on.
 #[non_exhaustive]
@@ -98,7 +98,8 @@ impl<'a> Target<'a> {
     }
 
     /// Runs `work`. For a raw volume, holds the locks of `claim` meanwhile.
-    pub(super) async fn with_claim<T>(
+    #[doc(hidden)]
+    pub async fn with_claim<T>(
         &self,
         claim: Claim,
         work: impl Future<Output = Outcome<T>>,

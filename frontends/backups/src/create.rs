@@ -7,11 +7,11 @@ use std::time::Duration;
 use backup::{Created, Meter, Place, Repository};
 use blockstore::snapshot::Snapshot;
 use client::failure::Outcome;
-use runtime::signals::Shutdown;
+use runtime::{internal::snapshots::Target, signals::Shutdown};
 
 use self::run::{Run, Site};
 use super::record::Recorder;
-use crate::session::{backup_source::BackupSource, snapshots::Target};
+use crate::backup_source::BackupSource;
 
 /// How a backup is made.
 #[derive(Clone, Debug, Default)]

@@ -18,7 +18,7 @@ use client::{
 };
 use fs::layout::geometry::is_data_page;
 
-use crate::backups::{failure, held::note_of};
+use crate::{failure, held::note_of};
 
 /// The snapshot of the last restore, and the backup that it is known to equal.
 pub(super) struct Base {

@@ -15,8 +15,6 @@ use s3::{Credential, Identity, KeyError, KeySource, Keys};
 use wire::{ClusterId, Version, rights::OPERATORS};
 use world::{Address, World};
 
-use crate::admin;
-
 /// The first version whose coordinators hide the keys from other nodes.
 const VERSION: Version = Version(6);
 /// The timeout of a gateway's request for the keys, at one coordinator.
@@ -42,7 +40,7 @@ fn is_admin(world: &World) -> bool {
 impl KeyStore {
     /// The keys of the volume of `client`.
     pub async fn open(world: &World, client: &Client, timeout: Duration) -> Outcome<Self> {
-        let catalog = admin::catalog(world, client, timeout)?;
+        let catalog = client::internal::catalog(world, client, timeout)?;
         if !is_admin(world) {
             let message = "this node may not manage access keys: use one with the role admin";
             return Err(Failure::new(Kind::Failed, message));
@@ -67,8 +65,15 @@ impl KeyStore {
     pub async fn add(&self, key: &AccessKey) -> Outcome {
         if self.client.tls.is_some() {
             let (world, timeout) = (&self.world, self.timeout);
-            let current = admin::current_client(world, &self.client, timeout).await?;
-            admin::version::wait_for(world, &current, VERSION, "hide access keys", timeout).await?;
+            let current = client::internal::current_client(world, &self.client, timeout).await?;
+            client::internal::wait_for_version(
+                world,
+                &current,
+                VERSION,
+                "hide access keys",
+                timeout,
+            )
+            .await?;
         }
         Ok(self.catalog.add_access_key(self.volume(), key).await?)
     }
@@ -136,7 +141,8 @@ impl Source {
             Some(enrollment) => enrollment,
             None => {
                 let current =
-                    admin::current_client(&self.world, &self.client, FETCH_TIMEOUT).await?;
+                    client::internal::current_client(&self.world, &self.client, FETCH_TIMEOUT)
+                        .await?;
                 let addresses: Vec<Address> =
                     current.coordinators.into_iter().map(|peer| peer.address).collect();
                 EnrollmentClient::new(&self.world, ClusterId(self.client.cluster), &addresses)

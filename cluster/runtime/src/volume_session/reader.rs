@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::{Error::Damaged, VirtualDisk};
-use bytes::Bytes;
 use client::{
     config::Client,
     failure::{Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use lockservice::{Holder, Locks, Mode, SessionId, Span};
-use runtime::session::ClientIdentity;
+use lockservice::{Holder, Locks, Mode, Span};
+
+use crate::session::ClientIdentity;
 use world::World;
 
 /// The command caches nothing under its locks, so a revocation needs no work. After one, a check may

@@ -30,9 +30,10 @@ use client::{
 use lockservice::{
     Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, message::SessionRow,
 };
-use runtime::session::ClientIdentity;
 use tokio::sync::Notify;
 use world::{Time, World};
+
+use crate::session::ClientIdentity;
 
 pub use client::LOCK_RAW_WRITER;
 
@@ -43,7 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a session wants of a raw volume.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Claim {
+#[doc(hidden)]
+pub enum Claim {
     /// To write, and to pause for snapshots.
     Export,
     /// To keep out the writers that would not pause.

@@ -1,5 +1,10 @@
 //! Joins backup repositories with clusters, with the file system and with the kernel.
+//!
+//! This crate is no part of the API, apart from the released items that `server` exports.
+#![doc(hidden)]
 
+pub mod backup_record;
+pub mod backup_source;
 pub mod check;
 pub mod create;
 mod descent;

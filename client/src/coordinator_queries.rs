@@ -1,21 +1,24 @@
-//! Checks that the coordinators have finished an upgrade.
+//! Asks the coordinators for their members, their version and the catalog of nodes.
 
 use std::time::Duration;
 
-use client::{
-    config::Client,
-    failure::{Failure, Kind, Outcome},
-    remote::Remote,
-};
+use nodes::Catalog;
 use replica::Status;
-use wire::{Role, Version};
+use wire::{NodeId, Role, Version};
 use world::World;
 
+use crate::{
+    config::{Client, Peer},
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    remote::Remote,
+};
+
+const UNREACHABLE: &str = "the cluster is unreachable";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits until the coordinators use `version`. They report an earlier one after a restart, until a
 /// leader has committed an entry. `ability` completes "a release that cannot".
-pub(crate) async fn wait_for(
+pub async fn wait_for_version(
     world: &World,
     client: &Client,
     version: Version,
@@ -42,7 +45,7 @@ pub(crate) async fn wait_for(
         }
         if !survey.has_replies() || world.clock.now() + 2 * CHECK_INTERVAL >= deadline {
             let message = match (survey.has_replies(), survey.has_leaders()) {
-                (false, _) => super::UNREACHABLE,
+                (false, _) => UNREACHABLE,
                 (true, false) => "the coordinators have no leader: see `plumeria health`",
                 (true, true) => "the upgrade ends when all coordinators run: see `plumeria health`",
             };
@@ -50,4 +53,25 @@ pub(crate) async fn wait_for(
         }
         world.clock.sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// The nodes and tokens of the cluster.
+pub fn catalog(world: &World, client: &Client, timeout: Duration) -> Outcome<Catalog> {
+    let locks = Remote::new(world, client, Role::Tool, 0)?.access(world).services.locks;
+    Ok(Catalog::new(world, locks, timeout))
+}
+
+/// A copy of `client` with the cluster's current coordinators, lease and number of lock shards.
+pub async fn current_client(world: &World, client: &Client, timeout: Duration) -> Outcome<Client> {
+    let remote = Remote::new(world, client, Role::Tool, 0)?;
+    let deadline = world.clock.now() + timeout;
+    // Waits for a leader, without which the membership may be out of date.
+    remote.map(world).servers(deadline).await.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    let survey = remote.survey(deadline).await;
+    let peer = |node: NodeId| Some(Peer::new(node.0, survey.address(node)?.clone()));
+    let mut current = client.without_members_file();
+    current.coordinators = survey.members().into_iter().filter_map(peer).collect();
+    current.lease = survey.lease().unwrap_or(client.lease);
+    current.lock_shards = survey.lock_shards().unwrap_or(client.lock_shards);
+    Ok(current)
 }

@@ -8,26 +8,26 @@ use serde::{Deserialize, Serialize};
 /// The record of one volume in one repository. Times are in seconds since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Record {
+pub struct Record {
     /// The repository's URL or path.
-    pub(crate) repository: String,
+    pub repository: String,
     /// The first attempt to make a backup.
-    pub(crate) since: Option<i64>,
+    pub since: Option<i64>,
     /// The snapshot of the last good backup.
-    pub(crate) good: Option<i64>,
-    pub(crate) max_age: Option<u64>,
+    pub good: Option<i64>,
+    pub max_age: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) last: Option<LastBackup>,
+    pub last: Option<LastBackup>,
     /// The number of damaged backups that the last check has found.
-    pub(crate) damaged: u64,
+    pub damaged: u64,
     /// That check could not mark the damage in the repository.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_unmarked: bool,
+    pub is_unmarked: bool,
     /// The chores whose last runs have not succeeded.
-    pub(crate) unfinished: BTreeMap<Chore, Unfinished>,
+    pub unfinished: BTreeMap<Chore, Unfinished>,
     /// Set while the volume follows the repository.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) standby: Option<Standby>,
+    pub standby: Option<Standby>,
 }
 
 /// A command that looks after a repository or a standby.
@@ -43,17 +43,17 @@ pub enum Chore {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Unfinished {
+pub struct Unfinished {
     /// The first run after the last successful one. A killed run reports nothing else.
-    pub(crate) since: i64,
-    pub(crate) has_failed: bool,
+    pub since: i64,
+    pub has_failed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Standby {
+pub struct Standby {
     /// The snapshot of the backup that the volume holds.
-    pub(crate) time: i64,
-    pub(crate) max_age: Option<u64>,
+    pub time: i64,
+    pub max_age: Option<u64>,
 }
 
 /// The last backup that a volume has made in a repository.
@@ -75,7 +75,7 @@ pub enum LastBackup {
 
 impl LastBackup {
     /// Whether both have the same volume and history, and this one is of a later snapshot.
-    pub(crate) fn is_later_than(&self, other: &Self) -> bool {
+    pub fn is_later_than(&self, other: &Self) -> bool {
         let place = |it: &Self| match it {
             Self::Known { point, volume, history } => {
                 Some(([volume.clone(), history.clone()], point.step))

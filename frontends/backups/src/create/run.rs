@@ -8,8 +8,8 @@ use client::{Connector, failure::Outcome, internal::History};
 use world::World;
 
 use super::Options;
-use crate::backup_record::LastBackup;
-use crate::backups::{
+use crate::{
+    backup_record::LastBackup,
     descent::Evidence,
     failure, origin,
     source::{self, Snapshots},

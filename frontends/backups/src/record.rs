@@ -4,10 +4,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use backup::Place;
 use client::failure::Outcome;
+use runtime::internal::snapshots::Target;
 
 use crate::{
     backup_record::{Chore, LastBackup, Record, Standby, Unfinished},
-    session::{backup_source::BackupSource, snapshots::Target},
+    backup_source::BackupSource,
 };
 
 /// A record has at most 1 KiB.
