@@ -324,7 +324,7 @@ impl Backfills {
             content,
         };
         match self.members.call(joiner, request).await? {
-            ServerReply::Done { .. } => {}
+            ServerReply::Done { .. } => background::succeeded(),
             _ => return Err((joiner.clone(), Refusal::NotReady)),
         }
         let decrement = |backlog: u64| Some(backlog.saturating_sub(BLOCK));
