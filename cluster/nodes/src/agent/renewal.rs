@@ -19,7 +19,7 @@ use crate::{
 
 /// The timeout of one renewal in the background.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The first pause after a failed renewal. It doubles with each failure.
+/// The pauses after failed renewals.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_INTERVAL);
 /// The minimum time between two warnings about a failed renewal.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
