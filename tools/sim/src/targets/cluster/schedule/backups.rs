@@ -15,6 +15,7 @@ use blockstore::{
 use bytes::Bytes;
 use client::{
     Connector, Error,
+    internal::History,
     restore::{Restore, RestoreRequest, RestoreStart},
 };
 use fs::{Caller, path};
@@ -53,6 +54,8 @@ struct BackupClient {
     /// The label and the snapshot of the last backup.
     base: Option<(String, Snapshot)>,
     standby: Standby,
+    /// When the unfinished restore was first tried. After a disaster, it needs a consent.
+    unfinished_since: Option<History>,
 }
 
 /// What the client knows about the standby volume.
@@ -77,6 +80,7 @@ impl Schedule {
             repository: BTreeMap::new(),
             base: None,
             standby: Standby::Unchanged,
+            unfinished_since: None,
         };
         (machine, client)
     }
@@ -178,7 +182,7 @@ impl BackupClient {
                 finished?
             }
         };
-        self.standby = Standby::Unchanged;
+        (self.standby, self.unfinished_since) = (Standby::Unchanged, None);
         let (standby, mut restored) = (self.standby_connector().await?, Image::default());
         restored.update(&standby, None, &snapshot, Granularity::Block).await?;
         self.judge(
@@ -192,9 +196,12 @@ impl BackupClient {
     /// Consents to overwriting only after a refusal, and checks that there was a reason for it.
     async fn begin_restore(&mut self, label: &str) -> Result<RestoreStart, Error> {
         let request = RestoreRequest::new(STANDBY, None, label);
+        let history = History::read(&self.connector).await?;
+        let began_in = *self.unfinished_since.get_or_insert(history);
         match self.connector.begin_restore(&request).await {
             Err(Error::Refused(reason)) if reason.contains("--overwrite") => {
-                let is_unchanged = self.standby == Standby::Unchanged;
+                let is_unchanged = self.standby == Standby::Unchanged
+                    && History::read(&self.connector).await? == began_in;
                 self.judge(backups::CONSENT, is_unchanged.then_some(reason));
                 self.standby = Standby::MaybeChanged;
                 self.connector.begin_restore(&request.overwrite(true)).await
