@@ -85,6 +85,8 @@ pub struct Scrubber {
     inherited_failures: u64,
     /// Whether the file [`SCRUB_REQUIRED`] exists.
     is_required: AtomicBool,
+    /// The last attempt to store the status has failed.
+    is_unsaved: AtomicBool,
 }
 
 impl Scrubber {
@@ -107,6 +109,7 @@ impl Scrubber {
             covered_failures: AtomicU64::new(0),
             inherited_failures: unrepaired_reads,
             is_required: is_required.into(),
+            is_unsaved: false.into(),
         })
     }
 
@@ -163,7 +166,7 @@ impl Scrubber {
                     continue;
                 }
                 None if self.pause_until(self.world.clock.now() + SAVE_INTERVAL).await => {}
-                None if self.unrepaired_reads() > 0 => {}
+                None if self.unrepaired_reads() > 0 || self.is_unsaved.load(Relaxed) => {}
                 None => continue,
             }
             self.save().await;
@@ -283,7 +286,9 @@ impl Scrubber {
         let status = self.status.lock().clone();
         let stored = Stored { status, unrepaired_reads: self.unrepaired_reads() };
         let bytes = serde_json::to_vec(&stored).unwrap_or_default();
-        if let Err(error) = self.world.blocking(move || disk.replace(&file, &bytes)).await {
+        let saved = self.world.blocking(move || disk.replace(&file, &bytes)).await;
+        self.is_unsaved.store(saved.is_err(), Relaxed);
+        if let Err(error) = saved {
             background::failed(&format_args!(
                 "cannot write {}: {error}",
                 self.config.file.display()

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use blockstore::snapshot::{Catalog, Series, Snapshot};
-use world::internal::background;
+use world::{Time, internal::background};
 
 use crate::{
     connect::Connector, error::Error, failure::Failure, snapshot_names::scheduled_name,
@@ -18,10 +18,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Follows the schedule, and never returns.
 #[world::internal::compile_once]
 pub async fn run_schedule(connector: Connector) {
+    let (clock, mut retry_at) = (&connector.world.clock, Time::ZERO);
     loop {
-        let mut pause = POLL_INTERVAL;
         // Other parts of the client report an unreachable cluster.
-        if let Ok(catalog) = connector.catalog().await {
+        if let Ok(catalog) = connector.catalog().await
+            && (clock.now() >= retry_at
+                || due(&connector, &catalog, clock.wall().seconds).is_empty())
+        {
             let taken = take_due_snapshots(&connector, &catalog).await;
             for snapshot in taken.iter().flatten() {
                 tracing::info!(name = snapshot.name, "took a scheduled snapshot");
@@ -31,10 +34,10 @@ pub async fn run_schedule(connector: Connector) {
             background::record(&failure.as_ref().map_or(Ok(()), Err));
             if let Some(error) = failure {
                 tracing::warn!(error, "cannot take a scheduled snapshot; retrying in ten minutes");
-                pause = RETRY_INTERVAL;
+                retry_at = clock.now() + RETRY_INTERVAL;
             }
         }
-        connector.world.clock.sleep(pause).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -47,9 +50,9 @@ pub async fn take_due_snapshots(
     connector: &Connector,
     catalog: &Catalog,
 ) -> Result<Vec<Snapshot>, Error> {
-    let (volume, now) = (connector.volume.handle, connector.world.clock.wall().seconds);
+    let now = connector.world.clock.wall().seconds;
     let mut snapshots = Vec::new();
-    for &series in Series::ALL.iter().filter(|series| catalog.wants(volume, **series, now)) {
+    for series in due(connector, catalog, now) {
         let mut session = connector.open_snapshot_session(Requester::Schedule).await?;
         let taken = session.create_scheduled(&scheduled_name(series, now), series).await;
         session.close().await;
@@ -57,4 +60,12 @@ pub async fn take_due_snapshots(
         snapshots.push(snapshot);
     }
     Ok(snapshots)
+}
+
+fn due(connector: &Connector, catalog: &Catalog, now: i64) -> Vec<Series> {
+    Series::ALL
+        .iter()
+        .copied()
+        .filter(|series| catalog.wants(connector.volume.handle, *series, now))
+        .collect()
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use world::{Address, Time};
+use world::{Address, Time, internal::background};
 
 use super::{context::Context, lease::UNREGISTERED, space::SpaceAdmission, stamps::Stamps};
 use crate::{
@@ -146,6 +146,7 @@ impl MapSession {
                 Ok(_) => return Err(unexpected_answer()),
                 Err(LinkError::Unreachable(_)) if self.stamps.is_refused() => return Ok(None),
                 Err(LinkError::Unreachable(reason)) => {
+                    background::failed(&reason);
                     tracing::debug!(server = server.0, reason, "no coordinator is reachable yet");
                     if warn_at.take_if(|at| *at <= world.clock.now()).is_some() {
                         warn_unregistered(server, &reason);

@@ -67,7 +67,7 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
         checks.extend(disks(&answers));
     }
     let processes = server::internal::background_tasks(&observer, &observation).await;
-    checks.extend(tasks::checks(&processes));
+    checks.extend(tasks::checks(&processes, &observation.state.servers));
     let status = status::status_json(observer.client(), &observation);
     let mut evidence = vec![("status.json".to_owned(), format!("{status:#}"))];
     let file = |id: &str, report: &Report| (format!("metrics/{id}.txt"), report.metrics.to_text());

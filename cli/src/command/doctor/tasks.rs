@@ -1,6 +1,9 @@
 //! Shows the background tasks of a cluster's processes.
 
-use monitor::internal::{TaskState, Tasks};
+use monitor::{
+    Server,
+    internal::{TaskState, Tasks},
+};
 use serde_json::{Value, json};
 use server::doctor::check::Check;
 
@@ -23,13 +26,20 @@ fn describe(state: &TaskState) -> String {
     }
 }
 
-pub(super) fn checks(processes: &[Process]) -> Vec<Check> {
+pub(super) fn checks(processes: &[Process], servers: &[Server]) -> Vec<Check> {
     let failing = each(processes).filter(|(_, _, state)| state.failing_seconds.is_some());
     let warn = |(roles, name, state)| {
         Check::ok("tasks", format!("`{name}` of {roles} has been {}", describe(state)))
             .warning("correct the cause, and the task retries by itself")
     };
     let mut checks: Vec<Check> = failing.map(warn).collect();
+    let names = servers.iter().map(|server| format!("{} {}", server.role, server.node));
+    let silent: Vec<String> =
+        names.filter(|name| !processes.iter().any(|(roles, _)| roles.contains(name))).collect();
+    if !silent.is_empty() {
+        let check = Check::ok("tasks", format!("no list from {}", silent.join(", ")));
+        checks.push(check.warning("see the other findings; a release before 0.4 lists no tasks"));
+    }
     if checks.is_empty() && !processes.is_empty() {
         let count = each(processes).count();
         checks.push(Check::ok("tasks", format!("none of {count} reports a failure")));

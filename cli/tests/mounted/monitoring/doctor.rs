@@ -30,6 +30,8 @@ fn doctor_finds_a_dead_mount_and_an_unreachable_server() {
     // The server keeps its lease, but no new client can connect.
     fs::remove_file(cluster.path("data/run/b12.sock")).unwrap();
     assert_eq!(errors(&cluster, &[]), ["mount", "network"]);
+    let text = describe(&plumeria(&["doctor", &cluster.text("data")]));
+    assert!(text.contains("tasks: no list from block server 12"), "{text}");
 }
 
 #[test]
