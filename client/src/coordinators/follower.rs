@@ -117,6 +117,13 @@ impl Follower {
     }
 }
 
+// Released types keep their trait implementations.
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
 async fn follow(world: World, directory: Arc<Directory>, refresh: Arc<Notify>, delay: Duration) {
     let _ = world.until(world.clock.now() + delay, refresh.notified()).await;
     let mut hints = Vec::new();

@@ -34,7 +34,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inl
 /// A status page server, which runs until it is dropped.
 pub struct StatusPage {
     address: Address,
-    _task: Owned,
+    task: Owned,
 }
 
 impl StatusPage {
@@ -68,13 +68,20 @@ impl StatusPage {
             title_case: true,
         };
         let respond = move |request| Arc::clone(&site).route(request).map(Ok);
-        Ok(Self { address, _task: serve_http(world, listener, options, respond) })
+        Ok(Self { address, task: serve_http(world, listener, options, respond) })
     }
 
     /// The URL of the page.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}/", self.address)
+    }
+}
+
+// Released types keep their trait implementations.
+impl Drop for StatusPage {
+    fn drop(&mut self) {
+        self.task.abort();
     }
 }
 
