@@ -25,6 +25,9 @@ use crate::{
 const FORCE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Even when write-back has used up the timeout, the unmount call gets this long.
 const MIN_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to repeat a refused unmount. Even `df` or a health check makes a mount busy for a moment.
+const BUSY_GRACE: Duration = Duration::from_secs(2);
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// How long the last threads of a daemon may take to exit.
 const EXIT_GRACE: Duration = Duration::from_secs(3);
 /// How long to wait for other mounts of the file system to go. Short-lived mount namespaces, such
@@ -65,17 +68,7 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
         output.json(&serde_json::json!({"unmounted": umount.mountpoint.to_string_lossy()}));
         return Ok(());
     }
-    let synced = daemon.and_then(|_| control::sync(&mounted.path, timeout));
-    if let Err(error @ (control::Error::Timeout(_) | control::Error::WriteBack(_))) = synced {
-        return Err(Failure::new(
-            Kind::Failed,
-            format!(
-                "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
-                 changes"
-            ),
-        ));
-    }
-    let returned = unmount_within(&mounted, left().max(MIN_UNMOUNT_TIMEOUT))?;
+    let (synced, returned) = write_back_and_unmount(&mounted, daemon.map(drop), timeout, deadline)?;
     let still_in_use =
         returned && !launch::wait(left().min(OTHER_MOUNTS_GRACE), || !superblock.is_alive());
     if !returned || !(still_in_use || pid.is_none_or(|pid| wait_for_daemon(pid, left()))) {
@@ -105,6 +98,45 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
         "still_in_use": still_in_use,
     }));
     Ok(())
+}
+
+/// Returns the result of the write-back, and that of [`unmount_within`].
+fn write_back_and_unmount(
+    mounted: &Mounted,
+    probed: Result<(), control::Error>,
+    timeout: Duration,
+    deadline: Instant,
+) -> Outcome<(Result<(), control::Error>, bool)> {
+    let shown = mounted.path.display();
+    let mut synced = probed;
+    let mut first_refusal = None;
+    loop {
+        // A program that kept the mount busy may have written since the last attempt.
+        synced = synced.and_then(|()| control::sync(&mounted.path, timeout));
+        if let Err(error @ (control::Error::Timeout(_) | control::Error::WriteBack(_))) = synced {
+            return Err(Failure::new(
+                Kind::Failed,
+                format!(
+                    "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
+                     changes"
+                ),
+            ));
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        let refusal = match unmount_within(mounted, left.max(MIN_UNMOUNT_TIMEOUT)) {
+            Ok(returned) => return Ok((synced, returned)),
+            Err(refusal) => refusal,
+        };
+        let waited = first_refusal.get_or_insert_with(Instant::now).elapsed();
+        if waited >= BUSY_GRACE || left <= BUSY_PAUSE {
+            // The daemon reports a loss only once.
+            if let Err(error @ (control::Error::Dead | control::Error::Failed)) = synced {
+                output::notice(&format!("warning: {shown}: {error}"));
+            }
+            return Err(refusal);
+        }
+        std::thread::sleep(BUSY_PAUSE);
+    }
 }
 
 fn daemon_pid(mounted: &Mounted, daemon: &Result<control::Daemon, control::Error>) -> Option<u32> {

@@ -80,6 +80,31 @@ fn namespace_without_loop_device_uses_fuse() {
 }
 
 #[test]
+fn umount_waits_for_a_short_use() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    for option in ["rw", "nofuseblk"] {
+        sh(&cluster, &format!("$P mount data mnt2 --detach -o {option}"));
+        let holder = Background::holding(&cluster, "mnt2");
+        assert_rejected(&["umount", &cluster.text("mnt2")], 1, "is in use");
+        drop(holder);
+        sh(&cluster, "{ sleep 0.3 & } 3<mnt2; $P umount mnt2");
+        assert!(!is_mounted(&cluster.path("mnt2")));
+    }
+}
+
+#[test]
+fn refused_umount_reports_lost_changes() {
+    let cluster = Cluster::new();
+    cluster.start(&SHORT_LEASE);
+    let daemon = cluster.mount_second();
+    let _holder = Background::holding(&cluster, "mnt2");
+    kill(daemon);
+    let text = describe(&plumeria(&["umount", &cluster.text("mnt2")]));
+    assert!(text.contains("are lost") && text.contains("is in use"), "{text}");
+}
+
+#[test]
 fn concurrent_mounts_get_loop_devices() {
     let cluster = Cluster::new();
     cluster.start(&[]);

@@ -83,7 +83,11 @@ impl Driver {
 
     /// Asserts that the node has no mount, no target and no record.
     pub(super) fn assert_node_is_clean(&self) {
-        assert_eq!(self.sh("find pods state/mounts state/records -mindepth 1 -maxdepth 1"), "");
+        let find =
+            "find pods state/mounts state/records -ignore_readdir_race -mindepth 1 -maxdepth 1";
+        assert_eq!(self.sh(&format!("{find} ! -name '*.lock'")), "");
+        // The periodic check may lock a shared mount that has just been removed.
+        wait_until("the locks to go", || self.sh(find).is_empty());
     }
 
     pub(super) fn channel(&self, socket: &str) -> Channel {
