@@ -83,6 +83,7 @@ impl CachedFile {
             max_size: self.max_size,
             unapplied_size: self.unapplied.0,
             unapplied_until: self.unapplied.1.0,
+            is_overshoot: self.overshoot.is_some(),
             blocks_write_back_until: self.blocks_write_back_until.0,
             invalid: self.invalid.iter().map(save).collect(),
             ..SavedInode::default()
@@ -95,6 +96,7 @@ impl CachedFile {
             min_size: saved.min_size,
             max_size: saved.max_size,
             unapplied: (saved.unapplied_size, Time(saved.unapplied_until)),
+            overshoot: saved.is_overshoot.then_some(Overshoot::Answered),
             blocks_write_back_until: Time(saved.blocks_write_back_until),
             ..Self::default()
         }
@@ -350,6 +352,7 @@ mod tests {
         assert_eq!(file.overshoot(now + REPLY_DELAY), Some((0, None)));
         file.note_direct_write((2000, 2010), now);
         assert_eq!(file.overshoot(now), Some((0, Some(2010))));
+        assert_eq!(CachedFile::restore(&file.save()).overshoot(now), Some((0, Some(2010))));
         assert_eq!(file.overshoot(now + REPLY_DELAY), None);
         for was_read in [true, false] {
             file.note_serialized_request();

@@ -77,6 +77,9 @@ pub(crate) struct SavedInode {
     pub is_private: bool,
     #[prost(uint64, tag = "15")]
     pub shared_until: u64,
+    /// Reads must wait until the kernel has taken `unapplied_size`.
+    #[prost(bool, tag = "16")]
+    pub is_overshoot: bool,
 }
 
 /// An invalid range. Without a flag, nothing was about to remove it.
