@@ -33,7 +33,7 @@ pub(super) fn checks(processes: &[Process], servers: &[Server]) -> Vec<Check> {
             .warning("correct the cause, and the task retries by itself")
     };
     let mut checks: Vec<Check> = failing.map(warn).collect();
-    let names = servers.iter().map(|server| format!("{} {}", server.role, server.node));
+    let names = servers.iter().map(Server::to_string);
     let silent: Vec<String> =
         names.filter(|name| !processes.iter().any(|(roles, _)| roles.contains(name))).collect();
     if !silent.is_empty() {

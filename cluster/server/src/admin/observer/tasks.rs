@@ -14,7 +14,7 @@ pub async fn background_tasks(
     // A server without a lease may be running, and know why it has none.
     let servers = join_all(seen.state.servers.iter().map(async |server| {
         let connection = observer.connection(server.role, &server.address).ok()?;
-        Some((format!("{} {}", server.role, server.node), connection.tasks(deadline).await?))
+        Some((server.to_string(), connection.tasks(deadline).await?))
     }));
     let sessions = seen.contents.iter().flat_map(|it| reports::reporting(&it.sessions));
     let mounts = sessions.map(|(row, _)| Some((reports::client_name(row), row.tasks.clone()?)));
