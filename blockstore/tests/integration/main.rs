@@ -10,4 +10,5 @@ mod map;
 mod memory;
 mod rates;
 mod rollbacks;
+mod scrub;
 mod suite;
