@@ -12,8 +12,13 @@ use client::{
     mount_table::Origin,
 };
 use fuse::Mounted;
-use mountd::{mountpoint, superblock::Superblock};
+use mountd::{
+    handover::last_write_back::{Report, Watch},
+    mountpoint,
+    superblock::Superblock,
+};
 use runtime::{control, internal::launch};
+use world::World;
 
 use crate::{
     args::{Umount, UmountCall},
@@ -34,7 +39,12 @@ const EXIT_GRACE: Duration = Duration::from_secs(3);
 /// as those of starting services, hold a copy of every mount.
 const OTHER_MOUNTS_GRACE: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome {
+pub(crate) async fn run(
+    world: &World,
+    umount: &Umount,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
     let deadline = Instant::now() + timeout;
     let left = || deadline.saturating_duration_since(Instant::now());
     let shown = umount.mountpoint.display();
@@ -42,9 +52,6 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
         return Err(Failure::usage(format!("{shown} is not a Plumeria mount point")));
     };
     let superblock = Superblock::of(&mounted);
-    let probe_timeout = if umount.force { timeout.min(FORCE_PROBE_TIMEOUT) } else { timeout };
-    let daemon = control::daemon(&mounted.path, probe_timeout);
-    let pid = daemon_pid(&mounted, &daemon);
     let dev = DevCluster::of_config(&Origin::of_source(mounted.source.as_ref()).config());
     let dev = dev.filter(|dev| dev.mountpoint().is_some_and(|path| path == mounted.path));
     let announce = || {
@@ -56,6 +63,8 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
         }
     };
     if umount.force {
+        let daemon = control::daemon(&mounted.path, timeout.min(FORCE_PROBE_TIMEOUT));
+        let pid = daemon_pid(&mounted, &daemon);
         abort_and_detach(&mounted)?;
         // A live daemon still writes back its cache.
         if let Some(pid) = pid.filter(|pid| !wait_for_daemon(*pid, left())) {
@@ -68,7 +77,8 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
         output.json(&serde_json::json!({"unmounted": umount.mountpoint.to_string_lossy()}));
         return Ok(());
     }
-    let (synced, returned) = write_back_and_unmount(&mounted, daemon.map(drop), timeout, deadline)?;
+    let Unmounted { pid, watch, synced, returned } =
+        write_back_and_unmount(world, &mounted, timeout, deadline).await?;
     let still_in_use =
         returned && !launch::wait(left().min(OTHER_MOUNTS_GRACE), || !superblock.is_alive());
     if !returned || !(still_in_use || pid.is_none_or(|pid| wait_for_daemon(pid, left()))) {
@@ -80,6 +90,10 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
             ),
         ));
     }
+    let is_confirmed = match watch.filter(|_| synced.is_ok() && !still_in_use) {
+        Some(watch) => check_report(&mounted, watch.report(world, left().max(EXIT_GRACE)).await)?,
+        None => true,
+    };
     let lost = matches!(synced, Err(control::Error::Dead | control::Error::Failed));
     if let Err(error) = synced
         && (lost || still_in_use)
@@ -94,48 +108,87 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     }
     output.json(&serde_json::json!({
         "unmounted": umount.mountpoint.to_string_lossy(),
-        "written_back": synced.is_ok() || !(lost || still_in_use || pid.is_none()),
+        "written_back": is_confirmed && (synced.is_ok() || !(lost || still_in_use || pid.is_none())),
         "still_in_use": still_in_use,
     }));
     Ok(())
 }
 
-/// Returns the result of the write-back, and that of [`unmount_within`].
-fn write_back_and_unmount(
+/// The attempt that has removed the mount.
+struct Unmounted {
+    pid: Option<u32>,
+    watch: Option<Watch>,
+    /// The first error of any attempt's write-back.
+    synced: Result<(), control::Error>,
+    /// See [`unmount_within`].
+    returned: bool,
+}
+
+async fn write_back_and_unmount(
+    world: &World,
     mounted: &Mounted,
-    probed: Result<(), control::Error>,
     timeout: Duration,
     deadline: Instant,
-) -> Outcome<(Result<(), control::Error>, bool)> {
+) -> Outcome<Unmounted> {
     let shown = mounted.path.display();
-    let mut synced = probed;
+    let mut synced = Ok(());
     let mut first_refusal = None;
     loop {
-        // A program that kept the mount busy may have written since the last attempt.
-        synced = synced.and_then(|()| control::sync(&mounted.path, timeout));
-        if let Err(error @ (control::Error::Timeout(_) | control::Error::WriteBack(_))) = synced {
-            return Err(Failure::new(
-                Kind::Failed,
-                format!(
-                    "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
+        // Since the last attempt, a program may have written, and the daemon may have been replaced.
+        let daemon = control::daemon(&mounted.path, timeout);
+        let pid = daemon_pid(mounted, &daemon);
+        let watch = if daemon.is_ok() { Watch::begin(world, mounted, timeout).await } else { None };
+        let attempt = daemon.and_then(|_| control::sync(&mounted.path, timeout));
+        synced = synced.and(attempt);
+        if let Err(error @ (control::Error::Timeout(_) | control::Error::WriteBack(_))) = attempt {
+            let message = format!(
+                "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
                      changes"
-                ),
-            ));
+            );
+            return Err(with_loss(Failure::new(Kind::Failed, message), synced));
         }
         let left = deadline.saturating_duration_since(Instant::now());
         let refusal = match unmount_within(mounted, left.max(MIN_UNMOUNT_TIMEOUT)) {
-            Ok(returned) => return Ok((synced, returned)),
+            Ok(returned) => return Ok(Unmounted { pid, watch, synced, returned }),
             Err(refusal) => refusal,
         };
         let waited = first_refusal.get_or_insert_with(Instant::now).elapsed();
-        if waited >= BUSY_GRACE || left <= BUSY_PAUSE {
-            // The daemon reports a loss only once.
-            if let Err(error @ (control::Error::Dead | control::Error::Failed)) = synced {
-                output::notice(&format!("warning: {shown}: {error}"));
-            }
-            return Err(refusal);
+        // Without a report, the wait would invite writes whose loss nobody hears of.
+        if watch.is_none() || waited >= BUSY_GRACE || left <= BUSY_PAUSE {
+            return Err(with_loss(refusal, synced));
         }
-        std::thread::sleep(BUSY_PAUSE);
+        world.clock.sleep(BUSY_PAUSE).await;
+    }
+}
+
+/// Adds lost changes to `failure`, because the daemon reports them only once.
+fn with_loss(failure: Failure, synced: Result<(), control::Error>) -> Failure {
+    match synced {
+        Err(loss @ (control::Error::Dead | control::Error::Failed)) => {
+            Failure::new(Kind::Failed, format!("{failure:#}; also, {loss}"))
+        }
+        _ => failure,
+    }
+}
+
+/// Returns whether the daemon has confirmed its last write-back.
+fn check_report(mounted: &Mounted, report: Report) -> Outcome<bool> {
+    let shown = mounted.path.display();
+    match report {
+        Report::Saved => Ok(true),
+        Report::Unknown => {
+            output::notice(&format!(
+                "warning: {shown}: the last write-back is not confirmed; see the mount's log"
+            ));
+            Ok(false)
+        }
+        Report::Failed(cause) => Err(Failure::new(
+            Kind::Failed,
+            format!(
+                "{shown} is unmounted, but changes made during this command may be lost: {cause}; \
+                 check those files on another mount"
+            ),
+        )),
     }
 }
 

@@ -100,8 +100,39 @@ fn refused_umount_reports_lost_changes() {
     let daemon = cluster.mount_second();
     let _holder = Background::holding(&cluster, "mnt2");
     kill(daemon);
-    let text = describe(&plumeria(&["umount", &cluster.text("mnt2")]));
-    assert!(text.contains("are lost") && text.contains("is in use"), "{text}");
+    assert_rejected(&["umount", &cluster.text("mnt2")], 1, "again; also, the daemon has died");
+}
+
+/// Runs `script` between the sync of `plumeria umount mnt2` and its unmount. Returns the command's output.
+fn umount_around(cluster: &Cluster, script: &str) -> String {
+    // The command starts its own program again for the system call, and finds a script there.
+    let stand_in = format!("#!/bin/bash -e\n{script}\nexec $P \"$@\"\n");
+    fs::write(cluster.path("stand-in"), stand_in).unwrap();
+    let run = "cp $P copy; chmod +x stand-in; exec 3<copy; mv stand-in copy
+        /proc/self/fd/3 umount mnt2 --json 2>&1 || echo exit code $?";
+    sh(cluster, run)
+}
+
+#[test]
+fn umount_reports_the_fate_of_a_late_write() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--lease", "5s"]);
+    let mount = "$P mount data mnt2 --detach -o soft";
+    sh(&cluster, &format!("mkdir mnt/a mnt/b mnt/c; {mount}"));
+    let saved = umount_around(&cluster, "echo late > mnt2/a/file");
+    assert!(saved.contains(r#""written_back":true"#), "{saved}");
+    assert_eq!(sh(&cluster, "cat mnt/a/file"), "late");
+
+    let kill_daemon = "echo late > mnt2/b/file; kill -KILL $(cat data/run/mount-mnt2.pid)";
+    let servers = "$(cat data/run/block-*.pid data/run/coordinator-*.pid)";
+    let freeze =
+        format!("exec 4> mnt2/c/file; echo 1 >&4; kill -STOP {servers}; echo 2 >&4; exec 4>&-");
+    for fault in [kill_daemon, &freeze] {
+        sh(&cluster, mount);
+        let failed = umount_around(&cluster, fault);
+        sh(&cluster, &format!("kill -CONT {servers}"));
+        assert!(failed.contains("may be lost") && failed.ends_with("exit code 1"), "{failed}");
+    }
 }
 
 #[test]

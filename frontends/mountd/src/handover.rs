@@ -16,6 +16,7 @@
 
 pub(super) mod channel;
 pub(crate) mod incoming;
+pub mod last_write_back;
 pub(crate) mod message;
 pub mod outgoing;
 mod pause;

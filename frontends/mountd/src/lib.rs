@@ -172,7 +172,7 @@ pub async fn serve(
     announcer.stop().await;
     let ended = match switched {
         Some(switched) => mounted.hand_over(&mut listener, switched).await,
-        None => mounted.stop(timeout).await,
+        None => mounted.stop(&mut listener, timeout).await,
     };
     listener.exit(ended, &mut shutdown).await
 }

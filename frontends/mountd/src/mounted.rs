@@ -9,7 +9,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Access,
 };
-use fs::Fs;
+use fs::{Fs, InodeNo};
 use lockservice::{Locks as _, Registry};
 use monitor::Reporter;
 use mount::Mount;
@@ -250,16 +250,21 @@ impl Mounted {
 
     /// Writes everything back and unmounts, even if files are still open.
     #[world::internal::compile_once]
-    pub async fn stop(self, timeout: Duration) -> Outcome {
+    pub async fn stop(self, listener: &mut Listener, timeout: Duration) -> Outcome {
         self.reconnect_task.abort();
         self.schedule_task.iter().for_each(Task::abort);
-        let unmounted = self.frontend.mount.unmount(timeout, true).await;
+        let FuseFrontend { world, mount, .. } = &*self.frontend;
+        let was_saved = fs::internal::is_saved(&mount.fs(), InodeNo::ROOT);
+        let unmounted = mount.unmount(timeout, true).await;
         let session = self.frontend.session.lock().take();
         if let Some(session) = session {
             session.end(unmounted.is_ok()).detach();
         }
-        unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())?;
-        tracing::info!(mountpoint = ?self.frontend.mount.path(), "mount stopped");
+        let unmounted = unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into());
+        let loss = unmounted.as_ref().err().filter(|_| !was_saved);
+        listener.watchers.report(world, mount, loss).await;
+        unmounted?;
+        tracing::info!(mountpoint = ?mount.path(), "mount stopped");
         Ok(())
     }
 }

@@ -83,6 +83,7 @@ pub(crate) async fn serve_snapshot(
         }
         None => {
             let unmounted = mount.unmount(timeout, true).await;
+            listener.watchers.report(world, &mount, None).await;
             unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())
         }
     };

@@ -1,4 +1,4 @@
-//! The messages between two daemons, `plumeria reload` and a mount's supervisor.
+//! The messages between two daemons, the commands `reload` and `umount`, and a mount's supervisor.
 //!
 //! The processes may run different releases. Never rename or remove a message or a field, and give
 //! each new field a default.
@@ -48,6 +48,13 @@ pub(crate) enum Message {
     /// Tells the supervisor that no daemon follows.
     Exited {
         error: Option<String>,
+    },
+    /// Asks for the result of the last write-back. The answer is `Watching`, and later `Unmounted`.
+    Watch,
+    Watching,
+    /// `loss` says why changes may be unsaved.
+    Unmounted {
+        loss: Option<String>,
     },
 }
 
@@ -148,7 +155,10 @@ mod tests {
 {"type":"go"}
 {"type":"serving","has_locks":true}
 {"type":"replaced","pid":2}
-{"type":"exited","error":null}"#;
+{"type":"exited","error":null}
+{"type":"watch"}
+{"type":"watching"}
+{"type":"unmounted","loss":null}"#;
 
     #[test]
     fn messages_of_the_first_release_are_read() {

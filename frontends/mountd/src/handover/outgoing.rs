@@ -16,6 +16,7 @@ use world::{Time, World};
 use super::{
     channel::Channel,
     incoming::Confirmation,
+    last_write_back::Watchers,
     message::{Message, Offer, Subject, TakeOver},
     pause::{Paused, pause},
     socket::ControlSocket,
@@ -33,7 +34,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a successor may take to unmount, if the unit was stopped during the switch.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Serves the requests to replace this daemon.
+/// Serves the requests to replace this daemon, or to report its end.
 pub struct Listener {
     world: World,
     socket: Option<ControlSocket>,
@@ -44,6 +45,7 @@ pub struct Listener {
     supervision: Supervision,
     /// After the switch of a reload: its command, and the process that this one has started.
     reload: Option<(Channel, Successor)>,
+    pub(crate) watchers: Watchers,
 }
 
 /// A handover after its switch. This daemon no longer serves the mount.
@@ -95,7 +97,16 @@ impl Listener {
             supervision.join(world, link);
         }
         let (world, arguments, of_dev) = (world.clone(), plan.arguments.clone(), plan.of_dev);
-        Self { world, socket, subject, arguments, of_dev, supervision, reload: None }
+        Self {
+            world,
+            socket,
+            subject,
+            arguments,
+            of_dev,
+            supervision,
+            reload: None,
+            watchers: Watchers::default(),
+        }
     }
 
     /// Serves requests until one has reached its switch. Returns `None` after a shutdown signal or an
@@ -160,6 +171,10 @@ impl Listener {
                     }
                     Err(failure) => failure,
                 }
+            }
+            Message::Watch => {
+                self.watchers.add(&self.world, mount, peer).await;
+                return None;
             }
             _ => Failure::usage("the daemon does not know the request"),
         };
@@ -362,6 +377,7 @@ impl Listener {
         };
         test_signal::reached("old-confirmed");
         self.socket = None;
+        self.watchers.dismiss(world).await;
         let pause =
             world.clock.now().since(switched.paused_since).max(switched.longest_earlier_pause);
         tracing::info!(mountpoint = ?mount.path(), pid, version, ?pause, "mount handed over");
