@@ -77,6 +77,7 @@ pub(crate) async fn run(
         output.json(&serde_json::json!({"unmounted": umount.mountpoint.to_string_lossy()}));
         return Ok(());
     }
+    let is_read_only = is_read_only(&mounted);
     let Unmounted { pid, watch, synced, returned } =
         write_back_and_unmount(world, &mounted, timeout, deadline).await?;
     let still_in_use =
@@ -90,15 +91,22 @@ pub(crate) async fn run(
             ),
         ));
     }
-    let is_confirmed = match watch.filter(|_| synced.is_ok() && !still_in_use) {
-        Some(watch) => check_report(&mounted, watch.report(world, left().max(EXIT_GRACE)).await)?,
-        None => true,
+    let lost = synced.is_err_and(is_loss);
+    let (written_back, confirmed) = match watch.filter(|_| !lost) {
+        Some(watch) => {
+            let report = watch.report(world, left().max(EXIT_GRACE)).await;
+            let is_saved = check_report(&mounted, report)?;
+            (is_saved, is_saved)
+        }
+        None => (synced.is_ok(), synced.is_ok() && is_read_only),
     };
-    let lost = matches!(synced, Err(control::Error::Dead | control::Error::Failed));
-    if let Err(error) = synced
-        && (lost || still_in_use)
-    {
-        output::notice(&format!("warning: {shown}: {error}"));
+    match synced {
+        _ if confirmed => {}
+        Ok(()) => output::notice(&format!(
+            "warning: {shown}: the daemon has not confirmed changes made during this command; if \
+             a program was writing, check its files on another mount"
+        )),
+        Err(error) => output::notice(&format!("warning: {shown}: {error}")),
     }
     announce();
     if still_in_use && !lost {
@@ -108,7 +116,8 @@ pub(crate) async fn run(
     }
     output.json(&serde_json::json!({
         "unmounted": umount.mountpoint.to_string_lossy(),
-        "written_back": is_confirmed && (synced.is_ok() || !(lost || still_in_use || pid.is_none())),
+        "written_back": written_back,
+        "confirmed": confirmed,
         "still_in_use": still_in_use,
     }));
     Ok(())
@@ -137,13 +146,15 @@ async fn write_back_and_unmount(
         // Since the last attempt, a program may have written, and the daemon may have been replaced.
         let daemon = control::daemon(&mounted.path, timeout);
         let pid = daemon_pid(mounted, &daemon);
-        let watch = if daemon.is_ok() { Watch::begin(world, mounted, timeout).await } else { None };
+        // Root reaches the control socket even if the kernel keeps it out of a user's mount.
+        let may_report = matches!(daemon, Ok(_) | Err(control::Error::Denied));
+        let watch = if may_report { Watch::begin(world, mounted, timeout).await } else { None };
         let attempt = daemon.and_then(|_| control::sync(&mounted.path, timeout));
         synced = synced.and(attempt);
         if let Err(error @ (control::Error::Timeout(_) | control::Error::WriteBack(_))) = attempt {
             let message = format!(
                 "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
-                     changes"
+                 changes"
             );
             return Err(with_loss(Failure::new(Kind::Failed, message), synced));
         }
@@ -161,10 +172,19 @@ async fn write_back_and_unmount(
     }
 }
 
+const fn is_loss(error: control::Error) -> bool {
+    matches!(error, control::Error::Dead | control::Error::Failed)
+}
+
+fn is_read_only(mounted: &Mounted) -> bool {
+    let rows = world::mount_table::rows().unwrap_or_default();
+    rows.iter().rfind(|row| row.mounted == *mounted).is_some_and(|row| row.flags.read_only)
+}
+
 /// Adds lost changes to `failure`, because the daemon reports them only once.
 fn with_loss(failure: Failure, synced: Result<(), control::Error>) -> Failure {
     match synced {
-        Err(loss @ (control::Error::Dead | control::Error::Failed)) => {
+        Err(loss) if is_loss(loss) => {
             Failure::new(Kind::Failed, format!("{failure:#}; also, {loss}"))
         }
         _ => failure,
@@ -176,16 +196,11 @@ fn check_report(mounted: &Mounted, report: Report) -> Outcome<bool> {
     let shown = mounted.path.display();
     match report {
         Report::Saved => Ok(true),
-        Report::Unknown => {
-            output::notice(&format!(
-                "warning: {shown}: the last write-back is not confirmed; see the mount's log"
-            ));
-            Ok(false)
-        }
+        Report::Unknown => Ok(false),
         Report::Failed(cause) => Err(Failure::new(
             Kind::Failed,
             format!(
-                "{shown} is unmounted, but changes made during this command may be lost: {cause}; \
+                "{shown} is unmounted, but its last changes may be lost: {cause}; \
                  check those files on another mount"
             ),
         )),

@@ -192,6 +192,8 @@ fn namespace_ordinary_user_can_mount() {
         $P sync mnt mnt2
         $P mount data mnt2 -o remount,ro 2>&1 | grep 'only root'
         $P umount --json mnt2 | grep '"written_back":true'
+        $P mount data mnt2 --detach
+        ./plumeria umount --json mnt2 | grep '"confirmed":true'
     "#;
     sh(&cluster, in_namespace(&cluster, script));
 }

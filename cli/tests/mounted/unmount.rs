@@ -113,14 +113,15 @@ fn umount_around(cluster: &Cluster, script: &str) -> String {
     sh(cluster, run)
 }
 
-#[test]
-fn umount_reports_the_fate_of_a_late_write() {
+/// Checks a late write that is saved, and two that are lost. `mount` must mount `mnt2`.
+fn assert_late_writes_are_reported(mount: &str, clean_up: &str) {
     let cluster = Cluster::new();
     cluster.start(&["--processes", "--lease", "5s"]);
-    let mount = "$P mount data mnt2 --detach -o soft";
     sh(&cluster, &format!("mkdir mnt/a mnt/b mnt/c; {mount}"));
     let saved = umount_around(&cluster, "echo late > mnt2/a/file");
     assert!(saved.contains(r#""written_back":true"#), "{saved}");
+    assert!(saved.contains(r#""confirmed":true"#), "{saved}");
+    sh(&cluster, clean_up);
     assert_eq!(sh(&cluster, "cat mnt/a/file"), "late");
 
     let kill_daemon = "echo late > mnt2/b/file; kill -KILL $(cat data/run/mount-mnt2.pid)";
@@ -130,9 +131,42 @@ fn umount_reports_the_fate_of_a_late_write() {
     for fault in [kill_daemon, &freeze] {
         sh(&cluster, mount);
         let failed = umount_around(&cluster, fault);
-        sh(&cluster, &format!("kill -CONT {servers}"));
+        sh(&cluster, &format!("kill -CONT {servers}; {clean_up}"));
         assert!(failed.contains("may be lost") && failed.ends_with("exit code 1"), "{failed}");
     }
+}
+
+#[test]
+fn umount_reports_the_fate_of_a_late_write() {
+    assert_late_writes_are_reported("$P mount data mnt2 --detach -o soft", "true");
+}
+
+#[test]
+fn late_write_is_reported_beside_a_bind_mount() {
+    assert_late_writes_are_reported(
+        "$P mount data mnt2 --detach -o soft; mkdir -p bound; mount --bind mnt2 bound",
+        "kill -KILL $(cat data/run/mount-mnt2.pid) || true; $P umount --force bound
+        rm -f data/run/mount-mnt2.pid",
+    );
+}
+
+#[test]
+fn umount_says_what_it_cannot_confirm() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let remove_socket = "IFS=: read major minor <<<$(mountpoint -d mnt2)
+        rm /run/plumeria-mounts/$((major << 20 | minor)).sock";
+    for (option, confirmed) in [("rw", false), ("ro", true)] {
+        sh(&cluster, &format!("$P mount data mnt2 --detach -o {option}; {remove_socket}"));
+        let report = cluster.json(&["umount", &cluster.text("mnt2")]).remove(0);
+        assert_eq!(report["written_back"], true);
+        assert_eq!(report["confirmed"], confirmed);
+    }
+
+    sh(&cluster, "$P mount data mnt2 --detach");
+    let reloaded = umount_around(&cluster, "$P reload mnt2; echo late > mnt2/file");
+    assert!(reloaded.contains("has not confirmed"), "{reloaded}");
+    assert!(reloaded.contains(r#""written_back":false"#), "{reloaded}");
 }
 
 #[test]

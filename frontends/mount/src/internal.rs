@@ -1,5 +1,7 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
+use std::sync::Arc;
+
 use fuse::InvalidationTimeout;
 use world::Time;
 
@@ -18,4 +20,23 @@ pub async fn end_long_lifetimes(
     let (mounted, notifier) = (&mount.mounted, &mount.invalidator.notifier);
     let kernel = Expiry { world: &mounted.world, notifier, names: &mounted.replies.names };
     mounted.replies.lifetimes.suspend(&kernel, &mounted.lookups, deadline).await
+}
+
+/// Writes the whole mount back, once the result is awaited.
+///
+/// # Errors
+/// As for `syncfs(2)`.
+pub fn write_back(mount: &Mount) -> impl Future<Output = fuse::Result<()>> + Send + use<> {
+    let sessions = Arc::clone(&mount.mounted.sessions);
+    async move { sessions.sync_mount().await }
+}
+
+/// A function that returns whether the mount has lost changes since this call, or has an earlier
+/// loss that no sync has reported. That loss then counts as reported.
+pub fn loss_check(mount: &Mount) -> impl Fn() -> bool + Send + Sync + use<> {
+    let sessions = Arc::clone(&mount.mounted.sessions);
+    let before = sessions.status().losses.sessions;
+    move || {
+        sessions.descriptors.take_unreported_loss() || sessions.status().losses.sessions > before
+    }
 }

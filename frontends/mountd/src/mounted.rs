@@ -10,6 +10,7 @@ use client::{
     remote::Access,
 };
 use fs::{Fs, InodeNo};
+use futures_util::FutureExt as _;
 use lockservice::{Locks as _, Registry};
 use monitor::Reporter;
 use mount::Mount;
@@ -254,7 +255,10 @@ impl Mounted {
         self.reconnect_task.abort();
         self.schedule_task.iter().for_each(Task::abort);
         let FuseFrontend { world, mount, .. } = &*self.frontend;
-        let was_saved = fs::internal::is_saved(&mount.fs(), InodeNo::ROOT);
+        let watchers = listener.watchers.take();
+        // After a signal, programs can write until the unmount.
+        let is_unmounted = mount.ended().now_or_never().is_some();
+        let was_saved = is_unmounted && fs::internal::is_saved(&mount.fs(), InodeNo::ROOT);
         let unmounted = mount.unmount(timeout, true).await;
         let session = self.frontend.session.lock().take();
         if let Some(session) = session {
@@ -262,7 +266,7 @@ impl Mounted {
         }
         let unmounted = unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into());
         let loss = unmounted.as_ref().err().filter(|_| !was_saved);
-        listener.watchers.report(world, mount, loss).await;
+        watchers.report(world, loss).await;
         unmounted?;
         tracing::info!(mountpoint = ?mount.path(), "mount stopped");
         Ok(())

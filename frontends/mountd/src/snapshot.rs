@@ -82,8 +82,9 @@ pub(crate) async fn serve_snapshot(
             listener.release(&mount, switched).await.map(drop)
         }
         None => {
+            let watchers = listener.watchers.take();
             let unmounted = mount.unmount(timeout, true).await;
-            listener.watchers.report(world, &mount, None).await;
+            watchers.report(world, None).await;
             unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())
         }
     };

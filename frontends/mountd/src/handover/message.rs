@@ -52,6 +52,8 @@ pub(crate) enum Message {
     /// Asks for the result of the last write-back. The answer is `Watching`, and later `Unmounted`.
     Watch,
     Watching,
+    /// Follows the unmount. It asks a daemon that keeps running to write back and send `Unmounted`.
+    WriteBack,
     /// `loss` says why changes may be unsaved.
     Unmounted {
         loss: Option<String>,

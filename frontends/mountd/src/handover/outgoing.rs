@@ -148,6 +148,9 @@ impl Listener {
         request: Message,
         outgoing: &mut impl AsyncFnMut() -> Outcome<Outgoing>,
     ) -> Option<Switched> {
+        if matches!(request, Message::Reload { .. } | Message::TakeOver(_)) {
+            self.watchers.take().dismiss(&self.world).await;
+        }
         let now = self.world.clock.now();
         let failure = match request {
             Message::Reload { timeout } => {
@@ -377,7 +380,6 @@ impl Listener {
         };
         test_signal::reached("old-confirmed");
         self.socket = None;
-        self.watchers.dismiss(world).await;
         let pause =
             world.clock.now().since(switched.paused_since).max(switched.longest_earlier_pause);
         tracing::info!(mountpoint = ?mount.path(), pid, version, ?pause, "mount handed over");
