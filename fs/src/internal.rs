@@ -22,6 +22,12 @@ pub use crate::{
 /// it [is saved](is_saved).
 pub const SAVED: &str = "system.plumeria.saved";
 
+/// As [`crate::control::SYNC`], but a loss stays unreported, because the caller may have stopped waiting.
+pub const WRITE_BACK: &str = "system.plumeria.write_back";
+
+/// Reading this attribute acknowledges the loss that [`WRITE_BACK`] has returned. It never waits.
+pub const ACKNOWLEDGE_LOSS: &str = "system.plumeria.acknowledge_loss";
+
 /// Makes the orphan sweeper discard the free extents of all dirty segments.
 ///
 /// # Errors

@@ -9,7 +9,10 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
-use runtime::control;
+use runtime::{
+    control,
+    internal::{acknowledge, write_back},
+};
 use rustix::{
     fs::{Mode, OFlags, open, syncfs},
     io::Errno,
@@ -47,6 +50,9 @@ pub(crate) fn run(sync: &SyncMounts, timeout: Duration, output: Output) -> Outco
         }
     }
     if !errors.is_empty() {
+        for (mountpoint, error) in &errors {
+            acknowledge(mountpoint, *error, timeout);
+        }
         return Err(failure(&errors));
     }
     output.json(&serde_json::json!({"synced": synced}));
@@ -87,7 +93,7 @@ fn sync_mount(mountpoint: &Path, timeout: Duration) -> Result<(), control::Error
     let owned = mountpoint.to_owned();
     let kernel = control::with_timeout(timeout, move || flush_kernel_pages(&owned))?;
     // The daemon's error is more specific than the kernel's, so it is reported first.
-    control::sync(mountpoint, timeout.saturating_sub(started_at.elapsed())).map_err(|error| {
+    write_back(mountpoint, timeout.saturating_sub(started_at.elapsed())).map_err(|error| {
         if matches!(error, control::Error::Timeout(_)) {
             control::Error::Timeout(timeout)
         } else {

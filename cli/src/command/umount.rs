@@ -17,7 +17,10 @@ use mountd::{
     mountpoint,
     superblock::Superblock,
 };
-use runtime::{control, internal::launch};
+use runtime::{
+    control,
+    internal::{launch, write_back},
+};
 use world::World;
 
 use crate::{
@@ -78,7 +81,7 @@ pub(crate) async fn run(
         return Ok(());
     }
     let is_read_only = is_read_only(&mounted);
-    let Unmounted { pid, watch, synced, returned } =
+    let Unmounted { pid, watch, synced, returned, by_another } =
         write_back_and_unmount(world, &mounted, timeout, deadline).await?;
     let still_in_use =
         returned && !launch::wait(left().min(OTHER_MOUNTS_GRACE), || !superblock.is_alive());
@@ -106,6 +109,9 @@ pub(crate) async fn run(
             "warning: {shown}: the daemon has not confirmed changes made during this command; if \
              a program was writing, check its files on another mount"
         )),
+        Err(_) if by_another && !lost => output::notice(&format!(
+            "warning: another process has unmounted {shown}; the mount's log has any write-back error"
+        )),
         Err(error) => output::notice(&format!("warning: {shown}: {error}")),
     }
     announce();
@@ -131,6 +137,8 @@ struct Unmounted {
     synced: Result<(), control::Error>,
     /// See [`unmount_within`].
     returned: bool,
+    /// Another process has removed the mount first.
+    by_another: bool,
 }
 
 async fn write_back_and_unmount(
@@ -142,6 +150,7 @@ async fn write_back_and_unmount(
     let shown = mounted.path.display();
     let mut synced = Ok(());
     let mut first_refusal = None;
+    let (mut earlier_pid, mut earlier_watch) = (None, None);
     loop {
         // Since the last attempt, a program may have written, and the daemon may have been replaced.
         let daemon = control::daemon(&mounted.path, timeout);
@@ -149,8 +158,13 @@ async fn write_back_and_unmount(
         // Root reaches the control socket even if the kernel keeps it out of a user's mount.
         let may_report = matches!(daemon, Ok(_) | Err(control::Error::Denied));
         let watch = if may_report { Watch::begin(world, mounted, timeout).await } else { None };
-        let attempt = daemon.and_then(|_| control::sync(&mounted.path, timeout));
+        let attempt = daemon.and_then(|_| write_back(&mounted.path, timeout));
         synced = synced.and(attempt);
+        if attempt.is_err() && mountpoint::plumeria_mount(&mounted.path)?.as_ref() != Some(mounted)
+        {
+            let (pid, watch) = (earlier_pid.or(pid), watch.or(earlier_watch));
+            return Ok(Unmounted { pid, watch, synced, returned: true, by_another: true });
+        }
         if let Err(error @ (control::Error::Timeout(_) | control::Error::WriteBack(_))) = attempt {
             let message = format!(
                 "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
@@ -160,7 +174,9 @@ async fn write_back_and_unmount(
         }
         let left = deadline.saturating_duration_since(Instant::now());
         let refusal = match unmount_within(mounted, left.max(MIN_UNMOUNT_TIMEOUT)) {
-            Ok(returned) => return Ok(Unmounted { pid, watch, synced, returned }),
+            Ok(returned) => {
+                return Ok(Unmounted { pid, watch, synced, returned, by_another: false });
+            }
             Err(refusal) => refusal,
         };
         let waited = first_refusal.get_or_insert_with(Instant::now).elapsed();
@@ -168,6 +184,7 @@ async fn write_back_and_unmount(
         if watch.is_none() || waited >= BUSY_GRACE || left <= BUSY_PAUSE {
             return Err(with_loss(refusal, synced));
         }
+        (earlier_pid, earlier_watch) = (pid, watch);
         world.clock.sleep(BUSY_PAUSE).await;
     }
 }
@@ -181,7 +198,7 @@ fn is_read_only(mounted: &Mounted) -> bool {
     rows.iter().rfind(|row| row.mounted == *mounted).is_some_and(|row| row.flags.read_only)
 }
 
-/// Adds lost changes to `failure`, because the daemon reports them only once.
+/// Adds lost changes to `failure`, because a daemon from before 0.4 reports them only once.
 fn with_loss(failure: Failure, synced: Result<(), control::Error>) -> Failure {
     match synced {
         Err(loss) if is_loss(loss) => {

@@ -33,10 +33,14 @@ fn log(cluster: &Cluster) -> String {
 /// Runs a case, and returns the log of the second mount.
 fn run(case: &str, options: &str) -> String {
     let cluster = start(options);
+    run_on(&cluster, case);
+    log(&cluster)
+}
+
+fn run_on(cluster: &Cluster, case: &str) {
     let [daemon, coordinator] =
         ["mount-mnt2", "coordinator-1"].map(|it| cluster.pid(it).to_string());
     run_case("outage", case, &[cluster.text("mnt"), cluster.text("mnt2"), daemon, coordinator]);
-    log(&cluster)
 }
 
 #[test]
@@ -80,6 +84,24 @@ fn lost_session_fails_only_what_it_lost() {
         assert!(log.lines().any(|line| line.contains(path) && line.contains(loss)), "{log}");
     }
     assert!(!log.lines().any(|line| line.contains("/clean") && line.contains("ERROR")), "{log}");
+}
+
+#[test]
+fn loss_is_kept_until_plumeria_sync_has_reported_it() {
+    let cluster = start("defaults");
+    let mnt2 = cluster.text("mnt2");
+    run_on(&cluster, "lose_a_change");
+    // Only the first call can fail. Any `sync(2)` on this machine may have been earlier.
+    sh(&cluster, "sync -f mnt2 || sync -f mnt2");
+    sh(&cluster, "echo unsaved > mnt2/other");
+    let servers = ["block-11", "block-12", "block-13"].map(|it| Frozen::new(cluster.pid(it)));
+    assert_rejected(&["sync", &mnt2, "--timeout", "200ms"], 3, "no answer");
+    assert_rejected(&["umount", &mnt2, "--timeout", "200ms"], 1, "no answer");
+    drop(servers);
+    let _holder = Background::holding(&cluster, "mnt2");
+    assert_rejected(&["umount", &mnt2], 1, "are lost");
+    assert_rejected(&["sync", &mnt2], 1, "are lost");
+    cluster.run(&["sync", &mnt2]);
 }
 
 #[test]

@@ -170,6 +170,16 @@ fn umount_says_what_it_cannot_confirm() {
 }
 
 #[test]
+fn umount_confirms_a_mount_that_another_process_removes() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    cluster.mount_second();
+    let report = umount_around(&cluster, "echo late > mnt2/file; umount mnt2; exit 1");
+    assert!(report.contains(r#""confirmed":true"#) && !report.contains("warning"), "{report}");
+    assert_eq!(sh(&cluster, "cat mnt/file"), "late");
+}
+
+#[test]
 fn concurrent_mounts_get_loop_devices() {
     let cluster = Cluster::new();
     cluster.start(&[]);

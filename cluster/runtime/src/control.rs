@@ -1,6 +1,7 @@
 //! Requests to the daemon of a mount, sent through the mount itself. Each has a timeout.
 
 pub(crate) mod cluster;
+pub(crate) mod loss;
 
 use std::{
     path::{Path, PathBuf},
@@ -122,7 +123,8 @@ pub fn state(mountpoint: &Path, timeout: Duration) -> Result<MountState, Error> 
 
 /// Makes the daemon of `mountpoint` write back its whole cache.
 pub fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
-    read_attribute(mountpoint, fs::control::SYNC, timeout).map(drop)
+    loss::write_back(mountpoint, timeout)
+        .inspect_err(|error| loss::acknowledge(mountpoint, *error, timeout))
 }
 
 /// The directory of the volume that `mountpoint` shows, or `None` if it shows the whole volume.

@@ -35,6 +35,7 @@ mod volume_session;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::control::cluster::{describe_daemon, is_of_other_cluster};
+    pub use crate::control::loss::{acknowledge, write_back};
     pub use crate::presence::Presence;
     pub use crate::process::{child, launch, logs, successor, supervisor};
     pub use crate::volume_path::{

@@ -66,8 +66,10 @@ struct Table {
     /// Pairs of a directory and an inode in its tree that has lost changes, with the directory's
     /// generation if that is known.
     losses_below: BTreeMap<(u64, u64), Option<u64>>,
-    /// Changes were lost since the last sync of the whole mount.
+    /// Changes were lost, and no tool has reported that.
     has_unreported_loss: bool,
+    /// `syncfs` has failed for that loss. This is no report, because `sync(2)` discards the error.
+    has_failed_syncfs: bool,
     /// For the handles that were opened in the previous session, and are added late.
     last_loss: SessionLoss,
     files: VecDeque<(u64, LostFile)>,
@@ -187,6 +189,18 @@ impl Descriptors {
         self.after_loss(|table| std::mem::take(&mut table.has_unreported_loss)) == Some(true)
     }
 
+    pub(crate) fn has_unreported_loss(&self) -> bool {
+        self.after_loss(|table| table.has_unreported_loss) == Some(true)
+    }
+
+    /// Fails once for each unreported loss.
+    pub(crate) fn check_syncfs(&self) -> Result<()> {
+        let is_new = self.after_loss(|table| {
+            table.has_unreported_loss && !std::mem::replace(&mut table.has_failed_syncfs, true)
+        });
+        if is_new == Some(true) { Err(Errno::IO) } else { Ok(()) }
+    }
+
     /// Makes the affected descriptors fail. Returns the affected inodes.
     pub(crate) fn apply(&self, loss: &SessionLoss) -> BTreeMap<u64, LossKind> {
         let mut table = self.table.lock();
@@ -204,6 +218,7 @@ impl Descriptors {
         losses_below.extend(&loss.below);
         unreported.extend(&loss.changes);
         table.has_unreported_loss |= !loss.changes.is_empty();
+        table.has_failed_syncfs &= loss.changes.is_empty();
         self.has_lost.fetch_or(!affected.is_empty() || !loss.deleted.is_empty(), Ordering::AcqRel);
         affected
     }
@@ -269,6 +284,7 @@ impl Descriptors {
             handles: table.open.iter().map(handle).collect(),
             unreported: table.unreported.iter().map(error).collect(),
             has_unreported_loss: table.has_unreported_loss,
+            has_failed_syncfs: table.has_failed_syncfs,
             files: table.files.iter().map(file).collect(),
             total_files: table.total_files,
             sessions: table.sessions,
@@ -290,6 +306,7 @@ impl Descriptors {
             faults: from.handles.iter().filter_map(fault).collect(),
             unreported: from.unreported.iter().map(|it| (it.ino, it.generation)).collect(),
             has_unreported_loss: from.has_unreported_loss,
+            has_failed_syncfs: from.has_failed_syncfs,
             last_loss: SessionLoss::default(),
             files: from.files.into_iter().filter_map(file).collect(),
             total_files: from.total_files,
@@ -320,6 +337,8 @@ pub(crate) struct DescriptorTable {
     sessions: u64,
     #[prost(message, repeated, tag = "7")]
     losses_below: Vec<LossBelow>,
+    #[prost(bool, tag = "8")]
+    has_failed_syncfs: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

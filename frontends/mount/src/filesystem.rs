@@ -14,9 +14,9 @@ use fs::{
     internal::{Changes, FileError},
 };
 use fuse::{
-    Allocate, Attributes, Caller, DirEntry, Entry, Errno, FileLock, FileSystem, Found, Ino,
-    Interrupted, NewNode, OpenFlags, Opened, Operation, Process, RenameFlags, Result,
-    SetAttributes, Space, Whence, WriteOptions, XattrMode, internal::CopyRange,
+    Allocate, Attributes, Caller, DirEntry, Entry, FileLock, FileSystem, Found, Ino, Interrupted,
+    NewNode, OpenFlags, Opened, Operation, Process, RenameFlags, Result, SetAttributes, Space,
+    Whence, WriteOptions, XattrMode, internal::CopyRange,
 };
 use parking_lot::Mutex;
 use world::{Wall, World};
@@ -445,7 +445,7 @@ impl FileSystem for MountedFs {
 
     async fn syncfs(&self) -> Result<()> {
         self.sessions.sync_mount().await?;
-        if self.sessions.descriptors.take_unreported_loss() { Err(Errno::IO) } else { Ok(()) }
+        self.sessions.descriptors.check_syncfs()
     }
 
     async fn destroy(&self) -> Result<()> {

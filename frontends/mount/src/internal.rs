@@ -32,11 +32,9 @@ pub fn write_back(mount: &Mount) -> impl Future<Output = fuse::Result<()>> + Sen
 }
 
 /// A function that returns whether the mount has lost changes since this call, or has an earlier
-/// loss that no sync has reported. That loss then counts as reported.
+/// loss that no sync has reported.
 pub fn loss_check(mount: &Mount) -> impl Fn() -> bool + Send + Sync + use<> {
     let sessions = Arc::clone(&mount.mounted.sessions);
     let before = sessions.status().losses.sessions;
-    move || {
-        sessions.descriptors.take_unreported_loss() || sessions.status().losses.sessions > before
-    }
+    move || sessions.descriptors.has_unreported_loss() || sessions.status().losses.sessions > before
 }

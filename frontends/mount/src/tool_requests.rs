@@ -9,6 +9,7 @@ use fuse::{Errno, Ino, Result};
 use crate::{
     control,
     convert::{error_out, ino_in},
+    descriptors::Descriptors,
     sessions::Sessions,
     stale_retries::StaleRetries,
 };
@@ -97,11 +98,22 @@ impl ToolRequests {
         if name == control::DAEMON.as_bytes() {
             return Ok(self.description.clone());
         }
-        if name != control::SYNC.as_bytes() {
-            return Err(Errno::NODATA);
+        if name == control::SYNC.as_bytes() {
+            return self.write_back(Descriptors::take_unreported_loss).await;
         }
+        if name == fs::internal::WRITE_BACK.as_bytes() {
+            return self.write_back(Descriptors::has_unreported_loss).await;
+        }
+        if name == fs::internal::ACKNOWLEDGE_LOSS.as_bytes() {
+            self.sessions.descriptors.take_unreported_loss();
+            return Ok(Bytes::new());
+        }
+        Err(Errno::NODATA)
+    }
+
+    async fn write_back(&self, has_loss: fn(&Descriptors) -> bool) -> Result<Bytes> {
         match self.sessions.sync_mount().await {
-            Ok(()) if self.sessions.descriptors.take_unreported_loss() => Err(Errno::SHUTDOWN),
+            Ok(()) if has_loss(&self.sessions.descriptors) => Err(Errno::SHUTDOWN),
             Ok(()) => Ok(Bytes::new()),
             Err(_) if self.sessions.fs().failure().is_some() => Err(Errno::SHUTDOWN),
             Err(error) => Err(error),

@@ -198,6 +198,16 @@ def take_shared_locks(reader, names):
         time.sleep(LEASE)
 
 
+def lose_a_change(a, b, daemon, _coordinator):
+    fd = create(f"{b}/file", b"old")
+    os.fsync(fd)
+    os.pwrite(fd, b"new", 0)
+    os.close(fd)
+    with silent(daemon):
+        equal(read(f"{a}/file"), b"old")
+    equal(read(f"{b}/file"), b"old")
+
+
 def a_lost_session_fails_only_what_it_lost(a, b, daemon, _coordinator):
     names = ["clean", "changed", "closed", "locked", "deleted"]
     fds = {name: create(f"{b}/{name}", b"old") for name in names}
