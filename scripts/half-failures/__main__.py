@@ -38,6 +38,11 @@ def await_problem(cluster: Cluster, fault: Fault) -> Problem:
     return next(filter(is_expected, seen))
 
 
+def check_unhealthy(cluster: Cluster) -> None:
+    if not cluster.problems():
+        raise CheckFailed("the cluster is called healthy while the fault lasts")
+
+
 def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
     fault = FAULTS[name]
     run('plumeria raft transfer "$PLUMERIA_CLUSTER" 1', "host1")
@@ -48,14 +53,15 @@ def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
     problem = await_problem(cluster, fault)
     named = time.monotonic() - began
     if fault.is_tolerated:
-        time.sleep(max(0, began + hold_seconds - time.monotonic()))
+        while time.monotonic() < began + hold_seconds:
+            check_unhealthy(cluster)
+            time.sleep(1)
         writers.wait_for_progress(10)
     large, small = (writers.longest_pause(size, began) for size in (LARGE_BYTES, SMALL_BYTES))
     print(f"{name:22} {named:5.1f} s {large:9.1f} s {small:9.1f} s  {problem['summary']}")
     for command in COMMANDS.get(name, ()):
         run(command, "host1")
-    if not cluster.problems():
-        raise CheckFailed("the cluster is called healthy while the fault lasts")
+    check_unhealthy(cluster)
     if fault.remedy not in problem["remedy"]:
         raise CheckFailed(f"the remedy does not say {fault.remedy!r}: {problem['remedy']}")
     fault.repair(cluster, problem["remedy"])

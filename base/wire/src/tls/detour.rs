@@ -23,6 +23,9 @@ const HEAD_START: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A better route may take this many times as long as the fastest one.
 const SLOW_FACTOR: u32 = 4;
+/// To end a detour, a better route may take only this much longer than the fastest one. Load slows
+/// all probes, so a factor would accept a link that is still slow.
+const RETURN_MARGIN: Duration = Duration::from_millis(250);
 /// The relays that are tried in one comparison, besides the current one.
 const RELAYS: usize = 4;
 /// The route changes after it has lost this many comparisons in a row.
@@ -76,7 +79,8 @@ async fn examine(dialer: &Dialer, paths: &Paths, path: &Path) {
                 routes.push(route);
             }
         }
-        let best = best_route(dialer, &routes).await.unwrap_or(&Route::Direct);
+        let best = best_route(world, &routes, &current, |route| probe(dialer, route)).await;
+        let best = best.unwrap_or(&Route::Direct);
         losses = if *best == current { 0 } else { losses + 1 };
         if losses == LOSSES {
             log_change(address, best);
@@ -105,27 +109,39 @@ fn log_change(server: &Address, route: &Route) {
 }
 
 /// The first of `routes` that is not much slower than the fastest one.
-async fn best_route<'a>(dialer: &Dialer, routes: &'a [Route]) -> Option<&'a Route> {
-    let clock = &dialer.world.clock;
+async fn best_route<'a, F: Future<Output = Option<()>>>(
+    world: &World,
+    routes: &'a [Route],
+    current: &Route,
+    probe: impl Fn(&'a Route) -> F,
+) -> Option<&'a Route> {
+    let clock = &world.clock;
     let detours_start = clock.now() + HEAD_START;
     let mut probes = FuturesUnordered::new();
     for (rank, route) in routes.iter().enumerate() {
+        let probe = probe(route);
         probes.push(async move {
             if rank > 0 {
                 clock.sleep_until(detours_start).await;
             }
-            probe(dialer, route).await.map(|()| rank)
+            let start = clock.now();
+            probe.await.map(|()| (rank, clock.now().since(start)))
         });
     }
     let mut deadline = clock.now() + PROBE_TIMEOUT;
-    let mut best: Option<usize> = None;
+    let (mut best, mut fastest) = (None, None);
     while best != Some(0)
-        && let Ok(Some(passed)) = dialer.world.until(deadline, probes.next()).await
+        && let Ok(Some(passed)) = world.until(deadline, probes.next()).await
     {
-        if best.is_none() && passed.is_some() {
+        let Some((rank, took)) = passed else { continue };
+        if fastest.is_none() {
             deadline = detours_start + clock.now().since(detours_start) * SLOW_FACTOR;
         }
-        best = best.into_iter().chain(passed).min();
+        let lag = took.saturating_sub(*fastest.get_or_insert(took));
+        let ends_detour = routes[rank + 1..].contains(current);
+        if !ends_detour || lag <= RETURN_MARGIN {
+            best = best.into_iter().chain([rank]).min();
+        }
     }
     best.map(|rank| &routes[rank])
 }

@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, io, sync::Arc};
 
 use async_trait::async_trait;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use world::{Listener, Net, Stream};
+use world::{Listener, Net, Stream, Time, testing::FakeClock};
 
 use super::*;
 use crate::{
@@ -143,4 +144,43 @@ async fn relay_connects_only_nodes_to_known_servers() {
     assert!(open(&client.world).await.is_ok());
     let stranger = World { net: client.links.clone(), ..World::real() };
     assert!(open(&tls::bootstrap(&stranger, ca.authority().fingerprint())).await.is_err());
+}
+
+const DIRECT: usize = 0;
+const SMALL_PACKETS: usize = 1;
+const RELAY: usize = 2;
+
+/// Compares the three routes, whose probes take `millis`.
+fn winner(current: usize, millis: [u64; 3]) -> Option<usize> {
+    let routes = [Route::Direct, Route::SmallPackets, Route::Relay("host:1".parse().unwrap())];
+    let rank = |route: &Route| routes.iter().position(|it| it == route).unwrap();
+    let clock = FakeClock::manual(Time::ZERO);
+    let world = &World { clock: clock.clone(), ..World::real() };
+    let mut comparison = pin!(best_route(world, &routes, &routes[current], |route| async move {
+        world.clock.sleep(Duration::from_millis(millis[rank(route)])).await;
+        Some(())
+    }));
+    loop {
+        match tokio::task::unconstrained(&mut comparison).now_or_never() {
+            Some(best) => return best.map(rank),
+            None => clock.advance(Duration::from_millis(1)),
+        }
+    }
+}
+
+#[tokio::test]
+async fn load_does_not_end_the_detour_of_a_slow_link() {
+    for load in [10, 200, 1000] {
+        assert_eq!(winner(RELAY, [500 + load, 500 + load, load]), Some(RELAY), "{load}");
+        assert_eq!(winner(RELAY, [100 + load, load, load]), Some(DIRECT), "{load}");
+        assert_eq!(winner(RELAY, [9000, 20 + load, load]), Some(SMALL_PACKETS), "{load}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_much_faster_route_begins_a_detour() {
+    assert_eq!(winner(DIRECT, [700, 700, 200]), Some(DIRECT));
+    assert_eq!(winner(DIRECT, [700, 700, 50]), Some(RELAY));
+    assert_eq!(winner(DIRECT, [9000, 700, 200]), Some(SMALL_PACKETS));
+    assert_eq!(winner(DIRECT, [9000; 3]), None);
 }
