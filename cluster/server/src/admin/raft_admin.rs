@@ -17,6 +17,11 @@ use super::raft_groups::groups;
 
 /// The pause between two attempts to find the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The election of a transfer is polled for this long, with pauses of [`ELECTION_INTERVAL`].
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const ELECTION_INTERVAL: Duration = Duration::from_millis(25);
+/// One slow sync can fail a transfer. Each attempt pauses the group's writes, so they are few.
+const MAX_TRANSFERS: u32 = 4;
 /// How long a leader that is to be removed gets to hand over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The first version that understands host names.
@@ -208,6 +213,21 @@ impl<'a> RaftAdmin<'a> {
         self.execute(group, self.deadline, request).await
     }
 
+    /// The winner of the election that a transfer has begun, which need not be its target.
+    async fn next_leader(&self, group: GroupId, deadline: Time) -> Option<NodeId> {
+        let clock = &self.world.clock;
+        let deadline = deadline.min(clock.now() + ELECTION_TIMEOUT);
+        while clock.now() < deadline {
+            // A full survey would wait for a silent coordinator.
+            let survey = self.coordinators.survey(clock.now() + RETRY_INTERVAL).await;
+            if let Some(leader) = survey.leader(group).filter(|it| it.role.is_ready_leader()) {
+                return Some(leader.me);
+            }
+            clock.sleep(ELECTION_INTERVAL).await;
+        }
+        None
+    }
+
     /// Sends a command to the leader of a group, and retries during elections and other changes.
     /// `request` gets the leader's status, and returns the command, `None` if none is needed, or a
     /// refusal.
@@ -219,7 +239,7 @@ impl<'a> RaftAdmin<'a> {
     ) -> Outcome {
         let refused = |reason| Failure::new(Kind::Failed, format!("group {name}: {reason}"));
         let (world, mut last_error) = (self.world, None);
-        let mut busy = None;
+        let (mut last_refusal, mut transfers) = (None, 0);
         while world.clock.now() < deadline {
             let survey = self.coordinators.survey(deadline).await;
             // A new leader reports an old version until it has applied its log.
@@ -229,14 +249,34 @@ impl<'a> RaftAdmin<'a> {
                 let Some(command) = request(&survey, leader).map_err(refused)? else {
                     return Ok(());
                 };
+                let target = if let AdminCommand::Transfer(to) = command { Some(to) } else { None };
+                if let Some(node) = target
+                    && transfers == MAX_TRANSFERS
+                {
+                    return Err(refused(format!(
+                        "coordinator {node} did not win or keep the leadership, and coordinator {} \
+                         has it; see `plumeria health`",
+                        leader.me
+                    )));
+                }
                 match self.coordinators.send(address, (*group, command), deadline).await {
+                    Ok(Ok(())) if target.is_some() => {
+                        if self.next_leader(*group, deadline).await == target {
+                            return Ok(());
+                        }
+                        transfers += 1;
+                    }
                     Ok(Ok(())) => {
                         // Stores the new list for later commands.
                         self.coordinators.survey(world.clock.now() + RETRY_INTERVAL).await;
                         return Ok(());
                     }
                     Ok(Err(replica::Error::NotLeader { .. })) => {}
-                    Ok(Err(error)) if error.is_busy() => busy = Some(error),
+                    Ok(Err(error)) if error.is_busy() => last_refusal = Some(error),
+                    Ok(Err(error)) if target.is_some() && transfers + 1 < MAX_TRANSFERS => {
+                        transfers += 1;
+                        last_refusal = Some(error);
+                    }
                     Ok(Err(error)) => return Err(refused(error.to_string())),
                     Err(error @ wire::Error::Refused { .. }) => {
                         return Err(refused(error.to_string()));
@@ -248,10 +288,13 @@ impl<'a> RaftAdmin<'a> {
             world.clock.sleep(RETRY_INTERVAL).await;
         }
         let context = || format!("group {name} has no leader, or the request timed out");
-        match (busy, last_error) {
+        match (last_refusal, last_error) {
             (_, Some(error)) => Err(error).or_fail(Kind::Unreachable, context),
             (Some(error), None) => Err(refused(error.to_string())),
             (None, None) => Err(Failure::new(Kind::Unreachable, context())),
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

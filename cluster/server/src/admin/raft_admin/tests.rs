@@ -1,0 +1,83 @@
+//! Transfers of leadership with scripted outcomes.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use parking_lot::Mutex;
+use replica::{GroupReport, Index, NodeReport, Term};
+
+use super::*;
+
+const GROUP: GroupId = GroupId(1);
+
+struct Elections {
+    leader: Mutex<u64>,
+    /// The winner after each transfer, or `None` if the leader gives up.
+    winners: Mutex<VecDeque<Option<u64>>>,
+}
+
+#[async_trait]
+impl Coordinators for Elections {
+    async fn survey(&self, _: Time) -> Survey {
+        let me = NodeId(*self.leader.lock());
+        let status = Status {
+            group: GROUP,
+            me,
+            role: replica::Role::Leader { term: Term(1), ready: true },
+            term: Term(1),
+            leader: Some(me),
+            voters: (1..=3).map(NodeId).collect(),
+            outgoing: Vec::new(),
+            learners: Vec::new(),
+            last: Index(1),
+            commit: Index(1),
+            applied: Index(1),
+            checkpoint: Index(0),
+            log_bytes: 0,
+            rebuilding: false,
+            version: HOST_NAME_VERSION,
+            versions: wire::VERSIONS,
+            followers: Vec::new(),
+            stopped: None,
+        };
+        let mut report = NodeReport::default();
+        report.groups.push(GroupReport { status, book: BTreeMap::new() });
+        Survey::from_replies([("127.0.0.1:1".parse().unwrap(), report)])
+    }
+
+    async fn send(
+        &self,
+        _: &Address,
+        _: (GroupId, AdminCommand),
+        _: Time,
+    ) -> Result<Result<(), replica::Error>, wire::Error> {
+        let Some(winner) = self.winners.lock().pop_front().expect("too many transfers") else {
+            return Ok(Err(replica::Error::Unchanged("too late".to_owned())));
+        };
+        *self.leader.lock() = winner;
+        Ok(Ok(()))
+    }
+}
+
+/// Transfers leadership from coordinator 1 to 2, and returns the leader.
+async fn transfer(winners: &[Option<u64>]) -> Outcome<NodeId> {
+    let elections = Elections { leader: 1.into(), winners: Mutex::new(winners.to_vec().into()) };
+    let world = World::real();
+    let admin = RaftAdmin::on(&world, Box::new(elections), Duration::from_secs(50));
+    admin.transfer(&(GROUP, "locks".to_owned()), NodeId(2)).await?;
+    Ok(admin.survey().await.leader(GROUP).unwrap().me)
+}
+
+#[tokio::test]
+async fn transfer_is_repeated_until_its_target_leads() {
+    for winners in [&[Some(2)][..], &[Some(3), Some(2)], &[None, Some(3), None, Some(2)]] {
+        assert_eq!(transfer(winners).await.unwrap(), NodeId(2), "{winners:?}");
+    }
+}
+
+#[tokio::test]
+async fn transfer_fails_after_a_few_attempts() {
+    for (winner, reason) in [(None, "too late"), (Some(3), "coordinator 3 has it")] {
+        let failure = transfer(&[winner; 4]).await.unwrap_err();
+        assert!(failure.kind == Kind::Failed && failure.to_string().contains(reason), "{failure}");
+    }
+}
