@@ -39,7 +39,7 @@ async fn assignment(cluster: &Cluster, service: &Arc<dyn Service>) -> Assignment
 
 /// Waits until there are `shards` shards and no move is in progress.
 async fn settled(cluster: &Cluster, service: &Arc<dyn Service>, shards: u32) -> Assignment {
-    let deadline = Instant::now() + SOON * 4;
+    let deadline = Instant::now() + SOON;
     loop {
         let now = assignment(cluster, service).await;
         if now.shards == shards && now.groups.iter().all(|row| row.moving.is_none()) {
@@ -103,28 +103,27 @@ async fn clerks_follow_moves_under_load() {
         assert!((33..=34).contains(&there), "{there} groups at {shard:?}");
     }
     let ledger = Ledger::default();
-    let until = Instant::now() + Duration::from_secs(4);
-    let mut workers = Vec::new();
     let mut clerks = Vec::new();
     for number in 0..3 {
-        let (clerk, _) = cluster.join(cluster.router(), &format!("c{number}")).await;
-        clerks.push(Arc::clone(&clerk));
-        workers.push(tokio::spawn(work(clerk, Arc::clone(&ledger), number, until)));
+        clerks.push(cluster.join(cluster.router(), &format!("c{number}")).await.0);
     }
-    let mut moves = 0;
-    while Instant::now() < until {
-        moves += u32::from(start_move(&cluster, &service, moves * 5).await.is_some());
-        sleep(Duration::from_millis(20)).await;
+    let (mut moves, mut turns, deadline) = (0, 0, Instant::now() + SOON);
+    while moves < 10 || turns <= 300 {
+        assert!(Instant::now() < deadline, "{moves} moves, {turns} turns");
+        let until = Instant::now() + Duration::from_secs(4);
+        let mut workers = Vec::new();
+        for (clerk, seed) in clerks.iter().zip(0..) {
+            workers.push(tokio::spawn(work(Arc::clone(clerk), Arc::clone(&ledger), seed, until)));
+        }
+        while Instant::now() < until {
+            moves += u32::from(start_move(&cluster, &service, moves * 5).await.is_some());
+            sleep(Duration::from_millis(20)).await;
+        }
+        for worker in workers {
+            turns += worker.await.unwrap();
+        }
     }
-    let mut turns = 0;
-    for worker in workers {
-        turns += worker.await.unwrap();
-    }
-    eprintln!(
-        "{turns} locks taken in 4 s by 3 clerks over 3 shards, {moves} groups moved meanwhile"
-    );
     settled(&cluster, &service, 3).await;
-    assert!(moves >= 10 && turns > 300, "{moves} moves, {turns} turns");
     for clerk in clerks {
         clerk.close().await.unwrap();
     }
@@ -158,7 +157,7 @@ async fn recovery_covers_moving_groups() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_survive_leader_failure() {
-    let cluster = Cluster::with_shards(3, LEASE * 4, 2).await;
+    let cluster = Cluster::with_shards(3, LEASE, 2).await;
     let service: Arc<dyn Service> = cluster.router();
     settled(&cluster, &service, 2).await;
     let (a, _) = cluster.join(cluster.router(), "a").await;

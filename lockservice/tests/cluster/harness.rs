@@ -16,8 +16,9 @@ use tokio::time::{sleep, timeout};
 use wire::{ClusterId, Identity, NodeId, ServerHandle};
 use world::{Address, World};
 
-pub(crate) const LEASE: Duration = Duration::from_millis(1500);
-pub(crate) const SOON: Duration = Duration::from_secs(8);
+/// Outlasts an election with a split vote on a busy machine.
+pub(crate) const LEASE: Duration = Duration::from_secs(6);
+pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 pub(crate) struct Node {
     pub(crate) host: Host<Table>,

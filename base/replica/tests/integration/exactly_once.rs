@@ -102,16 +102,8 @@ async fn installed_checkpoint_carries_replies() {
     let target = cluster.host(cluster.leader().await).status().commit;
     applied.wait_for(|index| *index >= target).await.unwrap();
     assert!(cluster.host(lagging).with(|sum| sum.restored), "by a checkpoint, not by the log");
-    // Restart leaders until the lagging node leads. It must reply from the installed checkpoint.
-    let third = NodeId(6 - leader.0 - lagging.0);
-    drop(cluster.nodes.remove(&leader));
-    while cluster.leader().await != lagging {
-        let leads = cluster.leader().await;
-        drop(cluster.nodes.remove(&leads));
-        cluster.start(leads).await.unwrap();
-        assert_eq!(leads, third);
-        assert!(cluster.world.clock.now() < deadline, "the lagging node never became leader");
-    }
+    // As the leader, the lagging node must reply from the installed checkpoint.
+    cluster.make_leader(lagging).await;
     assert_eq!(try_call(&cluster, caller(client, 1, 1), 10).await, Ok(10));
     assert_eq!(cluster.add(0).await, total);
 }

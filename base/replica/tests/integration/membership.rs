@@ -82,7 +82,7 @@ async fn membership_changes_survive_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_loses_nothing() {
-    let cluster = Cluster::local(3).await;
+    let cluster = Cluster::stable(3).await;
     cluster.add(1).await;
     for _ in 0..3 {
         let old = cluster.leader().await;
@@ -104,7 +104,7 @@ async fn leadership_transfer_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn step_down_picks_a_live_voter() {
-    let mut cluster = Cluster::local(3).await;
+    let mut cluster = Cluster::stable(3).await;
     cluster.add(1).await;
     let first = cluster.leader().await;
     cluster.host(first).step_down(cluster.deadline()).await.unwrap();
@@ -121,7 +121,7 @@ async fn step_down_picks_a_live_voter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_reads_are_not_stale() {
-    let cluster = Cluster::local(3).await;
+    let cluster = Cluster::stable(3).await;
     for round in 1..=50 {
         assert_eq!(cluster.add(1).await, round);
         for node in 1..=3 {
@@ -142,12 +142,15 @@ async fn restart_damaged(damage: impl FnOnce(&std::path::Path)) -> (Cluster, Nod
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
     cluster.checkpoint_every = 50;
     cluster.start_all().await;
-    for _ in 0..200 {
-        cluster.add(1).await;
-    }
     let victim = NodeId(cluster.leader().await.0 % 3 + 1);
+    // A checkpoint that falls due during the write of another waits for a later command.
+    for round in 1..=2 {
+        for _ in 0..100 {
+            cluster.add(1).await;
+        }
+        wait_until(&cluster, victim, "checkpointed", |it| it.checkpoint.0 >= 50 * round).await;
+    }
     cluster.applied(victim, 200).await;
-    wait_until(&cluster, victim, "checkpointed", |status| status.checkpoint.0 >= 100).await;
     cluster.host(victim).stop().await;
     cluster.nodes.remove(&victim);
     damage(&cluster.path(victim));

@@ -86,7 +86,7 @@ async fn image_of_the_only_voter_halts() {
         change(&cluster, Change::Add { node, address: format!("unix:/nowhere-{node}") }).await;
     }
     cluster.applied(NodeId(2), 1).await;
-    cluster.host(first).transfer(NodeId(2), cluster.deadline()).await.unwrap();
+    cluster.make_leader(NodeId(2)).await;
     assert_eq!(cluster.add(1).await, 2);
     restore_image(&mut cluster, first, image).await;
     wait_until(&cluster, first, "halted", |status| status.stopped.is_some()).await;

@@ -168,6 +168,8 @@ async fn calls_beyond_the_window_complete() {
 async fn timeout_keeps_the_connection() {
     let fixture = Fixture::new().await;
     let client = fixture.client();
+    // The short deadline must not include the handshake.
+    client.call(Message::new(ECHO, vec![1], Bytes::new()), fixture.deadline()).await.unwrap();
     let deadline = fixture.world.clock.now() + Duration::from_millis(50);
     let late = client.call(Message::new(WAIT, vec![1], Bytes::new()), deadline).await;
     assert_eq!(late, Err(Error::Deadline { happened: Happened::Unknown }));

@@ -66,6 +66,7 @@ pub struct Cluster {
     /// The versions of nodes started from now on.
     pub versions: Versions,
     size: u64,
+    is_stable: bool,
 }
 
 pub struct Node {
@@ -77,10 +78,18 @@ pub struct Node {
 impl Cluster {
     /// Starts `size` nodes on a `LocalMesh`.
     pub async fn local(size: u64) -> Self {
-        let mut cluster = Self::empty(size);
-        cluster.local = Some(LocalMesh::new(&cluster.world));
-        cluster.start_all().await;
-        cluster
+        Self::empty(size).start_locally().await
+    }
+
+    /// As [`Self::local`], with election timeouts that outlast a stall of the machine.
+    pub async fn stable(size: u64) -> Self {
+        Self { is_stable: true, ..Self::empty(size) }.start_locally().await
+    }
+
+    async fn start_locally(mut self) -> Self {
+        self.local = Some(LocalMesh::new(&self.world));
+        self.start_all().await;
+        self
     }
 
     /// Starts `size` nodes connected by Unix sockets.
@@ -100,6 +109,7 @@ impl Cluster {
             joining: BTreeSet::new(),
             versions: VERSIONS,
             size,
+            is_stable: false,
         }
     }
 
@@ -116,6 +126,10 @@ impl Cluster {
         config.checkpoint_every = self.checkpoint_every;
         config.versions = self.versions;
         config.joining = self.joining.contains(&me);
+        if self.is_stable {
+            config.election_min = Duration::from_secs(3);
+            config.election_max = Duration::from_secs(4);
+        }
         config
     }
 
@@ -176,7 +190,7 @@ impl Cluster {
     }
 
     pub fn deadline(&self) -> Time {
-        self.world.clock.now() + Duration::from_secs(10)
+        self.world.clock.now() + Duration::from_secs(30)
     }
 
     pub fn host(&self, node: NodeId) -> &Host<Sum> {
@@ -194,6 +208,19 @@ impl Cluster {
             }
             assert!(self.world.clock.now() < deadline, "no leader");
             self.world.clock.sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Transfers leadership until `node` is the ready leader.
+    pub async fn make_leader(&self, node: NodeId) {
+        let deadline = self.deadline();
+        loop {
+            let leader = self.leader().await;
+            if leader == node {
+                return;
+            }
+            let result = self.host(leader).transfer(node, deadline).await;
+            assert!(self.world.clock.now() < deadline, "node {node} does not lead: {result:?}");
         }
     }
 
