@@ -132,7 +132,7 @@ fn lost_stores_do_not_undo_other_writes() {
 
 #[test]
 fn calls_fail_after_the_limit() {
-    run("calls_fail_after_the_limit", "outage_timeout=1s");
+    run("calls_fail_after_the_limit", "outage_timeout=5s");
 }
 
 #[test]

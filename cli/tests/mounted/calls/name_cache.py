@@ -59,9 +59,10 @@ def closed_files_stay_cached_beyond_the_lease(a, b, metrics):
         as_nobody(f"{b}/tree", lambda: [os.stat(str(number)) for number in range(300)])
 
     stat_all()
-    time.sleep(PAUSE)
+    # The lease of this case is 6 s.
+    time.sleep(3 * PAUSE)
     assert (count := requests(metrics, stat_all)) < 30, count
-    time.sleep(PAUSE)
+    time.sleep(2 * PAUSE)
     write(f"{a}/tree/0", b"longer")
     os.chmod(f"{a}/tree/1", 0o600)
     os.rename(f"{a}/tree/2", f"{a}/tree/3")

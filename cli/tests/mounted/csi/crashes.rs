@@ -86,6 +86,7 @@ fn calls_end_during_an_outage_and_succeed_after_a_crash() {
         driver.terminate(name);
         driver.start(name, &["--timeout=2s"]);
     }
+    driver.await_take_over();
     driver.sh("echo unsaved > pods/one/file");
     let outage = Frozen::new(driver.cluster.pid("dev"));
     assert_fails(driver.unpublish(&id, "one"), Code::Unavailable);

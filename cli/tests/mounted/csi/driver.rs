@@ -53,6 +53,12 @@ impl Driver {
         wait_until("the driver to serve", || launcher.log(name).contains("serving plumeria.csi"));
     }
 
+    /// The driver serves even if its first attempt to take over a mount has timed out.
+    pub(super) fn await_take_over(&self) {
+        let log = || self.cluster.launcher.log("node");
+        wait_until("the take-over", || log().contains("daemon of a shared mount started"));
+    }
+
     pub(super) fn kill(&mut self, name: &str) {
         self.cluster.launcher.kill(name).unwrap();
     }

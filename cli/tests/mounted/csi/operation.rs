@@ -22,6 +22,7 @@ fn unsaved_claim_keeps_no_other_pod_from_ending() {
     }
     driver.terminate("node");
     driver.start("node", &["--timeout=2s"]);
+    driver.await_take_over();
     // The other mount takes the directory of `b` out of this node's cache.
     driver.sh("df pods/a pods/b; echo saved > mnt/kubernetes/b/file; echo unsaved > pods/a/file");
     let outage = Frozen::new(driver.cluster.pid("dev"));

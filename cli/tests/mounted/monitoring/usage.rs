@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::{TIMEOUT, await_text, stdout};
+use super::{TIMEOUT, stdout};
 use crate::{
     harness::{Cluster, eventually},
     http,
@@ -17,6 +17,8 @@ use crate::{
 const MIB: u64 = 1 << 20;
 /// The journal and the metadata of a small volume take less than this.
 const OVERHEAD: u64 = 4 * MIB;
+/// A server reuses the result of a slow scan for 50 times its duration.
+const USAGE_TIMEOUT: Duration = Duration::from_mins(3);
 
 fn write(cluster: &Cluster, name: &str, mib: u64) {
     let mut file = fs::File::create(cluster.path(name)).unwrap();
@@ -25,7 +27,7 @@ fn write(cluster: &Cluster, name: &str, mib: u64) {
 
 /// Waits until `volume ls` shows these MiB as used, in snapshots and shared.
 fn await_sizes(cluster: &Cluster, name: &str, mib: [u64; 3]) {
-    eventually(TIMEOUT, || {
+    eventually(USAGE_TIMEOUT, || {
         cluster.run(&["sync", &cluster.text("mnt")]);
         let listed = cluster.json(&["volume", "ls", &cluster.text("data")]).remove(0);
         let volumes = listed["volumes"].as_array().unwrap();
@@ -68,7 +70,10 @@ fn space_is_attributed_and_charts_have_a_history() {
         "plumeria_quota_used_bytes{directory=\"/teams/red\"} 16777216\n",
         "plumeria_quota_max_bytes{directory=\"copy:/teams/red\"} 33554432\n",
     ];
-    await_text(&series, || http::await_code(url, "/metrics", 200));
+    eventually(USAGE_TIMEOUT, || {
+        let text = http::await_code(url, "/metrics", 200);
+        series.iter().all(|it| text.contains(it)).then_some(()).ok_or(text)
+    });
 
     // The first chart shows writes that ended before the first request for the page.
     while Instant::now() < two_samples_later {
