@@ -25,7 +25,7 @@ pub async fn end_long_lifetimes(
 /// Writes the whole mount back, once the result is awaited.
 ///
 /// # Errors
-/// As for `syncfs(2)`.
+/// If the write-back fails. [`loss_check`] reports the changes that were lost earlier.
 pub fn write_back(mount: &Mount) -> impl Future<Output = fuse::Result<()>> + Send + use<> {
     let sessions = Arc::clone(&mount.mounted.sessions);
     async move { sessions.sync_mount().await }
