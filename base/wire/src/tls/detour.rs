@@ -20,6 +20,8 @@ use crate::error::Error;
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 /// A detour is probed only if the direct probe has taken this long.
 const HEAD_START: Duration = Duration::from_millis(250);
+/// The same while a detour is in use. The direct link is then idle, so it seems faster than it was.
+const RETURN_HEAD_START: Duration = Duration::from_millis(25);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A better route may take this many times as long as the fastest one.
 const SLOW_FACTOR: u32 = 4;
@@ -116,7 +118,8 @@ async fn best_route<'a, F: Future<Output = Option<()>>>(
     probe: impl Fn(&'a Route) -> F,
 ) -> Option<&'a Route> {
     let clock = &world.clock;
-    let detours_start = clock.now() + HEAD_START;
+    let head_start = if *current == Route::Direct { HEAD_START } else { RETURN_HEAD_START };
+    let detours_start = clock.now() + head_start;
     let mut probes = FuturesUnordered::new();
     for (rank, route) in routes.iter().enumerate() {
         let probe = probe(route);

@@ -172,9 +172,15 @@ fn winner(current: usize, millis: [u64; 3]) -> Option<usize> {
 async fn load_does_not_end_the_detour_of_a_slow_link() {
     for load in [10, 200, 1000] {
         assert_eq!(winner(RELAY, [500 + load, 500 + load, load]), Some(RELAY), "{load}");
-        assert_eq!(winner(RELAY, [100 + load, load, load]), Some(DIRECT), "{load}");
+        assert_eq!(winner(RELAY, [40 + load, load, load]), Some(DIRECT), "{load}");
         assert_eq!(winner(RELAY, [9000, 20 + load, load]), Some(SMALL_PACKETS), "{load}");
     }
+}
+
+#[tokio::test]
+async fn idle_slow_link_does_not_end_its_detour() {
+    assert_eq!(winner(DIRECT, [170, 170, 10]), Some(DIRECT));
+    assert_eq!(winner(RELAY, [170, 170, 10]), Some(RELAY));
 }
 
 #[tokio::test]
