@@ -186,6 +186,31 @@ impl<'a> RaftAdmin<'a> {
         self.move_leader(group, leaving, self.deadline).await
     }
 
+    /// Hands over until other coordinators lead all `groups`. Those that are `away` get none.
+    pub(crate) async fn hand_over_all(
+        &self,
+        groups: &[Group],
+        node: NodeId,
+        away: &[NodeId],
+    ) -> Outcome {
+        let (leaving, mut rounds) = ([away, &[node]].concat(), 0);
+        loop {
+            let survey = self.survey().await;
+            let is_pending = |(id, _): &&Group| survey.leader(*id).is_none_or(|it| it.me == node);
+            let Some((_, name)) = groups.iter().find(is_pending) else { return Ok(()) };
+            if rounds == MAX_TRANSFERS {
+                return Err(Failure::new(
+                    Kind::Failed,
+                    format!("no other coordinator took over group {name}: see `plumeria health`"),
+                ));
+            }
+            for group in groups.iter().filter(is_pending) {
+                self.hand_over(group, &leaving).await?;
+            }
+            rounds += 1;
+        }
+    }
+
     async fn move_leader(&self, group: &Group, leaving: &[NodeId], deadline: Time) -> Outcome {
         let request = |survey: &Survey, leader: &Status| {
             let followers = leader.followers.iter().filter(|follower| {

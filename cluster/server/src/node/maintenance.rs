@@ -68,13 +68,7 @@ impl<'a> Target<'a> {
         }
         let (others, earlier) = self.check_majority().await.map_err(not_safe)?;
         let handed_over = async {
-            if let Some(id) = record.coordinator() {
-                let leaving: Vec<NodeId> = others.into_iter().chain([NodeId(id)]).collect();
-                let raft = RaftAdmin::new(world, client, *timeout)?;
-                for group in raft.groups().await {
-                    raft.hand_over(&group, &leaving).await?;
-                }
-            }
+            self.hand_over_leadership(&others).await?;
             let servers: Vec<ServerId> = record.block_servers().into_iter().map(ServerId).collect();
             take_out(world, client, (record.node, &servers), duration, *timeout, &on_wait).await?;
             // Another machine may have failed, or begun its maintenance.
@@ -91,7 +85,15 @@ impl<'a> Target<'a> {
             }
         };
         self.wait_for_clients(&on_wait).await.map_err(not_safe)?;
+        // An election or another command may have given it a group meanwhile.
+        self.hand_over_leadership(&others).await.map_err(not_safe)?;
         Ok(maintenance)
+    }
+
+    async fn hand_over_leadership(&self, away: &[NodeId]) -> Outcome {
+        let Some(id) = self.record.coordinator() else { return Ok(()) };
+        let raft = RaftAdmin::new(self.world, &self.client, self.timeout)?;
+        raft.hand_over_all(&raft.groups().await, NodeId(id), away).await
     }
 
     /// Checks that the coordinators keep a working majority without this machine and the others that are in

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
-use replica::{GroupReport, Index, NodeReport, Term};
+use replica::{Follower, GroupReport, Index, NodeReport, Term};
 
 use super::*;
 
@@ -19,6 +19,13 @@ struct Elections {
 impl Coordinators for Elections {
     async fn survey(&self, _: Time) -> Survey {
         let me = NodeId(*self.leader.lock());
+        let follower = |node| Follower {
+            node,
+            voter: true,
+            matched: Index(1),
+            chunks: None,
+            rebuilding: false,
+        };
         let status = Status {
             group: GROUP,
             me,
@@ -36,12 +43,17 @@ impl Coordinators for Elections {
             rebuilding: false,
             version: HOST_NAME_VERSION,
             versions: wire::VERSIONS,
-            followers: Vec::new(),
+            followers: (1..=3).map(NodeId).filter(|it| *it != me).map(follower).collect(),
             stopped: None,
         };
-        let mut report = NodeReport::default();
-        report.groups.push(GroupReport { status, book: BTreeMap::new() });
-        Survey::from_replies([("127.0.0.1:1".parse().unwrap(), report)])
+        Survey::from_replies((1..=3).map(NodeId).map(|node| {
+            let follows = replica::Role::Follower { leader: Some(me) };
+            let role = if node == me { status.role } else { follows };
+            let status = Status { me: node, role, ..status.clone() };
+            let mut report = NodeReport::default();
+            report.groups.push(GroupReport { status, book: BTreeMap::new() });
+            (format!("127.0.0.1:{node}").parse().unwrap(), report)
+        }))
     }
 
     async fn send(
@@ -58,11 +70,16 @@ impl Coordinators for Elections {
     }
 }
 
-/// Transfers leadership from coordinator 1 to 2, and returns the leader.
-async fn transfer(winners: &[Option<u64>]) -> Outcome<NodeId> {
+/// Coordinator 1 leads at first.
+fn admin<'a>(world: &'a World, winners: &[Option<u64>]) -> RaftAdmin<'a> {
     let elections = Elections { leader: 1.into(), winners: Mutex::new(winners.to_vec().into()) };
+    RaftAdmin::on(world, Box::new(elections), Duration::from_secs(50))
+}
+
+/// Transfers leadership to coordinator 2, and returns the leader.
+async fn transfer(winners: &[Option<u64>]) -> Outcome<NodeId> {
     let world = World::real();
-    let admin = RaftAdmin::on(&world, Box::new(elections), Duration::from_secs(50));
+    let admin = admin(&world, winners);
     admin.transfer(&(GROUP, "locks".to_owned()), NodeId(2)).await?;
     Ok(admin.survey().await.leader(GROUP).unwrap().me)
 }
@@ -80,4 +97,14 @@ async fn transfer_fails_after_a_few_attempts() {
         let failure = transfer(&[winner; 4]).await.unwrap_err();
         assert!(failure.kind == Kind::Failed && failure.to_string().contains(reason), "{failure}");
     }
+}
+
+#[tokio::test]
+async fn hand_over_needs_a_successor() {
+    let (world, groups) = (World::real(), [(GROUP, "locks".to_owned())]);
+    let admin = admin(&world, &[Some(1), Some(2)]);
+    let failure = admin.hand_over_all(&groups, NodeId(1), &[NodeId(2), NodeId(3)]).await;
+    assert!(failure.unwrap_err().to_string().contains("no other coordinator"));
+    admin.hand_over_all(&groups, NodeId(1), &[NodeId(3)]).await.unwrap();
+    assert_eq!(admin.survey().await.leader(GROUP).unwrap().me, NodeId(2));
 }
