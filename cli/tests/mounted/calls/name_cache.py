@@ -58,9 +58,10 @@ def closed_files_stay_cached_beyond_the_lease(a, b, metrics):
     def stat_all():
         as_nobody(f"{b}/tree", lambda: [os.stat(str(number)) for number in range(300)])
 
+    # The lease of this case is 6 s, so each pause is doubled, including that of `fill`.
+    time.sleep(PAUSE)
     stat_all()
-    # The lease of this case is 6 s.
-    time.sleep(3 * PAUSE)
+    time.sleep(2 * PAUSE)
     assert (count := requests(metrics, stat_all)) < 30, count
     time.sleep(2 * PAUSE)
     write(f"{a}/tree/0", b"longer")
