@@ -4,7 +4,7 @@ import mmap
 import os
 import random
 
-from support import equal, error_of, main, read, requests, spawn, wait, write
+from support import await_requests, equal, error_of, main, read, requests, spawn, wait, write
 
 MIB = 1 << 20
 NOBODY = 65534
@@ -28,6 +28,7 @@ def data_stays_in_the_daemon_and_holes_stay_holes(a, b, metrics):
     source = os.open(f"{b}/source", os.O_RDONLY)
     target = os.open(f"{b}/copy", os.O_RDWR | os.O_CREAT)
     os.pwrite(target, b"replaced by a hole" * 1000, 10 * MIB)
+    await_requests(metrics, "write", 1)
     count = requests(metrics, lambda: equal(copy(source, target, 2 * size), size), "read", "write")
     equal(count, 0)
     for fd in target, os.open(f"{a}/copy", os.O_RDONLY):
@@ -72,7 +73,9 @@ def a_copy_clears_setuid_and_honors_o_sync(_a, b, metrics):
     equal(wait(spawn(as_nobody)), 0)
     equal(os.fstat(target).st_mode & 0o7777, 0o777)
     synced = os.open(f"{b}/synced", os.O_WRONLY | os.O_CREAT | os.O_DSYNC)
-    equal(requests(metrics, lambda: copy(source, synced, 4), "write"), 1)
+    await_requests(metrics, "write", 1)
+    copy(source, synced, 4)
+    await_requests(metrics, "write", 2)
 
 
 def a_quota_ends_a_copy_of_a_snapshot(a, b, _metrics):

@@ -14,6 +14,7 @@ from http.client import HTTPConnection
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
 TIMEOUT = 20
+REQUESTS = "plumeria_operation_duration_seconds_count"
 # Architectures differ in the direction bits of an ioctl number. Those that use the generic terminal
 # ioctls also use the generic bits.
 IOC_READ, IOC_WRITE = (2 << 30, 1 << 30) if termios.FIONREAD == 0x541B else (1 << 30, 2 << 30)
@@ -124,12 +125,17 @@ def metric(address, name, *labels):
     return sum(float(line.split()[-1]) for line in wanted)
 
 
+def await_requests(address, operation, total):
+    """Waits for exactly `total` requests since the start. A request is counted after its reply."""
+    eventually(lambda: metric(address, REQUESTS, operation) >= total, f"{total} of {operation}")
+    equal(metric(address, REQUESTS, operation), total)
+
+
 def requests(address, call, *operations):
     """The number of requests that the kernel sends during `call`."""
-    name = "plumeria_operation_duration_seconds_count"
-    before = metric(address, name, *operations)
+    before = metric(address, REQUESTS, *operations)
     call()
-    return metric(address, name, *operations) - before
+    return metric(address, REQUESTS, *operations) - before
 
 
 def flock_struct(kind, start=0, length=0):
