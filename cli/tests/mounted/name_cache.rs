@@ -174,7 +174,7 @@ fn closed_files_stay_cached_beyond_the_lease() {
 
 #[test]
 fn reading_one_file_after_another_costs_no_extra_request() {
-    run_with_lease("reading_one_file_after_another_costs_no_extra_request", "60s");
+    run("reading_one_file_after_another_costs_no_extra_request");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_stat_between_two_opens_costs_no_extra_request() {
 fn a_walk_gets_attributes_with_the_listing() {
     // Older kernels take only 25 entries with each request.
     if kernel_is_at_least(6, 16) {
-        run_with_lease("a_walk_gets_attributes_with_the_listing", "60s");
+        run("a_walk_gets_attributes_with_the_listing");
     }
 }
 
