@@ -171,20 +171,17 @@ pub(crate) fn read_whole(disk: &(impl Disk + ?Sized), path: &Path) -> io::Result
     Ok(bytes)
 }
 
-/// [`Disk::replace`] through a temporary file.
+/// [`Disk::replace`] through a temporary file and its path.
 pub(crate) fn replace_by_rename(
     disk: &(impl Disk + ?Sized),
+    (file, temp_path): (&dyn File, &Path),
     path: &Path,
     bytes: &[u8],
 ) -> io::Result<()> {
-    let mut temp_path = path.as_os_str().to_owned();
-    temp_path.push(".new");
-    let temp_path = PathBuf::from(temp_path);
-    let file = disk.open(&temp_path, OpenMode::Create)?;
     file.set_size(0)?;
     file.write_all_at(bytes, 0)?;
     file.sync()?;
-    disk.rename(&temp_path, path)?;
+    disk.rename(temp_path, path)?;
     match path.parent() {
         Some(parent) => disk.sync_dir(parent),
         None => Ok(()),
@@ -347,13 +344,15 @@ pub trait Disk: Send + Sync {
     }
 
     /// Atomically and durably replaces a file's contents: writes and syncs a temporary file,
-    /// renames it, and syncs the directory.
+    /// renames it, and syncs the directory. On the real disk, calls for one path may overlap.
     ///
     /// # Errors
     /// Any I/O error. The file then has its old contents, or its new ones if only the directory
     /// sync failed.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        replace_by_rename(self, path, bytes)
+        let temp_path = path.with_added_extension("new");
+        let file = self.open(&temp_path, OpenMode::Create)?;
+        replace_by_rename(self, (&*file, &temp_path), path, bytes)
     }
 
     #[doc(hidden)]

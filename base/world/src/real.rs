@@ -21,5 +21,6 @@ pub(crate) mod resolve;
 pub(crate) mod rng;
 mod sharing;
 pub(crate) mod task;
+mod temporary;
 pub(crate) mod used_files;
 pub(crate) mod user;

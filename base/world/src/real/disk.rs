@@ -17,7 +17,7 @@ use std::{
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
-use super::{descriptors, direct, private, sharing::Membership, used_files, user};
+use super::{descriptors, direct, private, sharing::Membership, temporary, used_files, user};
 use crate::disk::{
     Disk, File, FileKind, Metadata, OpenMode, Sharers, Space, read_whole, replace_by_rename,
     write_cached,
@@ -165,7 +165,8 @@ impl Disk for RealDisk {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        replace_by_rename(self, path, bytes)
+        let (file, temp_path) = temporary::open(path, self.mode(0o666))?;
+        replace_by_rename(self, (&RealFile(file), &temp_path), path, bytes)
     }
 }
 
