@@ -111,7 +111,11 @@ const SERVERS: &[Row<Nodes>] = &[
             // Coordinator 3 moves, and only the commands on `a` know where to.
             let [old, new] = [3, 9].map(|number| it.machines.host(number));
             it.sh("plumeria raft transfer a 1");
-            it.sh(&format!("sed -i s/{old}:/{new}:/ c/coordinator-3.toml a/client.toml.members"));
+            it.sh(&format!("sed -i s/{old}:/{new}:/ c/coordinator-3.toml"));
+            // A seed, because the running node may rewrite its stored list at any time.
+            let port = it.machines.port();
+            let seed = format!("[[coordinators]]\nnode = 3\naddress = \"{new}:{port}\"");
+            it.sh(&format!("echo '{seed}' >> a/client.toml"));
             kill(it.machines.child("c", "coordinator"));
         },
         problems: &[("coordinator_lagging", &[Run("raft add", 0)])],
