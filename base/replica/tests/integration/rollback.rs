@@ -67,12 +67,15 @@ async fn restore_during_a_power_loss_loses_nothing() {
     stop(&mut cluster, lagging).await;
     assert_eq!(cluster.add(1).await, 2);
     stop(&mut cluster, leader).await;
+    // Isolated, so that a slow start does not outlast the others' wait for its report.
+    cluster.local.as_ref().unwrap().isolate(leader);
+    cluster.start(leader).await.unwrap();
     restore_image(&mut cluster, victim, image).await;
     cluster.start(lagging).await.unwrap();
-    // The only node with the second command starts when the others have begun to campaign.
+    // The only node with the second command returns when the others have begun to campaign.
     let has_campaigned = |it: &replica::Status| it.role != Role::Follower { leader: None };
     wait_until(&cluster, lagging, "campaigning", has_campaigned).await;
-    cluster.start(leader).await.unwrap();
+    cluster.local.as_ref().unwrap().heal(leader);
     assert_eq!(cluster.add(1).await, 3);
 }
 
