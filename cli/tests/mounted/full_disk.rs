@@ -107,7 +107,7 @@ fn fill_delete_and_refill_a_shared_disk(flags: &[&str]) -> (Cluster, SmallDisk, 
     let disk = SmallDisk::mount(cluster.path("data"), "540m");
     cluster.start(flags);
     // The servers preallocate the logs of their indexes and 16 MiB of slots with the first data.
-    fill(&cluster.path("mnt/first")).unwrap();
+    cluster.store("first", 4);
     let host_free = available_mib(&disk.0);
     // Three copies share what the reserve of 256 MiB leaves.
     let expected = (host_free - 256) / 3 + 16 - 4;
@@ -233,12 +233,10 @@ fn free_space_follows_writes_and_deletes() {
         assert!(stat.f_bfree <= stat.f_blocks && stat.f_bavail <= stat.f_bfree);
         stat.f_bavail * stat.f_frsize
     };
-    let path = cluster.path("mnt/f");
-    fs::write(&path, vec![5; MIB]).unwrap();
-    fs::File::open(&path).unwrap().sync_all().unwrap();
+    cluster.store("f", 1);
     let before = free("mnt");
     for number in 0..25 {
-        fill(&cluster.path(&format!("mnt/f{number}"))).unwrap();
+        cluster.store(&format!("f{number}"), 4);
     }
     // Both mounts report the change after the next heartbeats of the servers. Each server has up to
     // 16 MiB of preallocated slots, which the first report may have missed.

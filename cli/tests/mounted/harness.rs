@@ -127,6 +127,13 @@ impl Cluster {
         self.run(&["stop", &self.text("data")]);
     }
 
+    /// Stores a file in `mnt` that takes only its own space. After a stall, `fsync` would put the data
+    /// into the journal too.
+    pub(crate) fn store(&self, name: &str, mib: usize) {
+        fs::write(self.path("mnt").join(name), vec![7; mib << 20]).unwrap();
+        self.run(&["sync", &self.text("mnt")]);
+    }
+
     pub(crate) fn status(&self) -> serde_json::Value {
         self.json(&["status", &self.text("data")]).remove(0)
     }

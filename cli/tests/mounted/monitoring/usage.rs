@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    io::Write as _,
     time::{Duration, Instant},
 };
 
@@ -19,11 +18,6 @@ const MIB: u64 = 1 << 20;
 const OVERHEAD: u64 = 4 * MIB;
 /// A server reuses the result of a slow scan for 50 times its duration.
 const USAGE_TIMEOUT: Duration = Duration::from_mins(3);
-
-fn write(cluster: &Cluster, name: &str, mib: u64) {
-    let mut file = fs::File::create(cluster.path(name)).unwrap();
-    file.write_all(&vec![7; (mib * MIB) as usize]).and_then(|()| file.sync_all()).unwrap();
-}
 
 /// Waits until `volume ls` shows these MiB as used, in snapshots and shared.
 fn await_sizes(cluster: &Cluster, name: &str, mib: [u64; 3]) {
@@ -49,8 +43,8 @@ fn space_is_attributed_and_charts_have_a_history() {
     let url = started["dashboard"].as_str().unwrap();
     fs::create_dir_all(cluster.path("mnt/teams/red")).unwrap();
     cluster.run(&["quota", "set", &cluster.text("mnt/teams/red"), "--bytes", "32MiB"]);
-    write(&cluster, "mnt/teams/red/kept", 16);
-    write(&cluster, "mnt/deleted", 8);
+    cluster.store("teams/red/kept", 16);
+    cluster.store("deleted", 8);
     await_sizes(&cluster, "main", [24, 0, 0]);
 
     cluster.run(&["snapshot", "create", &data, "first"]);
@@ -77,7 +71,7 @@ fn space_is_attributed_and_charts_have_a_history() {
 
     // The first chart shows writes that ended before the first request for the page.
     while Instant::now() < two_samples_later {
-        write(&cluster, "mnt/busy", 1);
+        cluster.store("busy", 1);
         std::thread::sleep(Duration::from_millis(500));
     }
     let page = eventually(TIMEOUT, || {
