@@ -2,8 +2,10 @@
 
 use std::{fs, io::Write as _, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
-use crate::harness::{
-    Cluster, describe, eventually, is_mounted, is_running, kill, plumeria, program,
+use crate::{
+    harness::{Cluster, describe, eventually, is_mounted, is_running, kill, plumeria, program},
+    http::{await_code, value},
+    shell::wait_until,
 };
 
 /// Creates a file and makes it and its name durable.
@@ -308,19 +310,32 @@ fn stop_refuses_with_other_mounts() {
 fn unpacking_needs_few_lock_messages() {
     let cluster = Cluster::new();
     cluster.start(&[]);
+    // The counter in `status` is only as new as the last renewal of the lease.
+    let probes = format!("unix:{}", cluster.text("probes"));
+    let options = format!("http={probes}");
+    cluster.run(&[
+        "mount",
+        &cluster.text("data"),
+        &cluster.text("mnt2"),
+        "-o",
+        &options,
+        "--detach",
+    ]);
     let messages = || {
-        let status = cluster.status();
-        status["mounts"][0]["numbers"]["lock_messages"].as_u64().expect("the counter is exported")
+        value(&await_code(&probes, "/metrics", 200), "plumeria_lock_messages_total").unwrap() as u64
     };
     let before = messages();
     for number in 0..1_000 {
-        let dir = cluster.path(&format!("mnt/d{}", number / 100));
+        let dir = cluster.path(&format!("mnt2/d{}", number / 100));
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join(format!("f{number}")), "x".repeat(number)).unwrap();
         fs::rename(dir.join(format!("f{number}")), dir.join(format!("g{number}"))).unwrap();
     }
     let spent = messages() - before;
-    assert!(spent < 50, "{spent} lock messages for 3,000 operations in uncontended directories");
+    assert!((1..50).contains(&spent), "{spent} lock messages for 3,000 uncontended operations");
+    wait_until("the counter to reach `status`", || {
+        cluster.status()["mounts"][1]["numbers"]["lock_messages"].as_u64() >= Some(before + spent)
+    });
 }
 
 #[test]
