@@ -1,12 +1,6 @@
 //! The problems of a cluster with hand-written files, and their remedies.
 
-use std::{
-    fs,
-    os::unix::fs::symlink,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-    thread,
-    time::Duration,
-};
+use std::{fs, os::unix::fs::symlink, process::Command, thread, time::Duration};
 
 use super::{
     journals,
@@ -83,27 +77,20 @@ fn restore_the_volume_map(site: &mut Processes) {
     restart_after(site, &COORDINATORS, "rm -r c1 c2 c3 && mv kept/* . && rmdir kept");
 }
 
-/// Lets the process run for a seventh of the time, until its peers have reported it.
-fn slow_down_until_reported(site: &mut Processes) {
+/// Lets the process run for a seventh of the time, and waits until its peers have reported it.
+fn slow_down(site: &mut Processes) {
     let pid = site.cluster.launcher.process_id("b13").unwrap();
-    let (client, is_reported) = (Site::cluster(site), AtomicBool::new(false));
-    let found = thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_reported.load(Relaxed) {
-                let frozen = Frozen::new(pid);
-                thread::sleep(Duration::from_millis(600));
-                drop(frozen);
-                thread::sleep(Duration::from_millis(100));
-            }
-        });
-        let found = launcher::retry(3 * TIMEOUT, || {
-            thread::sleep(Duration::from_secs(2));
-            problem(&client, "server_slow")
-        });
-        is_reported.store(true, Relaxed);
-        found
+    let script = format!("while kill -STOP {pid}; do sleep 0.6; kill -CONT {pid}; sleep 0.1; done");
+    site.cluster.launcher.start("slowdown", Command::new("sh").args(["-c", &script])).unwrap();
+    eventually(3 * TIMEOUT, || {
+        thread::sleep(Duration::from_secs(2));
+        problem(&Site::cluster(site), "server_slow")
     });
-    found.unwrap();
+}
+
+fn restart_the_slow_server(site: &mut Processes) {
+    kill(site, &["slowdown", "b13"]);
+    site.run("b13");
 }
 
 /// Stops all block servers, and starts the first one on an image.
@@ -163,8 +150,8 @@ const SERVERS: &[Row<Processes>] = &[
         )],
     },
     Row {
-        cause: slow_down_until_reported,
-        problems: &[("server_slow", &[Do("restart it", |it| restart_after(it, &["b13"], "true"))])],
+        cause: slow_down,
+        problems: &[("server_slow", &[Do("restart it", restart_the_slow_server)])],
     },
     Row {
         cause: restore_a_block_server,
