@@ -71,7 +71,13 @@ fn cluster_grows_and_removes_and_revokes_machines() {
     assert_eq!(cluster.join("b", 2, &token)["changed"], false);
     cluster.start("b");
     cluster.wait_for_states("b", &["up", "up"]);
-    assert_rejected(&["node", "remove", &b, "a"], 1, "join another machine first");
+    // Just after an election, a later check refuses with other words.
+    eventually(DEADLINE, || {
+        let output = plumeria(&["node", "remove", &b, "a"]);
+        let text = describe(&output);
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        text.contains("join another machine first").then_some(()).ok_or(text)
+    });
     assert_rejected(&["node", "revoke", &b, "a"], 1, "no majority");
     assert_rejected(&["node", "remove", &b, "b"], 2, "is this machine");
     cluster.join("c", 3, &token);
