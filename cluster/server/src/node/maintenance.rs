@@ -87,6 +87,8 @@ impl<'a> Target<'a> {
         self.wait_for_clients(&on_wait).await.map_err(not_safe)?;
         // An election or another command may have given it a group meanwhile.
         self.hand_over_leadership(&others).await.map_err(not_safe)?;
+        // The waits can take seconds, in which the others may have found a fault.
+        self.check_majority().await.map_err(not_safe)?;
         Ok(maintenance)
     }
 
