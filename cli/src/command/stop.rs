@@ -56,15 +56,20 @@ pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: O
 /// Fails if the cluster has other live mounts, which would lose their disk.
 async fn refuse_other_mounts(world: &World, dir: &Path, timeout: Duration) -> Outcome {
     let client = Client::find(dir)?;
-    let Ok(sessions) = admin::sessions(world, &client, timeout).await else {
-        // No mount can write to an unreachable cluster anyway.
-        return Ok(());
+    let deadline = world.clock.now() + timeout.min(client.lease);
+    let mounts = loop {
+        let Ok(mut sessions) = admin::sessions(world, &client, timeout).await else {
+            // No mount can write to an unreachable cluster anyway.
+            return Ok(());
+        };
+        sessions.retain(|session| session.is_live_mount() && !session.is_managed_by_dev());
+        // The cluster's own mount is known by its report, which comes with a renewal of its lease.
+        if sessions.iter().all(|it| !it.stats.is_null()) || world.clock.now() >= deadline {
+            break sessions;
+        }
+        world.clock.sleep(Duration::from_millis(100)).await;
     };
-    let others: Vec<String> = sessions
-        .into_iter()
-        .filter(|session| session.is_live_mount() && !session.is_managed_by_dev())
-        .map(|session| session.location)
-        .collect();
+    let others: Vec<String> = mounts.into_iter().map(|session| session.location).collect();
     if others.is_empty() {
         return Ok(());
     }
