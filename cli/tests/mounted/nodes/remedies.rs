@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, process::Command};
 
 use super::machines::Machines;
 use crate::{
-    harness::{describe, kill, plumeria},
+    harness::{assert_rejected, describe, kill, plumeria},
     remedy_table::{
         self, Row, Site,
         Step::{Do, Run},
@@ -91,7 +91,10 @@ const SERVERS: &[Row<Nodes>] = &[
         )],
     },
     Row {
-        cause: |it| it.sh("plumeria node maintain a c --timeout 2m"),
+        cause: |it| {
+            it.sh("plumeria node maintain a c --timeout 2m");
+            assert_rejected(&["raft", "remove", &it.cluster(), "2"], 1, "node 3 is in maintenance");
+        },
         problems: &[("maintenance", &[Run("node resume", 0)])],
     },
     Row {

@@ -79,7 +79,7 @@ pub struct Contents {
     pub registered: Vec<Registration>,
     workers: Vec<KnownWorker>,
     /// The machines of a secured cluster, without the revoked ones.
-    nodes: Vec<NodeRecord>,
+    pub(crate) nodes: Vec<NodeRecord>,
     /// A machine with a coordinator was removed or revoked at some time.
     has_lost_coordinator: bool,
     /// An unfinished replacement of the CA.

@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use client::{
     config::Client,
+    coordinators::survey::Survey,
     failure::{Failure, Kind, Outcome},
 };
 use futures_util::future::join_all;
 use metrics::catalog;
 use monitor::{DiskFault, Finding, Role, Server};
 use nodes::NodeRecord;
+use wire::NodeId;
 use world::{Address, World};
 
-use super::observer::{LEADER_TIMEOUT, Observation, Observer};
+use super::observer::{Contents, LEADER_TIMEOUT, Observation, Observer};
 
 /// A server that is only busy passes the check within this time.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +47,10 @@ async fn check_without(
     timeout: Duration,
 ) -> Outcome {
     let observer = Observer::new(world, client)?;
-    let Observation { state, conditions, contents, .. } = observer.observe(timeout).await;
+    let Observation { state, conditions, contents, survey, .. } = observer.observe(timeout).await;
+    if let Ok(contents) = &contents {
+        check_maintenance(contents, &survey, leaving)?;
+    }
     // The faults of coordinators are known without a leader too.
     let has_block_server = leaving.iter().any(|(role, _)| *role == Role::Block);
     let mut broken_paths = if has_block_server { contents?.map.broken_paths } else { Vec::new() };
@@ -83,6 +88,26 @@ async fn check_without(
         checks.push(check(server));
     }
     join_all(checks).await.into_iter().collect()
+}
+
+/// Fails if the remaining coordinators need a machine in maintenance, which may go off at any time.
+fn check_maintenance(contents: &Contents, survey: &Survey, leaving: &[(Role, u64)]) -> Outcome {
+    let (removed, remaining): (Vec<NodeId>, Vec<NodeId>) =
+        survey.members().into_iter().partition(|id| leaving.contains(&(Role::Coordinator, id.0)));
+    let machine_in_maintenance = |id: &NodeId| {
+        let machine = contents.nodes.iter().find(|it| it.coordinator() == Some(id.0))?.node;
+        contents.map.maintenance.iter().any(|it| it.machine == machine).then_some(machine)
+    };
+    let Some(machine) = remaining.iter().find_map(machine_in_maintenance) else { return Ok(()) };
+    let stays_up = |id: &&NodeId| survey.has_replied(**id) && machine_in_maintenance(id).is_none();
+    if removed.is_empty() || remaining.iter().filter(stays_up).count() > remaining.len() / 2 {
+        return Ok(());
+    }
+    let message = format!(
+        "node {machine} is in maintenance, and the others would be no majority; end that first \
+         with `plumeria node resume`"
+    );
+    Err(Failure::new(Kind::Failed, message))
 }
 
 fn lasting_fault(finding: &Finding, server: &Server) -> Option<&'static str> {
