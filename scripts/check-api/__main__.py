@@ -18,7 +18,7 @@ from listing import Listing, list_exports, read_listing, write_listing
 from rustdoc import Json, Workspace
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
+ROOT = HERE.parents[2]
 
 
 def listing_file(version: str) -> Path:
@@ -66,7 +66,7 @@ def main() -> int:
     # Collections during the parsing of rustdoc's JSON only cost time.
     gc.disable()
     releases = tomllib.loads((HERE / "releases.toml").read_text())
-    parser = argparse.ArgumentParser(prog="python3 scripts/check-api", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 scripts/checks/check-api", description=__doc__)
     parser.add_argument(
         "--record", choices=releases, help="write the listing of a release from its commit"
     )

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-CARGO = Path(__file__).resolve().parents[1] / "cargo"
+CARGO = Path(__file__).resolve().parents[2] / "cargo"
 
 Json = dict[str, Any]
 

@@ -45,7 +45,7 @@ def default_program() -> Path:
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python3 scripts/endurance",
+        prog="python3 scripts/scenarios/endurance",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

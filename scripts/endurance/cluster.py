@@ -6,7 +6,7 @@ from pathlib import Path
 
 from commands import Failure, run
 
-LAUNCHER = Path(__file__).resolve().parent.parent / "cluster"
+LAUNCHER = Path(__file__).resolve().parents[2] / "cluster"
 
 
 class Cluster:

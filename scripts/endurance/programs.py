@@ -11,7 +11,7 @@ from cluster import Cluster
 from commands import expect_equal, run
 from latency import Latency
 
-PROJECT = Path(__file__).resolve().parents[2]
+PROJECT = Path(__file__).resolve().parents[3]
 C_FILES = 24
 COMMITS = 5
 TRANSACTIONS = 25

@@ -15,7 +15,7 @@ from cluster import TARGET, Cluster, launcher
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="scripts/monitoring", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/scenarios/monitoring", description=__doc__)
     parser.add_argument("--install", action="store_true", help="only unpack Prometheus")
     parser.add_argument("--dir", type=Path, help="an empty directory for the cluster and mounts")
     parser.add_argument("--screenshots", type=Path, default=TARGET / "screenshots")

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or CACHE / "plumeria/target")
 PROGRAM = Path(os.environ.get("PLUMERIA_BIN") or TARGET / "release") / "plumeria"
-LAUNCHER = Path(__file__).resolve().parent.parent / "cluster"
+LAUNCHER = Path(__file__).resolve().parents[2] / "cluster"
 PASSWORD = "correct horse battery"
 TIMEOUT_SECONDS = 120
 T = TypeVar("T")

@@ -15,8 +15,8 @@ from typing import Any
 from cluster import PASSWORD, TARGET, Cluster, require, run, wait_for
 
 HERE = Path(__file__).resolve().parent
-RULES = HERE.parents[1] / "packaging/prometheus/alerts.yml"
-GUIDE = HERE.parents[1] / "docs/guide/monitoring.md"
+RULES = HERE.parents[2] / "packaging/prometheus/alerts.yml"
+GUIDE = HERE.parents[2] / "docs/guide/monitoring.md"
 UNPACKED = TARGET / "tools/prometheus"
 PROMTOOL = UNPACKED / "usr/bin/promtool"
 

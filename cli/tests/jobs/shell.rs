@@ -30,7 +30,7 @@ framed_snappy() {
     python -c "import crc32c, snappy, sys; snappy.snappy._crc32c = crc32c.crc32c
 snappy.stream_$1(sys.stdin.buffer, sys.stdout.buffer)"
 }
-# Files made by Hadoop and others; see scripts/input-samples.
+# Files made by Hadoop and others; see scripts/testing/input-samples.
 samples() { tar -xf "$SAMPLES"; }
 touch stderr
 "#;

@@ -1,4 +1,4 @@
-//! The `backup` commands on a directory. `scripts/backups` covers S3 and random trees.
+//! The `backup` commands on a directory. `scripts/scenarios/backups` covers S3 and random trees.
 
 mod damage;
 mod disasters;

@@ -1,4 +1,4 @@
-//! The stand-in for `hadoop`, alone and with mrjob, which `scripts/job-oracles` installs.
+//! The stand-in for `hadoop`, alone and with mrjob, which `scripts/testing/job-oracles` installs.
 
 use std::fs;
 
@@ -68,7 +68,7 @@ fn mrjob_runs_steps_and_reports_counters_and_failures() {
     let bin = here.ancestors().nth(3).unwrap().join("oracles/jobs/bin");
     if !bin.join("mrjob").exists() {
         assert!(std::env::var_os("CI").is_none(), "mrjob is missing");
-        return eprintln!("skipped: install mrjob with scripts/job-oracles");
+        return eprintln!("skipped: install mrjob with scripts/testing/job-oracles");
     }
     let script = r#"
         job() { "$bin/python" job.py --no-conf --python-bin "$bin/python" --no-bootstrap-mrjob "$@"; }

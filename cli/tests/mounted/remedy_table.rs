@@ -128,7 +128,7 @@ fn every_problem_has_a_row() {
     ];
     let mut tested: BTreeSet<&str> = tables.concat().into_iter().collect();
     // These rows need network namespaces and loop disks.
-    let half_failures = include_str!("../../../scripts/half-failures/faults.py");
+    let half_failures = include_str!("../../../scripts/scenarios/half-failures/faults.py");
     tested.extend(half_failures.split("code=\"").skip(1).filter_map(|it| it.split('"').next()));
     assert_eq!(tested, monitor::Problem::CODES.iter().copied().collect());
 }

@@ -45,10 +45,10 @@ pub(crate) fn soak() -> Result<()> {
 /// mounts.
 fn soak_file_system() -> Result<()> {
     Build::Release.binary("plumeria")?;
-    let mut oracles = Command::new(root().join("scripts/oracles"));
+    let mut oracles = Command::new(root().join("scripts/scenarios/oracles"));
     oracles.arg("1000000");
     run(oracles)?;
-    let mut programs = Command::new(root().join("scripts/programs"));
+    let mut programs = Command::new(root().join("scripts/scenarios/programs"));
     programs.arg("400");
     run(programs)?;
     let test = |binary| Build::Release.cargo(&["test", "--quiet", "--test", binary]);
@@ -83,8 +83,8 @@ fn soak_mapreduce() -> Result<()> {
     classic.args(["--stress-count", "100"]);
     run(classic)?;
     Build::Release.binary("plumeria")?;
-    run(Command::new(root().join("scripts/page-in-browser")))?;
-    run(Command::new(root().join("scripts/job-oracles")))?;
+    run(Command::new(root().join("scripts/scenarios/page-in-browser")))?;
+    run(Command::new(root().join("scripts/testing/job-oracles")))?;
     let mut oracles = tests("test(/^oracle::/)");
     // With `CI` set, a missing tool fails the test instead of skipping it.
     oracles.env("CI", "true");

@@ -1,0 +1,97 @@
+"""Runs rustdoc for its JSON description of each library of a workspace.
+
+rustdoc is called directly. `cargo doc` would pass RUSTC_BOOTSTRAP, which JSON output needs, to
+build scripts as well, and cargo would then compile their dependents again.
+"""
+
+import json
+import os
+import subprocess
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+CARGO = Path(__file__).resolve().parents[2] / "cargo"
+
+Json = dict[str, Any]
+
+
+def document_crate(arguments: Sequence[str], variables: Mapping[str, str]) -> str:
+    """Returns the JSON text for one crate, including its hidden items."""
+    command = ["rustdoc", *arguments, "--crate-type=lib", "--cap-lints=allow", "--output=-"]
+    command += ["-Zunstable-options", "--output-format=json", "--document-hidden-items"]
+    environment = {**os.environ, **variables, "RUSTC_BOOTSTRAP": "1"}
+    return subprocess.check_output(command, env=environment, text=True)
+
+
+class Workspace:
+    """A workspace whose libraries have been type-checked with the features of its usual build."""
+
+    def __init__(self, root: Path, profile: str, variables: Mapping[str, str]) -> None:
+        def cargo(*arguments: str) -> str:
+            command = [str(CARGO), *arguments, "--locked", "--quiet"]
+            environment = {**os.environ, **variables}
+            return subprocess.check_output(command, cwd=root, env=environment, text=True)
+
+        metadata = json.loads(
+            cargo("metadata", "--format-version=1", "--filter-platform=host-tuple")
+        )
+        self.members: list[str] = metadata["workspace_members"]
+        self.packages = {package["id"]: package for package in metadata["packages"]}
+        self.dependencies = {node["id"]: node["deps"] for node in metadata["resolve"]["nodes"]}
+        self.cache = Path(metadata["target_directory"]) / "tools/check-api/json"
+        self.libraries: dict[str, Json] = {}
+        self.out_dirs: dict[str, str] = {}
+        message_format = "--message-format=json-render-diagnostics"
+        for line in cargo(
+            "check", f"--profile={profile}", "--workspace", "--lib", message_format
+        ).splitlines():
+            message = json.loads(line)
+            if message["reason"] == "build-script-executed":
+                self.out_dirs[message["package_id"]] = message["out_dir"]
+            elif message["reason"] == "compiler-artifact":
+                # The dependencies of build scripts have a second artifact, which is an rlib.
+                is_macro = message["target"]["kind"] == ["proc-macro"]
+                if message["filenames"][0].endswith(".so" if is_macro else ".rmeta"):
+                    self.libraries[message["package_id"]] = message
+
+    def document(self) -> list[Json]:
+        self.cache.mkdir(parents=True, exist_ok=True)
+        kinds = {member: library["target"]["kind"] for member, library in self.libraries.items()}
+        members = [member for member in self.members if kinds.get(member) == ["lib"]]
+        with ThreadPoolExecutor(os.cpu_count()) as pool:
+            return [json.loads(file.read_text()) for file in pool.map(self._json_file, members)]
+
+    def _json_file(self, member: str) -> Path:
+        """Documents a library, unless its JSON is newer than its last type check."""
+        checked = Path(self.libraries[member]["filenames"][0])
+        file = self.cache / f"{checked.stem}.json"
+        if not file.exists() or file.stat().st_mtime < checked.stat().st_mtime:
+            partial = file.with_suffix(".partial")
+            partial.write_text(document_crate(self._arguments(member), self._variables(member)))
+            partial.replace(file)
+        return file
+
+    def _arguments(self, member: str) -> list[str]:
+        library = self.libraries[member]
+        target = library["target"]
+        arguments = [target["src_path"], f"--crate-name={target['name']}"]
+        arguments.append(f"--edition={target['edition']}")
+        arguments.append(f"-Ldependency={Path(library['filenames'][0]).parent}")
+        arguments += [f'--cfg=feature="{feature}"' for feature in library["features"]]
+        for dependency in self.dependencies[member]:
+            is_normal = any(use["kind"] is None for use in dependency["dep_kinds"])
+            if is_normal and dependency["pkg"] in self.libraries:
+                file = self.libraries[dependency["pkg"]]["filenames"][0]
+                arguments.append(f"--extern={dependency['name']}={file}")
+        return arguments
+
+    def _variables(self, member: str) -> dict[str, str]:
+        package = self.packages[member]
+        return {
+            "CARGO_MANIFEST_DIR": str(Path(package["manifest_path"]).parent),
+            "CARGO_PKG_NAME": package["name"],
+            "CARGO_PKG_VERSION": package["version"],
+            "OUT_DIR": self.out_dirs.get(member, ""),
+        }
