@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Protocol
 
 import create
+import history
 import manifest
 import objects
 import repository
@@ -61,7 +62,13 @@ class Part(Protocol):
 
 # Each part with the first disk version whose archive has it. A part builds on the earlier ones, so
 # they are changed in reverse order.
-PARTS: list[tuple[Part, int]] = [(volumes, 5), (settings, 6), (objects, 6), (repository, 6)]
+PARTS: list[tuple[Part, int]] = [
+    (volumes, 5),
+    (settings, 6),
+    (objects, 6),
+    (repository, 6),
+    (history, 7),
+]
 
 
 def describe_parts(parts: list[Part]) -> str:

@@ -106,3 +106,8 @@ fn version_5_node_opens_and_is_writable() {
 fn version_6_node_and_its_backups_open_and_are_writable() {
     check_node("version-6");
 }
+
+#[test]
+fn version_7_node_and_its_backups_open_and_are_writable() {
+    check_node("version-7");
+}
