@@ -18,6 +18,33 @@ pub fn compile_once(
     expand(&function).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
+/// Runs an `async` test in virtual time, with a network in memory. It goes above `#[test]`, and
+/// the test gets its world from `test_world`.
+///
+/// Blocking work runs as ordinary tasks. If it waits for other work, write
+/// `#[virtual_time(threads)]`, which gives it threads.
+#[proc_macro_attribute]
+pub fn virtual_time(
+    arguments: proc_macro::TokenStream,
+    item: proc_macro::TokenStream,
+) -> proc_macro::TokenStream {
+    let ItemFn { attrs, vis, sig, block, .. } = parse_macro_input!(item as ItemFn);
+    let blocks_on_threads = match arguments.to_string().as_str() {
+        "" => false,
+        "threads" => true,
+        _ => return quote!(compile_error!("expected no argument, or `threads`");).into(),
+    };
+    let signature = Signature { asyncness: None, ..sig };
+    let test = quote! {
+        #(#attrs)*
+        #vis #signature {
+            let test = ::std::boxed::Box::pin(async #block);
+            ::world::internal::testing::run_in_virtual_time(#blocks_on_threads, test);
+        }
+    };
+    test.into()
+}
+
 /// Splits the function in three: the original signature, a plain function that starts the future,
 /// and the original body.
 fn expand(function: &ItemFn) -> syn::Result<TokenStream> {

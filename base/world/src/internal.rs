@@ -2,6 +2,7 @@
 
 pub mod background;
 pub mod hex;
+pub mod testing;
 
 use std::{
     mem::ManuallyDrop,

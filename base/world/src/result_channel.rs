@@ -42,17 +42,17 @@ pub(crate) fn with_result_channel<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use std::{panic::AssertUnwindSafe, time::Duration};
+    use std::panic::AssertUnwindSafe;
 
     use futures_util::FutureExt as _;
 
-    use crate::World;
+    use crate::{World, internal::testing::DEADLINE};
 
     #[tokio::test]
     async fn panic_in_blocking_work_reaches_the_caller() {
         let world = World::real();
         let work = AssertUnwindSafe(world.blocking::<(), _>(|| panic!("expected"))).catch_unwind();
-        let ended = world.until(world.clock.now() + Duration::from_secs(60), work).await;
+        let ended = world.until(world.clock.now() + DEADLINE, work).await;
         assert!(ended.unwrap().is_err());
     }
 }

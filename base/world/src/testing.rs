@@ -2,7 +2,10 @@
 
 mod clock;
 mod disk;
-mod simulate;
+pub(crate) mod net;
+pub(crate) mod rng;
+pub(crate) mod simulate;
+mod threads;
 
 pub use clock::FakeClock;
 pub use disk::{Call, FaultyDisk, Operation};

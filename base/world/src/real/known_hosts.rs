@@ -175,8 +175,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-
-    const DEADLINE: Duration = Duration::from_secs(60);
+    use crate::internal::testing::DEADLINE;
 
     /// Each look-up waits for the next answer that the test sends.
     fn scripted() -> (Arc<KnownHosts>, mpsc::Sender<Answer>) {

@@ -48,7 +48,8 @@ mod tests {
     const DISK: RealDisk = RealDisk { private: false };
 
     #[test]
-    fn concurrent_replacements_are_atomic() {
+    #[ignore = "part of the search"]
+    fn search_concurrent_replacements_are_atomic() {
         let dir = tempfile::tempdir().unwrap();
         let path = &dir.path().join("file");
         let versions = &["a", "bbb", "ccccc", "ddddddd"];

@@ -66,7 +66,7 @@ impl FakeClock {
         Self::new(Time::ZERO, Pace::Multiple(Arc::clone(base), factor))
     }
 
-    /// A clock that moves only through [`FakeClock::fire_next_timer`].
+    /// A clock that moves through [`FakeClock::fire_next_timer`] and [`FakeClock::advance`].
     pub(super) fn per_timer(start: Time) -> Arc<Self> {
         Self::new(start, Pace::PerTimer)
     }
