@@ -25,4 +25,11 @@ world::seeded_bugs! {
             Test("tail_with_missing_start_is_erased")
         ),
     }
+    internal {
+        VotesUnguarded(
+            "votes-unguarded",
+            "a node that starts from an old copy of its directory votes at once",
+            Test("restore_during_a_power_loss_loses_nothing")
+        ),
+    }
 }

@@ -45,6 +45,7 @@ use self::{
     state::ReplicatedState,
 };
 use crate::{
+    bug::InternalBug,
     config::{GroupConfig, member},
     error::Error,
     machine::StateMachine,
@@ -144,7 +145,7 @@ impl<M: StateMachine> Host<M> {
         let rebuilding = recovered.stored.hard.rebuilding;
         let mut node =
             Node::new(settings, world.rng().next_u64(), recovered.stored).map_err(refused)?;
-        node.guard_votes(true);
+        node.guard_votes(!InternalBug::VotesUnguarded.is_enabled());
         let shared = Arc::new_cyclic(|weak_self: &Weak<Shared<M>>| {
             let group: Weak<dyn GroupCallbacks> = weak_self.clone();
             Shared {

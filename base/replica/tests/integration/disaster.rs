@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use replica::{Change, Generation, Index, NewLog, Role, StoredLog};
 use wire::{Identity, NodeId};
+use world::internal::testing::virtual_time;
 
 use crate::testing::cluster::{CLUSTER, Cluster, GROUP, Sum, number};
 
@@ -29,7 +30,8 @@ fn restart_alone(cluster: &Cluster, node: NodeId) {
         .unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn old_majority_cannot_affect_the_recovered_node() {
     let (survivor, second, third) = (NodeId(1), NodeId(2), NodeId(3));
     let mut cluster = Cluster::empty(3);

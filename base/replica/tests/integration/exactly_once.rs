@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use replica::{CallNumber, Caller, Client, ClientId, Endpoint, Error, Host};
 use wire::NodeId;
-use world::Time;
+use world::{Time, internal::testing::virtual_time};
 
 fn caller(client: ClientId, number: u64, floor: u64) -> Caller {
     Caller { client, number: CallNumber(number), floor: CallNumber(floor) }
@@ -36,7 +36,8 @@ async fn enrol(cluster: &Cluster) -> ClientId {
     cluster.host(leader).enrol(cluster.deadline()).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn retry_survives_leader_change() {
     let mut cluster = Cluster::local(3).await;
     let client = enrol(&cluster).await;
@@ -54,7 +55,8 @@ async fn retry_survives_leader_change() {
     assert_eq!(cluster.add(0).await, 16, "refused calls were not applied");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn retry_survives_restart_and_checkpoint() {
     const ME: NodeId = NodeId(1);
     let mut cluster = Cluster::empty(1);
@@ -79,7 +81,8 @@ async fn retry_survives_restart_and_checkpoint() {
     assert_eq!(cluster.add(0).await, total);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn installed_checkpoint_carries_replies() {
     let mut cluster = Cluster::empty(3);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
@@ -129,7 +132,8 @@ impl Endpoint for Lossy {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn lost_replies_cause_no_duplicates() {
     let cluster = Cluster::local(3).await;
     let endpoints = cluster.nodes.iter().map(|(node, running)| {
@@ -151,7 +155,8 @@ async fn lost_replies_cause_no_duplicates() {
     assert_eq!(cluster.add(0).await, 300);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn client_follows_leader_change() {
     let mut cluster = Cluster::local(3).await;
     let endpoints = cluster.nodes.iter().map(|(node, running)| {

@@ -1,12 +1,13 @@
 //! Many groups share one log and its syncs, and keep separate state.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use crate::testing::cluster::{CLUSTER, Sum, number};
 use replica::{GroupConfig, GroupId, Host, LocalMesh, Runtime};
 use wire::{Identity, NodeId, Role};
 use world::{
     World,
+    internal::testing::{DEADLINE, test_world, virtual_time},
     testing::{FaultyDisk, Operation},
 };
 
@@ -24,7 +25,7 @@ async fn open(world: &World, dir: &Path) -> (Runtime, Vec<Host<Sum>>) {
         let (machine, transport) = (Sum::default(), mesh.transport(ME));
         let host = Host::open_on(world, &runtime, config, machine, transport).await.unwrap();
         let mut role = host.role();
-        let soon = world.clock.now() + Duration::from_secs(10);
+        let soon = world.clock.now() + DEADLINE;
         let leads = world.until(soon, role.wait_for(|role| role.is_ready_leader())).await;
         leads.expect("a single node becomes leader").unwrap();
         hosts.push(host);
@@ -33,7 +34,7 @@ async fn open(world: &World, dir: &Path) -> (Runtime, Vec<Host<Sum>>) {
 }
 
 async fn add_to_all(world: &World, hosts: &[Host<Sum>], times: u64) {
-    let deadline = world.clock.now() + Duration::from_secs(20);
+    let deadline = world.clock.now() + DEADLINE;
     let calls = hosts.iter().zip(1..).map(|(host, value)| {
         let host = host.clone();
         tokio::spawn(async move {
@@ -47,10 +48,11 @@ async fn add_to_all(world: &World, hosts: &[Host<Sum>], times: u64) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn groups_share_syncs_but_not_state() {
     let dir = tempfile::tempdir().unwrap();
-    let mut world = World::real();
+    let mut world = test_world();
     let disk = FaultyDisk::on(&world.disk);
     world.disk = disk.clone();
     let (runtime, hosts) = open(&world, dir.path()).await;
@@ -68,20 +70,21 @@ async fn groups_share_syncs_but_not_state() {
     drop(runtime);
     let (_runtime, hosts) = open(&world, dir.path()).await;
     for (host, value) in hosts.iter().zip(1..) {
-        host.barrier(world.clock.now() + Duration::from_secs(10)).await.unwrap();
+        host.barrier(world.clock.now() + DEADLINE).await.unwrap();
         assert_eq!(host.with(|sum| sum.sum), value * 60);
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn stopped_group_does_not_affect_others() {
     let dir = tempfile::tempdir().unwrap();
-    let world = World::real();
+    let world = test_world();
     let (_runtime, hosts) = open(&world, dir.path()).await;
     hosts[0].stop().await;
     // The state machine panics on a short command, which stops only its own group.
     let short = bytes::Bytes::from_static(b"short");
-    let soon = world.clock.now() + Duration::from_secs(10);
+    let soon = world.clock.now() + DEADLINE;
     assert!(hosts[1].propose(short, soon).await.is_err());
     add_to_all(&world, &hosts[2..], 5).await;
     for (host, value) in hosts[2..].iter().zip(1..) {
@@ -89,15 +92,16 @@ async fn stopped_group_does_not_affect_others() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn failed_disk_stops_every_group() {
     let dir = tempfile::tempdir().unwrap();
-    let mut world = World::real();
+    let mut world = test_world();
     let disk = FaultyDisk::on(&world.disk);
     world.disk = disk.clone();
     let (_runtime, hosts) = open(&world, dir.path()).await;
     disk.fail(Operation::Sync, std::io::ErrorKind::Other);
-    let soon = world.clock.now() + Duration::from_secs(10);
+    let soon = world.clock.now() + DEADLINE;
     assert!(hosts[3].propose(number(1), soon).await.is_err());
     for host in &hosts {
         let mut role = host.role();

@@ -5,6 +5,7 @@ use std::fs;
 use crate::testing::cluster::{Cluster, number};
 use replica::{Change, Error, ReadMode, Status};
 use wire::NodeId;
+use world::internal::testing::{sleep, virtual_time};
 
 /// Waits until the node's status satisfies `done`.
 pub(crate) async fn wait_until(
@@ -31,7 +32,9 @@ pub(crate) async fn change(cluster: &Cluster, change: Change) {
         let leader = cluster.leader().await;
         match cluster.host(leader).change(change.clone(), deadline).await {
             Ok(()) => return,
-            Err(Error::NotLeader { .. } | Error::Busy(_)) => {}
+            Err(Error::NotLeader { .. } | Error::Busy(_)) => {
+                sleep(std::time::Duration::from_millis(5)).await;
+            }
             Err(error) => panic!("{error}"),
         }
     }
@@ -41,7 +44,8 @@ fn ids(ids: &[u64]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn membership_changes_survive_restart() {
     let mut cluster = Cluster::sockets(3).await;
     for _ in 0..20 {
@@ -80,9 +84,10 @@ async fn membership_changes_survive_restart() {
     assert_eq!(cluster.add(1).await, 23);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn leadership_transfer_loses_nothing() {
-    let cluster = Cluster::stable(3).await;
+    let cluster = Cluster::local(3).await;
     cluster.add(1).await;
     for _ in 0..3 {
         let old = cluster.leader().await;
@@ -102,9 +107,10 @@ async fn leadership_transfer_loses_nothing() {
     assert!(matches!(non_member, Err(Error::Unchanged(_))), "{non_member:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn step_down_picks_a_live_voter() {
-    let mut cluster = Cluster::stable(3).await;
+    let mut cluster = Cluster::local(3).await;
     cluster.add(1).await;
     let first = cluster.leader().await;
     cluster.host(first).step_down(cluster.deadline()).await.unwrap();
@@ -119,9 +125,10 @@ async fn step_down_picks_a_live_voter() {
     cluster.host(second).step_down(cluster.world.clock.now()).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn follower_reads_are_not_stale() {
-    let cluster = Cluster::stable(3).await;
+    let cluster = Cluster::local(3).await;
     for round in 1..=50 {
         assert_eq!(cluster.add(1).await, round);
         for node in 1..=3 {
@@ -188,7 +195,8 @@ async fn assert_rebuilt(mut cluster: Cluster, victim: NodeId) {
     assert_eq!(cluster.add(1).await, 203);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn node_with_corrupt_log_is_rebuilt() {
     let (cluster, victim) = restart_damaged(corrupt_log).await;
     assert!(
@@ -198,7 +206,8 @@ async fn node_with_corrupt_log_is_rebuilt() {
     assert_rebuilt(cluster, victim).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn node_with_corrupt_checkpoint_is_rebuilt() {
     let (cluster, victim) = restart_damaged(|dir| {
         let path = dir.join("group-1-checkpoint");
@@ -211,7 +220,8 @@ async fn node_with_corrupt_checkpoint_is_rebuilt() {
     assert_rebuilt(cluster, victim).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn proposal_without_majority_fails() {
     let mut cluster = Cluster::local(3).await;
     cluster.add(1).await;
@@ -223,13 +233,15 @@ async fn proposal_without_majority_fails() {
     assert!(matches!(result, Err(Error::Deadline | Error::NotLeader { .. })), "{result:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn wiped_node_is_rebuilt_before_voting() {
     let (cluster, victim) = restart_damaged(|dir| fs::remove_dir_all(dir).unwrap()).await;
     assert_rebuilt(cluster, victim).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn wiped_majority_elects_no_leader() {
     let mut cluster = Cluster::local(3).await;
     for _ in 0..10 {
@@ -259,7 +271,8 @@ async fn wiped_majority_elects_no_leader() {
     assert!(!cluster.host(leader).status().role.is_ready_leader());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn wiped_voter_of_two_stops_with_error() {
     for damage in [corrupt_log, |dir: &std::path::Path| fs::remove_dir_all(dir).unwrap()] {
         let mut cluster = Cluster::local(2).await;
@@ -280,7 +293,8 @@ async fn wiped_voter_of_two_stops_with_error() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn wiped_joiner_is_rebuilt_before_voting() {
     let mut cluster = Cluster::local(3).await;
     let new = NodeId(4);
@@ -300,7 +314,8 @@ async fn wiped_joiner_is_rebuilt_before_voting() {
     cluster.applied(new, 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn overlong_address_is_refused() {
     let cluster = Cluster::local(1).await;
     let leader = cluster.leader().await;
@@ -310,7 +325,8 @@ async fn overlong_address_is_refused() {
     assert_eq!(cluster.add(1).await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn foreign_directory_is_left_untouched() {
     let mut cluster = Cluster::local(3).await;
     cluster.add(1).await;

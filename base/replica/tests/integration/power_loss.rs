@@ -18,7 +18,11 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore as _, SeedableRng as _};
 use replica::{Caller, Client, ClientId, Endpoint, Error, GroupConfig, Host, LocalMesh};
 use wire::NodeId;
-use world::{Time, World, testing::FaultyDisk};
+use world::{
+    Time, World,
+    internal::testing::{DEADLINE, test_world, virtual_time},
+    testing::FaultyDisk,
+};
 
 const NODES: u64 = 3;
 
@@ -63,7 +67,7 @@ impl Endpoint for RestartableEndpoint {
 }
 
 async fn run_power_losses(seed: u64, all: bool) {
-    let world = World::real();
+    let world = test_world();
     let mesh = LocalMesh::new(&world);
     let mut machines = BTreeMap::new();
     for me in (1..=NODES).map(NodeId) {
@@ -78,22 +82,23 @@ async fn run_power_losses(seed: u64, all: bool) {
         (*node, endpoint)
     });
     let client = Arc::new(Client::new(&world, endpoints.collect()));
-    let (deadline, stop) =
-        (world.clock.now() + Duration::from_secs(60), Arc::new(AtomicU64::new(0)));
+    let (deadline, stop) = (world.clock.now() + DEADLINE, Arc::new(AtomicU64::new(0)));
+    let (progress, mut replies) = tokio::sync::watch::channel(0_u64);
     let calls = (0..8).map(|_| {
-        let (client, stop) = (client.clone(), stop.clone());
+        let (client, stop, progress) = (client.clone(), stop.clone(), progress.clone());
         tokio::spawn(async move {
-            let mut done = 0;
             while stop.load(Ordering::Relaxed) == 0 {
                 client.call(number(1), deadline).await.unwrap();
-                done += 1;
+                progress.send_modify(|count| *count += 1);
             }
-            done
         })
     });
     let calls: Vec<_> = calls.collect();
     for round in 0..12 {
-        world.clock.sleep(Duration::from_millis(400 + 37 * ((seed + round) % 7))).await;
+        // Each round has several checkpoints, and ends while commands are in flight.
+        let target = *replies.borrow() + 400 + 37 * ((seed + round) % 7);
+        let reached = world.until(deadline, replies.wait_for(|count| *count >= target));
+        drop(reached.await.expect("the group makes progress").unwrap());
         let hit = |node: &NodeId| all || node.0 == (seed + round) % NODES + 1;
         for (_, machine) in machines.iter().filter(|(node, _)| hit(node)) {
             lose_power(&machine.disk, seed * 100 + round);
@@ -104,17 +109,17 @@ async fn run_power_losses(seed: u64, all: bool) {
         }
     }
     stop.store(1, Ordering::Relaxed);
-    let mut acknowledged = 0;
     for call in calls {
-        acknowledged += call.await.unwrap();
+        call.await.unwrap();
     }
+    let acknowledged = *replies.borrow();
     let reply = client.call(number(0), deadline).await.unwrap();
     assert_eq!(u64::from_le_bytes(reply[..].try_into().unwrap()), acknowledged);
-    assert!(acknowledged > 200, "only {acknowledged} commands: the group made too little progress");
 }
 
 /// A new segment's directory entry must be as durable as its contents.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn new_segment_survives_power_loss() {
     const COMMANDS: u64 = 40;
     let node = SingleNode::new();
@@ -128,7 +133,8 @@ async fn new_segment_survives_power_loss() {
 }
 
 /// The process that created the segment was killed before it synced the directory.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn recovered_segment_survives_power_loss() {
     let node = SingleNode::new();
     let killed = node.start().await;
@@ -150,7 +156,7 @@ struct SingleNode {
 impl SingleNode {
     fn new() -> Self {
         let disk = FaultyDisk::in_memory();
-        Self { world: World { disk: disk.clone(), ..World::real() }, disk }
+        Self { world: World { disk: disk.clone(), ..test_world() }, disk }
     }
 
     async fn start(&self) -> Host<Sum> {
@@ -163,7 +169,7 @@ impl SingleNode {
 
     async fn propose(&self, host: &Host<Sum>, command: Bytes) -> u64 {
         let clock = &self.world.clock;
-        let deadline = clock.now() + Duration::from_secs(30);
+        let deadline = clock.now() + DEADLINE;
         loop {
             match host.propose(command.clone(), deadline).await {
                 Ok(reply) => return u64::from_le_bytes(reply[..].try_into().unwrap()),
@@ -182,12 +188,14 @@ impl SingleNode {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn all_nodes_lose_power() {
     run_power_losses(1, true).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn nodes_lose_power_in_turn() {
     run_power_losses(2, false).await;
 }

@@ -4,6 +4,7 @@ use std::{fs, path::PathBuf};
 
 use replica::{Change, Role};
 use wire::NodeId;
+use world::internal::testing::virtual_time;
 
 use crate::{
     membership::{change, wait_until},
@@ -32,7 +33,8 @@ async fn restore_image(cluster: &mut Cluster, node: NodeId, image: PathBuf) {
     cluster.start(node).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn restored_follower_is_rebuilt() {
     let mut cluster = Cluster::sockets(3).await;
     cluster.add(1).await;
@@ -52,7 +54,8 @@ async fn restored_follower_is_rebuilt() {
     assert_eq!(cluster.add(1).await, 12);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn restore_during_a_power_loss_loses_nothing() {
     let mut cluster = Cluster::local(3).await;
     cluster.add(1).await;
@@ -67,19 +70,17 @@ async fn restore_during_a_power_loss_loses_nothing() {
     stop(&mut cluster, lagging).await;
     assert_eq!(cluster.add(1).await, 2);
     stop(&mut cluster, leader).await;
-    // Isolated, so that a slow start does not outlast the others' wait for its report.
-    cluster.local.as_ref().unwrap().isolate(leader);
-    cluster.start(leader).await.unwrap();
     restore_image(&mut cluster, victim, image).await;
     cluster.start(lagging).await.unwrap();
-    // The only node with the second command returns when the others have begun to campaign.
+    // The only node with the second command starts when the others have begun to campaign.
     let has_campaigned = |it: &replica::Status| it.role != Role::Follower { leader: None };
     wait_until(&cluster, lagging, "campaigning", has_campaigned).await;
-    cluster.local.as_ref().unwrap().heal(leader);
+    cluster.start(leader).await.unwrap();
     assert_eq!(cluster.add(1).await, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn image_of_the_only_voter_halts() {
     let (mut cluster, first) = (Cluster::local(1).await, NodeId(1));
     cluster.add(1).await;

@@ -5,11 +5,15 @@ use std::fs;
 use crate::testing::cluster::{Cluster, number};
 use replica::{Error, Role};
 use wire::NodeId;
-use world::testing::{FaultyDisk, Operation};
+use world::{
+    internal::testing::virtual_time,
+    testing::{FaultyDisk, Operation},
+};
 
 const ME: NodeId = NodeId(1);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn single_node_leads_and_replies() {
     let cluster = Cluster::local(1).await;
     assert_eq!(cluster.add(5).await, 5);
@@ -23,7 +27,8 @@ async fn single_node_leads_and_replies() {
     assert_eq!(status.applied, status.last);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn commands_survive_drop_and_stop() {
     let mut cluster = Cluster::local(1).await;
     for value in 1..=10 {
@@ -40,7 +45,8 @@ async fn commands_survive_drop_and_stop() {
     assert_eq!(cluster.add(0).await, 55);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn restart_restores_checkpoint() {
     let mut cluster = Cluster::empty(1);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
@@ -76,7 +82,8 @@ async fn concurrent_proposals_all_apply() {
     assert_eq!(cluster.host(ME).with(|sum| sum.count), 500);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn corrupt_log_fails_but_torn_tail_opens() {
     let mut cluster = Cluster::local(1).await;
     for _ in 0..5 {
@@ -100,7 +107,8 @@ async fn corrupt_log_fails_but_torn_tail_opens() {
     assert_eq!(cluster.add(1).await, 6);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn directory_in_use_is_refused() {
     let mut cluster = Cluster::local(1).await;
     cluster.add(1).await;
@@ -110,7 +118,8 @@ async fn directory_in_use_is_refused() {
     drop(running);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn expired_deadline_does_not_hang() {
     let cluster = Cluster::local(1).await;
     cluster.leader().await;
@@ -119,7 +128,8 @@ async fn expired_deadline_does_not_hang() {
     assert!(matches!(result, Err(Error::Deadline) | Ok(_)), "{result:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn failed_sync_stops_node_without_retry() {
     let mut cluster = Cluster::empty(1);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
@@ -140,7 +150,8 @@ async fn failed_sync_stops_node_without_retry() {
     assert_eq!(disk.count(Operation::Sync), tried);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn state_machine_panic_stops_node() {
     let cluster = Cluster::local(1).await;
     cluster.add(1).await;

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use crate::testing::cluster::{Cluster, number};
 use replica::Error;
 use wire::NodeId;
-use world::testing::FaultyDisk;
+use world::{internal::testing::virtual_time, testing::FaultyDisk};
 
 async fn all_apply_the_same(cluster: &Cluster) {
     for value in 1..=20 {
@@ -29,27 +29,32 @@ async fn survives_leader_loss(cluster: &mut Cluster) {
     cluster.applied(leader, 2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn local_nodes_apply_the_same() {
     all_apply_the_same(&Cluster::local(3).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn socket_nodes_apply_the_same() {
     all_apply_the_same(&Cluster::sockets(3).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn local_group_survives_leader_loss() {
     survives_leader_loss(&mut Cluster::local(3).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn socket_group_survives_leader_loss() {
     survives_leader_loss(&mut Cluster::sockets(3).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn follower_names_the_leader() {
     let cluster = Cluster::local(3).await;
     cluster.add(1).await;
@@ -62,7 +67,8 @@ async fn follower_names_the_leader() {
     assert_eq!(refused, Err(Error::NotLeader { leader: Some(leader) }));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn isolated_leader_fails_barrier() {
     let mut cluster = Cluster::local(3).await;
     cluster.add(1).await;
@@ -77,7 +83,8 @@ async fn isolated_leader_fails_barrier() {
     cluster.applied(old, 2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn lagging_follower_gets_checkpoint() {
     let mut cluster = Cluster::empty(3);
     cluster.checkpoint_every = 20;
@@ -107,7 +114,8 @@ async fn lagging_follower_gets_checkpoint() {
     cluster.applied(lagging, count + 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn leader_with_a_hung_disk_is_replaced() {
     let mut cluster = Cluster::empty(3);
     let disk = FaultyDisk::on(&cluster.world.disk);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::testing::cluster::Cluster;
 use replica::Error;
 use wire::{NodeId, VERSIONS, Version};
+use world::internal::testing::virtual_time;
 
 const SIZE: u64 = 3;
 
@@ -83,7 +84,8 @@ async fn upgrade(mut cluster: Cluster) {
     assert_eq!(cluster.add(1).await, sum + 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn group_upgrades_with_its_last_member() {
     upgrade(Cluster::empty(SIZE)).await;
 }

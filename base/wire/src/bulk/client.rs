@@ -400,6 +400,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
+    use world::internal::testing::DEADLINE;
 
     use super::*;
     use crate::{
@@ -427,7 +428,7 @@ mod tests {
         let listener = crate::listen(&world, &address).await.unwrap();
         let _serving = serve(&world, identity(Role::Block), listener, Arc::new(Echo));
         let client = Client::new(&world, identity(Role::Mount), address);
-        let deadline = world.clock.now() + Duration::from_secs(60);
+        let deadline = world.clock.now() + DEADLINE;
         client.call(Message::default(), deadline).await.unwrap();
         let connection = client.0.connection.lock().clone().unwrap();
         // The third run uses the last number.

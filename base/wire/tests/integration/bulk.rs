@@ -13,7 +13,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use wire::{ClusterId, Error, Happened, Identity, NodeId, Role, bulk, bulk::Message};
-use world::{Address, Time, World};
+use world::{
+    Address, Time, World,
+    internal::testing::{DEADLINE, test_world, virtual_time},
+};
 
 const ECHO: u16 = 1;
 const WAIT: u16 = 2;
@@ -62,7 +65,7 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         let address = Address::Unix(PathBuf::from(dir.path()).join("bulk"));
         let mut fixture =
-            Self { world: World::real(), address, echo: Arc::default(), serving: None, _dir: dir };
+            Self { world: test_world(), address, echo: Arc::default(), serving: None, _dir: dir };
         fixture.start().await;
         fixture
     }
@@ -86,12 +89,13 @@ impl Fixture {
     }
 
     fn deadline(&self) -> Time {
-        self.world.clock.now() + Duration::from_secs(5)
+        self.world.clock.now() + DEADLINE
     }
 }
 
 fn body(size: usize, seed: u8) -> Bytes {
-    (0..size).map(|at| (at as u8).wrapping_mul(31) ^ seed).collect::<Vec<_>>().into()
+    let period: Vec<u8> = (0..=u8::MAX).map(|at| at.wrapping_mul(31) ^ seed).collect();
+    Bytes::from(period.repeat(size.div_ceil(period.len()))).slice(..size)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,7 +113,8 @@ async fn bodies_of_all_sizes_round_trip() {
     assert!(matches!(refused, Error::TooLarge { .. }), "{refused}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn slow_call_does_not_block_later_calls() {
     let fixture = Fixture::new().await;
     let client = fixture.client();
@@ -128,7 +133,8 @@ async fn slow_call_does_not_block_later_calls() {
     assert_eq!(slow.unwrap().head, vec![1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn batched_frames_are_always_flushed() {
     const SLOW: u64 = 9;
     let fixture = Fixture::new().await;
@@ -150,8 +156,7 @@ async fn batched_frames_are_always_flushed() {
 async fn calls_beyond_the_window_complete() {
     let fixture = Fixture::new().await;
     let client = fixture.client();
-    // Generating 100 MiB of bodies counts against this deadline.
-    let deadline = fixture.deadline() + Duration::from_secs(55);
+    let deadline = fixture.deadline();
     let calls = (0..200u8).map(|seed| {
         let client = client.clone();
         tokio::spawn(async move {
@@ -164,7 +169,8 @@ async fn calls_beyond_the_window_complete() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn timeout_keeps_the_connection() {
     let fixture = Fixture::new().await;
     let client = fixture.client();
@@ -178,7 +184,8 @@ async fn timeout_keeps_the_connection() {
     assert_eq!(reply.head, 15u64.to_le_bytes().to_vec(), "10 bytes, and the caller is node 5");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn client_reconnects_after_restart() {
     let mut fixture = Fixture::new().await;
     let client = fixture.client();
@@ -249,7 +256,8 @@ async fn unreachable_error_names_the_address() {
     assert!(error.to_string().contains("unix:/nonexistent/socket"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn graceful_stop_completes_calls() {
     let mut fixture = Fixture::new().await;
     let client = fixture.client();

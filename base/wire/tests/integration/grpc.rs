@@ -14,7 +14,10 @@ use tonic::{Status, body::Body, server::NamedService};
 use tonic_prost::ProstCodec;
 use tower::Service;
 use wire::{ClusterId, Error, Happened, Identity, NodeId, Role, ServerHandle};
-use world::{Address, Time, World};
+use world::{
+    Address, Time, World,
+    internal::testing::{DEADLINE, sleep, test_world, virtual_time},
+};
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Text {
@@ -92,7 +95,7 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let world = World::real();
+        let world = test_world();
         let echo = Echo::default();
         let address = Address::Unix(dir.path().join("grpc"));
         let server = wire::Server::new(&world, identity(1, Role::Coordinator));
@@ -101,7 +104,7 @@ impl Fixture {
     }
 
     fn deadline(&self) -> Time {
-        self.world.clock.now() + Duration::from_secs(5)
+        self.world.clock.now() + DEADLINE
     }
 
     fn channel(&self, cluster: u128) -> wire::Channel {
@@ -145,16 +148,13 @@ pub(crate) async fn call(
     Ok(reply.text)
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn call_outlives_handshake_timeout() {
-    let mut fixture = Fixture::new().await;
-    let fast = crate::idle::fast(&fixture.world);
-    let server =
-        wire::Server::new(&fast, identity(1, Role::Coordinator)).service(fixture.echo.clone());
-    fixture.serving = server.serve(&Address::Unix(fixture.dir.path().join("fast"))).await.unwrap();
+    let fixture = Fixture::new().await;
     let release = async {
         fixture.echo.begun.notified().await;
-        fast.clock.sleep(Duration::from_secs(12)).await;
+        sleep(Duration::from_secs(12)).await;
         fixture.echo.release.notify_waiters();
     };
     let channel = fixture.channel(1);
@@ -192,7 +192,8 @@ async fn other_cluster_is_refused_with_reason() {
     assert_eq!(refused.happened(), Happened::No);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn errors_report_possible_execution() {
     let fixture = Fixture::new().await;
     let channel = fixture.channel(1);
@@ -202,8 +203,7 @@ async fn errors_report_possible_execution() {
     let unknown =
         fixture.call(&channel, "/test.Other/Say", "", fixture.deadline()).await.unwrap_err();
     assert!(unknown.to_string().contains("does not serve test.Other"), "{unknown}");
-    let deadline = fixture.world.clock.now() + Duration::from_millis(50);
-    let late = fixture.say(&channel, "wait", deadline).await.unwrap_err();
+    let late = fixture.say(&channel, "wait", fixture.deadline()).await.unwrap_err();
     assert_eq!(late.happened(), Happened::Unknown, "{late}");
     let nowhere = Address::Unix(fixture.dir.path().join("nobody"));
     let nobody = wire::channel(&fixture.world, identity(1, Role::Mount), &nowhere);
@@ -212,7 +212,8 @@ async fn errors_report_possible_execution() {
     assert!(unreachable.to_string().contains("nobody"), "{unreachable}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn graceful_stop_completes_calls() {
     let fixture = Fixture::new().await;
     let channel = fixture.channel(1);
@@ -236,7 +237,8 @@ async fn graceful_stop_completes_calls() {
     assert!(matches!(gone, Error::Unreachable { .. }), "{gone:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn stop_aborts_calls_at_its_deadline() {
     let fixture = Fixture::new().await;
     let channel = fixture.channel(1);

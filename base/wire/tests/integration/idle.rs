@@ -12,7 +12,10 @@ use std::{
 use async_trait::async_trait;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use wire::{Acceptor, ClusterId, Identity, NodeId, Role, bulk};
-use world::{Address, Listener, Stream, World, testing::FakeClock};
+use world::{
+    Address, Listener, Stream, World,
+    internal::testing::{sleep, test_world, virtual_time},
+};
 
 const LIMIT: usize = 8;
 
@@ -36,11 +39,6 @@ impl Listener for Limited {
     fn connection_limit(&self) -> usize {
         LIMIT
     }
-}
-
-/// The same world with a clock that runs ten times as fast.
-pub(crate) fn fast(world: &World) -> World {
-    World { clock: FakeClock::accelerated(&world.clock, 10), ..world.clone() }
 }
 
 struct Echo;
@@ -69,30 +67,31 @@ async fn connect_many(world: &World, address: &Address, count: usize) -> Vec<Box
     streams
 }
 
-/// Whether the server closes `stream` within four seconds, which is below every handshake timeout
-/// of a server on the real clock.
+/// Whether the server closes `stream` within four seconds, which is below every handshake timeout.
 async fn is_closed(stream: &mut Box<dyn Stream>) -> bool {
-    let world = World::real();
+    let world = test_world();
     let deadline = world.clock.now() + Duration::from_secs(4);
     world.until(deadline, stream.read_to_end(&mut Vec::new())).await.is_ok()
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn grpc_preface_alone_times_out() {
-    let world = World::real();
-    let fast = fast(&world);
-    let server = wire::Server::new(&fast, identity(Role::Coordinator));
+    let world = test_world();
+    let server = wire::Server::new(&world, identity(Role::Coordinator));
     let serving = server.serve_on(listen(&world).await);
     let mut streams = connect_many(&world, serving.address(), 2).await;
     streams[1].write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    sleep(Duration::from_secs(11)).await;
     for stream in &mut streams {
         assert!(is_closed(stream).await);
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn silent_connections_evicted_at_limit() {
-    let world = World::real();
+    let world = test_world();
     let grpc = wire::Server::new(&world, identity(Role::Coordinator));
     let grpc = grpc.serve_on(listen(&world).await);
     let bulk = bulk::serve(&world, identity(Role::Block), listen(&world).await, Arc::new(Echo));
@@ -110,13 +109,13 @@ async fn silent_connections_evicted_at_limit() {
     assert!(client.call(request.clone(), deadline).await.unwrap() == request);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn longest_idle_connection_is_evicted() {
-    let world = World::real();
-    let fast = fast(&world);
+    let world = test_world();
     let listener = listen(&world).await;
     let address = listener.address();
-    let acceptor = Acceptor::new(&fast, listener);
+    let acceptor = Acceptor::new(&world, listener);
     let mut clients = connect_many(&world, &address, LIMIT).await;
     let mut accepted = Vec::new();
     for _ in 0..LIMIT {
@@ -124,8 +123,8 @@ async fn longest_idle_connection_is_evicted() {
         handshake.complete();
         accepted.push(stream);
     }
-    let after_timeout = fast.clock.now() + Duration::from_secs(11);
-    assert!(fast.until(after_timeout, acceptor.accept()).await.is_err());
+    let after_timeout = world.clock.now() + Duration::from_secs(11);
+    assert!(world.until(after_timeout, acceptor.accept()).await.is_err());
     clients[0].write_u8(1).await.unwrap();
     assert_eq!(accepted[0].read_u8().await.unwrap(), 1);
 

@@ -10,7 +10,10 @@ use wire::{
     bulk::{self, Message},
     tls::{self, Credentials, Mode, testing::TestCa},
 };
-use world::{Address, Time, World};
+use world::{
+    Address, Time, World,
+    internal::testing::{DEADLINE, test_world, virtual_time},
+};
 
 use crate::grpc::{self, Echo};
 
@@ -53,7 +56,7 @@ fn identity(role: Role) -> Identity {
 }
 
 fn deadline(world: &World) -> Time {
-    world.clock.now() + Duration::from_secs(60)
+    world.clock.now() + DEADLINE
 }
 
 /// A gRPC server and a bulk server.
@@ -152,14 +155,15 @@ impl Client {
 }
 
 fn ca() -> TestCa {
-    TestCa::new(&World::real(), CLUSTER)
+    TestCa::new(&test_world(), CLUSTER)
 }
 
 fn credentials(world: &World) -> Credentials {
     tls::credentials(world).unwrap()
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn servers_admit_only_valid_certificates() {
     let ca = ca();
     let server = ca.world(1, SERVER);
@@ -167,7 +171,7 @@ async fn servers_admit_only_valid_certificates() {
     credentials(&server).set_revoked([3].into());
     servers.client(&ca.world(2, MOUNT), Role::Mount).assert_seen_as("node 2 (mount)").await;
     for (world, role, cause) in [
-        (World::real(), Role::Mount, "requires TLS"),
+        (test_world(), Role::Mount, "requires TLS"),
         (ca.anonymous_world(), Role::Tool, "join the cluster first"),
         (ca.expired_world(2, MOUNT), Role::Mount, "this node's certificate expired at 20"),
         (ca.foreign_world(2, MOUNT), Role::Mount, "not issued by the cluster's CA"),
@@ -185,13 +189,14 @@ async fn servers_admit_only_valid_certificates() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn clients_accept_only_valid_servers() {
     let ca = ca();
     let client = ca.world(2, MOUNT);
     credentials(&client).set_revoked([3].into());
     for (server, cause) in [
-        (World::real(), "not use TLS"),
+        (test_world(), "not use TLS"),
         (ca.expired_world(1, SERVER), "server's certificate expired"),
         (ca.foreign_world(1, SERVER), "not issued by this cluster's CA"),
         (ca.world(3, SERVER), "is revoked"),
@@ -211,13 +216,14 @@ async fn clients_accept_only_valid_servers() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn shared_ca_does_not_join_clusters() {
     let ca = ca();
     let other = wire::pki::NodeKey::generate().unwrap();
     let request = wire::pki::SigningRequest::from_pem(&other.signing_request().unwrap()).unwrap();
     let principal = Principal::new(ClusterId(2), 1, [SERVER, MOUNT].concat());
-    let now = World::real().clock.wall();
+    let now = test_world().clock.wall();
     let certificate = ca.authority().issue(&request, &principal, now, DAY).unwrap();
     let pems = tls::Pems { ca: ca.authority().certificate_pem(), certificate, key: other.to_pem() };
     let servers = Servers::start(&ca.world(1, SERVER)).await;
@@ -226,7 +232,8 @@ async fn shared_ca_does_not_join_clusters() {
     servers.client(&ca.anonymous_world(), Role::Tool).assert_unreachable("is for cluster").await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn methods_without_a_rule_are_denied() {
     let ca = ca();
     let servers = Servers::start(&ca.world(1, SERVER)).await;
@@ -244,7 +251,8 @@ async fn methods_without_a_rule_are_denied() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn bulk_service_denies_by_default() {
     struct Unaware;
     #[async_trait]
@@ -261,9 +269,10 @@ async fn bulk_service_denies_by_default() {
     assert!(bulk.call(Message::default(), deadline(&client)).await.unwrap_err().is_denied());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn adjacent_modes_interoperate() {
-    let (ca, plain) = (ca(), World::real());
+    let (ca, plain) = (ca(), test_world());
     let world = |mode: Option<Mode>, node, grants| match mode {
         Some(mode) => tls::secure(&plain, ca.credentials(node, grants, mode)),
         None => plain.clone(),
@@ -280,7 +289,8 @@ async fn adjacent_modes_interoperate() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn revocation_closes_connections_in_both_directions() {
     let ca = ca();
     for revoked in [1, 2] {
@@ -322,7 +332,8 @@ async fn calls_survive_expiry(of_server: bool, renewal: Option<&[Grant]>) -> boo
     grpc.is_ok()
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn connections_outlive_a_certificate_only_if_it_is_renewed() {
     let survived = tokio::join!(
         calls_survive_expiry(false, Some(&[Grant::Mount, Grant::Monitor])),
@@ -334,9 +345,10 @@ async fn connections_outlive_a_certificate_only_if_it_is_renewed() {
     assert_eq!(survived, (true, true, false, false, false));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn reload_applies_only_a_consistent_set_of_files() {
-    let (ca, plain, dir) = (ca(), World::real(), tempfile::tempdir().unwrap());
+    let (ca, plain, dir) = (ca(), test_world(), tempfile::tempdir().unwrap());
     let error = Credentials::load(&plain, dir.path(), Mode::Require).err().unwrap();
     assert!(error.to_string().contains("ca.pem"), "{error}");
     ca.write(dir.path(), 2, MOUNT);
@@ -357,9 +369,10 @@ async fn reload_applies_only_a_consistent_set_of_files() {
     servers.client(&early_clone, Role::Mount).assert_seen_as("node 5 (mount)").await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn stalled_handshakes_block_nobody_and_time_out() {
-    let (ca, plain) = (ca(), World::real());
+    let (ca, plain) = (ca(), test_world());
     let servers = Servers::start(&ca.world(1, SERVER)).await;
     let mut stalled = Vec::new();
     for address in [servers.grpc.address(), servers.bulk.address()] {

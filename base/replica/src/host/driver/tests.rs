@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft::Index;
 use tokio::sync::oneshot;
 use wire::{ClusterId, NodeId};
-use world::World;
+use world::internal::testing::{DEADLINE, test_world, virtual_time};
 
 use super::Request;
 use crate::{Damaged, GroupConfig, GroupId, Host, Image, LocalMesh, StateMachine};
@@ -28,14 +28,15 @@ impl StateMachine for Echo {
 }
 
 /// Regression test: with no timer or message to wake the node, such a request was never processed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn request_during_lock_is_processed() {
-    let (world, dir, me) = (World::real(), tempfile::tempdir().unwrap(), NodeId(1));
+    let (world, dir, me) = (test_world(), tempfile::tempdir().unwrap(), NodeId(1));
     let config = GroupConfig::new(ClusterId(7), GroupId(1), me, vec![me], dir.path().to_owned());
     let transport = LocalMesh::new(&world).transport(me);
     let host = Host::open(&world, config, Echo, transport).await.unwrap();
     host.role().wait_for(|role| role.is_ready_leader()).await.unwrap();
-    host.barrier(world.clock.now() + Duration::from_secs(5)).await.unwrap();
+    host.barrier(world.clock.now() + DEADLINE).await.unwrap();
     // Let the node go idle, so that no other event processes the queue.
     world.clock.sleep(Duration::from_millis(300)).await;
     let (reply, receiver) = oneshot::channel();
@@ -44,23 +45,24 @@ async fn request_during_lock_is_processed() {
         let request = || shared.submit(Request::Plain(Bytes::from_static(b"x"), reply));
         thread::scope(|threads| threads.spawn(request).join()).unwrap();
     });
-    let deadline = world.clock.now() + Duration::from_secs(5);
+    let deadline = world.clock.now() + DEADLINE;
     let result = world.until(deadline, receiver).await;
     assert_eq!(result.expect("the request was never processed").unwrap().unwrap(), "x");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn tickets_continue_from_their_ten_year_value() {
     /// Ten years at 100 million a second.
     const TEN_YEARS: u64 = 32_000_000_000_000_000;
-    let world = World::real();
+    let world = test_world();
     let dir = tempfile::tempdir().unwrap();
     let me = NodeId(1);
     let config = GroupConfig::new(ClusterId(7), GroupId(1), me, vec![me], dir.path().to_owned());
     let transport = LocalMesh::new(&world).transport(me);
     let host = Host::open(&world, config, Echo, transport).await.unwrap();
     host.role().wait_for(|role| role.is_ready_leader()).await.unwrap();
-    let deadline = world.clock.now() + Duration::from_secs(60);
+    let deadline = world.clock.now() + DEADLINE;
     for first in [(1 << 32) - 4, TEN_YEARS] {
         host.shared().lock_core(|core| core.next_ticket = first);
         let commands: Vec<Bytes> = (0..8_u8).map(|number| vec![number].into()).collect();

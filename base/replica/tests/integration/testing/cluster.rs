@@ -15,7 +15,10 @@ use replica::{
     Transport,
 };
 use wire::{ClusterId, Identity, NodeId, Role, ServerHandle, VERSIONS, Versions};
-use world::{Address, Time, World};
+use world::{
+    Address, Time, World,
+    internal::testing::{DEADLINE, sleep, test_world},
+};
 
 /// Keeps the sum and count of its commands, each of which is one number.
 #[derive(Default)]
@@ -66,7 +69,6 @@ pub struct Cluster {
     /// The versions of nodes started from now on.
     pub versions: Versions,
     size: u64,
-    is_stable: bool,
 }
 
 pub struct Node {
@@ -78,21 +80,13 @@ pub struct Node {
 impl Cluster {
     /// Starts `size` nodes on a `LocalMesh`.
     pub async fn local(size: u64) -> Self {
-        Self::empty(size).start_locally().await
+        let mut cluster = Self::empty(size);
+        cluster.local = Some(LocalMesh::new(&cluster.world));
+        cluster.start_all().await;
+        cluster
     }
 
-    /// As [`Self::local`], with election timeouts that outlast a stall of the machine.
-    pub async fn stable(size: u64) -> Self {
-        Self { is_stable: true, ..Self::empty(size) }.start_locally().await
-    }
-
-    async fn start_locally(mut self) -> Self {
-        self.local = Some(LocalMesh::new(&self.world));
-        self.start_all().await;
-        self
-    }
-
-    /// Starts `size` nodes connected by Unix sockets.
+    /// Starts `size` nodes connected by the world's network.
     pub async fn sockets(size: u64) -> Self {
         let mut cluster = Self::empty(size);
         cluster.start_all().await;
@@ -101,7 +95,7 @@ impl Cluster {
 
     pub fn empty(size: u64) -> Self {
         Self {
-            world: World::real(),
+            world: test_world(),
             dir: tempfile::tempdir().unwrap(),
             nodes: BTreeMap::new(),
             local: None,
@@ -109,7 +103,6 @@ impl Cluster {
             joining: BTreeSet::new(),
             versions: VERSIONS,
             size,
-            is_stable: false,
         }
     }
 
@@ -126,10 +119,6 @@ impl Cluster {
         config.checkpoint_every = self.checkpoint_every;
         config.versions = self.versions;
         config.joining = self.joining.contains(&me);
-        if self.is_stable {
-            config.election_min = Duration::from_secs(3);
-            config.election_max = Duration::from_secs(4);
-        }
         config
     }
 
@@ -190,7 +179,7 @@ impl Cluster {
     }
 
     pub fn deadline(&self) -> Time {
-        self.world.clock.now() + Duration::from_secs(30)
+        self.world.clock.now() + DEADLINE
     }
 
     pub fn host(&self, node: NodeId) -> &Host<Sum> {
@@ -230,7 +219,7 @@ impl Cluster {
             let leader = self.leader().await;
             match self.host(leader).propose(number(value), self.deadline()).await {
                 Ok(reply) => return u64::from_le_bytes(reply[..].try_into().unwrap()),
-                Err(Error::NotLeader { .. }) => {}
+                Err(Error::NotLeader { .. }) => sleep(Duration::from_millis(5)).await,
                 Err(error) => panic!("{error}"),
             }
         }

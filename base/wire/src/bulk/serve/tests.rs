@@ -1,5 +1,4 @@
 //! Tests of flow control against peers that stall.
-#![expect(clippy::disallowed_methods, reason = "the tests use the real operating system")]
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::SeqCst},
@@ -8,7 +7,7 @@ use std::{
 
 use async_trait::async_trait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use world::testing::FakeClock;
+use world::internal::testing::{DEADLINE, sleep, test_world, virtual_time};
 
 use super::*;
 use crate::{
@@ -58,10 +57,10 @@ async fn start_server(
     (dir, serve(world, identity(Role::Block), listener, service))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn peer_that_does_not_read_is_dropped() {
-    let real = World::real();
-    let world = World { clock: FakeClock::accelerated(&real.clock, 10), ..real };
+    let world = test_world();
     let large_replies = Arc::new(LargeReplies::default());
     let (_dir, serving) = start_server(&world, large_replies.clone()).await;
     let mut idle = world.net.connect(serving.address()).await.unwrap();
@@ -75,38 +74,39 @@ async fn peer_that_does_not_read_is_dropped() {
             tokio::task::yield_now().await;
         }
     };
-    let deadline = world.clock.now() + Duration::from_secs(500);
+    let deadline = world.clock.now() + DEADLINE;
     world.until(deadline, begun).await.expect("requests start until the credits run out");
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    sleep(Duration::from_millis(500)).await;
     let begun = large_replies.0.load(SeqCst);
     assert!(begun <= 10, "{begun} MiB are queued for a peer that does not read");
     // Other clients are served meanwhile, and the stalled connection is eventually closed.
     let other = Client::new(&world, identity(Role::Mount), serving.address().clone());
     assert_eq!(other.call(Message::default(), deadline).await.unwrap().body.len(), MIB);
-    tokio::time::sleep(Duration::from_millis(1600)).await;
+    sleep(Duration::from_secs(16)).await;
     let mut rest = Vec::new();
     let ended = world.until(deadline, idle.read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the connection is still open");
     assert!(rest.len() < 12 * MIB, "{} bytes", rest.len());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn oversized_request_closes_connection() {
-    let world = World::real();
+    let world = test_world();
     let large_replies = Arc::new(LargeReplies::default());
     let (_dir, serving) = start_server(&world, large_replies.clone()).await;
     let client = Client::new(&world, identity(Role::Mount), serving.address().clone());
-    let deadline = world.clock.now() + Duration::from_secs(5);
+    let deadline = world.clock.now() + DEADLINE;
     let large = Message::new(1, Vec::new(), vec![0; MIB + 1]);
     assert!(client.call(large, deadline).await.is_err());
     assert_eq!(large_replies.0.load(SeqCst), 0);
     assert_eq!(client.call(Message::default(), deadline).await.unwrap().body.len(), MIB);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn missing_payloads_do_not_block_others() {
-    let real = World::real();
-    let world = World { clock: FakeClock::accelerated(&real.clock, 10), ..real };
+    let world = test_world();
     let (_dir, serving) = start_server(&world, Arc::new(LargeReplies::default())).await;
     let hello = Hello { identity: identity(Role::Mount), window: 0 }.encode();
     let announced = frame(FrameType::Request, 1, &Message::new(1, Vec::new(), vec![0; MIB]));

@@ -5,7 +5,11 @@ use std::{collections::BTreeSet, io, sync::Arc};
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use world::{Listener, Net, Stream, Time, testing::FakeClock};
+use world::{
+    Listener, Net, Stream, Time,
+    internal::testing::{test_world, virtual_time},
+    testing::FakeClock,
+};
 
 use super::*;
 use crate::{
@@ -26,7 +30,7 @@ struct Links {
 #[async_trait]
 impl Net for Links {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
-        World::real().net.listen(address).await
+        test_world().net.listen(address).await
     }
 
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
@@ -41,7 +45,7 @@ impl Net for Links {
             return std::future::pending().await;
         }
         let loopback = Address::Tcp(([127, 0, 0, 1], address.port().unwrap()).into());
-        World::real().net.connect(&loopback).await
+        test_world().net.connect(&loopback).await
     }
 }
 
@@ -76,7 +80,7 @@ impl Machine {
     async fn start(ca: &TestCa, node: u64) -> Self {
         let links = Arc::new(Links::default());
         let credentials = ca.credentials(node, &[Grant::Block(NodeId(node))], Mode::Require);
-        let world = tls::secure(&World { net: links.clone(), ..World::real() }, credentials);
+        let world = tls::secure(&World { net: links.clone(), ..test_world() }, credentials);
         let listener = crate::listen(&world, &"127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = format!("host{node}:{}", listener.address().port().unwrap()).parse().unwrap();
         let me = Identity::new(ClusterId(1), NodeId(node), Role::Block);
@@ -99,12 +103,13 @@ impl Machine {
 }
 
 async fn machines() -> (TestCa, [Machine; 3]) {
-    let ca = TestCa::new(&World::real(), ClusterId(1));
+    let ca = TestCa::new(&test_world(), ClusterId(1));
     let all = tokio::join!(Machine::start(&ca, 1), Machine::start(&ca, 2), Machine::start(&ca, 3));
     (ca, all.into())
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn broken_link_is_relayed_until_it_is_repaired() {
     let (_ca, [client, relay, server]) = machines().await;
     client.call(&relay).await;
@@ -124,7 +129,8 @@ async fn broken_link_is_relayed_until_it_is_repaired() {
     client.call(&server).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn path_that_loses_large_packets_gets_small_ones() {
     let (_ca, [client, _, server]) = machines().await;
     client.links.only_small.lock().insert(server.address.host());
@@ -132,7 +138,8 @@ async fn path_that_loses_large_packets_gets_small_ones() {
     assert_eq!(detours(&client.world), [(server.address.clone(), Detour::SmallPackets)]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn relay_connects_only_nodes_to_known_servers() {
     let (ca, [client, relay, server]) = machines().await;
     let route = Route::Relay(relay.address.clone());
@@ -142,7 +149,7 @@ async fn relay_connects_only_nodes_to_known_servers() {
 
     relay.call(&server).await;
     assert!(open(&client.world).await.is_ok());
-    let stranger = World { net: client.links.clone(), ..World::real() };
+    let stranger = World { net: client.links.clone(), ..test_world() };
     assert!(open(&tls::bootstrap(&stranger, ca.authority().fingerprint())).await.is_err());
 }
 
@@ -155,7 +162,7 @@ fn winner(current: usize, millis: [u64; 3]) -> Option<usize> {
     let routes = [Route::Direct, Route::SmallPackets, Route::Relay("host:1".parse().unwrap())];
     let rank = |route: &Route| routes.iter().position(|it| it == route).unwrap();
     let clock = FakeClock::manual(Time::ZERO);
-    let world = &World { clock: clock.clone(), ..World::real() };
+    let world = &World { clock: clock.clone(), ..test_world() };
     let mut comparison = pin!(best_route(world, &routes, &routes[current], |route| async move {
         world.clock.sleep(Duration::from_millis(millis[rank(route)])).await;
         Some(())
