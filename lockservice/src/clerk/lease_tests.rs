@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 use world::{
     Time, World,
+    internal::testing::DEADLINE,
     testing::{FakeClock, simulate_from},
 };
 
@@ -193,7 +194,7 @@ async fn isolated_clerk_expires_before_its_lease() {
     let lost_renewals = Arc::new(Notify::new());
     let fixture = fixture_with(Arc::clone(&watcher) as _, Some(Arc::clone(&lost_renewals))).await;
     let real = World::real();
-    let deadline = real.clock.now() + Duration::from_secs(60);
+    let deadline = real.clock.now() + DEADLINE;
     fixture.clock.advance(LEASE / 2);
     real.until(deadline, lost_renewals.notified()).await.expect("a renewal is sent");
     // The clock stops just before the end of the lease.

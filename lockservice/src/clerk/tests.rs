@@ -1,5 +1,5 @@
 //! Tests of the guarantees that the file system relies on, with real clerks and an in-memory table.
-#![expect(clippy::disallowed_methods, reason = "tests use real time")]
+#![expect(clippy::disallowed_methods, reason = "tests join their own tasks")]
 
 use std::{
     sync::{
@@ -11,8 +11,8 @@ use std::{
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, time::timeout};
-use world::World;
+use tokio::sync::Semaphore;
+use world::internal::testing::{sleep, test_world, timeout, virtual_time};
 
 use super::Clerk;
 use crate::{
@@ -84,9 +84,10 @@ async fn get(clerk: &Clerk, index: u32, mode: Mode) -> crate::Pin {
     timeout(SOON, clerk.acquire(one(index), one(index), mode)).await.unwrap().unwrap()
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn grant_is_cached() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 0).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     let sent = a.messages();
@@ -100,9 +101,10 @@ async fn grant_is_cached() {
     locals.check().unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn reader_downgrades_the_writer() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
@@ -113,9 +115,10 @@ async fn reader_downgrades_the_writer() {
     assert!(b.held(name(1), Mode::Shared).is_some());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lock_transfers_only_after_flush() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
@@ -131,9 +134,10 @@ async fn lock_transfers_only_after_flush() {
     assert!(a.held(name(1), Mode::Shared).is_none());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn pin_delays_revocation() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     let pin = get(&a, 1, Mode::Exclusive).await;
@@ -145,9 +149,10 @@ async fn pin_delays_revocation() {
     assert_eq!(*recorder.revoked.lock(), [(one(1), None)]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn partial_revocation_keeps_grant_number() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, _) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     let segment = Span::segment(1, 0, 1000);
@@ -164,9 +169,10 @@ async fn partial_revocation_keeps_grant_number() {
     locals.check().unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn competing_upgrades_do_not_deadlock() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 99).await;
     let (b, _) = join(&locals, "b", 99).await;
     drop(get(&a, 1, Mode::Shared).await);
@@ -181,9 +187,10 @@ async fn competing_upgrades_do_not_deadlock() {
     );
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn hint_takes_free_names_in_one_message() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 500, Mode::Exclusive).await);
@@ -198,9 +205,10 @@ async fn hint_takes_free_names_in_one_message() {
     assert!(recorder.revoked.lock().is_empty());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn dead_session_locks_wait_for_recovery() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, a_recorder) = join(&locals, "a", 9).await;
     let (b, b_recorder) = join(&locals, "b", 0).await;
     drop(get(&a, 1, Mode::Exclusive).await);
@@ -218,9 +226,10 @@ async fn dead_session_locks_wait_for_recovery() {
     assert_eq!(error, Some(Error::Expired));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn close_flushes_and_releases_all_locks() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
@@ -231,9 +240,10 @@ async fn close_flushes_and_releases_all_locks() {
     assert_eq!(a.acquire(one(2), one(2), Mode::Shared).await.err(), Some(Error::Closed));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn dropped_acquire_leaves_no_pin_or_waiter() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, a_recorder) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 9).await;
     let (c, _) = join(&locals, "c", 9).await;
@@ -247,9 +257,10 @@ async fn dropped_acquire_leaves_no_pin_or_waiter() {
     locals.check().unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn repeated_lock_transfers_complete() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, _) = join(&locals, "a", 100_000).await;
     let (b, _) = join(&locals, "b", 100_000).await;
     let turns = |clerk: Arc<Clerk>| async move {
@@ -264,13 +275,14 @@ async fn repeated_lock_transfers_complete() {
     locals.check().unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn session_list_has_fresh_stats() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, _) = join(&locals, "a", 9).await;
     drop(get(&a, 7, Mode::Exclusive).await);
     a.report("{\"dirty\":7}".to_owned());
-    let deadline = World::real().clock.now() + SOON;
+    let deadline = test_world().clock.now() + SOON;
     let rows = crate::Service::sessions(&*locals.server(), deadline).await.unwrap();
     assert_eq!(rows.len(), 1);
     assert_eq!(rows[0].report, "{\"dirty\":7}");
@@ -279,13 +291,14 @@ async fn session_list_has_fresh_stats() {
     assert_eq!(locks.locks[0].owners[0].session, a.session());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn timed_out_acquire_is_cancelled() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
-    let deadline = World::real().clock.now() + Duration::from_millis(40);
+    let deadline = test_world().clock.now() + Duration::from_millis(40);
     let late = b.acquire_by(one(1), one(1), Mode::Exclusive, deadline).await.err();
     assert_eq!(late, Some(Error::Deadline));
     recorder.gate.add_permits(9);
@@ -294,9 +307,10 @@ async fn timed_out_acquire_is_cancelled() {
     locals.check().unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn only_idle_locks_are_released() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, recorder) = join(&locals, "a", 99).await;
     for index in [1, 2, 900] {
         drop(get(&a, index, Mode::Exclusive).await);
@@ -307,7 +321,7 @@ async fn only_idle_locks_are_released() {
         // Checking a lock counts as a use, which keeps name 2 from going idle.
         while a.all_held().iter().any(|held| held.span.contains(name(1))) {
             assert!(a.held(name(2), Mode::Exclusive).is_some());
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
     };
     timeout(SOON, gone).await.unwrap();
@@ -315,9 +329,10 @@ async fn only_idle_locks_are_released() {
     assert_eq!(*recorder.revoked.lock(), [(one(1), None)], "the release calls the holder");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn close_waits_for_running_recovery() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (dead, _) = join(&locals, "dead", 0).await;
     drop(get(&dead, 1, Mode::Exclusive).await);
     let (clerk, recorder) = join(&locals, "recoverer", 0).await;
@@ -330,7 +345,7 @@ async fn close_waits_for_running_recovery() {
     // After its first close request, the session is assigned no more recoveries.
     let asked = async {
         loop {
-            let rows = locals.server().sessions(World::real().clock.now() + SOON).await.unwrap();
+            let rows = locals.server().sessions(test_world().clock.now() + SOON).await.unwrap();
             let row = rows.iter().find(|row| row.session == clerk.session()).unwrap();
             let recovers = rows.iter().any(|row| row.recoverer == Some(clerk.session()));
             if recovers && !row.client.able {
@@ -348,9 +363,10 @@ async fn close_waits_for_running_recovery() {
     locals.check().unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn recovery_needs_an_attached_recoverer() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let waiting = locals.open("a mount that is not ready").await.unwrap();
     let (dead, _) = join(&locals, "dead", 0).await;
     drop(get(&dead, 1, Mode::Exclusive).await);
@@ -365,9 +381,10 @@ fn claim(by: u64, mode: Option<Mode>) -> LockRequest {
     LockRequest { file: 1, by: LockOwner(by), process: 1, stretch: ByteRange::WHOLE, mode }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn advisory_lock_wait_cancel_and_close() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, _) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 0).await;
     let never = || Box::pin(std::future::pending::<()>());

@@ -470,7 +470,10 @@ mod tests {
     use async_trait::async_trait;
     use bytes::Bytes;
     use futures_util::{FutureExt as _, stream::BoxStream};
-    use world::{Time, World};
+    use world::{
+        Time,
+        internal::testing::{test_world, virtual_time},
+    };
 
     use super::{Member, Router, attempt_timeout};
     use crate::{
@@ -505,9 +508,10 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[virtual_time]
+    #[test]
     async fn routers_share_leader_discovery() {
-        let world = World::real();
+        let world = test_world();
         let config = server::Config::default();
         let frozen = Server::start(world.clone(), Arc::new(Frozen::default()), config);
         let next = Server::start(world.clone(), Arc::new(InMemory::default()), config);
@@ -521,9 +525,10 @@ mod tests {
         assert!(leader_changed.now_or_never().is_some());
     }
 
-    #[tokio::test]
+    #[virtual_time]
+    #[test]
     async fn call_in_flight_reaches_a_coordinator_that_is_added() {
-        let world = World::real();
+        let world = test_world();
         let config = server::Config::default();
         let frozen = Server::start(world.clone(), Arc::new(Frozen::default()), config);
         let added = Server::start(world.clone(), Arc::new(InMemory::default()), config);

@@ -1,11 +1,14 @@
 //! Tests of the tree alone, and of clients of an in-process service.
 
-#![expect(clippy::disallowed_methods, reason = "tests use real time")]
+#![expect(clippy::disallowed_methods, reason = "tests join their own tasks")]
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use world::{Time, World};
+use world::{
+    Time,
+    internal::testing::{test_world, virtual_time},
+};
 
 use super::{
     ChangeKind, CreateOptions, NodeError, NodePath, Op, Query, QueryKind, Registry, Revision,
@@ -31,7 +34,7 @@ fn create(text: &str, make: CreateOptions) -> Op {
 }
 
 fn soon() -> Time {
-    World::real().clock.now() + Duration::from_secs(5)
+    test_world().clock.now() + Duration::from_secs(5)
 }
 
 fn names(tree: &Tree, text: &str) -> Vec<String> {
@@ -139,9 +142,10 @@ async fn join(locals: &LocalLocks, owner: &str) -> (Arc<Clerk>, Registry) {
     (clerk, registry)
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn pipelined_calls_apply_in_order() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (_clerk, registry) = join(&locals, "a").await;
     let node = path("/n");
     let created = registry.create(&node, "0", PLAIN);
@@ -158,9 +162,10 @@ async fn pipelined_calls_apply_in_order() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn watch_fires_before_read_sees_change() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (_a, one) = join(&locals, "a").await;
     let (_b, two) = join(&locals, "b").await;
     let node = path("/n");
@@ -180,9 +185,10 @@ async fn watch_fires_before_read_sees_change() {
     assert!(watch.try_next().is_none(), "each change is reported once");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn watches_respect_their_scope() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (_a, registry) = join(&locals, "a").await;
     registry.create(&path("/d"), "", PLAIN).await.unwrap();
     let node = registry.watch(&path("/d"), Scope::Node).await.unwrap();
@@ -209,9 +215,10 @@ async fn watches_respect_their_scope() {
     assert_eq!(received(&below), all);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn watch_reports_an_expired_member() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (a, one) = join(&locals, "a").await;
     let (_b, two) = join(&locals, "b").await;
     two.ensure(&path("/members")).await.unwrap();
@@ -224,9 +231,10 @@ async fn watch_reports_an_expired_member() {
     assert_eq!(one.create(&path("/x"), "", PLAIN).await.err(), Some(Error::Expired));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn resumed_watch_reports_missed_changes() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (_a, registry) = join(&locals, "a").await;
     registry.create(&path("/n"), "", PLAIN).await.unwrap();
     let server = locals.server();
@@ -242,14 +250,15 @@ async fn resumed_watch_reports_missed_changes() {
     assert_eq!(missed.tide, now);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn reads_wait_for_the_seen_revision() {
-    let locals = LocalLocks::new(World::real());
+    let locals = LocalLocks::new(test_world());
     let (_a, registry) = join(&locals, "a").await;
     registry.create(&path("/n"), "", PLAIN).await.unwrap();
     let query = [Query { path: path("/n"), what: QueryKind::Stat, version: None }];
     let later = Revision(registry.seen().0 + 1);
-    let soon = World::real().clock.now() + Duration::from_millis(50);
+    let soon = test_world().clock.now() + Duration::from_millis(50);
     let early = locals.server().read(&query, later, soon).await.err();
     assert_eq!(early, Some(Error::Unreachable), "a lagging replica must not return stale data");
     let server = locals.server();

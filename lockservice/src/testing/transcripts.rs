@@ -10,7 +10,7 @@ mod clerks;
 mod interpreter;
 mod shards;
 mod syntax;
-#[path = "../../../raft/tests/script/transcript.rs"]
+#[path = "../../../raft/tests/integration/scripts/transcript.rs"]
 mod transcript;
 
 use std::path::Path;

@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex as Lock;
-use world::{Time, World};
+use world::{
+    Time,
+    internal::testing::{test_world, virtual_time},
+};
 
 use super::{
     Configuration, Counter, DoubleBarrier, Election, Members, Mutex, ReadWriteLock,
@@ -27,7 +30,7 @@ fn path(text: &str) -> NodePath {
 }
 
 fn after(time: Duration) -> Time {
-    World::real().clock.now() + time
+    test_world().clock.now() + time
 }
 
 fn soon() -> Time {
@@ -41,7 +44,7 @@ fn shortly() -> Time {
 
 impl Fixture {
     async fn new(clients: usize) -> Self {
-        let locals = LocalLocks::new(World::real());
+        let locals = LocalLocks::new(test_world());
         let mut clerks = Vec::new();
         for number in 0..clients {
             let clerk = locals.open(&number.to_string()).await.unwrap();
@@ -60,7 +63,8 @@ impl Fixture {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn membership_tracks_joins_and_deaths() {
     let fixture = Fixture::new(3).await;
     let members = |number| Members::new(&fixture.client(number), path("/workers"));
@@ -80,7 +84,8 @@ async fn membership_tracks_joins_and_deaths() {
     assert!(members(1).list().await.unwrap().is_empty());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn next_candidate_leads_with_higher_term() {
     let fixture = Fixture::new(3).await;
     let election = |number| Election::new(&fixture.client(number), path("/mr/leader"));
@@ -101,7 +106,8 @@ async fn next_candidate_leads_with_higher_term() {
     assert_eq!(election(1).leader().await.unwrap().unwrap(), "2");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn order_holds_beyond_ten_digits() {
     let fixture = Fixture::new(2).await;
     // The last entry with ten digits and the first with eleven, as the tree names them.
@@ -119,7 +125,8 @@ async fn order_holds_beyond_ten_digits() {
     assert_eq!(leader.unwrap().unwrap(), "9999999999");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn mutex_is_fifo_and_freed_on_expiry() {
     let fixture = Fixture::new(3).await;
     let mutex = |number| Mutex::new(&fixture.client(number), path("/locks/m"));
@@ -146,7 +153,8 @@ async fn mutex_is_fifo_and_freed_on_expiry() {
     drop(held);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn waiter_wakes_only_for_its_predecessor() {
     let fixture = Fixture::new(3).await;
     let mutex = |number| Mutex::new(&fixture.client(number), path("/m"));
@@ -173,7 +181,8 @@ async fn waiter_wakes_only_for_its_predecessor() {
     third.await.unwrap().leave().await.unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn read_write_lock_is_fair() {
     let fixture = Fixture::new(4).await;
     let lock = |number| ReadWriteLock::new(&fixture.client(number), path("/rw"));
@@ -193,7 +202,8 @@ async fn read_write_lock_is_fair() {
     lock(3).read(soon()).await.unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn double_barrier_waits_for_all_clients() {
     let fixture = Fixture::new(3).await;
     let barrier = |number| DoubleBarrier::new(&fixture.client(number), path("/b"), 3);
@@ -209,7 +219,8 @@ async fn double_barrier_waits_for_all_clients() {
     assert_eq!((e, c), (Ok(()), Ok(())));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn configuration_reads_are_consistent() {
     let fixture = Fixture::new(2).await;
     let writer = Configuration::new(&fixture.client(0), path("/cf"));
@@ -239,7 +250,8 @@ async fn configuration_reads_are_consistent() {
     assert_eq!(reader.read(soon()).await.unwrap().len(), 2, "omitted settings are deleted");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn counter_loses_no_updates() {
     let fixture = Fixture::new(4).await;
     let add = async |number: usize| {

@@ -2,8 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use lockservice::{
@@ -15,10 +18,10 @@ use rand_xoshiro::{
     SplitMix64,
     rand_core::{RngCore as _, SeedableRng as _},
 };
-use tokio::time::sleep;
 use wire::NodeId;
+use world::internal::testing::{DEADLINE, eventually, sleep, virtual_time};
 
-use crate::harness::{Cluster, LEASE, SOON};
+use crate::harness::{Cluster, LEASE};
 
 /// The tests lock one name in each of this many segments, which cover all shards.
 const SEGMENTS: u32 = 12;
@@ -33,19 +36,19 @@ async fn get(clerk: &Clerk, segment: u32) -> lockservice::Pin {
 }
 
 async fn assignment(cluster: &Cluster, service: &Arc<dyn Service>) -> Assignment {
-    let deadline = cluster.world.clock.now() + SOON;
+    let deadline = cluster.world.clock.now() + DEADLINE;
     service.groups(deadline).await.unwrap()
 }
 
 /// Waits until there are `shards` shards and no move is in progress.
 async fn settled(cluster: &Cluster, service: &Arc<dyn Service>, shards: u32) -> Assignment {
-    let deadline = Instant::now() + SOON;
+    let deadline = cluster.world.clock.now() + DEADLINE;
     loop {
         let now = assignment(cluster, service).await;
         if now.shards == shards && now.groups.iter().all(|row| row.moving.is_none()) {
             return now;
         }
-        assert!(Instant::now() < deadline, "moves did not complete: {now:?}");
+        assert!(cluster.world.clock.now() < deadline, "moves did not complete: {now:?}");
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -57,24 +60,29 @@ async fn start_move(cluster: &Cluster, service: &Arc<dyn Service>, segment: u32)
     let row = now.groups.iter().find(|row| row.group == group).unwrap();
     let to = Shard((row.shard.0 + 1) % now.shards);
     let command = GroupCommand::Move { group, to };
-    let deadline = cluster.world.clock.now() + SOON;
+    let deadline = cluster.world.clock.now() + DEADLINE;
     let reply = service.direct(command, deadline).await.unwrap();
     (reply == GroupReply::Done).then_some(to)
 }
 
-/// For each lock, its current user and its last grant number.
-type Ledger = Arc<Mutex<BTreeMap<Name, (Option<u64>, u64)>>>;
+/// What the clerks share while they compete for locks.
+#[derive(Default)]
+struct Load {
+    /// For each lock, its current user and its last grant number.
+    ledger: Mutex<BTreeMap<Name, (Option<u64>, u64)>>,
+    turns: AtomicU64,
+    has_ended: AtomicBool,
+}
 
-/// Acquires random locks until `until`, and returns how many.
-async fn work(clerk: Arc<Clerk>, ledger: Ledger, seed: u64, until: Instant) -> u64 {
+/// Acquires random locks until the load ends.
+async fn work(clerk: Arc<Clerk>, load: Arc<Load>, seed: u64) {
     let me = clerk.session().0;
-    let mut turns = 0;
     let mut rng = SplitMix64::seed_from_u64(seed);
-    while Instant::now() < until {
+    while !load.has_ended.load(Relaxed) {
         let segment = rng.next_u32() % SEGMENTS;
         let pin = get(&clerk, segment).await;
         {
-            let mut ledger = ledger.lock();
+            let mut ledger = load.ledger.lock();
             let (user, last) = ledger.entry(name(segment)).or_default();
             assert_eq!(*user, None, "L1: {} has two users", name(segment));
             let number = pin.held.grant.0;
@@ -85,15 +93,15 @@ async fn work(clerk: Arc<Clerk>, ledger: Ledger, seed: u64, until: Instant) -> u
             );
             (*user, *last) = (Some(me), number);
         }
-        tokio::task::yield_now().await;
-        ledger.lock().get_mut(&name(segment)).unwrap().0 = None;
+        sleep(Duration::from_millis(1)).await;
+        load.ledger.lock().get_mut(&name(segment)).unwrap().0 = None;
         drop(pin);
-        turns += 1;
+        load.turns.fetch_add(1, Relaxed);
     }
-    turns
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn clerks_follow_moves_under_load() {
     let cluster = Cluster::with_shards(3, Duration::from_secs(30), 3).await;
     let service: Arc<dyn Service> = cluster.router();
@@ -102,26 +110,22 @@ async fn clerks_follow_moves_under_load() {
         let there = spread.groups.iter().filter(|row| row.shard == shard).count();
         assert!((33..=34).contains(&there), "{there} groups at {shard:?}");
     }
-    let ledger = Ledger::default();
     let mut clerks = Vec::new();
     for number in 0..3 {
         clerks.push(cluster.join(cluster.router(), &format!("c{number}")).await.0);
     }
-    let (mut moves, mut turns, deadline) = (0, 0, Instant::now() + SOON);
-    while moves < 10 || turns <= 300 {
-        assert!(Instant::now() < deadline, "{moves} moves, {turns} turns");
-        let until = Instant::now() + Duration::from_secs(4);
-        let mut workers = Vec::new();
-        for (clerk, seed) in clerks.iter().zip(0..) {
-            workers.push(tokio::spawn(work(Arc::clone(clerk), Arc::clone(&ledger), seed, until)));
-        }
-        while Instant::now() < until {
-            moves += u32::from(start_move(&cluster, &service, moves * 5).await.is_some());
-            sleep(Duration::from_millis(20)).await;
-        }
-        for worker in workers {
-            turns += worker.await.unwrap();
-        }
+    let load = Arc::new(Load::default());
+    let start = |(clerk, seed)| tokio::spawn(work(Arc::clone(clerk), Arc::clone(&load), seed));
+    let workers: Vec<_> = clerks.iter().zip(0..).map(start).collect();
+    let mut moves = 0;
+    eventually("groups have moved under load", async || {
+        moves += u32::from(start_move(&cluster, &service, moves * 5).await.is_some());
+        moves >= 10 && load.turns.load(Relaxed) > 300
+    })
+    .await;
+    load.has_ended.store(true, Relaxed);
+    for worker in workers {
+        worker.await.unwrap();
     }
     settled(&cluster, &service, 3).await;
     for clerk in clerks {
@@ -130,7 +134,8 @@ async fn clerks_follow_moves_under_load() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn recovery_covers_moving_groups() {
     let cluster = Cluster::with_shards(3, LEASE, 3).await;
     let service: Arc<dyn Service> = cluster.router();
@@ -155,7 +160,8 @@ async fn recovery_covers_moving_groups() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn moves_survive_leader_failure() {
     let cluster = Cluster::with_shards(3, LEASE, 2).await;
     let service: Arc<dyn Service> = cluster.router();
@@ -181,7 +187,8 @@ async fn moves_survive_leader_failure() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn clerks_follow_groups_over_a_socket() {
     let cluster = Cluster::with_shards(1, LEASE, 2).await;
     let endpoint = cluster.serve().await;
@@ -198,7 +205,7 @@ async fn clerks_follow_groups_over_a_socket() {
         drop(get(&b, segment).await);
     }
     assert_eq!(recorder.0.lock().len() as u32, SEGMENTS, "each lock was revoked once");
-    let deadline = cluster.world.clock.now() + SOON;
+    let deadline = cluster.world.clock.now() + DEADLINE;
     let (shards, rows) = lockservice::shards::groups(Arc::clone(&service), deadline).await.unwrap();
     assert_eq!(shards, 2);
     let spans: u64 = rows.iter().map(|(_, load)| load.spans).sum();

@@ -6,7 +6,10 @@ use lockservice::{
     Clerk, Locks, clerk,
     registry::{ChangeKind, CreateOptions, NodePath, Scope},
 };
-use world::World;
+use world::{
+    World,
+    internal::testing::{sleep, virtual_time},
+};
 
 use crate::harness::{Cluster, LEASE, config};
 
@@ -14,7 +17,8 @@ fn path(text: &str) -> NodePath {
     NodePath::new(text).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn reads_are_monotonic_across_servers() {
     let cluster = Cluster::start(3, LEASE).await;
     let (a, _) = cluster.join(cluster.router(), "a").await;
@@ -45,7 +49,8 @@ async fn reads_are_monotonic_across_servers() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn registry_works_over_a_socket() {
     let cluster = Cluster::start(1, LEASE).await;
     let endpoint = Arc::new(cluster.serve().await);
@@ -69,8 +74,8 @@ async fn registry_works_over_a_socket() {
     let late = registry.set(&created, "x", Some(9)).await.unwrap_err();
     assert!(late.to_string().contains("version 0"), "{late}");
     assert_eq!(registry.children(&path("/a/b")).await.unwrap(), ["n-0000000000"]);
-    // Outlast the lease, which the renewal thread extends over its own connection.
-    tokio::time::sleep(LEASE * 3 / 2).await;
+    // Outlast the lease, which the renewal task extends over its own connection.
+    sleep(LEASE * 3 / 2).await;
     assert_eq!(registry.children(&path("/a/b")).await.unwrap(), ["n-0000000000"]);
     clerk.close().await.unwrap();
     cluster.stop().await;

@@ -12,13 +12,14 @@ use lockservice::{
 use parking_lot::Mutex;
 use replica::{GroupConfig, GroupId, Host, LocalMesh, Role};
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
 use wire::{ClusterId, Identity, NodeId, ServerHandle};
-use world::{Address, World};
+use world::{
+    Address, World,
+    internal::testing::{DEADLINE, sleep, test_world, timeout},
+};
 
-/// Outlasts an election with a split vote on a busy machine.
+/// Outlasts an election with a split vote.
 pub(crate) const LEASE: Duration = Duration::from_secs(6);
-pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 pub(crate) struct Node {
     pub(crate) host: Host<Table>,
@@ -40,7 +41,7 @@ impl Cluster {
     }
 
     pub(crate) async fn with_shards(size: u64, lease: Duration, shards: u32) -> Self {
-        let world = World::real();
+        let world = test_world();
         let mesh = LocalMesh::new(&world);
         let dir = TempDir::new().unwrap();
         let ids: Vec<NodeId> = (1..=size).map(NodeId).collect();
@@ -135,7 +136,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(SOON, find).await.unwrap()
+        timeout(DEADLINE, find).await.unwrap()
     }
 
     pub(crate) async fn stop(self) {
@@ -181,7 +182,7 @@ pub(crate) fn config(owner: &str) -> clerk::Config {
         host: "localhost".to_owned(),
         kind: Kind::Mount,
         replace: false,
-        patience: Some(SOON),
+        patience: Some(DEADLINE),
     }
 }
 

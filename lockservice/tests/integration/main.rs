@@ -1,5 +1,5 @@
 //! Integration tests with Raft-replicated coordinators and real clerks.
-#![expect(clippy::disallowed_methods, reason = "tests use real time and sockets")]
+#![expect(clippy::disallowed_methods, reason = "a test joins its own tasks")]
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod groups;

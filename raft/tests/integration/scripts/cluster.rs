@@ -37,8 +37,8 @@ use raft::{
     Status, Term, Ticket, codec,
 };
 
-use crate::describe;
-use crate::member::Member;
+use super::describe;
+use super::member::Member;
 
 #[derive(Default)]
 pub(crate) struct Cluster {

@@ -1,12 +1,12 @@
 //! Locks on a full cluster, with leader and clerk failures.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockservice::{Clerk, Locks, Mode, Name, Remote, Service, Span};
-use tokio::time::sleep;
 use wire::{ClusterId, Identity, NodeId};
+use world::internal::testing::{DEADLINE, eventually, sleep, virtual_time};
 
-use crate::harness::{Cluster, LEASE, SOON};
+use crate::harness::{Cluster, LEASE};
 
 fn one(index: u32) -> Span {
     Span::one(Name::new(1, 0, index))
@@ -16,7 +16,8 @@ async fn get(clerk: &Clerk, index: u32) -> lockservice::Pin {
     clerk.acquire(one(index), one(index), Mode::Exclusive).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn locks_survive_leader_failure() {
     let cluster = Cluster::start(3, LEASE).await;
     let (a, a_recorder) = cluster.join(cluster.router(), "a").await;
@@ -41,7 +42,8 @@ async fn locks_survive_leader_failure() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn dead_clerk_is_recovered_before_regrant() {
     let cluster = Cluster::start(3, LEASE).await;
     let (a, _) = cluster.join(cluster.router(), "a").await;
@@ -59,23 +61,22 @@ async fn dead_clerk_is_recovered_before_regrant() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn isolated_clerk_expires() {
     let cluster = Cluster::start(1, LEASE).await;
     let (a, recorder) = cluster.join(cluster.router(), "a").await;
     drop(get(&a, 1).await);
     cluster.nodes[0].server.stop();
     cluster.nodes[0].host.stop().await;
-    let deadline = Instant::now() + SOON;
-    while recorder.0.lock().is_empty() && Instant::now() < deadline {
-        sleep(Duration::from_millis(5)).await;
-    }
+    eventually("the clerk notices", async || !recorder.0.lock().is_empty()).await;
     assert_eq!(*recorder.0.lock(), ["expired"]);
     assert!(a.held(Name::new(1, 0, 1), Mode::Shared).is_none());
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn locks_work_over_a_socket() {
     // Much longer than the test.
     let lease = Duration::from_secs(60);
@@ -92,7 +93,7 @@ async fn locks_work_over_a_socket() {
     }
     assert_eq!(recorder.0.lock().len(), 100);
     a.report("{\"x\":1}".to_owned());
-    let deadline = cluster.world.clock.now() + SOON;
+    let deadline = cluster.world.clock.now() + DEADLINE;
     let rows = remote().sessions(deadline).await.unwrap();
     assert_eq!((rows.len(), rows[0].report.as_str()), (2, "{\"x\":1}"));
     assert!(rows[0].lease_left > lease / 2, "{:?}", rows[0].lease_left);
@@ -110,7 +111,8 @@ async fn locks_work_over_a_socket() {
 }
 
 /// One thread polls all acquires before the sender runs, so the count does not depend on speed.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn concurrent_acquires_share_batches() {
     let cluster = Cluster::start(3, Duration::from_secs(30)).await;
     let (a, _) = cluster.join(cluster.router(), "a").await;

@@ -1,0 +1,7 @@
+//! Tests of `raft` through its public interface.
+
+mod arbitrary_events;
+mod codec;
+mod faulty_followers;
+mod scripts;
+mod stale_round;
