@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, os::unix::fs::FileExt, path::Path};
 
 use futures_util::FutureExt;
+use world::internal::testing::{block_until, test_world};
 
 use super::*;
 use crate::{
@@ -28,7 +29,7 @@ fn on_runtime(test: impl FnOnce(&World, &Path)) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let _inside = runtime.enter();
     let dir = tempfile::tempdir().unwrap();
-    test(&World::real(), dir.path());
+    test(&test_world(), dir.path());
 }
 
 /// A configuration in which any commit beyond a small change runs a checkpoint.
@@ -110,15 +111,12 @@ fn crash_keeps_only_committed_writes() {
 
 /// Opens the engine as soon as the previous one has unlocked the directory.
 fn reopen(world: &World, config: &EngineConfig) -> Result<Engine, StoreError> {
-    for _ in 0..200 {
-        match Engine::open(world, config.clone()) {
-            Err(StoreError::Unusable(result)) if result.contains("in use") => {
-                std::thread::sleep(Duration::from_millis(10));
-            }
-            opened => return opened,
-        }
-    }
-    Engine::open(world, config.clone())
+    let mut opened = None;
+    block_until("the directory is unlocked", || {
+        let result = opened.insert(Engine::open(world, config.clone()));
+        !matches!(result, Err(StoreError::Unusable(reason)) if reason.contains("in use"))
+    });
+    opened.unwrap()
 }
 
 fn reopened(world: &World, dir: &Path) -> Engine {
@@ -178,11 +176,7 @@ fn small_writes_are_checkpointed_when_idle() {
             }
         }
         commit(&engine);
-        let settled = (0..500).any(|_| {
-            std::thread::sleep(Duration::from_millis(10));
-            engine.usage().slots > 60
-        });
-        assert!(settled, "no idle checkpoint ran: {:?}", engine.usage());
+        block_until("an idle checkpoint runs", || engine.usage().slots > 60);
         for page in 0..pages {
             assert_eq!(read(&engine, page * PAGE, 4096), pattern(PAGE, page as u8), "page {page}");
         }
@@ -335,18 +329,11 @@ fn foreign_or_locked_directory_is_refused() {
         drop(engine);
         drop(reopened(world, dir));
         for (cluster, server, word) in [(6, 1, "cluster"), (5, 2, "block server")] {
-            let mut result = String::new();
-            for _ in 0..200 {
-                let config = EngineConfig::new(dir.to_owned(), cluster, ServerId(server));
-                let Err(error) = Engine::open(world, config) else {
-                    panic!("a foreign directory was opened")
-                };
-                result = error.to_string();
-                if !result.contains("in use") {
-                    break;
-                }
-                std::thread::sleep(Duration::from_millis(10));
-            }
+            let config = EngineConfig::new(dir.to_owned(), cluster, ServerId(server));
+            let Err(error) = reopen(world, &config) else {
+                panic!("a foreign directory was opened")
+            };
+            let result = error.to_string();
             assert!(result.contains(word) && result.contains("belongs"), "{result}");
         }
     });
@@ -416,7 +403,8 @@ fn numbers(bytes: &[u8]) -> BTreeSet<u64> {
 }
 
 #[test]
-fn reads_during_commits_are_consistent() {
+#[ignore = "part of the search"]
+fn search_reads_during_commits_are_consistent() {
     while_written(|engine| {
         let seen = numbers(&read(engine, 0, 1024));
         assert_eq!(seen.len(), 1, "torn read: {seen:?}");
@@ -424,7 +412,8 @@ fn reads_during_commits_are_consistent() {
 }
 
 #[test]
-fn fetch_during_writes_matches_version() {
+#[ignore = "part of the search"]
+fn search_fetch_during_writes_matches_version() {
     while_written(|engine| {
         let content = engine.fetch(BlockId { volume: VOLUME, block: 0 }).unwrap();
         assert_eq!(content.lost, 0);

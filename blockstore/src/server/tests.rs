@@ -15,6 +15,7 @@ mod snapshots;
 use std::time::Duration;
 
 use harness::{Cluster, VOLUME, pattern};
+use world::internal::testing::virtual_time;
 
 use crate::{
     disk::{CHUNK, Fence, PAGE},
@@ -28,7 +29,8 @@ use crate::{
     ten_years::COUNTER_STARTS,
 };
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn write_is_readable_on_every_member() {
     let cluster = Cluster::start().await;
     let bytes = pattern(3 * PAGE, 1);
@@ -41,7 +43,8 @@ async fn write_is_readable_on_every_member() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn fetch_refuses_a_block_of_another_group() {
     let cluster = Cluster::start().await;
     let other = (1..).map(|chunk| chunk * CHUNK).find(|at| !cluster.same_group(0, *at)).unwrap();
@@ -57,7 +60,8 @@ async fn fetch_refuses_a_block_of_another_group() {
     assert!(matches!(fetch(other).await, Reply::Refused(Refusal::Invalid(_))));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn last_page_of_the_address_space_is_usable() {
     let cluster = Cluster::start().await;
     let (offset, bytes) = (u64::MAX - PAGE + 1, pattern(PAGE, 1));
@@ -66,7 +70,8 @@ async fn last_page_of_the_address_space_is_usable() {
     assert_eq!(cluster.read(0, offset, 4096).await, bytes);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn retry_is_applied_once() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
@@ -79,7 +84,8 @@ async fn retry_is_applied_once() {
     assert_eq!(late, Reply::Refused(Refusal::Answered));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn concurrent_writes_keep_members_in_sync() {
     let cluster = Cluster::start().await;
     let writes = (1..=64).map(|sequence| {
@@ -96,7 +102,8 @@ async fn concurrent_writes_keep_members_in_sync() {
     assert_eq!(first, cluster.read(2, 0, 5 * 4096).await);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn durable_data_survives_power_loss() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
@@ -119,7 +126,8 @@ async fn durable_data_survives_power_loss() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn restarted_member_is_resynced() {
     let mut cluster = Cluster::start().await;
     let before = cluster.chain(0);
@@ -147,7 +155,8 @@ async fn restarted_member_is_resynced() {
     assert_eq!(read, pattern(PAGE, 39), "deduplication survives the restarts");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn ten_year_tickets_apply_once_across_a_restart() {
     let mut cluster = Cluster::start().await;
     for start in COUNTER_STARTS {
@@ -171,7 +180,8 @@ async fn ten_year_tickets_apply_once_across_a_restart() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn refusal_names_the_member_that_is_down() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
@@ -189,7 +199,8 @@ async fn refusal_names_the_member_that_is_down() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn fenced_session_cannot_write() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
@@ -199,7 +210,8 @@ async fn fenced_session_cannot_write() {
     assert_eq!(cluster.read(0, 0, 4096).await, pattern(PAGE, 1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn other_chain_version_is_refused() {
     let cluster = Cluster::start().await;
     let group = cluster.group(0);
@@ -218,7 +230,8 @@ async fn other_chain_version_is_refused() {
     assert_eq!(cluster.call(0, 0, flush).await, Reply::Refused(Refusal::Stale(chain)));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn wide_discard_reaches_all_members() {
     let cluster = Cluster::start().await;
     let group = cluster.group(0);
@@ -232,7 +245,8 @@ async fn wide_discard_reaches_all_members() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn clean_stop_loses_nothing() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
@@ -248,7 +262,8 @@ async fn clean_stop_loses_nothing() {
 }
 
 #[cfg(feature = "engine")]
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn engines_keep_flushed_data_after_crash() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
@@ -278,7 +293,8 @@ async fn engines_keep_flushed_data_after_crash() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn damaged_page_never_reads_as_older_data() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(2 * PAGE, 1), true).await;
@@ -312,7 +328,8 @@ async fn damaged_page_never_reads_as_older_data() {
 
 /// All members lose power. Only one has an unflushed write, and that copy is damaged. The others
 /// still have the earlier, flushed data.
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn damaged_unflushed_write_falls_back() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(2 * PAGE, 1), true).await;
@@ -330,7 +347,8 @@ async fn damaged_unflushed_write_falls_back() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn late_update_keeps_the_joiner() {
     let cluster = Cluster::start().await;
     let (config, head) = (cluster.chain_config(0), cluster.server(cluster.member(0, 0)));
@@ -381,7 +399,8 @@ fn deliver(server: &Server, map: u64, incarnation: Incarnation, chain: Chain) {
     server.core.updates.apply(incarnation, &update_of(server, map, chain), None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn dropped_blocks_match_no_real_version() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
@@ -404,7 +423,8 @@ async fn dropped_blocks_match_no_real_version() {
     assert!(!whole.is_empty() && !left.contains(&whole[0]), "{left:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn joiner_commits_before_replying() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
@@ -426,7 +446,8 @@ async fn joiner_commits_before_replying() {
     assert_eq!((store.usage().dirty, store.commits()), (0, before + 1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn dismissed_spare_drops_its_blocks() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
@@ -446,7 +467,8 @@ async fn dismissed_spare_drops_its_blocks() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn replicas_repair_each_other() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(3 * PAGE, 1), true).await;
@@ -466,7 +488,8 @@ async fn replicas_repair_each_other() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn weak_reads_outlast_the_lease() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
@@ -490,7 +513,8 @@ async fn weak_reads_outlast_the_lease() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn install_after_resync_is_a_no_op() {
     // The member's reply to `Serve` was lost, so the head retries the resync. A refusal would
     // repeat forever.

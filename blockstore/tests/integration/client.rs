@@ -13,6 +13,7 @@ use blockstore::{
 };
 use bytes::Bytes;
 use futures_util::FutureExt;
+use world::internal::testing::virtual_time;
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
@@ -21,7 +22,8 @@ async fn first_byte(disk: &Client, at: u64) -> u8 {
     disk.read(Offset(at), PAGE).await.unwrap()[0]
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn client_passes_the_suite() {
     let fake = Fake::new().await;
     let mut disks = BTreeMap::new();
@@ -40,7 +42,8 @@ async fn client_passes_the_suite() {
     confirm.abort();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn one_mib_write_is_one_request() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -57,7 +60,8 @@ async fn one_mib_write_is_one_request() {
     assert_eq!(fake.log().flushes.len(), 3, "nothing was written since");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn flush_is_one_request_per_server() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -70,7 +74,8 @@ async fn flush_is_one_request_per_server() {
     assert_eq!(disk.traffic().flushes, 8);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unanswered_write_is_retried_once() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -84,7 +89,8 @@ async fn unanswered_write_is_retried_once() {
     assert_eq!(first_byte(&disk, 0).await, 2);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn flush_waits_for_cancelled_write() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -102,7 +108,8 @@ async fn flush_waits_for_cancelled_write() {
     assert_eq!(disk.unflushed(), 0);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn stale_reply_triggers_a_map_refresh() {
     let fake = Fake::new().await;
     for session in 1..=3 {
@@ -125,7 +132,8 @@ async fn stale_reply_triggers_a_map_refresh() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn stalled_write_names_server_and_completes() {
     let fake = Fake::new().await;
     let disk = fake.open(1, SHORT_TIMEOUT).await;
@@ -147,7 +155,8 @@ async fn stalled_write_names_server_and_completes() {
     panic!("the write never landed");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_writes_are_replayed() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -170,7 +179,8 @@ async fn lost_writes_are_replayed() {
     assert_eq!(disk.unflushed(), 0);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_discard_is_replayed() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -190,7 +200,8 @@ async fn lost_discard_is_replayed() {
     assert!(bytes[8192..].iter().all(|byte| *byte == 0));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn durable_write_covers_its_chunk() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -205,7 +216,8 @@ async fn durable_write_covers_its_chunk() {
     assert_eq!(first_byte(&disk, at + PAGE).await, 2);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn durable_retry_covers_no_later_write() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -223,7 +235,8 @@ async fn durable_retry_covers_no_later_write() {
     assert_eq!((first_byte(&again, at).await, first_byte(&again, at + PAGE).await), (1, 2));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn reads_are_spread_and_fail_over() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -269,7 +282,8 @@ async fn fence(fake: &Arc<Fake>, live: &Client) {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn fenced_session_cannot_replay() {
     let fake = Fake::new().await;
     let (dead, live) = open_pair(&fake).await;
@@ -279,7 +293,8 @@ async fn fenced_session_cannot_replay() {
     assert_eq!(first_byte(&live, 0).await, 0, "the write was not replayed");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn reads_prefer_the_local_replica() {
     let fake = Fake::new().await;
     let near = Some("10.0.0.2".to_owned());
@@ -303,7 +318,8 @@ async fn reads_prefer_the_local_replica() {
     assert!(fake.log().dropped < 4, "the silent server is tried only occasionally");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn hedging_is_limited_but_leaves_a_frozen_server() {
     const READS: u32 = 50;
     let fake = Fake::new().await;
@@ -324,7 +340,8 @@ async fn hedging_is_limited_but_leaves_a_frozen_server() {
     assert!(results.iter().all(Result::is_ok));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn fenced_session_fails_every_mutation() {
     let fake = Fake::new().await;
     let (dead, live) = open_pair(&fake).await;
@@ -336,7 +353,8 @@ async fn fenced_session_fails_every_mutation() {
     assert_eq!(first_byte(&live, 0).await, 1);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn refused_write_is_not_retained() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -348,7 +366,8 @@ async fn refused_write_is_not_retained() {
     assert_eq!(disk.space().await.unwrap().total, 300, "three times 300 in three copies");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn discard_reaches_each_group_once() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -359,7 +378,8 @@ async fn discard_reaches_each_group_once() {
     assert_eq!(fake.log().done.len(), 9);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn restarts_during_writes_lose_nothing() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
@@ -388,7 +408,8 @@ async fn restarts_during_writes_lose_nothing() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn flush_leaves_a_frozen_server_when_its_chain_changes() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;

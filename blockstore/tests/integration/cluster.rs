@@ -22,7 +22,10 @@ use blockstore::{
 };
 use bytes::Bytes;
 use wire::{ClusterId, Identity, NodeId, Role, ServerHandle};
-use world::{Address, Time, World, testing::simulate_from};
+use world::{
+    Address, Time, World,
+    internal::testing::{sleep, test_world, virtual_time},
+};
 
 /// How servers are reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +58,7 @@ impl Cluster {
 
     /// Starts a cluster with a backfill rate limit in bytes per second; zero means unlimited.
     async fn start_with(transport: Transport, rate: u64) -> Self {
-        Self::start_in(World::real(), transport, rate).await
+        Self::start_in(test_world(), transport, rate).await
     }
 
     pub(crate) async fn start_in(world: World, transport: Transport, rate: u64) -> Self {
@@ -200,7 +203,8 @@ fn page(byte: u8) -> Vec<Bytes> {
     vec![Bytes::from(vec![byte; PAGE as usize])]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn cluster_passes_the_suite() {
     let cluster = Cluster::start().await;
     let mut disks = BTreeMap::new();
@@ -210,7 +214,8 @@ async fn cluster_passes_the_suite() {
     suite::everything(&|session| Arc::clone(&disks[&session])).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn single_crashes_only_delay_writes() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
@@ -244,7 +249,8 @@ async fn single_crashes_only_delay_writes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn fence_expires_a_dead_server() {
     let mut cluster = Cluster::start().await;
     let (dead, live) = (cluster.open(1, TIMEOUT).await, cluster.open(2, TIMEOUT).await);
@@ -270,7 +276,8 @@ async fn fence_expires_a_dead_server() {
 }
 
 /// The counterpart of the memory disk's test.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn fenced_writes_survive_power_loss() {
     let mut cluster = Cluster::start().await;
     let (dead, live) = (cluster.open(1, TIMEOUT).await, cluster.open(2, TIMEOUT).await);
@@ -284,7 +291,8 @@ async fn fenced_writes_survive_power_loss() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn pruned_fence_still_refuses_writes() {
     let mut cluster = Cluster::start().await;
     let (dead, live) = (cluster.open(1, TIMEOUT).await, cluster.open(2, TIMEOUT).await);
@@ -323,22 +331,10 @@ async fn pruned_fence_still_refuses_writes() {
     new.write(Offset(0), page(4), Durability::Now).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn returning_server_is_backfilled() {
-    kill_and_restart_a_server(World::real()).await;
-}
-
+#[virtual_time]
 #[test]
-fn dead_server_delays_writes_briefly() {
-    simulate_from(UPTIME, |world| async move {
-        let paused = kill_and_restart_a_server(world).await;
-        assert!(paused < Duration::from_secs(6), "a dead server delayed writes for {paused:?}");
-    });
-}
-
-/// Checks that the server gets the writes that it missed. Returns how long those writes took.
-async fn kill_and_restart_a_server(world: World) -> Duration {
-    let mut cluster = Cluster::start_in(world, Transport::InProcess, 0).await;
+async fn returning_server_is_backfilled() {
+    let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
     for number in 0..64 {
         disk.write(Offset(number * 3 * CHUNK), page(1), Durability::Later).await.unwrap();
@@ -368,26 +364,13 @@ async fn kill_and_restart_a_server(world: World) -> Duration {
         let bytes = reader.read(Offset(number * 3 * CHUNK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == expected), "page {number}: {}", bytes[0]);
     }
-    paused
+    assert!(paused < Duration::from_secs(6), "a dead server delayed writes for {paused:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn add_drain_and_remove_under_load() {
-    replace_a_server_under_load(World::real(), None).await;
-}
-
+#[virtual_time]
 #[test]
-fn drain_delays_writes_briefly() {
-    simulate_from(UPTIME, |world| async move {
-        // Virtual time passes only while the writer waits.
-        let longest = replace_a_server_under_load(world, Some(Duration::from_millis(5))).await;
-        assert!(longest < Duration::from_secs(3), "a write waited for {longest:?}");
-    });
-}
-
-/// Checks that no write is lost, and returns the duration of the slowest one.
-async fn replace_a_server_under_load(world: World, write_interval: Option<Duration>) -> Duration {
-    let mut cluster = Cluster::start_in(world, Transport::InProcess, 0).await;
+async fn add_drain_and_remove_under_load() {
+    let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
     let deadline = |cluster: &Cluster| cluster.world.clock.now() + TIMEOUT;
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
@@ -408,9 +391,7 @@ async fn replace_a_server_under_load(world: World, write_interval: Option<Durati
             break;
         }
         assert!(number < 20_000, "server 1 is never empty: {servers:?}");
-        if let Some(interval) = write_interval {
-            cluster.world.clock.sleep(interval).await;
-        }
+        sleep(Duration::from_millis(1)).await;
     }
     cluster.map.change(Change::Remove(ServerId(1)), deadline(&cluster)).await.unwrap();
     cluster.kill(1);
@@ -420,10 +401,11 @@ async fn replace_a_server_under_load(world: World, write_interval: Option<Durati
         let bytes = reader.read(Offset(number * 137 * BLOCK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == (number % 255) as u8 + 1), "page {number}");
     }
-    longest
+    assert!(longest < Duration::from_secs(3), "a write waited for {longest:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn full_server_is_not_backfilled() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
@@ -449,7 +431,8 @@ async fn full_server_is_not_backfilled() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn replication_factor_changes_under_load() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
@@ -467,6 +450,7 @@ async fn replication_factor_changes_under_load() {
                 break;
             }
             assert!(number < 20_000, "not {copies} copies: {view:?}");
+            sleep(Duration::from_millis(1)).await;
         }
     }
     // Each of the three servers has all data.
@@ -479,7 +463,8 @@ async fn replication_factor_changes_under_load() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn groups_split_under_load() {
     let cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
@@ -518,7 +503,8 @@ async fn groups_split_under_load() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn backfill_avoids_damaged_head_pages() {
     let cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
@@ -536,7 +522,8 @@ async fn backfill_avoids_damaged_head_pages() {
     assert_eq!(disk.read(Offset(0), PAGE).await.unwrap()[0], 7);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn read_combines_good_pages_of_all_copies() {
     let cluster = Cluster::start().await;
     let disk = cluster.open(1, TIMEOUT).await;
@@ -549,7 +536,8 @@ async fn read_combines_good_pages_of_all_copies() {
 }
 
 /// Counting only the groups being copied would underestimate the remaining time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn backlog_covers_all_groups() {
     let mut cluster = Cluster::start_with(Transport::InProcess, 1).await;
     let disk = cluster.open(1, TIMEOUT).await;

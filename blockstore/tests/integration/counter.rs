@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{BLOCK, Error, Offset, SECTOR, VirtualDisk};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{join, join_all};
+use world::internal::testing::virtual_time;
 
 use crate::cluster::{Cluster, TIMEOUT, Transport};
 
@@ -61,7 +62,8 @@ async fn increments_count_once(transport: Transport) {
     assert_eq!(number(&*disks[0]).await, CLIENTS * INCREMENTS);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn increments_survive_power_loss() {
     let mut cluster = Cluster::start_at(Transport::InProcess).await;
     let mut disks = Vec::new();
@@ -85,12 +87,14 @@ async fn increments_survive_power_loss() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn increments_count_once_in_process() {
     increments_count_once(Transport::InProcess).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn increments_count_once_over_tcp() {
     increments_count_once(Transport::Tcp).await;
 }

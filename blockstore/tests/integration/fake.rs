@@ -24,7 +24,7 @@ use blockstore::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use world::{Address, Time, World};
+use world::{Address, Time, World, internal::testing::test_world};
 
 pub(crate) const BITS: GroupBits = GroupBits(3);
 
@@ -94,7 +94,7 @@ impl Dial for Fake {
 
 impl Fake {
     pub(crate) async fn new() -> Arc<Self> {
-        let world = World::real();
+        let world = test_world();
         let config = MapConfig {
             cluster: 1,
             servers: (1..=3).map(ServerId).collect(),

@@ -11,7 +11,11 @@ use blockstore::{
 use replica::{GroupConfig, GroupId, Host, LocalMesh};
 use tempfile::TempDir;
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::{Address, World, testing::simulate};
+use world::{
+    Address, World,
+    internal::testing::{test_world, virtual_time},
+    testing::simulate,
+};
 
 /// Longer than the test, because not all servers send heartbeats.
 const LEASE: Duration = Duration::from_secs(30);
@@ -24,7 +28,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start(dir: &Path) -> Self {
-        let world = World::real();
+        let world = test_world();
         let mesh = LocalMesh::new(&world);
         let ids: Vec<NodeId> = (1..=3).map(NodeId).collect();
         let mut nodes = Vec::new();
@@ -82,7 +86,8 @@ fn heartbeat(server: u64, known: KnownVersions) -> Heartbeat {
     Heartbeat { server, incarnation, known, confirmed: known.fences, ..Heartbeat::default() }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn map_survives_failover_and_restart() {
     let dir = TempDir::new().unwrap();
     let cluster = Cluster::start(dir.path()).await;

@@ -9,6 +9,8 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
+use world::internal::testing::{DEADLINE, timeout};
+
 use super::*;
 
 /// Too large for the journal, so a commit writes the index.
@@ -25,6 +27,8 @@ pub(super) struct Hooks {
     write: Mutex<Option<Hook>>,
     /// Makes that write fail.
     fails: AtomicBool,
+    /// Runs after the next lookup of a row.
+    get: Mutex<Option<Hook>>,
     /// The number of rows scanned.
     pub(super) rows_scanned: AtomicU64,
     /// The number of scans.
@@ -42,7 +46,9 @@ struct HookedIndex(rocks::Rocks, Arc<Hooks>);
 
 impl Rows for HookedIndex {
     fn get(&self, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {
-        self.0.get(key)
+        let row = self.0.get(key);
+        run_hook(&self.1.get);
+        row
     }
 }
 
@@ -107,6 +113,21 @@ fn list_during_commit_has_latest_version() {
     });
 }
 
+/// Data with another write's version would make a replica appear to be in sync.
+#[test]
+fn fetch_during_a_write_matches_its_version() {
+    on_runtime(|world, dir| {
+        let (engine, hooks) = open_hooked(world, dir);
+        write(&engine, 0, &pattern(LARGE, 1), 1);
+        commit(&engine);
+        let other = Arc::clone(&engine);
+        *hooks.get.lock() = Some(Box::new(move || write(&other, 0, &pattern(LARGE, 2), 2)));
+        let content = engine.fetch(BlockId { volume: VOLUME, block: 0 }).unwrap();
+        assert_eq!(content.version.order.0, 2);
+        assert_eq!(content.body[..PAGE as usize], pattern(PAGE, 2));
+    });
+}
+
 /// Otherwise a resync would miss a discard that only the head has applied.
 #[test]
 fn range_discard_versions_committing_block() {
@@ -150,7 +171,7 @@ fn commit_chunk(engine: &Engine, chunk: u64) -> CommitFuture {
 }
 
 fn in_time(commit: CommitFuture) {
-    let answer = tokio::time::timeout(Duration::from_secs(30), commit);
+    let answer = timeout(DEADLINE, commit);
     tokio::runtime::Handle::current().block_on(answer).expect("the commit timed out").unwrap();
 }
 
@@ -215,7 +236,7 @@ fn queued_flush(end: impl FnOnce(Arc<Engine>) + Send + 'static) -> Result<(), St
         }
         drop(core);
         resume.send(()).unwrap();
-        let in_time = async { tokio::time::timeout(Duration::from_secs(30), second).await };
+        let in_time = timeout(DEADLINE, second);
         let runtime = tokio::runtime::Handle::current();
         assert_eq!(runtime.block_on(first), Ok(()));
         answer = Some(runtime.block_on(in_time).expect("the flush timed out"));

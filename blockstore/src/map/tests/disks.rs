@@ -1,8 +1,8 @@
 //! Tests of the decision whether a block server may start on an empty directory.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc};
 
-use world::{Time, World, testing::FakeClock};
+use world::{Time, World, internal::testing::DEADLINE, testing::FakeClock};
 
 use super::{
     registration,
@@ -147,7 +147,7 @@ async fn absent_disk_is_awaited_and_left_empty() {
         }
     };
     let check = DiskCheck::new(ServerId(2), dir.clone(), WaitIfUsed);
-    let deadline = world.clock.now() + Duration::from_secs(60);
+    let deadline = world.clock.now() + DEADLINE;
     world.until(deadline, check.wait(&world, &link, on_wait)).await.unwrap().unwrap();
     let [missing, empty] = &reasons[..] else { panic!("{reasons:?}") };
     assert!(missing.contains("does not exist") && empty.contains("is empty"), "{reasons:?}");

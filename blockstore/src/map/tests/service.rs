@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
-use world::{Time, World, testing::FakeClock};
+use world::{
+    Time, World,
+    internal::testing::{DEADLINE, test_world, virtual_time},
+    testing::FakeClock,
+};
 
 use super::{registration, three};
 use crate::{
@@ -36,7 +40,7 @@ pub(super) fn config() -> MapConfig {
 
 pub(super) fn solo() -> (Arc<FakeClock>, Arc<MapServer>) {
     let clock = FakeClock::manual(Time::ZERO);
-    let world = World { clock: clock.clone(), ..World::real() };
+    let world = World { clock: clock.clone(), ..test_world() };
     // No monitor task runs; tests call `run_monitor` themselves.
     (clock, MapServer::new(&world, Arc::new(SoloLog::new()), config()))
 }
@@ -277,10 +281,12 @@ async fn long_poll_ends_on_change_or_deadline() {
     assert_eq!(view.await.unwrap().unwrap().version, 5);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn grpc_client_reaches_the_leader() {
-    let world = World::real();
-    let map = MapServer::solo(&world, config());
+    let world = test_world();
+    let lease = 10 * DEADLINE;
+    let map = MapServer::solo(&world, MapConfig { lease, ..config() });
     let directory = tempfile::tempdir().unwrap();
     let address = world::Address::Unix(directory.path().join("map"));
     let cluster = wire::ClusterId(7);
@@ -294,13 +300,13 @@ async fn grpc_client_reaches_the_leader() {
         (1, Arc::new(RemoteMap::new(&world, other, &address))),
     ];
     let client = MapClient::new(&world, peers);
-    let deadline = || world.clock.now() + Duration::from_secs(5);
+    let deadline = || world.clock.now() + DEADLINE;
     for server in 1..=3 {
         client.register(registration(server, 1, true), deadline()).await.unwrap();
     }
     let granted =
         client.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), deadline()).await.unwrap();
-    assert_eq!(granted.lease, LEASE);
+    assert_eq!(granted.lease, lease);
     assert_eq!(
         granted.news,
         map.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), deadline()).await.unwrap().news
@@ -320,9 +326,8 @@ async fn grpc_client_reaches_the_leader() {
     let servers = client.servers(deadline()).await.unwrap();
     assert_eq!(servers.len(), 3);
     assert_eq!(servers[2].state, ServerState::Up);
-    let nothing = world.clock.now() + Duration::from_millis(300);
     let known = KnownVersions { map: 4, fences: 1 };
-    let news = client.news(ServerId(1), Incarnation(1), known, nothing).await;
+    let news = client.news(ServerId(1), Incarnation(1), known, deadline()).await;
     assert_eq!(news, Ok(None));
     drop(serving);
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use wire::{ClusterId, NodeId, Role};
+use world::internal::testing::DEADLINE;
 
 use super::*;
 use crate::{
@@ -168,7 +169,7 @@ async fn remote_and_local_calls_agree() {
     let pool = ConnectionPool::new(&world, me);
     let peer = pool.dial(ServerId(1), &address);
     let request = &requests()[1];
-    let deadline = world.clock.now() + Duration::from_secs(10);
+    let deadline = world.clock.now() + DEADLINE;
     let remote = peer.call(request.clone(), deadline).await.unwrap();
     pool.attach(ServerId(1), service);
     let local = peer.call(request.clone(), deadline).await.unwrap();

@@ -1,9 +1,11 @@
 //! The differences between two snapshots, on three servers.
-#![expect(clippy::disallowed_methods, reason = "tests use the real clock")]
 
 use std::{sync::Arc, time::Duration};
 
-use world::Time;
+use world::{
+    Time,
+    internal::testing::{sleep, test_world, virtual_time},
+};
 
 use super::harness::{Cluster, SESSION, VOLUME, pattern};
 use crate::{
@@ -59,7 +61,8 @@ async fn list(
     Ok(flatten(chunks))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn changes_are_listed_by_block_and_by_page() {
     let cluster = Cluster::start().await;
     let client = cluster.client().await;
@@ -86,7 +89,8 @@ async fn changes_are_listed_by_block_and_by_page() {
     assert_eq!(list(&client, Some(&new), &new, Granularity::Block).await.unwrap(), []);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn changes_cover_reverts_and_clones() {
     let cluster = Cluster::start().await;
     let client = cluster.client().await;
@@ -115,7 +119,8 @@ async fn changes_cover_reverts_and_clones() {
     assert_eq!(listed, [(2 * CHUNK, BLOCK, true)]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn listing_continues_across_a_split_and_a_new_head() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
@@ -138,7 +143,8 @@ async fn listing_continues_across_a_split_and_a_new_head() {
     assert!(flatten(chunks) == expected);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn snapshot_that_is_deleted_during_a_listing_is_refused() {
     let cluster = Cluster::start().await;
     let client = cluster.client().await;
@@ -150,7 +156,7 @@ async fn snapshot_that_is_deleted_during_a_listing_is_refused() {
     let (tail, gate) = (cluster.member(2, 0), Arc::new(std::sync::Barrier::new(2)));
     let pass_gate = async || {
         let gate = Arc::clone(&gate);
-        tokio::task::spawn_blocking(move || gate.wait()).await.unwrap();
+        test_world().blocking(move || gate.wait()).await;
     };
     cluster.store(tail).pause_next_read(Arc::clone(&gate));
     let comparison = Comparison::new(Some(old.handle), new.handle, Granularity::Page);
@@ -167,7 +173,7 @@ async fn snapshot_that_is_deleted_during_a_listing_is_refused() {
         cluster.map.snapshot(VOLUME, Command::Delete { id: old.id }, Time::NEVER).await.unwrap();
         let version = || cluster.store(tail).version(BlockId::containing(VOLUME, 0)).unwrap();
         while version() != BlockVersion::default() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
         pass_gate().await;
     };

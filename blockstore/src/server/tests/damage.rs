@@ -1,9 +1,9 @@
 //! A thousand flipped bits in the extent files of running servers: every one is detected, no bad
 //! byte is returned, and all are repaired from the other members.
 
-#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
-
 use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path};
+
+use world::internal::testing::{sleep, virtual_time};
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
@@ -61,7 +61,8 @@ async fn read(cluster: &Cluster, position: usize, number: u64) -> Option<Vec<u8>
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn bit_flips_are_detected_and_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
@@ -93,7 +94,7 @@ async fn bit_flips_are_detected_and_repaired() {
                 }
                 tries += 1;
                 assert!(tries < 500, "page {number} of server {server} is never repaired");
-                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+                sleep(std::time::Duration::from_millis(10)).await;
             }
         }
         for number in 0..PAGES {
@@ -114,7 +115,8 @@ async fn bit_flips_are_detected_and_repaired() {
     assert!(total(&metrics::catalog::BLOCK_REPAIRS, "repaired") > 0.0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn client_detects_damage_and_has_it_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
@@ -129,7 +131,7 @@ async fn client_detects_damage_and_has_it_repaired() {
         if !is_damaged() {
             return;
         }
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        sleep(std::time::Duration::from_millis(10)).await;
     }
     panic!("the page is never repaired");
 }

@@ -1,9 +1,11 @@
 //! The state that servers and the map keep for sessions, on three servers with real engines.
-#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use world::Time;
+use world::{
+    Time,
+    internal::testing::{DEADLINE, sleep, virtual_time},
+};
 
 use super::harness::{Cluster, SESSION, VOLUME, pattern};
 use crate::{
@@ -27,10 +29,10 @@ fn sessions(cluster: &Cluster) -> [BTreeSet<Fence>; 3] {
 
 async fn wait_for_sessions(cluster: &Cluster, expected: &[u64]) {
     let expected: BTreeSet<Fence> = expected.iter().copied().map(Fence).collect();
-    let deadline = cluster.world.clock.now() + Duration::from_secs(60);
+    let deadline = cluster.world.clock.now() + DEADLINE;
     while sessions(cluster).iter().any(|kept| *kept != expected) {
         assert!(cluster.world.clock.now() < deadline, "{:?}", sessions(cluster));
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -40,7 +42,8 @@ async fn open_journal(client: &Client, session: u64) {
     store.open(ReplicaSet { session, epoch: 1, servers }, 0).await.unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn snapshots_leave_no_record() {
     let cluster = Cluster::start().await;
     let begin =
@@ -50,7 +53,8 @@ async fn snapshots_leave_no_record() {
     assert_eq!(sessions(&cluster), [const { BTreeSet::new() }; 3]);
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn ended_session_leaves_no_state() {
     const LIVE: u64 = 5;
     const RECOVERED: u64 = 7;
@@ -77,7 +81,8 @@ async fn ended_session_leaves_no_state() {
     assert_eq!(sessions(&cluster)[0], [Fence(LIVE)].into(), "the retry has left a record");
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn journal_outlives_a_watermark_without_a_source() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_on(Some(directory.path().to_owned())).await;
@@ -92,7 +97,8 @@ async fn journal_outlives_a_watermark_without_a_source() {
     assert_eq!(sessions(&cluster)[0], [Fence(SESSION)].into());
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn last_batch_of_a_silent_session_reaches_every_replica() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_on(Some(directory.path().to_owned())).await;
@@ -103,7 +109,7 @@ async fn last_batch_of_a_silent_session_reaches_every_replica() {
         let append = JournalOp::Append { batch: batch.clone(), copied: 0 };
         cluster.server(server).core.journals.handle(id, append).await.unwrap();
     }
-    let deadline = cluster.world.clock.now() + Duration::from_secs(60);
+    let deadline = cluster.world.clock.now() + DEADLINE;
     loop {
         let read = JournalOp::Read { from: 0, by: ServerId(1) };
         let reply = cluster.server(3).core.journals.handle(id, read).await;
@@ -111,6 +117,6 @@ async fn last_batch_of_a_silent_session_reaches_every_replica() {
             break;
         }
         assert!(cluster.world.clock.now() < deadline, "the third replica lacks the batch");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
     }
 }

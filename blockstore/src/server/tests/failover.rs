@@ -1,10 +1,12 @@
 //! Quorum journals, handovers, and the cost of resyncs and fences, on three servers with real engines.
-#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use world::Time;
+use world::{
+    Time,
+    internal::testing::{eventually, virtual_time},
+};
 
 use super::harness::{Cluster, SESSION, VOLUME, pattern};
 use crate::{
@@ -43,21 +45,13 @@ fn batch(number: u8) -> Batch {
     Batch { at: u64::from(number) * PAGE, bytes: pattern(PAGE, number).into() }
 }
 
-async fn eventually(condition: impl AsyncFn() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), poll).await.unwrap();
-}
-
 async fn down_servers(cluster: &Cluster) -> Vec<u64> {
     let servers = cluster.map.servers(Time::NEVER).await.unwrap();
     servers.iter().filter(|it| it.state == ServerState::Down).map(|it| it.server.0).collect()
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn commit_needs_a_majority() {
     let mut it = with_journal().await;
     it.cluster.crash(1);
@@ -66,7 +60,8 @@ async fn commit_needs_a_majority() {
     assert!(matches!(it.journal.append(batch(1), 0).await, Err(Error::Stalled { .. })));
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn seal_needs_a_read_quorum() {
     let mut it = with_journal().await;
     it.cluster.crash(1);
@@ -79,7 +74,8 @@ async fn seal_needs_a_read_quorum() {
     assert_eq!(it.store.seal(&it.set).await.unwrap(), [batch(0)]);
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn seal_without_a_quorum_waits_for_consent() {
     let mut it = with_journal().await;
     let recoverer = it.cluster.client_of(Fence(SESSION + 1)).await.journal_store().unwrap();
@@ -92,7 +88,7 @@ async fn seal_without_a_quorum_waits_for_consent() {
     let mut seal = recoverer.seal(&it.set);
     tokio::select! {
         batches = &mut seal => panic!("sealed without a consent: {batches:?}"),
-        () = eventually(async || !losses().await.is_empty()) => {}
+        () = eventually("a loss is reported", async || !losses().await.is_empty()) => {}
     }
     let blocked = losses().await.remove(0);
     assert_eq!(
@@ -106,7 +102,8 @@ async fn seal_without_a_quorum_waits_for_consent() {
     assert_eq!(losses().await, []);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn fenced_recoverer_reports_no_loss() {
     let cluster = Cluster::start().await;
     let session = Fence(SESSION);
@@ -120,7 +117,8 @@ async fn fenced_recoverer_reports_no_loss() {
     assert_eq!(cluster.map.status(Time::NEVER).await.unwrap().journal_losses, []);
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn sealed_journal_accepts_no_batch() {
     let it = with_journal().await;
     it.cluster.map.fence(Fence(SESSION), Time::NEVER).await.unwrap();
@@ -128,7 +126,8 @@ async fn sealed_journal_accepts_no_batch() {
     assert_eq!(it.journal.append(batch(0), 0).await, Err(Error::Fenced(SESSION)));
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn replica_fills_its_gap_from_the_others() {
     let mut it = with_journal().await;
     it.cluster.crash(1);
@@ -141,11 +140,14 @@ async fn replica_fills_its_gap_from_the_others() {
     let whole =
         ExtendedReply::Batches { batches: vec![batch(0), batch(1)], more: false, copied: 0 };
     let server = it.cluster.server(1);
-    eventually(async || server.call_extended(read.clone(), Time::NEVER).await == Ok(whole.clone()))
-        .await;
+    eventually("the gap is filled", async || {
+        server.call_extended(read.clone(), Time::NEVER).await == Ok(whole.clone())
+    })
+    .await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn only_a_lone_server_hands_over_its_chains() {
     let timeout = Duration::from_secs(5);
     let cluster = Cluster::start().await;
@@ -159,7 +161,8 @@ async fn only_a_lone_server_hands_over_its_chains() {
     assert!(!cluster.server(3).hand_over(timeout).await, "one copy would be left");
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn resync_lists_only_the_chunks_that_changed() {
     let mut it = with_journal().await;
     let client = it.cluster.client().await;
@@ -182,7 +185,8 @@ async fn resync_lists_only_the_chunks_that_changed() {
     assert!((1..50).contains(&listed), "{listed} blocks were listed");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn fence_flushes_the_writes_of_its_session() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
@@ -192,7 +196,8 @@ async fn fence_flushes_the_writes_of_its_session() {
     assert_eq!(dirty(), 0);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unavailable_chain_delays_only_the_fence_of_its_writer() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
@@ -207,7 +212,8 @@ async fn unavailable_chain_delays_only_the_fence_of_its_writer() {
     cluster.map.fence(Fence(SESSION), after(Duration::from_secs(60))).await.unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn slow_server_is_taken_out_once_two_peers_agree() {
     let cluster = Cluster::start().await;
     let report = async |peer| {
@@ -216,7 +222,7 @@ async fn slow_server_is_taken_out_once_two_peers_agree() {
     };
     assert_eq!([report(1).await, report(1).await], [Verdict::Declined; 2]);
     assert_eq!(report(2).await, Verdict::Accepted);
-    eventually(async || down_servers(&cluster).await == [3]).await;
+    eventually("the server is down", async || down_servers(&cluster).await == [3]).await;
     let client = cluster.client().await;
     client.write(Offset(0), vec![pattern(PAGE, 1).into()], Durability::Now).await.unwrap();
     assert_eq!(down_servers(&cluster).await, [3]);

@@ -1,10 +1,12 @@
 //! A cluster of three block servers in one process, with a volume map that is not replicated.
-#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::{Address, World};
+use world::{
+    Address, World,
+    internal::testing::{DEADLINE, sleep, test_world},
+};
 
 use crate::{
     client::{Client, ClientConfig},
@@ -48,7 +50,7 @@ impl Cluster {
     }
 
     pub(super) async fn start_on(dir: Option<PathBuf>) -> Self {
-        let world = World::real();
+        let world = test_world();
         let config = MapConfig {
             cluster: 7,
             servers: (1..=3).map(ServerId).collect(),
@@ -79,13 +81,14 @@ impl Cluster {
         let config = EngineConfig::new(dir.join(server.to_string()), 7, ServerId(server));
         // Whole blocks go to slots at once, where tests can damage them.
         let config = EngineConfig { light: 0, ..config };
-        for _ in 0..1000 {
+        let deadline = self.world.clock.now() + DEADLINE;
+        while self.world.clock.now() < deadline {
             // The engine of the server that crashed may still hold the directory.
             match Engine::open(&self.world, config.clone()) {
                 Ok(engine) => return Arc::new(engine),
                 Err(error) => {
                     assert!(error.to_string().contains("in use"), "{error}");
-                    tokio::time::sleep(Duration::from_millis(10)).await;
+                    sleep(Duration::from_millis(10)).await;
                 }
             }
         }
@@ -164,7 +167,7 @@ impl Cluster {
             status.serving < 8 || status.lease_left_ms == 0
         }) {
             assert!(self.world.clock.now() < deadline, "the chains never started serving");
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            sleep(Duration::from_millis(2)).await;
         }
         *self.view.lock() = self.map.view(0, deadline).await.unwrap();
     }

@@ -1,7 +1,9 @@
 //! Scrubs of three servers, with damaged pages and lost writes.
-#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
+#![expect(clippy::disallowed_methods, reason = "tests use the real disk")]
 
 use std::{sync::Arc, time::Duration};
+
+use world::internal::testing::{sleep, test_world, virtual_time};
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
@@ -30,7 +32,7 @@ async fn filled() -> Cluster {
 }
 
 async fn scrubber(cluster: &Cluster, server: u64, config: ScrubConfig) -> (Arc<Scrubber>, Guard) {
-    let scrubber = Scrubber::new(&world::World::real(), cluster.handle(server), config).await;
+    let scrubber = Scrubber::new(&test_world(), cluster.handle(server), config).await;
     (Arc::clone(&scrubber), Guard(tokio::spawn(scrubber.run())))
 }
 
@@ -49,7 +51,7 @@ async fn await_status(scrubber: &Scrubber, condition: impl Fn(&Status) -> bool) 
         if condition(&status) {
             return status;
         }
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        sleep(Duration::from_millis(2)).await;
     }
     panic!("timed out at {:?}", scrubber.execute(Command::Status));
 }
@@ -72,7 +74,8 @@ async fn replace(cluster: &Cluster, server: u64, block: u64, content: &BlockCont
     store.commit(vec![HashRange::ALL]).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn damaged_pages_are_repaired_or_reported() {
     let cluster = filled().await;
     for (server, block, page) in [(1, 3, 0), (1, 3, 5), (2, 3, 0), (3, 3, 5), (1, 38, 15)] {
@@ -90,7 +93,8 @@ async fn damaged_pages_are_repaired_or_reported() {
     assert_eq!(scrub(&cluster, 1).await.repaired_blocks, 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn lost_writes_are_found_by_comparison() {
     let cluster = filled().await;
     let old = copy(&cluster, 2, 7);
@@ -108,7 +112,8 @@ async fn lost_writes_are_found_by_comparison() {
     assert_eq!(copy(&cluster, 1, 9).body, pattern(BLOCK, 9));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn write_in_flight_is_not_taken_for_a_lost_one() {
     let cluster = filled().await;
     let tail = cluster.member(2, offset(7));
@@ -124,7 +129,8 @@ async fn write_in_flight_is_not_taken_for_a_lost_one() {
     assert_eq!(copy(&cluster, tail, 7).body, pattern(BLOCK, 7));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn scheduled_pass_resumes_after_a_restart() {
     let (cluster, dir) = (filled().await, tempfile::tempdir().unwrap());
     let file = dir.path().join("scrub");

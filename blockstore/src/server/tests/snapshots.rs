@@ -1,9 +1,11 @@
 //! Snapshots on three servers: copy-on-write, and garbage collection that races with reads.
-#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
 
 use std::{sync::Arc, time::Duration};
 
-use world::Time;
+use world::{
+    Time,
+    internal::testing::{sleep, test_world, virtual_time},
+};
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
@@ -21,7 +23,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
         if condition() {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        sleep(Duration::from_millis(2)).await;
     }
     panic!("timed out");
 }
@@ -62,7 +64,8 @@ fn has_first_version(cluster: &Cluster, position: usize) -> bool {
 }
 
 #[cfg(feature = "engine")]
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn copies_and_whiteouts_survive_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
@@ -88,7 +91,8 @@ async fn copies_and_whiteouts_survive_restarts() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn purge_waits_until_members_know_of_the_deletion() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
@@ -100,7 +104,7 @@ async fn purge_waits_until_members_know_of_the_deletion() {
     let turn = head.ordering.lock().await;
     change(&cluster, Command::Delete { id: snapshot.id }).await;
     // Lets the repetitions of the map's update arrive first.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    sleep(Duration::from_millis(100)).await;
     let new_catalog = tail.machine.lock().catalog();
     tail.machine.lock().set_catalog(&old_catalog);
     drop(turn);
@@ -112,7 +116,8 @@ async fn purge_waits_until_members_know_of_the_deletion() {
     wait_until(|| (0..3).all(|position| !has_first_version(&cluster, position))).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn read_is_repeated_after_a_purge() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
@@ -121,7 +126,7 @@ async fn read_is_repeated_after_a_purge() {
     let gate = Arc::new(std::sync::Barrier::new(2));
     let pass_gate = async || {
         let gate = Arc::clone(&gate);
-        tokio::task::spawn_blocking(move || gate.wait()).await.unwrap();
+        test_world().blocking(move || gate.wait()).await;
     };
     cluster.store(cluster.member(2, 0)).pause_next_read(Arc::clone(&gate));
     let overwrite = async {
@@ -134,7 +139,8 @@ async fn read_is_repeated_after_a_purge() {
     assert!(found == pattern(BLOCK, 2));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time(threads)]
+#[test]
 async fn listing_of_the_current_content_is_repeated_after_a_purge() {
     let cluster = Cluster::start().await;
     let client = cluster.client().await;
@@ -147,7 +153,7 @@ async fn listing_of_the_current_content_is_repeated_after_a_purge() {
     let gate = Arc::new(std::sync::Barrier::new(2));
     let pass_gate = async || {
         let gate = Arc::clone(&gate);
-        tokio::task::spawn_blocking(move || gate.wait()).await.unwrap();
+        test_world().blocking(move || gate.wait()).await;
     };
     let (head, old) =
         (cluster.store(cluster.member(0, 0)), BlockId::containing(VOLUME.in_epoch(1), 0));
@@ -162,7 +168,8 @@ async fn listing_of_the_current_content_is_repeated_after_a_purge() {
     assert_eq!(stored.unwrap(), [ChangedRange::new(0, BLOCK, true)]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn published_snapshot_is_collected_without_a_full_scan() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
@@ -176,7 +183,7 @@ async fn published_snapshot_is_collected_without_a_full_scan() {
     let (published, removals) = (catalog().published(VOLUME)[0].clone(), catalog().removals());
     assert_eq!(catalog().snapshots(VOLUME), []);
     // Lets the first round of collection pass, which scans everything.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     cluster.write(2, 0, &pattern(BLOCK, 2), true).await;
     assert!(read(&cluster, 2, published.handle).await == pattern(BLOCK, 1));
 
@@ -185,7 +192,8 @@ async fn published_snapshot_is_collected_without_a_full_scan() {
     wait_until(|| (0..3).all(|position| !has_first_version(&cluster, position))).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn new_head_examines_only_the_chunks_that_changed() {
     let mut cluster = Cluster::start().await;
     let mut offsets = (1..).map(|chunk| chunk * CHUNK).filter(|at| cluster.same_group(0, *at));
@@ -217,7 +225,8 @@ async fn new_head_examines_only_the_chunks_that_changed() {
     assert!(!cluster.store(next).take_listed_chunks().contains(&block(unchanged).hash()));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn held_published_snapshot_keeps_only_its_own_versions() {
     let cluster = Cluster::start().await;
     let mut published = Vec::new();
@@ -249,7 +258,8 @@ async fn held_published_snapshot_keeps_only_its_own_versions() {
     assert!(read(&cluster, 0, published[2].handle).await == pattern(BLOCK, 3));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn summary_of_garbage_is_not_stored() {
     let cluster = Cluster::start().await;
     take(&cluster).await;
