@@ -10,7 +10,10 @@ use lockservice::{
     Locks, Mode,
     advisory::{ByteRange, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
-use world::testing::simulate;
+use world::{
+    internal::testing::{sleep, virtual_time},
+    testing::simulate,
+};
 
 use crate::common::{Mount, ROOT, Rng, SlowPages, Volume, close, two};
 
@@ -24,7 +27,8 @@ impl Mount {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unshared_file_locks_send_no_messages() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "db", b"rows").await;
@@ -56,13 +60,14 @@ async fn unshared_file_locks_send_no_messages() {
             volume.world.clock.now() < deadline,
             "every lock request still goes to the service"
         );
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(20)).await;
     }
     b.fs.release(ino);
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn local_lock_blocks_another_mount() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"").await;
@@ -73,7 +78,7 @@ async fn local_lock_blocks_another_mount() {
         let outcome = b.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Wait).await;
         (b, outcome)
     });
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    sleep(Duration::from_millis(50)).await;
     assert!(!waiter.is_finished());
     a.lock(whole_file(ino, 1, None), WaitMode::Try).await;
     let (b, outcome) = waiter.await.unwrap();
@@ -117,7 +122,8 @@ async fn in_turn(lock_turn: Duration) -> (Volume, [Mount; 2], [InodeNo; 2]) {
     panic!("every iteration of a tight lock loop sends messages");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lock_released_in_turn_can_be_taken() {
     for (mount_index, wait_mode) in [(0, WaitMode::Try), (1, WaitMode::Try), (1, WaitMode::Test)] {
         let (_volume, mounts, [ino, _]) = in_turn(LONG).await;
@@ -128,7 +134,8 @@ async fn lock_released_in_turn_can_be_taken() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lock_taken_in_turn_blocks_others() {
     let (_volume, [a, b], [ino, _]) = in_turn(LONG).await;
     a.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Wait).await;
@@ -140,7 +147,8 @@ async fn lock_taken_in_turn_blocks_others() {
     assert_eq!(b.lock(shared, WaitMode::Try).await, LockOutcome::Done);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn waiter_gets_the_lock_after_a_turn() {
     for keeps_looping in [false, true] {
         let (_volume, [a, b], [ino, _]) = in_turn(Duration::from_millis(200)).await;
@@ -153,7 +161,7 @@ async fn waiter_gets_the_lock_after_a_turn() {
         tokio::select! {
             () = b.update(ino) => {}
             _ = update_loop, if keeps_looping => {}
-            () = tokio::time::sleep(Duration::from_secs(30)) => panic!("the turn never ended"),
+            () = sleep(Duration::from_secs(30)) => panic!("the turn never ended"),
         }
     }
 }
@@ -188,7 +196,8 @@ fn turns_do_not_depend_on_the_speed_of_the_machine() {
     [1, 3, 10].into_iter().for_each(update_in_turns);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lock_released_in_turn_cannot_deadlock() {
     let (_volume, [a, b], [first, second]) = in_turn(LONG).await;
     b.lock(whole_file(second, 1, Some(Mode::Exclusive)), WaitMode::Try).await;
@@ -201,7 +210,8 @@ async fn lock_released_in_turn_cannot_deadlock() {
 
 /// Processes on three mounts open, write, lock and close files at random. Every result must match a
 /// single-machine model.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn random_locks_match_a_local_model() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);

@@ -3,6 +3,7 @@
 
 use fs::{Config, InodeNo};
 use futures_util::FutureExt as _;
+use world::internal::testing::virtual_time;
 
 use crate::common::{ME, Mount, ROOT, Volume};
 
@@ -18,7 +19,8 @@ fn assert_within_limit(mount: &Mount) {
     assert!(cached < CACHE_LIMIT + CACHE_LIMIT / 4, "{cached} bytes are cached");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn dirty_metadata_stays_within_limit() {
     let volume = Volume::new().await;
     let creator = volume.mount().await;
@@ -36,7 +38,8 @@ async fn dirty_metadata_stays_within_limit() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn tiny_files_stay_within_limit() {
     let volume = Volume::new().await;
     let small = mount_with_limit(&volume).await;
@@ -67,7 +70,8 @@ async fn total_size(mount: &Mount, files: &[InodeNo]) -> u64 {
     total
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn packed_inodes_need_no_read_and_follow_revocations() {
     let volume = Volume::new().await;
     let files = create_empty_files(&volume).await;
@@ -90,7 +94,8 @@ async fn packed_inodes_need_no_read_and_follow_revocations() {
     assert_eq!(total_size(&small, &files).await, 15);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn frontend_memory_counts_against_the_limit() {
     let volume = Volume::new().await;
     let small = mount_with_limit(&volume).await;
@@ -103,7 +108,8 @@ async fn frontend_memory_counts_against_the_limit() {
     assert!(small.fs.stats().cached_bytes < CACHE_LIMIT / 4 * 3);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn small_file_does_not_wait_behind_a_large_write() {
     const MIB: usize = 1 << 20;
     let volume = Volume::new().await;

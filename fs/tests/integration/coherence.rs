@@ -3,12 +3,14 @@
 
 use std::sync::Arc;
 
-use crate::common::{ME, ROOT, RecordingKernel, Volume, close, two};
+use crate::common::{ME, ROOT, RecordingKernel, Volume, close, patient_config, two};
 use bytes::Bytes;
 use fs::{Config, Node, RenameMode, SetAttributes, XattrMode};
 use lockservice::{Locks, Mode, Span};
+use world::internal::testing::virtual_time;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn changes_are_visible_immediately() {
     let (volume, a, b) = two().await;
     assert!(b.find(ROOT, "f").await.is_none());
@@ -33,7 +35,8 @@ async fn changes_are_visible_immediately() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn create_and_unlink_in_one_directory() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "d").await;
@@ -54,13 +57,26 @@ async fn create_and_unlink_in_one_directory() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn concurrent_appends_do_not_overwrite() {
-    let (volume, a, b) = two().await;
+    append_from_two_mounts().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appends_from_two_threads_do_not_overwrite() {
+    append_from_two_mounts().await;
+}
+
+async fn append_from_two_mounts() {
+    let volume = Volume::new().await;
+    let a = volume.mount_with(patient_config()).await;
+    let b = volume.mount_with(patient_config()).await;
     let ino = a.file(ROOT, "log", b"").await;
     let writer = |fs: Arc<fs::Fs>, line: &'static [u8]| async move {
         for _ in 0..100 {
             fs.append(ino, Bytes::from_static(line)).await.unwrap();
+            tokio::task::yield_now().await;
         }
     };
     let one = tokio::spawn(writer(Arc::clone(&a.fs), b"aaaaaaaaaaaaaaaa\n"));
@@ -75,7 +91,8 @@ async fn concurrent_appends_do_not_overwrite() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn uncontended_metadata_sends_no_messages() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -124,7 +141,8 @@ async fn uncontended_metadata_sends_no_messages() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn small_files_are_written_in_batches() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -148,7 +166,8 @@ async fn small_files_are_written_in_batches() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn small_cache_keeps_limit_and_data() {
     let volume = Volume::new().await;
     let config = Config { cache_bytes: 4 << 20, ..Config::default() };
@@ -167,7 +186,8 @@ async fn small_cache_keeps_limit_and_data() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn revocation_invalidates_kernel_cache() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"one").await;
@@ -184,7 +204,8 @@ async fn revocation_invalidates_kernel_cache() {
 }
 
 /// Revoking one inode at a time would cost four writes per file.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn scanned_tree_is_written_in_batches() {
     const FILES: u64 = 500;
     let (volume, a, b) = two().await;
@@ -204,7 +225,8 @@ async fn scanned_tree_is_written_in_batches() {
 
 /// An inode that is read along with a neighbour before its own lock arrives may be stale. Using it
 /// would overwrite what another mount synced.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn inode_read_before_its_lock_is_reloaded() {
     let volume = Volume::new().await;
     let a = volume.mount_without_loans().await;

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use fs::{EntryChange, Error, RenameMode};
+use world::internal::testing::virtual_time;
 
 use crate::common::{ME, ROOT, close, two};
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn link_replaces_only_the_accepted_version() {
     let (volume, a, b) = two().await;
     let old = a.file(ROOT, "name", b"old").await;
@@ -30,7 +32,8 @@ async fn link_replaces_only_the_accepted_version() {
     close(volume, a, b).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn nothing_changes_in_a_directory_that_was_moved_out() {
     let (volume, a, b) = two().await;
     let top = a.dir(ROOT, "top").await;

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, ops::Range};
 use blockstore::{BLOCK, Durability, Fence, Offset, PAGE, VirtualDisk as _, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{SetAttributes, SetTime, XattrMode, diff, path, quota::Limits};
+use world::internal::testing::{sleep, virtual_time};
 
 use crate::{
     common::{ME, Mount, ROOT, Volume},
@@ -34,7 +35,8 @@ async fn write(mount: &Mount, file: &str, content: &'static str) -> fs::InodeNo 
     path::write_file(&mount.fs, file, Bytes::from(content), ME).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn diff_lists_added_removed_changed_and_renamed_paths() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;
@@ -80,7 +82,8 @@ async fn diff_lists_added_removed_changed_and_renamed_paths() {
     assert!(compare(&after, &after).await.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn diff_sees_changes_that_leave_the_modification_time() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;
@@ -107,6 +110,7 @@ async fn diff_sees_changes_that_leave_the_modification_time() {
         .setattr(mode, SetAttributes { mode: Some(0o600), ..Default::default() })
         .await
         .unwrap();
+    sleep(std::time::Duration::from_millis(1)).await;
     let set = SetAttributes { atime: Some(SetTime::Now), ..Default::default() };
     mount.fs.setattr(read, set).await.unwrap();
     mount.fs.set_quota(dir, limits(9), |_| {}).await.unwrap();
@@ -114,7 +118,8 @@ async fn diff_sees_changes_that_leave_the_modification_time() {
     assert_eq!(compare(&before, &after).await, ["M /content", "M /mode", "M /quota/", "M /xattr"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn diff_sees_data_that_a_crashed_mount_wrote_without_its_inode() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;
@@ -133,7 +138,8 @@ async fn diff_sees_data_that_a_crashed_mount_wrote_without_its_inode() {
     assert_eq!(compare(&before, &after).await, ["M /file"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn freeing_an_orphan_is_no_change() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;

@@ -8,6 +8,7 @@ use blockstore::{Durability, Fence, Offset, VirtualDisk, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{Error, InodeNo, SetAttributes};
 use tokio::sync::Semaphore;
+use world::internal::testing::{sleep, timeout, virtual_time};
 
 const MIB: usize = 1 << 20;
 const ENOSPC: i32 = 28;
@@ -31,12 +32,13 @@ async fn retry_on_enospc<T, F: Future<Output = Result<T, Error>>>(
             Ok(done) => return done,
             Err(error) => assert_eq!(error.errno(), ENOSPC, "{error}"),
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(20)).await;
     }
     panic!("there is still no space");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn enospc_is_early_and_delete_frees_space() {
     let volume = Volume::on(MemoryDisk::with_capacity(40 << 20)).await;
     let (m, _) = volume.mount_faulty(8 << 20, Semaphore::MAX_PERMITS).await;
@@ -74,7 +76,8 @@ async fn enospc_is_early_and_delete_frees_space() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn write_into_a_hole_gets_enospc() {
     let volume = Volume::on(MemoryDisk::with_capacity(40 << 20)).await;
     let (m, _) = volume.mount_faulty(8 << 20, Semaphore::MAX_PERMITS).await;
@@ -94,7 +97,8 @@ async fn write_into_a_hole_gets_enospc() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn mount_survives_externally_filled_disk() {
     let volume = Volume::on(MemoryDisk::with_capacity(16 << 20)).await;
     let m = volume.mount().await;
@@ -132,7 +136,8 @@ async fn mount_survives_externally_filled_disk() {
 }
 
 /// If both mounts counted on the same free space, write-back would fail later.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn two_mounts_never_overcommit_space() {
     let volume = Volume::on(MemoryDisk::with_capacity(48 << 20)).await;
     // The reserve of such a small disk is too small for the journals and metadata of two mounts.
@@ -179,7 +184,8 @@ async fn two_mounts_never_overcommit_space() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn sync_reports_failed_write_back() {
     let volume = Volume::new().await;
     let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
@@ -196,7 +202,8 @@ async fn sync_reports_failed_write_back() {
 
 /// The block servers' disks fill up after a write was accepted. The writer may poll the error
 /// repeatedly while the revocation waits.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn revocation_waits_for_free_space() {
     for polls_errors in [false, true] {
         wait_for_space(polls_errors).await;
@@ -212,11 +219,11 @@ async fn wait_for_space(polls_errors: bool) {
     one.fs.write(ino, 0, Bytes::from_static(b"later")).await.unwrap();
     disk.rejects_data.store(true, Ordering::SeqCst);
     let free_space = async {
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        sleep(Duration::from_millis(700)).await;
         disk.rejects_data.store(false, Ordering::SeqCst);
     };
     let fs = one.fs.clone();
-    let poller = tokio::spawn(async move {
+    let poller = volume.world.spawn("poller", async move {
         let mut errors = 0;
         while polls_errors && errors < 1000 {
             errors += u32::from(fs.take_writeback_error(ino).is_err());
@@ -230,7 +237,8 @@ async fn wait_for_space(polls_errors: bool) {
 }
 
 /// Deletion must not wait for a checkpoint that itself waits for space.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn delete_frees_space_before_checkpoint() {
     let volume = Volume::new().await;
     let before = volume.mount().await;
@@ -252,7 +260,7 @@ async fn delete_frees_space_before_checkpoint() {
     let mut discards_started = disk.discards_started.subscribe();
     m.fs.unlink(dir, b"large").await.unwrap();
     m.fs.rmdir(ROOT, b"dir").await.unwrap();
-    let freed = tokio::time::timeout(Duration::from_secs(10), discards_started.changed());
+    let freed = timeout(Duration::from_secs(10), discards_started.changed());
     freed.await.expect("the deleted file was not freed").unwrap();
     disk.full.store(false, Ordering::SeqCst);
     m.fs.close().await.unwrap();
@@ -260,7 +268,8 @@ async fn delete_frees_space_before_checkpoint() {
 }
 
 /// Empty files take space too, and must not use up the reserve that deletion needs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn full_disk_limits_creates() {
     let volume = Volume::new().await;
     let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
@@ -287,7 +296,8 @@ async fn full_disk_limits_creates() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn checkpoint_waits_for_a_flush_without_space() {
     let volume = Volume::new().await;
     let (writer, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;

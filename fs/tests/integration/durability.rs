@@ -4,8 +4,10 @@ use crate::common::{ME, ROOT, Volume, errno};
 use bytes::Bytes;
 use fs::{Node, RenameMode, SetAttributes};
 use lockservice::Locks;
+use world::internal::testing::{sleep, timeout, virtual_time};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn fsynced_data_survives_power_loss() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -38,7 +40,8 @@ async fn fsynced_data_survives_power_loss() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn small_fsync_takes_one_write() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -73,7 +76,8 @@ async fn small_fsync_takes_one_write() {
 }
 
 /// A journal commit between a rename and the write-back of the file must not expose an empty file.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn renamed_file_is_complete_after_crash() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -112,7 +116,8 @@ async fn renamed_file_is_complete_after_crash() {
 
 /// A journal commit waits for the data of renamed files, while freeing their truncated extents
 /// waits for the journal.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn truncate_write_rename_never_deadlocks() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -137,7 +142,8 @@ async fn truncate_write_rename_never_deadlocks() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn crash_at_any_request_is_consistent() {
     for requests in (0..60).step_by(2).chain((60..200).step_by(11)) {
         let volume = Volume::new().await;
@@ -162,7 +168,7 @@ async fn crash_at_any_request_is_consistent() {
             Ok::<_, fs::Error>(())
         };
         // The work hangs once the disk stops responding. The crash ends it.
-        let _ = tokio::time::timeout(std::time::Duration::from_millis(150), work).await;
+        let _ = timeout(std::time::Duration::from_millis(150), work).await;
         let dead = m.clerk.session();
         m.clerk.abandon();
         volume.disk.fence(blockstore::Fence(dead.0));
@@ -188,7 +194,8 @@ async fn crash_at_any_request_is_consistent() {
 }
 
 /// The journal is trimmed after a checkpoint, so the checkpointed blocks must be durable by then.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn trimmed_journal_survives_power_loss() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -203,7 +210,8 @@ async fn trimmed_journal_survives_power_loss() {
 }
 
 /// A file's space may be discarded only after its deletion is durable.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn undone_unlink_keeps_the_data() {
     let volume = Volume::new().await;
     let (m, faulty_disk) = volume.mount_faulty(0, 0).await;
@@ -231,7 +239,8 @@ async fn undone_unlink_keeps_the_data() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn lost_lease_fails_every_call() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -246,7 +255,7 @@ async fn lost_lease_fails_every_call() {
         if failed {
             break;
         }
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        sleep(std::time::Duration::from_millis(1)).await;
     }
     assert!(failed);
     assert_eq!(errno(m.fs.write(ino, 0, Bytes::from_static(b"y")).await), 5);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use fs::{Allocate, Config, InodeNo, RenameMode};
 use lockservice::{Locks, Service as _, message::SessionRow};
 use tokio::sync::Semaphore;
+use world::internal::testing::{sleep, virtual_time};
 
 /// Longer than any test, so that no timer triggers what a test waits for.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -27,7 +28,7 @@ async fn eventually(mut condition: impl FnMut() -> bool) {
         if condition() {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
     }
     panic!("the condition did not hold within 30 s");
 }
@@ -54,7 +55,7 @@ async fn crash_and_recover<const N: usize>(volume: &Volume, mounts: [&Mount; N])
     let deadline = volume.world.clock.now() + NEVER;
     let any_dead = |rows: Vec<SessionRow>| rows.iter().any(|row| dead.contains(&row.session));
     while any_dead(service.sessions(deadline).await.unwrap()) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        sleep(Duration::from_millis(5)).await;
     }
     next
 }
@@ -70,7 +71,8 @@ async fn assert_holes_are_zero(m: &Mount, files: u32) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unjournaled_data_never_leaks() {
     let volume = Volume::new().await;
     let m = volume.mount_with(no_periodic_commit(Duration::from_millis(1))).await;
@@ -86,7 +88,8 @@ async fn unjournaled_data_never_leaks() {
 
 /// The first extent of its class goes to a file whose data is journaled inline, so no earlier
 /// record mentions the bitmap.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unjournaled_bitmap_never_leaks_data() {
     let volume = Volume::new().await;
     let (m, disk) = volume.mount_faulty_with(no_periodic_commit(NEVER)).await;
@@ -100,7 +103,7 @@ async fn unjournaled_bitmap_never_leaks_data() {
     let sync = tokio::spawn(async move { fs.fsync(small).await });
     eventually(|| disk.writes.available_permits() == 0).await;
     // Give the admitted write time to reach the disk.
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    sleep(Duration::from_millis(50)).await;
     let next = crash_and_recover(&volume, [&m]).await;
     sync.abort();
     assert_holes_are_zero(&next, 2).await;
@@ -110,7 +113,8 @@ async fn unjournaled_bitmap_never_leaks_data() {
 
 /// The map changes from pages `[4, 10]` to `[4, 2, 10..12]`. The old inode counts two entries and
 /// two pages, so it would accept the new map without page 10.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn bitmap_record_omits_allocation_maps() {
     let volume = Volume::new().await;
     let m = volume.mount_with(no_periodic_commit(Duration::from_millis(1))).await;
@@ -132,7 +136,8 @@ async fn bitmap_record_omits_allocation_maps() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn replay_does_not_refill_punched_hole() {
     let volume = Volume::new().await;
     let m = volume.mount_with(no_periodic_commit(NEVER)).await;
@@ -147,7 +152,8 @@ async fn replay_does_not_refill_punched_hole() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn closed_file_is_retried_after_enospc() {
     let volume = Volume::new().await;
     let (m, disk) = volume.mount_faulty_with(no_periodic_commit(Duration::from_secs(1))).await;
@@ -163,7 +169,8 @@ async fn closed_file_is_retried_after_enospc() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn fsync_covers_other_mounts_changes() {
     let volume = Volume::new().await;
     let a = volume.mount_with(no_periodic_commit(NEVER)).await;
@@ -187,7 +194,8 @@ async fn fsync_covers_other_mounts_changes() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn segment_owner_frees_dead_mounts_orphan() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", &[1; 400_000]).await;

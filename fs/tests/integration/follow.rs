@@ -10,6 +10,7 @@ use blockstore::{Fence, PAGE, VirtualDisk};
 use bytes::Bytes;
 use fs::{Config, InodeNo, Recovery, follow::Follower, freeze::Freeze};
 use lockservice::{Locks as _, clerk::NoopHolder};
+use world::internal::testing::{DEADLINE, virtual_time};
 
 use crate::common::{Mount, ROOT, Volume};
 
@@ -83,7 +84,7 @@ async fn overwrite_uncommitted(volume: &Volume) -> (Mount, InodeNo, Replica<'_>)
     let ino = writer.file(ROOT, "file", &[1; FILE_BYTES]).await;
     let replica = replica_of(volume, ino).await;
     writer.fs.write(ino, 0, Bytes::from(vec![2; FILE_BYTES])).await.unwrap();
-    let deadline = volume.world.clock.now() + Duration::from_secs(60);
+    let deadline = volume.world.clock.now() + DEADLINE;
     while writer.fs.stats().dirty_bytes > 0 {
         assert!(volume.world.clock.now() < deadline, "the data was not written back");
         volume.world.clock.sleep(Duration::from_millis(5)).await;
@@ -91,7 +92,8 @@ async fn overwrite_uncommitted(volume: &Volume) -> (Mount, InodeNo, Replica<'_>)
     (writer, ino, replica)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn replica_shows_uncommitted_overwrite_of_dead_writer() {
     let volume = Volume::new().await;
     let (writer, ino, mut replica) = overwrite_uncommitted(&volume).await;
@@ -102,7 +104,8 @@ async fn replica_shows_uncommitted_overwrite_of_dead_writer() {
     assert_eq!(replica.read(ino).await, (2, true));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn replica_shows_overwrite_after_disaster_recovery() {
     let volume = Volume::new().await;
     let (writer, ino, mut replica) = overwrite_uncommitted(&volume).await;
@@ -113,7 +116,8 @@ async fn replica_shows_overwrite_after_disaster_recovery() {
     assert_eq!(replica.read(ino).await, (2, false));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn death_of_idle_writer_keeps_the_replica_cache() {
     let volume = Volume::new().await;
     let writer = volume.mount().await;
@@ -127,7 +131,8 @@ async fn death_of_idle_writer_keeps_the_replica_cache() {
     assert_eq!(replica.read(ino).await, (1, true));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn replica_shows_a_write_once_the_disk_has_space() {
     let volume = Volume::new().await;
     let (writer, disk) = volume.mount_faulty(0, 1000).await;
@@ -142,7 +147,8 @@ async fn replica_shows_a_write_once_the_disk_has_space() {
     assert_eq!(replica.content(ino).await, [2; FILE_BYTES]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn replica_shows_partial_retry_of_failed_write_back() {
     let volume = Volume::new().await;
     let (writer, disk) = volume.mount_faulty(0, 1000).await;

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use blockstore::{Fence, VirtualDisk, ids};
 use fs::{Config, Error, Fs, InodeNo, Lookup, RenameMode, follow::Follower};
+use world::internal::testing::{DEADLINE, virtual_time};
 
 use crate::{
     common::{ROOT, Volume},
@@ -90,7 +91,8 @@ async fn replace(volume: &Volume, byte: u8) {
     panic!("the inode was not used again");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn open_files_outlive_their_inode_number() {
     let volume = Volume::new().await;
     replace(&volume, 0).await;
@@ -124,7 +126,8 @@ async fn open_files_outlive_their_inode_number() {
     assert_eq!(replica.read(FILE).await, Ok(3));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn step_may_fall_between_lookup_and_open() {
     let volume = Volume::new().await;
     let writer = volume.mount().await;
@@ -144,7 +147,8 @@ async fn step_may_fall_between_lookup_and_open() {
     assert_eq!(replica.fs.lookup(dir, b"name").await.err(), Some(Error::Stale));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn deleted_file_is_stale_after_its_time() {
     let volume = Volume::new().await;
     replace(&volume, 0).await;
@@ -156,7 +160,7 @@ async fn deleted_file_is_stale_after_its_time() {
     assert_eq!(replica.read(old).await, Ok(0));
 
     replica.follower.keep_deleted(Duration::from_millis(1));
-    let deadline = volume.world.clock.now() + Duration::from_secs(60);
+    let deadline = volume.world.clock.now() + DEADLINE;
     while !replica.held().is_empty() {
         assert!(volume.world.clock.now() < deadline, "the snapshot is still held");
         volume.world.clock.sleep(Duration::from_millis(10)).await;
@@ -165,7 +169,8 @@ async fn deleted_file_is_stale_after_its_time() {
     assert_eq!(replica.fs.open(old, false).await, Err(Error::Stale));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn failure_ends_the_calls_that_wait_for_a_step() {
     let volume = Volume::new().await;
     let expired = (publish(&volume).await, volume.world.clock.now());

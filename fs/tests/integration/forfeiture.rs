@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use blockstore::{Fence, VirtualDisk as _, testing::MemoryDisk};
 use lockservice::{Holder as _, Locks as _, Mode, Span};
+use world::internal::testing::{DEADLINE, virtual_time};
 
 use crate::common::{ROOT, Volume, two_without_loans};
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn directory_that_was_only_read_does_not_stay_exclusive_with_its_segment() {
     let volume = Volume::new().await;
     let first = volume.mount().await;
@@ -19,7 +21,7 @@ async fn directory_that_was_only_read_does_not_stay_exclusive_with_its_segment()
     mount.find(ROOT, "dir").await.unwrap();
     let file = mount.file(dir, "file", b"unsaved").await;
     assert_eq!(file.lock().segment(), ROOT.lock().segment());
-    let deadline = clock.now() + Duration::from_secs(60);
+    let deadline = clock.now() + DEADLINE;
     while mount.clerk.held(ROOT.lock(), Mode::Exclusive).is_some() {
         assert!(clock.now() < deadline, "the root is still held exclusively");
         clock.sleep(Duration::from_millis(5)).await;
@@ -27,7 +29,8 @@ async fn directory_that_was_only_read_does_not_stay_exclusive_with_its_segment()
     assert!(mount.clerk.held(dir.lock(), Mode::Exclusive).is_some());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn open_file_is_forfeited_only_with_its_open_lock() {
     let (_volume, a, b) = two_without_loans().await;
     let file = a.file(ROOT, "file", b"text").await;

@@ -7,7 +7,7 @@ mod names;
 mod privileges;
 mod xattrs;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use blockstore::{Durability, Fence, Offset, VirtualDisk};
 use bytes::Bytes;
@@ -47,14 +47,4 @@ async fn crash(volume: &Volume, mount: &Mount) -> Mount {
     volume.disk.crash_to_flushed();
     volume.locks.kill(mount.clerk.session()).await.unwrap();
     volume.mount().await
-}
-
-async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
-    for _ in 0..3000 {
-        if condition().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the condition did not hold within 30 s");
 }

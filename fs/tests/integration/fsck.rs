@@ -18,7 +18,7 @@ use fs::{
 };
 use lockservice::{Locks as _, Mode, clerk::NoopHolder};
 use tokio::sync::Semaphore;
-use world::World;
+use world::internal::testing::{test_world, timeout, virtual_time};
 
 use crate::common::{close, two};
 
@@ -48,7 +48,7 @@ struct Volume {
 impl Volume {
     async fn new() -> Self {
         let disk: Arc<dyn VirtualDisk> = MemoryDisk::new().open(Fence(1));
-        let (superblock, new) = format(&World::real(), &disk, ROOT).await.unwrap();
+        let (superblock, new) = format(&test_world(), &disk, ROOT).await.unwrap();
         assert!(new);
         let key = superblock.hash_key;
         let (root_extent, d_extent) =
@@ -140,18 +140,20 @@ fn set_extent(inode: &mut Inode, index: usize, extent: Extent) {
     extents[index] = Some(extent);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn new_volume_is_clean_and_formatted_once() {
     let disk: Arc<dyn VirtualDisk> = MemoryDisk::new().open(Fence(1));
     assert!(check(Arc::clone(&disk), None).await.is_err(), "not formatted yet");
-    let (first, _) = format(&World::real(), &disk, ROOT).await.unwrap();
-    let (second, new) = format(&World::real(), &disk, ROOT).await.unwrap();
+    let (first, _) = format(&test_world(), &disk, ROOT).await.unwrap();
+    let (second, new) = format(&test_world(), &disk, ROOT).await.unwrap();
     assert_eq!((first, new), (second, false));
     let report = check(disk, None).await.unwrap();
     assert_eq!((report.findings.as_slice(), report.counts.directories), (&[][..], 1));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn online_check_quiesces_mounts() {
     let (volume, a, b) = two().await;
     let fsck = volume.locks.open("fsck").await.unwrap();
@@ -168,10 +170,10 @@ async fn online_check_quiesces_mounts() {
     disk.reads.forget_permits(Semaphore::MAX_PERMITS);
     disk.reads.add_permits(1);
     let mut checking = Box::pin(check(Arc::clone(&disk) as _, Some(&*fsck)));
-    let slow = tokio::time::timeout(Duration::from_millis(100), &mut checking).await;
+    let slow = timeout(Duration::from_millis(100), &mut checking).await;
     assert!(slow.is_err() && fsck.held(LOCK_NEW_INODE_SEGMENT, Mode::Exclusive).is_some());
     let mut second = Box::pin(b.file(crate::common::ROOT, "two", b"of the other"));
-    let early = tokio::time::timeout(Duration::from_millis(100), &mut second).await;
+    let early = timeout(Duration::from_millis(100), &mut second).await;
     assert!(early.is_err(), "a segment was taken during the check");
     disk.reads.add_permits(1 << 20);
     let (report, ino) = tokio::join!(checking, second);
@@ -181,7 +183,8 @@ async fn online_check_quiesces_mounts() {
     close(volume, a, b).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn healthy_volume_is_clean_and_counted() {
     let report = Volume::new().await.check().await;
     assert_eq!(report.findings, []);
@@ -191,7 +194,8 @@ async fn healthy_volume_is_clean_and_counted() {
     assert_eq!((counts.inode_segments, counts.space_segments), (1, 1));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn finds_wrong_inode_bits() {
     let mut volume = Volume::new().await;
     volume.map.put(4, false);
@@ -208,7 +212,8 @@ async fn finds_wrong_inode_bits() {
     assert_eq!(found, expected);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn finds_wrong_links_parents_and_types() {
     let mut volume = Volume::new().await;
     volume.inode(3).links = 1;
@@ -228,7 +233,8 @@ async fn finds_wrong_links_parents_and_types() {
     assert_eq!(found.len(), 5);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn finds_dangling_entries_and_cycles() {
     let mut volume = Volume::new().await;
     volume.name(0, "gone", ino(50), FileType::Regular);
@@ -242,7 +248,8 @@ async fn finds_dangling_entries_and_cycles() {
     assert!(found.contains(&Finding::Unreachable { ino: ino(2) }), "{found:?}");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unnamed_inode_must_be_an_orphan() {
     let mut volume = Volume::new().await;
     let hash = NameHash::of(b"l", volume.key);
@@ -254,7 +261,8 @@ async fn unnamed_inode_must_be_an_orphan() {
     assert_eq!((report.findings.len(), report.counts.orphans), (0, 1));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn finds_misplaced_entries() {
     let mut volume = Volume::new().await;
     let wrong = NameHash::of(b"x", volume.key);
@@ -264,7 +272,8 @@ async fn finds_misplaced_entries() {
     assert!(matches!(&found[..], [Finding::BadEntry { name, .. }] if name == "y"), "{found:?}");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn finds_shared_and_mismarked_extents() {
     let mut volume = Volume::new().await;
     let data = extent(ExtentKind::Data, 2, 0);
@@ -287,7 +296,8 @@ async fn finds_shared_and_mismarked_extents() {
     assert_eq!(found, expected);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn finds_corrupt_blocks() {
     let mut volume = Volume::new().await;
     let page = volume.names.remove(1).1;
@@ -303,7 +313,8 @@ async fn finds_corrupt_blocks() {
     );
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn walks_split_directory_pages() {
     let mut volume = Volume::new().await;
     let children = extent(ExtentKind::Metadata, 1, 4);
@@ -326,11 +337,12 @@ async fn walks_split_directory_pages() {
 }
 
 /// Segments that were emptied by deletions must not end the scan before later segments.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn scans_past_emptied_segments() {
     const EMPTIED: u32 = 500;
     let disk: Arc<dyn VirtualDisk> = MemoryDisk::new().open(Fence(1));
-    format(&World::real(), &disk, ROOT).await.unwrap();
+    format(&test_world(), &disk, ROOT).await.unwrap();
     for number in 1..=EMPTIED + 1 {
         let mut map = Bitmap::blank();
         map.put(1, number > EMPTIED);

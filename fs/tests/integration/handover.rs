@@ -6,10 +6,12 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use fs::RenameMode;
 use lockservice::{Holder, Name, Span};
+use world::internal::testing::{timeout, virtual_time};
 
 use crate::common::{ROOT, Volume, close, two};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn close_while_freeing_does_not_deadlock() {
     let volume = Volume::new().await;
     let creator = volume.mount().await;
@@ -32,12 +34,12 @@ async fn close_while_freeing_does_not_deadlock() {
     });
     let fs = Arc::clone(&closer.fs);
     let mut closed = tokio::spawn(async move { fs.close().await });
-    let early = tokio::time::timeout(Duration::from_millis(200), &mut closed).await;
+    let early = timeout(Duration::from_millis(200), &mut closed).await;
     assert!(early.is_err(), "the mount closed with a file half freed");
     disk.discard_permits.add_permits(1000);
-    let closed = tokio::time::timeout(Duration::from_secs(5), closed).await;
+    let closed = timeout(Duration::from_secs(5), closed).await;
     closed.expect("close deadlocked").unwrap().unwrap();
-    let contender = tokio::time::timeout(Duration::from_secs(5), contender).await;
+    let contender = timeout(Duration::from_secs(5), contender).await;
     let creator = contender.expect("the bitmap's lock was not released").unwrap();
     creator.fs.close().await.unwrap();
     volume.check().await;
@@ -45,7 +47,8 @@ async fn close_while_freeing_does_not_deadlock() {
 
 /// To take an inode segment, a mount releases its shared locks there. That waits for the journal,
 /// which waits for the data of a renamed file, which needs a space segment.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn taking_a_segment_allows_write_back() {
     let volume = Volume::new().await;
     let creator = volume.mount().await;
@@ -57,7 +60,7 @@ async fn taking_a_segment_allows_write_back() {
     assert_eq!(mount.content(read).await, b"shared");
     mount.fs.write(old, 0, Bytes::from(vec![7; 20_000])).await.unwrap();
     mount.fs.rename(ROOT, b"old", ROOT, b"renamed", RenameMode::Replace).await.unwrap();
-    let made = tokio::time::timeout(Duration::from_secs(5), mount.file(ROOT, "new", b"new")).await;
+    let made = timeout(Duration::from_secs(5), mount.file(ROOT, "new", b"new")).await;
     made.expect("taking the segment deadlocked");
     mount.fs.close().await.unwrap();
     volume.check().await;
@@ -65,7 +68,8 @@ async fn taking_a_segment_allows_write_back() {
 
 /// One grant covers many inodes. A pin on one of them does not prove that the mount still holds the
 /// lock of its neighbour.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn pin_does_not_reopen_neighbours_gate() {
     let volume = Volume::new().await;
     let (mount, holder) = volume.mount_delaying().await;
@@ -82,16 +86,17 @@ async fn pin_does_not_reopen_neighbours_gate() {
     mount.fs.revoke(both, None).await;
     assert_eq!(mount.fs.getattr(kept).await.unwrap().attributes.size, 0);
     let mut late = Box::pin(mount.content(revoked));
-    let early = tokio::time::timeout(Duration::from_millis(200), &mut late).await;
+    let early = timeout(Duration::from_millis(200), &mut late).await;
     assert!(early.is_err(), "the file was read under a lock that is being revoked");
     holder.permits.add_permits(1000);
-    let read = tokio::time::timeout(Duration::from_secs(5), late).await;
+    let read = timeout(Duration::from_secs(5), late).await;
     assert_eq!(read.expect("the lock was not reacquired"), b"new");
     close(volume, mount, contender.await.unwrap()).await;
 }
 
 /// Each inode has its own lock, but a scan of another mount's files requests them in batches.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn scan_and_remove_need_few_revocations() {
     const FILES: usize = 1000;
     let (volume, creator, other) = two().await;
@@ -122,7 +127,8 @@ async fn scan_and_remove_need_few_revocations() {
 }
 
 /// Locks are batched even if the inode numbers in a directory are far apart.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn scattered_inodes_are_batched_too() {
     const DIRECTORIES: usize = 50;
     const FILES: usize = 60;
@@ -151,7 +157,8 @@ async fn scattered_inodes_are_batched_too() {
 
 /// A handover waits for two steps: the journal write, then the checkpoint, in which one flush
 /// covers the inode and its data. Pages that will be overwritten are not discarded.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn alternating_appends_need_few_requests() {
     const APPENDS: u64 = 100;
     let (volume, a, b) = two().await;
@@ -180,7 +187,8 @@ async fn alternating_appends_need_few_requests() {
     close(volume, a, b).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn listing_does_not_flush_a_large_file() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "dir").await;

@@ -13,6 +13,7 @@ use fs::{
     },
 };
 use lockservice::Locks;
+use world::internal::testing::{DEADLINE, sleep, timeout, virtual_time};
 
 use crate::common::{ME, Mount, ROOT, Rng, Volume, close, errno, two};
 
@@ -100,7 +101,8 @@ impl Model {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn holes_stay_exact_under_random_changes() {
     let (volume, mut a, mut b) = two().await;
     let mut rng = Rng::new(1);
@@ -131,7 +133,8 @@ async fn holes_stay_exact_under_random_changes() {
 }
 
 /// The data of a write-back is durable before the journal record that describes it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn crash_leaves_no_data_in_a_hole() {
     let mut outcomes = BTreeSet::new();
     for requests in 0..4 {
@@ -142,7 +145,7 @@ async fn crash_leaves_no_data_in_a_hole() {
         mount.fs.fsync(ino).await.unwrap();
         fill(&mount, ino, 20..30).await;
         volume.disk.break_after(requests);
-        let _ = tokio::time::timeout(Duration::from_millis(300), mount.fs.fsync(ino)).await;
+        let _ = timeout(Duration::from_millis(300), mount.fs.fsync(ino)).await;
         let mount = crash(&volume, mount, requests).await;
         let content = mount.content(ino).await;
         let written: BTreeSet<u64> =
@@ -155,7 +158,8 @@ async fn crash_leaves_no_data_in_a_hole() {
     assert!(outcomes.contains(&11) && outcomes.iter().all(|pages| [11, 21].contains(pages)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn large_allocation_map_is_exact_and_freed() {
     let volume = Volume::new().await;
     let a = volume.mount().await;
@@ -176,15 +180,16 @@ async fn large_allocation_map_is_exact_and_freed() {
     a.fs.unlink(ROOT, b"f").await.unwrap();
     let freed = async {
         while is_stored().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), freed).await.expect("the map is discarded");
+    timeout(DEADLINE, freed).await.expect("the map is discarded");
     close(volume, a, b).await;
 }
 
 /// A space segment has two extents of 1 TiB and four of 512 GiB.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn write_back_spans_space_segments() {
     const TIB: u64 = (1 << 40) / PAGE;
     let (volume, a, b) = two().await;
@@ -217,7 +222,8 @@ async fn sparse_file() -> (Volume, InodeNo) {
     (volume, ino)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn version_4_data_is_not_reported_as_hole() {
     let (volume, ino) = sparse_file().await;
     // Version 4 fills the hole in place, and rewrites only the inode fields that it knows.
@@ -239,7 +245,8 @@ async fn version_4_data_is_not_reported_as_hole() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn damaged_allocation_map_hides_no_data() {
     let (volume, ino) = sparse_file().await;
     let disk = volume.disk.open(Fence(u64::MAX));
@@ -252,7 +259,8 @@ async fn damaged_allocation_map_hides_no_data() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn dense_file_needs_no_allocation_map() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;
@@ -276,7 +284,8 @@ const MODES: [Allocate; 5] = [
     Allocate::Zero { keep_size: true },
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn fallocate_always_removes_privileges() {
     const CAPABILITY: &[u8] = b"security.capability";
     let volume = Volume::new().await;
@@ -303,7 +312,8 @@ async fn fallocate_always_removes_privileges() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn extreme_offsets_never_panic() {
     const EXTREMES: [u64; 8] =
         [0, 1, MAX_SIZE - PAGE, MAX_SIZE - 1, MAX_SIZE, MAX_SIZE + 1, 1 << 63, u64::MAX];

@@ -11,9 +11,9 @@ use lockservice::{
     relay::MAX_REPLY_LIFETIME,
     testing::LocalLocks,
 };
-use world::{World, testing::simulate};
+use world::{World, internal::testing::seeded, testing::simulate};
 
-use crate::common::{ME, Mount, ROOT, RecordingKernel, SlowPages, Volume, close, seeded};
+use crate::common::{ME, Mount, ROOT, RecordingKernel, SlowPages, Volume, close};
 
 /// Two mounts whose relay streams are open, and which write nothing in the background.
 async fn lender_and_borrower(world: &World) -> (Volume, Mount, Mount) {

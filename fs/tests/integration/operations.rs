@@ -4,9 +4,10 @@ use crate::common::{ME, ROOT, Volume, errno};
 use bytes::Bytes;
 use fs::{InodeNo, Kind, Node, RenameMode, SetAttributes, SetTime, path};
 use lockservice::Locks as _;
-use world::Wall;
+use world::{Wall, internal::testing::virtual_time};
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn create_write_read_and_remount() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -29,7 +30,8 @@ async fn create_write_read_and_remount() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn directory_links_and_rmdir() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -50,7 +52,8 @@ async fn directory_links_and_rmdir() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn large_directory_lists_each_name_once() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -77,7 +80,8 @@ async fn large_directory_lists_each_name_once() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn hard_links_share_an_inode() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -95,7 +99,8 @@ async fn hard_links_share_an_inode() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unlinked_open_file_stays_usable() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -115,7 +120,8 @@ async fn unlinked_open_file_stays_usable() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn short_and_long_symlinks_round_trip() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -140,7 +146,8 @@ async fn short_and_long_symlinks_round_trip() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn rename_modes_and_errors() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -177,7 +184,8 @@ async fn rename_modes_and_errors() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn setattr_and_setgid_inheritance() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -207,7 +215,8 @@ async fn setattr_and_setgid_inheritance() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn truncated_range_regrows_as_zeros() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -241,7 +250,8 @@ async fn truncated_range_regrows_as_zeros() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn large_sparse_file_round_trip() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -261,7 +271,8 @@ async fn large_sparse_file_round_trip() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn append_and_path_helpers() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -279,7 +290,8 @@ async fn append_and_path_helpers() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn statfs_counts_inodes_without_locks() {
     let volume = Volume::new().await;
     let (a, b) = (volume.mount().await, volume.mount().await);

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use fs::{Allocate, Caller, Node, SetAttributes, XattrMode};
 use lockservice::Locks;
 use tokio::sync::Semaphore;
+use world::internal::testing::{sleep, virtual_time};
 
 const PAGE: u64 = 4096;
 
@@ -21,12 +22,13 @@ async fn eventually(seconds: u32, mut condition: impl FnMut() -> bool) {
         if condition() {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(20)).await;
     }
     panic!("the condition did not hold within {seconds} s");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn xattrs_are_visible_across_mounts() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"x").await;
@@ -49,7 +51,8 @@ async fn xattrs_are_visible_across_mounts() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn xattrs_and_long_symlinks_survive_crash() {
     let volume = Volume::new().await;
     let a = volume.mount().await;
@@ -87,7 +90,8 @@ const NO_ID: u32 = u32::MAX;
 const ACCESS: &[u8] = b"system.posix_acl_access";
 const DEFAULT: &[u8] = b"system.posix_acl_default";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn acls_track_modes_and_are_inherited() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -127,7 +131,8 @@ async fn acls_track_modes_and_are_inherited() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn chown_and_write_kill_privileges() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -152,7 +157,8 @@ async fn chown_and_write_kill_privileges() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn punched_range_is_zero_and_freed() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", &vec![7; 100 * PAGE as usize]).await;
@@ -186,7 +192,8 @@ async fn punched_range_is_zero_and_freed() {
 }
 
 /// The rest of the page must not be read from the disk, which still has the old data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn write_during_punch_keeps_page_zeroed() {
     let volume = Volume::new().await;
     let (a, faulty_disk) = volume.mount_faulty(0, 0).await;
@@ -213,7 +220,8 @@ async fn write_during_punch_keeps_page_zeroed() {
 }
 
 /// `tar -S` treats a file without blocks as one hole, and archives none of its data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn extended_file_gets_blocks_when_filled() {
     let (volume, a, b) = two().await;
     let bytes = || Bytes::from(vec![7; 100 * PAGE as usize]);
@@ -233,7 +241,8 @@ async fn extended_file_gets_blocks_when_filled() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn seek_finds_data_and_holes() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"").await;
@@ -256,7 +265,8 @@ async fn seek_finds_data_and_holes() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn remotely_unlinked_file_lives_until_close() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", &[1; 400_000]).await;
@@ -266,7 +276,7 @@ async fn remotely_unlinked_file_lives_until_close() {
     b.fs.unlink(ROOT, b"f").await.unwrap();
     b.fs.sync().await.unwrap();
     // Wait longer than orphans are batched.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    sleep(Duration::from_millis(300)).await;
     assert_eq!(a.content(ino).await, [1; 400_000]);
     a.fs.write(ino, 0, Bytes::from_static(b"still here")).await.unwrap();
     assert_eq!(a.fs.getattr(ino).await.unwrap().attributes.nlink, 0);
@@ -280,7 +290,8 @@ async fn remotely_unlinked_file_lives_until_close() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unlinker_frees_file_of_dead_opener() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", &[1; 40_000]).await;
@@ -297,7 +308,8 @@ async fn unlinker_frees_file_of_dead_opener() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn full_disk_fails_the_write() {
     let volume = Volume::on(MemoryDisk::with_capacity(64 << 20)).await;
     let m = volume.mount().await;
@@ -324,7 +336,8 @@ async fn full_disk_fails_the_write() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn write_back_error_is_reported_once() {
     let volume = Volume::new().await;
     let (a, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
@@ -348,7 +361,8 @@ async fn write_back_error_is_reported_once() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn downgrade_invalidates_mapped_file() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"one").await;
@@ -373,23 +387,27 @@ async fn downgrade_invalidates_mapped_file() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn atime_follows_relatime() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", b"x").await;
     let made = m.fs.getattr(ino).await.unwrap().attributes;
     assert!(made.atime <= made.mtime);
+    sleep(Duration::from_millis(1)).await;
     m.content(ino).await;
     let read = m.fs.getattr(ino).await.unwrap().attributes;
     assert!(read.atime > made.mtime && read.ctime == made.ctime);
+    sleep(Duration::from_millis(1)).await;
     m.content(ino).await;
     assert_eq!(m.fs.getattr(ino).await.unwrap().attributes.atime, read.atime);
     m.fs.close().await.unwrap();
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn reused_directory_extent_gets_new_lock() {
     let (volume, a, b) = two().await;
     // Cycle once through all the smallest extents of a segment.
@@ -409,7 +427,8 @@ async fn reused_directory_extent_gets_new_lock() {
     close(volume, a, b).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn racing_create_opens_only_own_file() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -428,7 +447,8 @@ async fn racing_create_opens_only_own_file() {
 }
 
 /// The kernel may use a size from before a truncation, and write back the whole last page.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn mapped_write_does_not_extend_file() {
     let volume = Volume::new().await;
     let m = volume.mount().await;

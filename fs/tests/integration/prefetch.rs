@@ -6,9 +6,13 @@ use std::{collections::VecDeque, time::Duration};
 use blockstore::testing::MemoryDisk;
 use fs::{Config, InodeNo, Kind};
 use lockservice::Locks as _;
-use world::{World, testing::simulate};
+use world::{
+    World,
+    internal::testing::{seeded, sleep, test_world, timeout, virtual_time},
+    testing::simulate,
+};
 
-use crate::common::{Mount, ROOT, Rng, Volume, close, seeded, two};
+use crate::common::{Mount, ROOT, Rng, Volume, close, two};
 
 const DIRECTORIES: u64 = 12;
 const FILES: u64 = 10;
@@ -28,7 +32,7 @@ async fn create_tree(creator: &Mount) {
 
 /// A volume with a tree whose creator has unmounted.
 async fn unmounted_tree() -> Volume {
-    let volume = Volume::in_world(seeded(World::real(), 1), MemoryDisk::new()).await;
+    let volume = Volume::in_world(seeded(test_world(), 1), MemoryDisk::new()).await;
     let creator = volume.mount().await;
     create_tree(&creator).await;
     creator.fs.close().await.unwrap();
@@ -57,7 +61,8 @@ fn assert_few_waits(waits: u64) {
     assert!(waits < all / 5, "{waits} waits in a tree of {all} directories");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lookup_scan_rarely_waits() {
     let volume = unmounted_tree().await;
     let other = volume.mount().await;
@@ -75,7 +80,8 @@ async fn lookup_scan_rarely_waits() {
     other.fs.close().await.unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn listing_prefetches_unlocked_neighbours() {
     let volume = Volume::new().await;
     let creator = volume.mount().await;
@@ -99,7 +105,8 @@ async fn listing_prefetches_unlocked_neighbours() {
     assert_eq!(other.fs.stats().waits, before);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn listing_scan_rarely_waits() {
     let volume = unmounted_tree().await;
     let other = volume.mount().await;
@@ -110,7 +117,8 @@ async fn listing_scan_rarely_waits() {
     other.fs.close().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn removing_a_shared_tree_rarely_waits() {
     let (volume, creator, reader) = two().await;
     create_tree(&creator).await;
@@ -139,7 +147,8 @@ async fn removing_a_shared_tree_rarely_waits() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn read_ahead_is_not_read_twice() {
     const SIZE: u64 = 16 << 20;
     const READ_BYTES: u64 = 1 << 20;
@@ -154,7 +163,7 @@ async fn read_ahead_is_not_read_twice() {
     let slow = tokio::spawn(async move {
         loop {
             disk.reads.add_permits(1);
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            sleep(Duration::from_millis(2)).await;
         }
     });
     for at in (0..SIZE).step_by(READ_BYTES as usize) {
@@ -166,7 +175,8 @@ async fn read_ahead_is_not_read_twice() {
     assert!((SIZE..SIZE + READ_BYTES).contains(&read), "{read} bytes for a file of {SIZE}");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn drop_behind_keeps_dirty_pages() {
     const MIB: u64 = 1 << 20;
     let volume = Volume::new().await;
@@ -184,7 +194,8 @@ async fn drop_behind_keeps_dirty_pages() {
     assert!(m.content(ino).await == content);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn huge_directory_prefetches_only_listings() {
     let volume = Volume::new().await;
     let creator = volume.mount().await;
@@ -205,7 +216,8 @@ async fn huge_directory_prefetches_only_listings() {
     assert_eq!(now.read_bytes - listed.read_bytes, (now.reads - listed.reads) * 4096);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn scan_triggers_small_file_write_back() {
     const MIB: u64 = 1 << 20;
     let (volume, creator, reader) = crate::common::two_without_loans().await;
@@ -218,15 +230,16 @@ async fn scan_triggers_small_file_write_back() {
     }
     let written = async {
         while creator.fs.stats().dirty_bytes >= 3 * MIB || creator.fs.stats().dirty_metadata > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Config::default().data_push_after / 2, written).await.unwrap();
+    timeout(Config::default().data_push_after / 2, written).await.unwrap();
     assert_eq!(creator.fs.stats().dirty_bytes / MIB, 2);
     close(volume, creator, reader).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn cold_walk_locks_and_reads_by_region() {
     let volume = unmounted_tree().await;
     let other = volume.mount().await;

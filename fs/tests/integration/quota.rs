@@ -6,6 +6,7 @@ mod scan;
 
 use bytes::Bytes;
 use fs::{Allocate, Error, InodeNo, Kind, Node, RenameMode, SetAttributes, quota::Limits};
+use world::internal::testing::virtual_time;
 
 use crate::common::{ME, Mount, ROOT, close, errno, two};
 
@@ -67,7 +68,8 @@ async fn rename(m: &Mount, from: (InodeNo, &str), to: (InodeNo, &str)) -> Result
     m.fs.rename(from.0, from.1.as_bytes(), to.0, to.1.as_bytes(), RenameMode::Replace).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn every_way_to_grow_a_file_is_limited() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(10_000, 10)).await;
@@ -99,7 +101,8 @@ async fn every_way_to_grow_a_file_is_limited() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn every_way_to_create_an_inode_is_limited() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(1, 5)).await;
@@ -127,7 +130,8 @@ async fn every_way_to_create_an_inode_is_limited() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn file_without_a_name_counts_until_it_is_closed() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(1000, 10)).await;
@@ -145,7 +149,8 @@ async fn file_without_a_name_counts_until_it_is_closed() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn names_do_not_cross_a_boundary() {
     let (volume, a, b) = two().await;
     let (one, other) = (limited(&a, "1", limits(9, 9)).await, limited(&a, "2", limits(9, 9)).await);
@@ -169,7 +174,8 @@ async fn names_do_not_cross_a_boundary() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn quota_ends_with_its_directory() {
     let (volume, a, b) = two().await;
     limited(&a, "removed", limits(9, 9)).await;
@@ -182,7 +188,8 @@ async fn quota_ends_with_its_directory() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn statfs_shows_the_limits_inside_the_tree() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(100 * 4096, 10)).await;
@@ -199,7 +206,8 @@ async fn statfs_shows_the_limits_inside_the_tree() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn numbers_of_deleted_quotas_are_used_again() {
     let (volume, a, b) = two().await;
     for _ in 0..4040 {

@@ -7,6 +7,7 @@ use fs::{
     ByteRange, Error, InodeNo, LockOutcome, LockOwner, LockRequest, Mode, SetAttributes, WaitMode,
 };
 use lockservice::{Holder as _, Locks as _};
+use world::internal::testing::virtual_time;
 
 use crate::common::{Mount, ROOT, Volume, close, errno, two};
 
@@ -17,7 +18,8 @@ async fn expire(volume: &Volume, mount: &Mount) -> bool {
     mount.fs.wait_until_failed().await
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn open_files_survive_a_reconnect() {
     let (volume, a, b) = two().await;
     let (kept, closed) = (a.file(ROOT, "kept", b"1").await, a.file(ROOT, "closed", b"2").await);
@@ -45,7 +47,8 @@ async fn open_files_survive_a_reconnect() {
     close(volume, next, b).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_state_prevents_a_reconnect() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "file", b"1").await;
@@ -72,7 +75,8 @@ async fn lost_state_prevents_a_reconnect() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn loss_includes_the_record_in_flight() {
     let volume = Volume::new().await;
     let (mount, disk) = volume.mount_faulty(0, 0).await;
@@ -89,7 +93,8 @@ async fn loss_includes_the_record_in_flight() {
     commit.abort();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn late_mmap_write_prevents_a_reconnect() {
     let (volume, a, b) = two().await;
     assert!(expire(&volume, &a).await);
@@ -99,7 +104,8 @@ async fn late_mmap_write_prevents_a_reconnect() {
     b.fs.close().await.unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn reused_inode_number_fails_the_reopen() {
     let (volume, a, b) = two().await;
     let ino: InodeNo = b.file(ROOT, "file", b"1").await;

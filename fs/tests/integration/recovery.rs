@@ -16,7 +16,7 @@ use fs::{
     },
 };
 use lockservice::{Grant, Held, Mode, Recoverer, SessionId, Span};
-use world::World;
+use world::internal::testing::{test_world, virtual_time};
 
 const DEAD: SessionId = SessionId(7);
 const SLOT: u32 = 5;
@@ -62,7 +62,7 @@ async fn dead_journal(records: Vec<Vec<Change>>) -> MemoryDisk {
 }
 
 async fn recover(disk: &MemoryDisk, held: Vec<Held>) -> bool {
-    let recovery = Recovery::new(World::real(), disk.open(Fence(99)));
+    let recovery = Recovery::new(test_world(), disk.open(Fence(99)));
     recovery.recover(DEAD, held).await.is_ok()
 }
 
@@ -76,7 +76,8 @@ async fn put(disk: &MemoryDisk, at: Offset, bytes: Vec<u8>) {
     disk.open(Fence(1)).write(at, vec![Bytes::from(bytes)], Durability::Now).await.unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn held_changes_are_replayed_in_order() {
     let disk = dead_journal(vec![
         vec![change(2, 1, 0o1), change(3, 2, 0o2), change(900, 3, 0o4)],
@@ -89,7 +90,8 @@ async fn held_changes_are_replayed_in_order() {
     assert_eq!(modes, [0o5, 0o2, 0o4]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn each_change_needs_its_lock_and_grant() {
     let disk =
         dead_journal(vec![vec![change(2, 1, 0o1), change(3, 2, 0o2), change(4, 3, 0o4)]]).await;
@@ -105,7 +107,8 @@ async fn each_change_needs_its_lock_and_grant() {
     assert_eq!([mode(&disk, 2).await, mode(&disk, 3).await, mode(&disk, 4).await], [1, 0, 0]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn replay_keeps_newer_blocks() {
     let disk = dead_journal(vec![vec![change(2, 5, 0o1), change(3, 6, 0o2)]]).await;
     put(&disk, ino(2).address(), image(9, 0o7)).await;
@@ -114,7 +117,8 @@ async fn replay_keeps_newer_blocks() {
     assert_eq!([mode(&disk, 2).await, mode(&disk, 3).await], [0o7, 0o2]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn replay_flushes_before_clearing_journal() {
     // Use two pages: the fence flushes the page that the dead session wrote, which would also cover
     // an inode in the same page.
@@ -134,7 +138,8 @@ async fn replay_flushes_before_clearing_journal() {
     assert_eq!([mode(&disk, 2).await, mode(&disk, 900).await], [0o1, 0o2]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn inline_data_obeys_grants_and_cancels() {
     let page =
         |slot| Extent::new(ExtentKind::Data, 0, SegmentNo::default(), slot).unwrap().address();
@@ -168,7 +173,8 @@ async fn inline_data_obeys_grants_and_cancels() {
     assert_eq!(found, ["last", "xxxxxxxx", "xxxxxxxx", ""]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn session_without_journal_is_fenced() {
     let disk = MemoryDisk::new();
     assert!(recover(&disk, Vec::new()).await);
@@ -177,15 +183,17 @@ async fn session_without_journal_is_fenced() {
     assert!(write.await.is_err());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn other_sessions_journal_is_ignored() {
     let disk = dead_journal(vec![vec![change(2, 1, 0o1)]]).await;
-    let recovery = Recovery::new(World::real(), disk.open(Fence(99)));
+    let recovery = Recovery::new(test_world(), disk.open(Fence(99)));
     recovery.recover(SessionId(8), all_held()).await.unwrap();
     assert_eq!(mode(&disk, 2).await, 0);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn space_segments_are_marked_dirty() {
     let disk = dead_journal(Vec::new()).await;
     let head = SegmentNo::default().space_head();
@@ -198,7 +206,8 @@ async fn space_segments_are_marked_dirty() {
     assert_eq!(Bitmap::decode(&page).unwrap(), map);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn interrupted_recovery_is_idempotent() {
     for requests in 0.. {
         let changes = (2..40).map(|i| change(i * 40, u64::from(i), 0o6)).collect();
@@ -226,7 +235,8 @@ async fn interrupted_recovery_is_idempotent() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn journals_are_replayed_concurrently() {
     let disk = MemoryDisk::new();
     let mut recoveries = Vec::new();
@@ -240,7 +250,7 @@ async fn journals_are_replayed_concurrently() {
             )
             .unwrap();
         journal.commit(journal.end()).await.unwrap();
-        let recovery = Recovery::new(World::real(), disk.open(Fence(99)));
+        let recovery = Recovery::new(test_world(), disk.open(Fence(99)));
         let held = vec![
             held(Span::one(journal_lock(i)), Mode::Exclusive, Grant(3)),
             held(Span::one(ino(2 + i).lock()), Mode::Exclusive, GRANT),

@@ -10,7 +10,7 @@ use fs::{
     mkfs, path, restore,
 };
 use lockservice::{Locks as _, Mode, Name, Span};
-use world::World;
+use world::internal::testing::{test_world, virtual_time};
 
 use crate::common::{ME, ROOT, Volume};
 
@@ -28,11 +28,12 @@ async fn write_backup(source: &MemoryDisk) -> MemoryDisk {
 
 async fn finish(target: &MemoryDisk) {
     let disk = target.open(Fence(u64::MAX));
-    restore::seal(&World::real(), &*disk).await.unwrap();
+    restore::seal(&test_world(), &*disk).await.unwrap();
     restore::finish(&*disk).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn changes_synced_after_a_restore_survive_a_crash() {
     let source = Volume::new().await;
     let mount = source.mount().await;
@@ -71,7 +72,8 @@ async fn changes_synced_after_a_restore_survive_a_crash() {
     assert_eq!(next.content(added).await, b"new");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn half_restored_volume_is_neither_mounted_nor_formatted() {
     let source = Volume::new().await;
     let mount = source.mount().await;
@@ -83,7 +85,7 @@ async fn half_restored_volume_is_neither_mounted_nor_formatted() {
 
     let written = write_backup(&source.disk).await;
     for target in [&begun, &written] {
-        let (world, disk): (_, Arc<dyn VirtualDisk>) = (World::real(), target.open(Fence(1)));
+        let (world, disk): (_, Arc<dyn VirtualDisk>) = (test_world(), target.open(Fence(1)));
         let refusals = [
             mkfs::format(&world, &disk, mkfs::Root { uid: 0, gid: 0, mode: 0 }).await.err(),
             fs::check::check(Arc::clone(&disk), None).await.err(),

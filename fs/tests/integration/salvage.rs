@@ -6,6 +6,7 @@ use blockstore::{Fence, VirtualDisk};
 use bytes::Bytes;
 use fs::salvage::{Journals, find_files, replay_all_journals};
 use lockservice::Locks as _;
+use world::internal::testing::virtual_time;
 
 use crate::common::{Mount, ROOT, Volume, two};
 
@@ -29,7 +30,8 @@ async fn salvage(volume: &Volume, mounts: &[&Mount]) -> (Volume, Journals) {
     (copy, result)
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn synced_changes_are_replayed_and_named() {
     let (volume, a, b) = two().await;
     let directory = a.dir(ROOT, "directory").await;
@@ -48,7 +50,8 @@ async fn synced_changes_are_replayed_and_named() {
     assert_eq!(found, expected.into());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn released_grant_does_not_undo_a_later_write() {
     // The second writer's change is in its journal, or only in place.
     for closes in [false, true] {

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use fs::RenameMode;
 use tokio::sync::Semaphore;
+use world::internal::testing::virtual_time;
 
 use crate::common::{FaultyDisk, ME, Mount, ROOT, Volume};
 
@@ -28,7 +29,8 @@ async fn during_blocked_commit(
     volume.world.until(deadline, commit).await.unwrap().unwrap().unwrap();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn rename_write_back_ignores_full_record() {
     let volume = Volume::new().await;
     let (mount, disk) = volume.mount_faulty(0, 0).await;
@@ -48,7 +50,8 @@ async fn rename_write_back_ignores_full_record() {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn reads_proceed_during_a_slow_commit() {
     let volume = Volume::new().await;
     let (mount, disk) = volume.mount_faulty(0, 0).await;
@@ -69,7 +72,8 @@ async fn reads_proceed_during_a_slow_commit() {
 }
 
 /// Together, the inline data of the files would exceed the maximum record size.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn concurrent_fsyncs_span_several_records() {
     let volume = Volume::new().await;
     let (mount, disk) = volume.mount_faulty(0, 0).await;

@@ -11,6 +11,7 @@ use std::{
 use async_trait::async_trait;
 use blockstore::{Fence, VirtualDisk};
 use fs::{Error, SnapshotSource};
+use world::internal::testing::virtual_time;
 
 use crate::{
     common::{ROOT, Volume},
@@ -31,7 +32,8 @@ impl SnapshotSource for Latest {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn name_of_a_snapshot_is_never_cached() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;
@@ -74,7 +76,8 @@ impl SnapshotSource for Numbered {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn many_snapshots_are_listed_and_opened_once() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;

@@ -13,11 +13,12 @@ use lockservice::{
     clerk::{self, NoopHolder},
     message::Kind,
 };
-use world::testing::simulate;
+use world::{internal::testing::virtual_time, testing::simulate};
 
 use crate::common::{ROOT, Volume, close, two};
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn snapshot_has_all_completed_changes() {
     let (volume, a, b) = two().await;
     let (content, dir) = (vec![7; 300_000], b.dir(ROOT, "dir").await);
@@ -41,7 +42,8 @@ async fn snapshot_has_all_completed_changes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn barrier_stops_writers_but_not_readers() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "file", b"old").await;
@@ -62,7 +64,8 @@ async fn barrier_stops_writers_but_not_readers() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn slow_mount_writes_back_before_others_stop() {
     let volume = Volume::new().await;
     let (fast, (slow, disk)) = (volume.mount().await, volume.mount_faulty(0, 1000).await);
@@ -130,7 +133,8 @@ fn snapshot_that_waits_for_space_stops_no_writer() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn waiting_client_is_not_taken_for_version_4() {
     for is_revert in [false, true] {
         let volume = Volume::new().await;
@@ -173,7 +177,8 @@ async fn take_volume(volume: &Volume, clerk: &Clerk, is_repair: bool) -> Result<
     Freeze::prepare(&volume.world, clerk).await?.evict_clients().await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn commands_wait_for_internal_sessions() {
     let run = async |is_repair| {
         let volume = Volume::new().await;

@@ -16,6 +16,7 @@ use fs::{
     },
 };
 use lockservice::{Locks as _, Mode, Name, Span, clerk::NoopHolder};
+use world::internal::testing::{timeout, virtual_time};
 
 use crate::common::{FaultyDisk, Mount, ROOT, Volume};
 
@@ -42,7 +43,7 @@ async fn write_and_sync(mount: &Mount, ino: InodeNo, text: &'static str) {
 
 async fn wait_for_count(counter: &tokio::sync::watch::Sender<u32>, least: u32) {
     let mut counter = counter.subscribe();
-    let reached = tokio::time::timeout(TIMEOUT, counter.wait_for(|count| *count >= least));
+    let reached = timeout(TIMEOUT, counter.wait_for(|count| *count >= least));
     reached.await.unwrap().unwrap();
 }
 
@@ -67,7 +68,8 @@ async fn create_files(mount: &Mount) -> Vec<InodeNo> {
     files
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn sync_does_not_wait_for_the_discard_of_a_truncation() {
     let volume = Volume::new().await;
     let (mount, disk, ino) = mount_with_file(&volume).await;
@@ -84,7 +86,8 @@ async fn sync_does_not_wait_for_the_discard_of_a_truncation() {
     assert_eq!(volume.mount().await.content(ino).await, b"last");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn sync_and_rename_of_a_busy_file_use_the_journal() {
     let volume = Volume::new().await;
     let (mount, disk, ino) = mount_with_file(&volume).await;
@@ -108,7 +111,8 @@ async fn sync_and_rename_of_a_busy_file_use_the_journal() {
     assert_eq!(volume.mount().await.content(ino).await, b"new");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn crash_before_the_discard_of_a_truncation_leaks_nothing() {
     let volume = Volume::new().await;
     let (mount, disk, ino) = mount_with_file(&volume).await;
@@ -130,7 +134,8 @@ async fn crash_before_the_discard_of_a_truncation_leaks_nothing() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn truncated_extents_stay_reserved_until_a_discard_succeeds() {
     let volume = Volume::new().await;
     let (mount, disk, ino) = mount_with_file(&volume).await;
@@ -183,17 +188,20 @@ async fn sync_during_revocation_of(lock: Name) {
     assert!(snapshot.content(ino).await.starts_with(b"two and three"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn sync_does_not_wait_for_the_flush_of_an_idle_mount() {
     sync_during_revocation_of(LOCK_UNCHANGED).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn sync_does_not_wait_for_the_flush_before_a_snapshot() {
     sync_during_revocation_of(LOCK_BEFORE_BARRIER).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[virtual_time]
+#[test]
 async fn writers_resume_if_the_flush_at_the_barrier_stalls() {
     sync_during_revocation_of(LOCK_BARRIER).await;
 }

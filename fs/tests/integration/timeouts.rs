@@ -9,10 +9,8 @@ use std::{
 use blockstore::Fence;
 use fs::{Config, Error};
 use lockservice::{Locks, Mode, Span};
-use tokio::{
-    sync::Semaphore,
-    time::{sleep, timeout},
-};
+use tokio::sync::Semaphore;
+use world::internal::testing::{sleep, timeout, virtual_time};
 
 use crate::common::{FaultyDisk, Mount, ROOT, Volume};
 
@@ -32,7 +30,8 @@ async fn expire(volume: &Volume, mount: &Mount) {
 }
 
 /// The segment's next owner would write to extents that a late discard then clears.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn segment_stays_locked_during_discards() {
     let volume = Volume::new().await;
     let (dead, other) = (volume.mount().await, volume.mount().await);
@@ -77,7 +76,8 @@ async fn assert_close_times_out(volume: &Volume, mount: Mount) {
     volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn close_times_out_in_checkpoint() {
     let volume = Volume::new().await;
     let (mount, disk) = mount_with_short_timeout(&volume).await;
@@ -87,7 +87,8 @@ async fn close_times_out_in_checkpoint() {
     assert_close_times_out(&volume, mount).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn close_times_out_in_reclaim() {
     let volume = Volume::new().await;
     let (mount, disk) = mount_with_short_timeout(&volume).await;
@@ -99,7 +100,8 @@ async fn close_times_out_in_reclaim() {
     assert_close_times_out(&volume, mount).await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn close_waits_for_slow_reclaim() {
     let volume = Volume::new().await;
     let (mount, disk) = mount_with_short_timeout(&volume).await;
@@ -129,7 +131,8 @@ async fn close_waits_for_slow_reclaim() {
 }
 
 /// An expired mount caches nothing, so it would repeat the read until the disk fences the session.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn bitmap_load_ends_when_the_mount_fails() {
     let volume = Volume::new().await;
     let (mount, disk) = mount_with_short_timeout(&volume).await;
@@ -147,7 +150,8 @@ async fn bitmap_load_ends_when_the_mount_fails() {
 }
 
 /// Recovery skips the journaled changes under a lock that was released.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn failed_mount_keeps_its_locks() {
     let volume = Volume::new().await;
     let (mount, disk) = mount_with_short_timeout(&volume).await;

@@ -9,7 +9,10 @@ use fs::{
     mkfs::{Root, format},
 };
 use lockservice::{Clerk, Locks, testing::LocalLocks};
-use world::World;
+use world::{
+    World,
+    internal::testing::{seeded, test_world},
+};
 
 use crate::slow_disk::{Device, SlowDisk};
 
@@ -33,7 +36,7 @@ pub(crate) struct Mount {
 
 impl Cluster {
     pub(crate) async fn new(seed: u64) -> Self {
-        Self::in_world(World::real(), seed).await
+        Self::in_world(seeded(test_world(), seed), seed).await
     }
 
     /// A cluster whose disk has limited bandwidth.

@@ -30,7 +30,7 @@ use driver::Driver;
 use op::Op;
 use rng::Rng;
 use tokio::runtime::Builder;
-use world::World;
+use world::internal::testing::{DEADLINE, timeout, virtual_time};
 
 /// With the C library's allocator, these tests spend a fifth of their time on allocation.
 #[global_allocator]
@@ -44,25 +44,30 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     first..first + number("PLUMERIA_MODEL_RUNS").unwrap_or(default)
 }
 
-/// Runs one sequence, and prints the seed if it panics or hangs.
-fn run_seed(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
-    struct Seed<'a>(&'a str, u64);
-    impl Drop for Seed<'_> {
-        fn drop(&mut self) {
-            if std::thread::panicking() {
-                eprintln!("{}: failed with seed {}", self.0, self.1);
-            }
+/// Prints the seed of a sequence that panics or hangs.
+struct Seed<'a>(&'a str, u64);
+
+impl Drop for Seed<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}: failed with seed {}", self.0, self.1);
         }
     }
+}
+
+/// Runs one sequence in virtual time.
+fn run_seed(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
+    let _seed = Seed(name, seed);
+    world::internal::testing::run_in_virtual_time(false, Box::pin(sequence));
+}
+
+/// Runs one sequence on real threads, whose order differs from run to run.
+fn run_seed_on_threads(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
     let _seed = Seed(name, seed);
     // Use a separate runtime, or the cluster's background tasks would keep running during later
     // sequences.
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let ended = runtime.block_on(async {
-        let world = World::real();
-        world.until(world.clock.now() + Duration::from_secs(60), sequence).await
-    });
-    assert!(ended.is_ok(), "the sequence did not end");
+    runtime.block_on(timeout(DEADLINE, sequence)).expect("the sequence ends");
 }
 
 #[test]
@@ -206,7 +211,17 @@ fn read_ahead_sees_concurrent_changes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
+#[ignore = "part of the search"]
+fn search_races_between_the_threads_of_mounts() {
+    for seed in seeds(80) {
+        run_seed_on_threads("concurrent", seed, concurrent::run(seed));
+        run_seed_on_threads("stream", seed, stream::run(seed));
+    }
+}
+
+#[virtual_time]
+#[test]
 async fn long_symlink_is_durable_with_its_name() {
     let cluster = Cluster::new(2).await;
     let mount = cluster.mount("a").await;

@@ -27,7 +27,10 @@ use rand_xoshiro::{
     rand_core::{RngCore as _, SeedableRng as _},
 };
 use tokio::sync::{Semaphore, watch};
-use world::{Time, World};
+use world::{
+    Time, World,
+    internal::testing::{DEADLINE, test_world},
+};
 
 pub(crate) const ROOT: InodeNo = InodeNo::ROOT;
 pub(crate) const ME: Caller = Caller { uid: 1000, gid: 100, umask: 0 };
@@ -74,7 +77,7 @@ impl Volume {
 
     /// Uses `disk`, which may be formatted already, with a new lock service.
     pub(crate) async fn on(disk: MemoryDisk) -> Self {
-        Self::in_world(World::real(), disk).await
+        Self::in_world(test_world(), disk).await
     }
 
     pub(crate) async fn in_world(world: World, disk: MemoryDisk) -> Self {
@@ -457,17 +460,9 @@ impl Rng {
     }
 }
 
-struct SharedRng(Mutex<Rng>);
-
-impl world::Rng for SharedRng {
-    fn fill(&self, bytes: &mut [u8]) {
-        self.0.lock().0.fill_bytes(bytes);
-    }
-}
-
-/// Fixes the random numbers, for a test whose counts depend on the volume's hash key.
-pub(crate) fn seeded(world: World, seed: u64) -> World {
-    World { dice: Arc::new(SharedRng(Mutex::new(Rng::new(seed)))), ..world }
+/// For a test on real threads, whose calls must outlast a stall of the machine.
+pub(crate) fn patient_config() -> Config {
+    Config { patience: DEADLINE, ..Config::default() }
 }
 
 fn default_config() -> Config {

@@ -1,7 +1,7 @@
 //! Arguments at the limits of their types are stored exactly or rejected, and never cause a panic.
 
 use fs::{Caller, InodeNo, Kind, Node, RenameMode, SetAttributes, SetTime, XattrMode};
-use world::Wall;
+use world::{Wall, internal::testing::virtual_time};
 
 use super::{EINVAL, stored_inode, write_raw};
 use crate::common::{ME, ROOT, Volume, close, errno, two};
@@ -13,7 +13,8 @@ fn times(at: Wall) -> SetAttributes {
     SetAttributes { atime: at, mtime: at, ..SetAttributes::default() }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn extreme_times_are_exact_or_rejected() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"x").await;
@@ -34,7 +35,8 @@ async fn extreme_times_are_exact_or_rejected() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn extreme_numbers_are_exact_or_rejected() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"x").await;
@@ -68,7 +70,8 @@ async fn extreme_numbers_are_exact_or_rejected() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn maximum_link_count_gives_emlink() {
     const EMLINK: i32 = 31;
     let volume = Volume::new().await;

@@ -14,8 +14,9 @@ use fs::{
 };
 use lockservice::{Clerk, Locks, Mode, Span, clerk::NoopHolder};
 use tokio::sync::Semaphore;
+use world::internal::testing::{eventually, sleep, virtual_time};
 
-use super::{EOPNOTSUPP, crash, eventually, raw_disk, read_raw, write_raw};
+use super::{EOPNOTSUPP, crash, raw_disk, read_raw, write_raw};
 use crate::common::{ME, ROOT, Volume, close, errno, two};
 
 const UNKNOWN: u64 = 1 << 40;
@@ -49,7 +50,8 @@ async fn try_mount(volume: &Volume, read_only: bool) -> Result<(), Error> {
     started
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn first_feature_use_raises_the_format() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"x").await;
@@ -68,7 +70,8 @@ async fn first_feature_use_raises_the_format() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn version_4_session_blocks_upgrade() {
     let (volume, a, b) = two().await;
     let old = bare_session(&volume).await;
@@ -86,7 +89,8 @@ async fn version_4_session_blocks_upgrade() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn late_version_4_session_reverts_upgrade() {
     let volume = Volume::new().await;
     let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
@@ -94,7 +98,7 @@ async fn late_version_4_session_reverts_upgrade() {
     let (enabled, _old) = tokio::join!(m.fs.enable_features(Features::INODE_FLAGS), async {
         // If the first check has not finished by then, it rejects the upgrade, with the same
         // outcome.
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        sleep(Duration::from_millis(500)).await;
         let old = bare_session(&volume).await;
         disk.writes.add_permits(1000);
         old
@@ -103,7 +107,8 @@ async fn late_version_4_session_reverts_upgrade() {
     assert_eq!(stored(&volume).await, (1, Features::NONE));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn upgrade_survives_crash_at_any_write() {
     let steps = [(1, Features::NONE), (2, Features::NONE), (2, Features::INODE_FLAGS)];
     for (writes, expected) in steps.into_iter().enumerate() {
@@ -113,7 +118,7 @@ async fn upgrade_survives_crash_at_any_write() {
         disk.writes.add_permits(writes);
         let fs = Arc::clone(&m.fs);
         let setting = tokio::spawn(async move { fs.set_flags(ROOT, InodeFlags::NODUMP).await });
-        eventually(async || stored(&volume).await == expected).await;
+        eventually("the features are stored", async || stored(&volume).await == expected).await;
         let next = crash(&volume, &m).await;
         setting.abort();
         assert_eq!(stored(&volume).await, expected);
@@ -124,7 +129,8 @@ async fn upgrade_survives_crash_at_any_write() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unknown_features_are_handled_by_class() {
     let volume = Volume::new().await;
     let ignorable = Features { ignorable: UNKNOWN, ..Features::NONE };
@@ -151,7 +157,8 @@ async fn unknown_features_are_handled_by_class() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unaware_mount_blocks_a_feature() {
     let volume = Volume::new().await;
     let other = bare_session(&volume).await;
@@ -175,7 +182,8 @@ async fn unaware_mount_blocks_a_feature() {
     writer.fs.enable_features(Features::LARGE_XATTRS).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unknown_inode_bytes_are_preserved() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -199,7 +207,8 @@ async fn unknown_inode_bytes_are_preserved() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn fsck_reports_unlisted_feature() {
     let volume = Volume::new().await;
     let m = volume.mount().await;

@@ -1,7 +1,10 @@
 //! Inode flags and birth time. Flags are set on one mount and take effect on the other.
 
 use fs::{Allocate, InodeFlags, InodeNo, Node, RenameMode, SetAttributes, SetTime, XattrMode};
-use world::Wall;
+use world::{
+    Wall,
+    internal::testing::{sleep, virtual_time},
+};
 
 use super::{EPERM, crash};
 use crate::common::{ME, Mount, ROOT, Volume, close, errno, two};
@@ -45,7 +48,8 @@ async fn assert_protected(m: &Mount, ino: InodeNo) {
     assert!(m.fs.create_or_open(ROOT, b"f", 0o644, ME, true).await.is_err());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn flags_protect_files_on_every_mount() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"kept").await;
@@ -76,7 +80,8 @@ async fn flags_protect_files_on_every_mount() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn flags_protect_directory_entries() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "d").await;
@@ -106,13 +111,15 @@ async fn flags_protect_directory_entries() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn inherited_flags_and_btime_survive_crash() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let inherited = InodeFlags::NODUMP | InodeFlags::NOATIME;
     m.fs.set_flags(ROOT, inherited | InodeFlags::APPEND).await.unwrap();
     let created = m.fs.create(ROOT, b"f", 0o644, ME).await.unwrap().attributes;
+    sleep(std::time::Duration::from_millis(1)).await;
     m.fs.write(created.ino, 0, "x".into()).await.unwrap();
     m.content(created.ino).await;
     m.fs.fsync(created.ino).await.unwrap();

@@ -2,8 +2,9 @@
 
 use fs::{Attributes, InodeNo, Kind, RenameMode, layout::geometry::SegmentNo};
 use lockservice::{Locks, Mode};
+use world::internal::testing::{eventually, virtual_time};
 
-use super::{EINVAL, ENOENT, ESTALE, crash, eventually, stored_inode};
+use super::{EINVAL, ENOENT, ESTALE, crash, stored_inode};
 use crate::common::{ME, Mount, ROOT, Volume, close, errno, two};
 
 async fn unnamed(m: &Mount) -> Attributes {
@@ -12,7 +13,8 @@ async fn unnamed(m: &Mount) -> Attributes {
     made
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unnamed_file_can_be_linked() {
     let (volume, a, b) = two().await;
     let made = unnamed(&a).await;
@@ -28,7 +30,8 @@ async fn unnamed_file_can_be_linked() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn linked_orphan_keeps_later_writes() {
     let (volume, a, b) = two().await;
     let ino = unnamed(&a).await.ino;
@@ -42,13 +45,14 @@ async fn linked_orphan_keeps_later_writes() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unnamed_file_is_freed_unless_linked() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let (closed, open, linked) = (unnamed(&m).await, unnamed(&m).await, unnamed(&m).await);
     m.fs.release(closed.ino);
-    eventually(async || m.fs.getattr(closed.ino).await.is_err()).await;
+    eventually("the inode is freed", async || m.fs.getattr(closed.ino).await.is_err()).await;
     m.fs.fsync(open.ino).await.unwrap();
     m.fs.link(linked.ino, ROOT, b"f").await.unwrap();
     m.fs.sync_metadata().await.unwrap();
@@ -64,7 +68,8 @@ async fn unnamed_file_is_freed_unless_linked() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn whiteout_rename_is_atomic() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "d").await;
@@ -84,7 +89,8 @@ async fn whiteout_rename_is_atomic() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn file_handle_lasts_until_deletion() {
     let volume = Volume::new().await;
     let m = volume.mount().await;

@@ -1,6 +1,7 @@
 //! When the set-group-id bit is cleared for a caller outside the file's group.
 
 use fs::{Caller, InodeFlags, InodeNo, SetAttributes, XattrMode};
+use world::internal::testing::virtual_time;
 
 use super::EPERM;
 use crate::common::{Mount, ROOT, Volume, errno};
@@ -13,7 +14,8 @@ async fn mode(m: &Mount, ino: InodeNo) -> u32 {
     m.fs.getattr(ino).await.unwrap().attributes.mode
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn acl_clears_setgid_only_on_request() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -32,7 +34,8 @@ async fn acl_clears_setgid_only_on_request() {
     assert_eq!(mode(&m, dir).await, 0o2770);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn non_member_write_clears_setgid() {
     let volume = Volume::new().await;
     let m = volume.mount().await;

@@ -12,6 +12,7 @@ use fs::{
     },
 };
 use tokio::sync::Semaphore;
+use world::internal::testing::virtual_time;
 
 use super::{ENOSPC, crash, raw_disk, stored_inode, write_raw};
 use crate::common::{ME, Mount, ROOT, Volume, close, errno, two};
@@ -35,7 +36,8 @@ async fn all(m: &Mount, ino: InodeNo) -> BTreeMap<String, Vec<u8>> {
     all
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn large_values_match_a_model() {
     const LENGTHS: [usize; 11] = [MAX, 0, 4064, 256, 4065, 3900, 257, 8128, 2000, 60_000, 1];
     let volume = Volume::new().await;
@@ -66,7 +68,8 @@ async fn large_values_match_a_model() {
     close(volume, writer, reader).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn overflow_extent_fills_and_is_freed() {
     let (volume, a, b) = crate::common::two_without_loans().await;
     let ino = a.file(ROOT, "f", b"").await;
@@ -90,7 +93,8 @@ async fn overflow_extent_fills_and_is_freed() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn names_fit_the_listxattr_limit() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"").await;
@@ -105,7 +109,8 @@ async fn names_fit_the_listxattr_limit() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn large_acls_inherit_and_follow_chmod() {
     let (volume, a, b) = two().await;
     let entry = |tag: u8, id: u32| [[tag, 0, 7, 0], id.to_le_bytes()].concat();
@@ -130,7 +135,8 @@ async fn large_acls_inherit_and_follow_chmod() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn full_disk_rejects_only_new_values() {
     let volume = Volume::on(MemoryDisk::with_capacity(17 << 20)).await;
     let (m, _) = volume.mount_faulty(16 << 20, Semaphore::MAX_PERMITS).await;
@@ -153,7 +159,8 @@ async fn full_disk_rejects_only_new_values() {
     assert!(left.len() == count - 1 && left["user.0"] == value(77, MAX));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn damaged_xattrs_are_detected() {
     for page in [0, INDEX_PAGES + 1] {
         let volume = Volume::new().await;

@@ -1,11 +1,13 @@
 //! Several mounts that draw on one quota.
 
 use futures_util::future::join_all;
+use world::internal::testing::virtual_time;
 
 use super::{EDQUOT, append, count, limited, limits, resize, set, touch, usage};
 use crate::common::{Mount, Volume, close, errno, two};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn concurrent_mounts_fill_the_quota_exactly() {
     let volume = Volume::new().await;
     let mounts = [volume.mount().await, volume.mount().await, volume.mount().await];
@@ -37,7 +39,8 @@ async fn concurrent_mounts_fill_the_quota_exactly() {
     volume.check().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn unused_grant_is_recalled_and_dirty_data_counts() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(100_000, 10)).await;
@@ -49,7 +52,8 @@ async fn unused_grant_is_recalled_and_dirty_data_counts() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn space_that_another_mount_frees_is_available_at_once() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(100_000, 10)).await;
@@ -63,7 +67,8 @@ async fn space_that_another_mount_frees_is_available_at_once() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn new_limits_apply_to_a_mount_with_a_grant() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(1 << 30, 1000)).await;
@@ -80,7 +85,8 @@ async fn new_limits_apply_to_a_mount_with_a_grant() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn uncontended_creates_and_writes_send_no_message() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(1 << 30, 1 << 20)).await;

@@ -14,6 +14,7 @@ use fs::{
 };
 
 use lockservice::Locks as _;
+use world::internal::testing::{timeout, virtual_time};
 
 use super::{
     EDQUOT, append, count, limited, limits, resize,
@@ -39,7 +40,8 @@ async fn findings(volume: &Volume) -> Vec<Finding> {
     findings
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn usage_is_exact_after_a_crash_at_any_request() {
     for requests in (0..60).step_by(3) {
         let volume = Volume::new().await;
@@ -61,7 +63,7 @@ async fn usage_is_exact_after_a_crash_at_any_request() {
             Ok::<_, fs::Error>(())
         };
         // The work hangs once the disk stops responding. The crash ends it.
-        let _ = tokio::time::timeout(Duration::from_millis(150), work).await;
+        let _ = timeout(Duration::from_millis(150), work).await;
         let other = crash(&volume, &m, requests).await;
         assert_eq!(usage(&other, dir).await, count(&other, dir).await, "{requests} requests");
         other.fs.close().await.unwrap();
@@ -69,7 +71,8 @@ async fn usage_is_exact_after_a_crash_at_any_request() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn grant_and_lost_data_of_a_dead_mount_return_to_the_quota() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -88,7 +91,8 @@ async fn grant_and_lost_data_of_a_dead_mount_return_to_the_quota() {
     crate::common::close(volume, other, successor).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn set_is_repeated_after_a_crash_during_its_scan() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -115,7 +119,8 @@ async fn edit_inode(volume: &Volume, ino: InodeNo, edit: impl FnOnce(&mut InodeB
     disk.write(ino.address(), vec![block], Durability::Now).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn fsck_reports_wrong_usage_and_its_remedy_works() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -146,7 +151,8 @@ async fn fsck_reports_wrong_usage_and_its_remedy_works() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn quota_with_a_damaged_page_can_be_set_again() {
     let extent = Extent::new(ExtentKind::Metadata, 28, SegmentNo::new(65_535).unwrap(), 1).unwrap();
     // The record of quota 1, and the first ledger page of journal slot 0.

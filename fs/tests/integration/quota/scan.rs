@@ -6,9 +6,10 @@ use fs::InodeNo;
 use futures_util::future::join;
 use lockservice::{Locks as _, Mode, Span};
 use tokio::sync::Notify;
+use world::internal::testing::virtual_time;
 
 use super::{EDQUOT, EXDEV, append, count, limited, limits, rename, set, touch, usage};
-use crate::common::{Mount, ROOT, Rng, Volume, close, errno, two};
+use crate::common::{Mount, ROOT, Rng, Volume, close, errno, patient_config, two};
 
 /// Creates `/tree` with four directories of 300 files each. Returns the directories, `/tree` first.
 pub(super) async fn tree(m: &Mount) -> Vec<InodeNo> {
@@ -41,7 +42,8 @@ pub(super) async fn interrupt_set(volume: &Volume, m: &Mount, dirs: &[InodeNo]) 
     blocker.fs.close().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn existing_tree_is_counted_with_each_inode_once() {
     let (volume, a, b) = two().await;
     let dirs = tree(&a).await;
@@ -56,7 +58,8 @@ async fn existing_tree_is_counted_with_each_inode_once() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn scan_misses_nothing_in_a_tree_that_changes() {
     let (volume, a, b) = two().await;
     let dirs = tree(&a).await;
@@ -83,7 +86,9 @@ async fn scan_misses_nothing_in_a_tree_that_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn growing_directory_does_not_prolong_the_scan() {
-    let (volume, a, b) = two().await;
+    let volume = Volume::new().await;
+    let a = volume.mount_with(patient_config()).await;
+    let b = volume.mount_with(patient_config()).await;
     let dirs = tree(&a).await;
     let (mut charged, mut created) = (0, 0);
     let grow = |entries| {
@@ -103,7 +108,8 @@ async fn growing_directory_does_not_prolong_the_scan() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn interrupted_set_limits_nothing_until_it_is_repeated() {
     let (volume, a, b) = two().await;
     let dirs = tree(&a).await;
@@ -123,7 +129,8 @@ async fn interrupted_set_limits_nothing_until_it_is_repeated() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn files_of_a_removed_quota_join_no_later_one_by_accident() {
     let (volume, a, b) = two().await;
     let old = limited(&a, "old", limits(100, 10)).await;
@@ -141,7 +148,8 @@ async fn files_of_a_removed_quota_join_no_later_one_by_accident() {
     close(volume, a, b).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn nested_quotas_are_refused_without_a_trace() {
     let (volume, a, b) = two().await;
     let dir = limited(&a, "q", limits(100, 10)).await;

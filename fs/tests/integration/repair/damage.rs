@@ -11,6 +11,7 @@ use fs::{
     },
 };
 use lockservice::Locks as _;
+use world::internal::testing::virtual_time;
 
 use super::fixture::{Files, Fixture};
 use crate::common::ROOT;
@@ -34,14 +35,16 @@ fn paths_in<'a>(files: &'a Files, directory: &str) -> Vec<&'a str> {
     files.keys().map(String::as_str).filter(is_in).collect()
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn healthy_volume_is_not_written() {
     let fixture = Fixture::new().await;
     let (found, actions) = fixture.try_repair(Some(0)).await.unwrap();
     assert_eq!((found.findings, actions), (vec![], vec![]));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn wrong_bits() {
     let fixture = Fixture::new().await;
     let (data, index) = (fixture.extent("/a").await, fixture.ino("/a").index());
@@ -67,7 +70,8 @@ async fn wrong_bits() {
     assert_eq!(after, fixture.before);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_bitmaps() {
     for image in [Some(NOISE), Some(ZEROS), None] {
         let fixture = Fixture::new().await;
@@ -82,7 +86,8 @@ async fn lost_bitmaps() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn wrong_counts_parents_and_types() {
     let fixture = Fixture::new().await;
     fixture.edit_inode("/linked", |inode| inode.links = 0).await;
@@ -98,7 +103,8 @@ async fn wrong_counts_parents_and_types() {
     assert_eq!(fixture.inode("/dir").await.size, 3);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn surplus_entries() {
     let fixture = Fixture::new().await;
     fixture.add_entry("/gone", InodeNo(900), FileType::Regular).await;
@@ -113,7 +119,8 @@ async fn surplus_entries() {
     assert_eq!(after, fixture.before);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn misplaced_and_invalid_entries() {
     let fixture = Fixture::new().await;
     for (path, name) in [("/a", "a"), ("/tagged", "x/y")] {
@@ -126,7 +133,8 @@ async fn misplaced_and_invalid_entries() {
     assert_eq!(after, fixture.expected(&after, &[], &["/tagged"]));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unnamed_inodes_and_cycles() {
     let fixture = Fixture::new().await;
     fixture.remove_entry("/a").await;
@@ -141,7 +149,8 @@ async fn unnamed_inodes_and_cycles() {
     assert_eq!(after, fixture.expected(&after, &[], &["/a", "/dir", "/short"]));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn another_users_directory_is_not_lost_and_found() {
     let fixture = Fixture::new().await;
     let mount = fixture.volume.mount().await;
@@ -153,7 +162,8 @@ async fn another_users_directory_is_not_lost_and_found() {
     assert_eq!(after[&format!("/lost+found-1/#{}", fixture.ino("/a"))], fixture.before["/a"]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn deleted_file_stays_an_orphan() {
     let fixture = Fixture::new().await;
     fixture.remove_entry("/a").await;
@@ -163,7 +173,8 @@ async fn deleted_file_stays_an_orphan() {
     assert_eq!(after, fixture.expected(&after, &["/a"], &[]));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn undecodable_inodes() {
     let fixture = Fixture::new().await;
     fixture.put(fixture.ino("/a").address(), &NOISE[..512]).await;
@@ -173,7 +184,8 @@ async fn undecodable_inodes() {
     assert_eq!(after, fixture.expected(&after, &lost, &["/dir/sub", "/dir/b"]));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn data_is_discarded_when_its_inode_and_its_bitmap_are_lost() {
     let fixture = Fixture::new().await;
     fixture.put(fixture.extent("/a").await.map(), &ZEROS).await;
@@ -184,7 +196,8 @@ async fn data_is_discarded_when_its_inode_and_its_bitmap_are_lost() {
     assert_eq!(after, fixture.expected(&after, &["/a", "/dir/b", "/sparse"], &[]));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_root() {
     let fixture = Fixture::new().await;
     fixture.put(ROOT.address(), &NOISE[..512]).await;
@@ -194,7 +207,8 @@ async fn lost_root() {
     assert_eq!(after, fixture.expected(&after, &["/linked"], &found));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unreadable_pages() {
     let fixture = Fixture::new().await;
     let page = |path: &str| fixture.ino(path).address().0 / PAGE;
@@ -221,7 +235,8 @@ async fn unreadable_pages() {
     assert!(fixture.unreadable.lock().is_empty());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn names_below_a_lost_split_marker_are_kept() {
     for image in [NOISE, ZEROS] {
         let fixture = Fixture::new().await;
@@ -230,7 +245,8 @@ async fn names_below_a_lost_split_marker_are_kept() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_level_of_a_directory() {
     let fixture = Fixture::new().await;
     let (deepest, _) = fixture.inode("/big").await.extents().last().unwrap();
@@ -242,7 +258,8 @@ async fn lost_level_of_a_directory() {
     assert_eq!(after, fixture.expected(&after, &[], &found));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn shared_extent_goes_to_neither_file() {
     let fixture = Fixture::new().await;
     fixture.set_extent("/dir/b", 0, Some(fixture.extent("/a").await)).await;
@@ -254,7 +271,8 @@ async fn shared_extent_goes_to_neither_file() {
     assert_eq!(after, expected);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn free_extent_of_a_crashed_mount_is_not_adopted() {
     let fixture = Fixture::new().await;
     let class = fixture.extent("/a").await.class();
@@ -265,7 +283,8 @@ async fn free_extent_of_a_crashed_mount_is_not_adopted() {
     assert_eq!(repair!(fixture, Finding::RunNotInMap { .. })["/a"].content, [(0, 20_000)]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unfinished_truncation() {
     let fixture = Fixture::new().await;
     let past = Extent::new(ExtentKind::Data, fixture.extent("/a").await.class() + 1, SEGMENT, 9);
@@ -275,7 +294,8 @@ async fn unfinished_truncation() {
     assert_eq!(repair!(fixture, Finding::RunPastEnd { .. }), fixture.before);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn damaged_xattrs_and_symlink_target() {
     for (is_overflow, kept) in [(true, "user.small"), (false, "user.large")] {
         let fixture = Fixture::new().await;
@@ -292,7 +312,8 @@ async fn damaged_xattrs_and_symlink_target() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unlisted_feature_and_damaged_journal_header() {
     let fixture = Fixture::new().await;
     fixture.edit_inode("/a", |inode| inode.set_flags(InodeFlags::IMMUTABLE)).await;

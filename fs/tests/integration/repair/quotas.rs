@@ -5,6 +5,7 @@ use fs::{
     layout::geometry::{Extent, ExtentKind, MAX_CLASS, SegmentNo},
     quota::Limits,
 };
+use world::internal::testing::virtual_time;
 
 use super::fixture::Fixture;
 use crate::common::errno;
@@ -38,7 +39,8 @@ async fn usage(fixture: &Fixture) -> Option<(u64, u64)> {
     quota.map(|quota| (quota.used_bytes, quota.used_inodes))
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_files_and_directories_leave_their_quota() {
     let fixture = with_quota().await;
     let (bytes, inodes) = usage(&fixture).await.unwrap();
@@ -56,7 +58,8 @@ async fn lost_files_and_directories_leave_their_quota() {
     fixture.volume.check().await;
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn lost_quota_pages() {
     let fixture = with_quota().await;
     let before = usage(&fixture).await;

@@ -14,6 +14,7 @@ use fs::{
     salvage::replay_all_journals,
 };
 use lockservice::Locks as _;
+use world::internal::testing::{timeout, virtual_time};
 
 use super::fixture::{File, Files, Fixture, TIMEOUT, read_files};
 use crate::{
@@ -21,7 +22,8 @@ use crate::{
     follow::Replica,
 };
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn replica_shows_interrupted_repair() {
     for requests in 0.. {
         let fixture = Fixture::new().await;
@@ -43,7 +45,8 @@ async fn replica_shows_interrupted_repair() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn mounts_and_a_repair_exclude_each_other() {
     let fixture = Fixture::new().await;
     let (volume, world) = (&fixture.volume, &fixture.volume.world);
@@ -61,7 +64,7 @@ async fn mounts_and_a_repair_exclude_each_other() {
         late.attach(Arc::clone(&fs) as _, None);
         if read_only {
             let mut start = Box::pin(fs.start());
-            assert!(tokio::time::timeout(Duration::from_millis(200), &mut start).await.is_err());
+            assert!(timeout(Duration::from_millis(200), &mut start).await.is_err());
             exclusion.release().await.unwrap();
             start.await.unwrap();
         } else {
@@ -75,7 +78,8 @@ async fn mounts_and_a_repair_exclude_each_other() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn dead_mount_is_recovered_around_damage() {
     let fixture = Fixture::new().await;
     let mount = fixture.volume.mount().await;
@@ -93,7 +97,8 @@ async fn dead_mount_is_recovered_around_damage() {
     assert_eq!(after, fixture.expected(&after, &["/a"], &[]));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn old_journal_cannot_undo_a_repair() {
     let fixture = Fixture::new().await;
     let mount = fixture.volume.mount().await;
@@ -112,7 +117,8 @@ async fn old_journal_cannot_undo_a_repair() {
     assert_eq!(read_files(&fixture.volume.mount().await).await, fixture.before);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn later_journals_are_replayed_over_repaired_blocks() {
     let fixture = Fixture::new().await;
     fixture.remove_entry("/a").await;
@@ -139,7 +145,8 @@ async fn mixed_damage() -> Fixture {
     fixture
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn interrupted_repair_is_repeated_with_the_same_result() {
     // Inode numbers differ between fixtures.
     let contents = |files: Files| -> Files {
@@ -177,7 +184,8 @@ async fn metadata_blocks(fixture: &Fixture) -> Vec<(Offset, u64, Option<InodeNo>
     blocks
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn random_damage() {
     let runs = std::env::var("PLUMERIA_REPAIR_RUNS").map_or(20, |runs| runs.parse().unwrap());
     for seed in 0..runs {
