@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use world::World;
+use world::{World, internal::testing::DEADLINE};
 
 use super::{Config, Worker};
 use crate::{
@@ -65,7 +65,7 @@ async fn waiting_reduce_limits_its_memory() {
         ..ReduceRequest::default()
     };
     let feed = FeedRequest { job: JOB, sources, complete: true, ..FeedRequest::default() };
-    let deadline = world.clock.now() + Duration::from_secs(60);
+    let deadline = world.clock.now() + DEADLINE;
     let freed = async {
         while !worker.feed(feed.clone()).await.unwrap().taken {
             world.clock.sleep(Duration::from_millis(5)).await;

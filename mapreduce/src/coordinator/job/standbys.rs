@@ -146,7 +146,7 @@ impl JobDriver {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use world::World;
+    use world::internal::testing::{test_world, virtual_time};
 
     use super::{MAX_LAG_BYTES, Message};
     use crate::{
@@ -166,7 +166,7 @@ mod tests {
 
     /// A job with a journal in `dir` and the worker timeout `silence`.
     async fn job(dir: &tempfile::TempDir, silence: Duration) -> JobDriver {
-        let world = World::real();
+        let world = test_world();
         let files: Arc<dyn Files> = Arc::new(LocalFiles::new(&world));
         let peers = Peers::new(&world, None);
         let cluster = Cluster { files: files.clone(), peers, ballots: None };
@@ -198,7 +198,8 @@ mod tests {
         job.sender().send(Message::Pinged(STANDBY, reply)).await.unwrap();
     }
 
-    #[tokio::test]
+    #[virtual_time(threads)]
+    #[test]
     async fn lagging_standby_blocks_coordinator() {
         let dir = tempfile::tempdir().unwrap();
         let mut job = job(&dir, Duration::from_secs(60)).await;
@@ -214,7 +215,8 @@ mod tests {
         assert_eq!(job.state.backlog.len(), 2);
     }
 
-    #[tokio::test]
+    #[virtual_time(threads)]
+    #[test]
     async fn slow_standby_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let mut job = job(&dir, Duration::from_millis(50)).await;
@@ -223,7 +225,8 @@ mod tests {
         assert!(job.state.followed.is_empty());
     }
 
-    #[tokio::test]
+    #[virtual_time(threads)]
+    #[test]
     async fn diverged_standby_stops_job() {
         let dir = tempfile::tempdir().unwrap();
         let mut job = job(&dir, Duration::from_secs(60)).await;

@@ -3,13 +3,15 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use mapreduce::{JobSpec, Watch};
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     harness::{self, Workers, check, until},
     memory::{FaultyFiles, MemoryFiles},
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn reduce_fetches_while_last_map_runs() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 4, 20_000);
@@ -39,7 +41,8 @@ async fn reduce_fetches_while_last_map_runs() {
     check(&files, "/out", &expected, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn waiting_reduce_leaves_slot_to_map() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 3, 20_000);

@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, process::Command};
 
-use crate::harness::{Sandbox, sorted};
+use super::harness::{Sandbox, sorted};
 
 /// An oracle installed by `scripts/job-oracles`, or `None` if the test must be skipped.
 #[expect(clippy::print_stderr, reason = "a skipped comparison must be visible")]

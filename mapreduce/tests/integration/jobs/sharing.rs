@@ -6,13 +6,15 @@ use std::{
 };
 
 use mapreduce::{JobSpec, Watch};
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     harness::{self, Workers, check, until},
     memory::{FaultyFiles, MemoryFiles},
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn jobs_share_one_slot_fairly() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 8, 5_000);

@@ -1,6 +1,5 @@
 //! End-to-end job tests with real workers, in process and over sockets, including worker and
 //! coordinator failures.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 mod concurrency;
 mod election;

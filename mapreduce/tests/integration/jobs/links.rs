@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use mapreduce::JobSpec;
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     harness::{self, Counts, Workers, check},
     memory::MemoryFiles,
 };
@@ -28,7 +29,8 @@ async fn job_error(files: Arc<MemoryFiles>) -> String {
     workers.run(&files, spec()).await.unwrap_err().to_string()
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn links_to_files_and_directories_resolve() {
     let (files, mut expected) = input();
     for (path, text) in [("/data/one", "one two"), ("/data/more/three", "three")] {
@@ -51,7 +53,8 @@ async fn links_to_files_and_directories_resolve() {
     check(&files, "/out2", &expected, 3);
 }
 
-#[tokio::test]
+#[virtual_time(threads)]
+#[test]
 async fn broken_links_are_reported() {
     for (target, reason) in [
         ("none", "dangling symbolic link"),

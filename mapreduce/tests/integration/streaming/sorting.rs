@@ -1,6 +1,6 @@
 //! Partitioning and sort order.
 
-use crate::harness::{Sandbox, sorted};
+use super::harness::{Sandbox, sorted};
 
 const COMPARATOR: &str = "mapreduce.job.output.key.comparator.class=org.apache.hadoop.mapred.lib.KeyFieldBasedComparator";
 const PARTITIONER: [&str; 2] =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mapreduce::{Cluster, Error, JobInfo, JobSpec, Phase, Summary, Watch, run, streaming_options};
 
-use crate::{
+use super::{
     election::MemoryElection,
     harness::{Workers, submission},
     memory::MemoryFiles,
@@ -55,7 +55,9 @@ fn shell(output: &str, mapper: &str) -> JobSpec {
     let more = ["-D", "plumeria.shell=true", "-D", "mapreduce.map.maxattempts=2"];
     let words: Vec<_> = words.iter().chain(&more).map(|word| (*word).to_owned()).collect();
     let options = streaming_options(&words).unwrap();
-    options.into_spec(vec!["/in".to_owned()], output.to_owned(), Vec::new())
+    let spec = options.into_spec(vec!["/in".to_owned()], output.to_owned(), Vec::new());
+    // On a slow machine, a backup attempt would add a log.
+    JobSpec { backups: (false, false), ..spec }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,5 @@
-//! Tests of the typed job API, with in-process workers and local files.
-#![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(clippy::disallowed_methods, reason = "the tests inspect files directly")]
+//! Tests of the typed job API, with in-process workers and local files. Tests whose functions
+//! crash need the real world, which alone catches that.
 
 use mapreduce::{
     Emitter, Error, Fixed, IdentityReducer, InputFormat, Job, JobRegistry, JobSpec, KeyValueLines,
@@ -15,10 +14,10 @@ use std::{
     time::Duration,
 };
 
-use world::World;
+use world::internal::testing::{test_world, virtual_time};
 
 /// Runs the job from `make` on `input` (name, content). Returns the summary and the output parts.
-fn run(
+async fn run(
     make: impl Fn(&[String]) -> Result<Job, Error> + Send + Sync + 'static,
     input: &[(&str, &[u8])],
     change: impl FnOnce(&mut JobSpec),
@@ -34,16 +33,15 @@ fn run(
         inputs: vec![path("in")],
         output: path("out"),
         reduces: 2,
+        // A backup of a slow attempt would change the count of failures.
+        backups: (false, false),
         ..JobSpec::default()
     };
     change(&mut spec);
     let programs = JobRegistry::default().with("mine", make);
     let submission = Submission { spec, uploads: Vec::new(), programs };
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     let scratch = dir.path().join("scratch");
-    let summary = runtime.block_on(async {
-        run_local(&World::real(), (&scratch, 2), submission, &Watch::default()).await
-    })?;
+    let summary = run_local(&test_world(), (&scratch, 2), submission, &Watch::default()).await?;
     let part = |number| std::fs::read_to_string(path(&format!("out/part-{number:05}"))).ok();
     Ok((summary, (0..).map_while(part).collect()))
 }
@@ -87,18 +85,20 @@ fn temperatures(arguments: &[String]) -> Result<Job, Error> {
 
 const MEASURED: &[u8] = b"ab\t5\nabc\t-3\nab\t-20\nabc\t0\nab\t10\n";
 
+#[virtual_time(threads)]
 #[test]
-fn pair_keys_sort_and_partition() {
-    let (_, parts) = run(temperatures, &[("a", MEASURED)], |_| {}).unwrap();
+async fn pair_keys_sort_and_partition() {
+    let (_, parts) = run(temperatures, &[("a", MEASURED)], |_| {}).await.unwrap();
     assert_eq!(parts, ["ab\t-20\nab\t5\nab\t10\n", "abc\t-3\nabc\t0\n"]);
 }
 
+#[virtual_time(threads)]
 #[test]
-fn bad_record_is_reported_or_skipped() {
+async fn bad_record_is_reported_or_skipped() {
     let input = [("a", &b"ab\t5\nab\twarm\n"[..])];
-    let error = run(temperatures, &input, |_| {}).unwrap_err().to_string();
+    let error = run(temperatures, &input, |_| {}).await.unwrap_err().to_string();
     assert!(error.contains("\"warm\" is not a number") && error.contains("byte 5"), "{error}");
-    let (summary, parts) = run(temperatures, &input, |spec| spec.skip = 1).unwrap();
+    let (summary, parts) = run(temperatures, &input, |spec| spec.skip = 1).await.unwrap();
     assert_eq!((parts.concat().as_str(), summary.failures), ("ab\t5\n", 2));
 }
 
@@ -128,20 +128,23 @@ impl Mapper for Crashing {
     }
 }
 
-#[test]
-fn crashing_record_is_reported_or_skipped() {
+#[tokio::test]
+async fn crashing_record_is_reported_or_skipped() {
     let make = |_: &[String]| Ok(Job::builder(Crashing, IdentityReducer::default()).into());
     // More input than the queues hold, so the reader must not wait for the crashed function.
-    let rest = "line\n".repeat(4 << 20);
+    let rest = format!("{}\n", "x".repeat(99)).repeat(200 << 10);
     for (what, signal) in [("abort", "SIGABRT"), ("recursion", "SIGSEGV")] {
         let text = format!("line\n{what}\n{rest}");
         for reduces in [0, 2] {
-            let change =
-                |skip| move |spec: &mut JobSpec| (spec.skip, spec.reduces) = (skip, reduces);
+            let change = |skip| {
+                move |spec: &mut JobSpec| {
+                    (spec.skip, spec.reduces) = (skip, reduces);
+                }
+            };
             let input = [("a", text.as_bytes())];
-            let error = run(make, &input, change(0)).unwrap_err().to_string();
+            let error = run(make, &input, change(0)).await.unwrap_err().to_string();
             assert!(error.contains(signal) && error.contains("byte 5"), "{error}");
-            let (summary, parts) = run(make, &input, change(1)).unwrap();
+            let (summary, parts) = run(make, &input, change(1)).await.unwrap();
             assert_eq!((parts.concat().len(), summary.failures), (rest.len() + 5, 2));
         }
     }
@@ -197,8 +200,9 @@ impl Reducer for HangingReducer {
     }
 }
 
+#[virtual_time(threads)]
 #[test]
-fn hung_function_times_out_and_is_skipped() {
+async fn hung_function_times_out_and_is_skipped() {
     // More input than the queues hold, so the reader must not wait for the hung function.
     let long = "x".repeat(4 << 20);
     let text = format!("first\nendless\n{}", format!("{long}\n").repeat(8));
@@ -216,16 +220,13 @@ fn hung_function_times_out_and_is_skipped() {
         let change = |(skip, attempts)| {
             move |spec: &mut JobSpec| {
                 spec.timeout = Duration::from_secs(2);
-                // A backup attempt is due at the same moment as the timeout. Whichever comes first
-                // would decide how many attempts fail.
-                spec.backups = (false, false);
                 (spec.skip, spec.skip_groups, spec.attempts) = (skip, skip, (attempts, attempts));
             }
         };
-        let error = run(make, &input, change((0, 1))).unwrap_err().to_string();
+        let error = run(make, &input, change((0, 1))).await.unwrap_err().to_string();
         assert!(error.contains(place) && error.contains("mapreduce.task.timeout"), "{error}");
         if function != "combine" {
-            let (summary, parts) = run(make, &input, change((1, 4))).unwrap();
+            let (summary, parts) = run(make, &input, change((1, 4))).await.unwrap();
             let mut lines: Vec<_> = parts.iter().flat_map(|part| part.lines()).collect();
             lines.sort_unstable();
             assert!(lines == ["first", &long], "{} lines", lines.len());
@@ -258,14 +259,16 @@ impl Reducer for FailsThenHangs {
 }
 
 /// The second attempt hangs long enough to get a backup, which starts without a skip list.
+#[virtual_time(threads)]
 #[test]
-fn backup_is_cancelled_when_key_is_skipped() {
+async fn backup_is_cancelled_when_key_is_skipped() {
     let reducer = FailsThenHangs::default();
     let make = move |_: &[String]| Ok(Job::builder(Hanging("reduce"), reducer.clone()).into());
     let change = |spec: &mut JobSpec| {
         (spec.timeout, spec.skip_groups) = (Duration::from_secs(3), 1);
+        spec.backups = (true, true);
     };
-    let (summary, parts) = run(make, &[("a", b"first\nendless\n")], change).unwrap();
+    let (summary, parts) = run(make, &[("a", b"first\nendless\n")], change).await.unwrap();
     assert_eq!((parts.concat().as_str(), summary.failures), ("first\n", 2));
 }
 
@@ -277,17 +280,19 @@ impl Partitioner<(Text, i64)> for OutOfRange {
     }
 }
 
+#[virtual_time(threads)]
 #[test]
-fn out_of_range_partition_is_an_error() {
+async fn out_of_range_partition_is_an_error() {
     let make = |_: &[String]| {
         Ok(Job::builder(Temperatures, IdentityReducer::default()).partition(OutOfRange).into())
     };
-    let error = run(make, &[("a", MEASURED)], |_| {}).unwrap_err().to_string();
+    let error = run(make, &[("a", MEASURED)], |_| {}).await.unwrap_err().to_string();
     assert!(error.contains("chose partition 2"), "{error}");
 }
 
+#[virtual_time(threads)]
 #[test]
-fn total_order_sorts_across_parts() {
+async fn total_order_sorts_across_parts() {
     let make = |_: &[String]| {
         Ok(Job::builder(Temperatures, IdentityReducer::default()).total_order().into())
     };
@@ -297,7 +302,7 @@ fn total_order_sorts_across_parts() {
         spec.reduces = 4;
         spec.split_bytes = 3000;
     };
-    let (_, parts) = run(make, &[("a", lines.as_bytes())], change).unwrap();
+    let (_, parts) = run(make, &[("a", lines.as_bytes())], change).await.unwrap();
     let numbers: Vec<i64> = parts.concat().lines().map(|line| line[2..].parse().unwrap()).collect();
     assert_eq!(numbers.len(), 4000);
     assert!(numbers.is_sorted());
@@ -333,7 +338,7 @@ impl<I: InputFormat> Mapper for Formatter<I> {
 }
 
 /// Runs a map-only job of [`Formatter`].
-fn run_formatter<I: InputFormat + Clone>(
+async fn run_formatter<I: InputFormat + Clone>(
     show: fn(&mut String, &Record<'_, I>),
     content: &[u8],
     format: OutputFormat,
@@ -346,7 +351,7 @@ fn run_formatter<I: InputFormat + Clone>(
         spec.reduces = 0;
         spec.records = rule.unwrap_or(RecordFormat::Lines);
     };
-    let (summary, parts) = run(make, &[("a", content)], change)?;
+    let (summary, parts) = run(make, &[("a", content)], change).await?;
     assert_eq!(
         summary.counters.get("mine", "records").unsigned_abs(),
         summary.counters.framework("Map input records")
@@ -354,28 +359,30 @@ fn run_formatter<I: InputFormat + Clone>(
     Ok(parts.concat())
 }
 
+#[virtual_time(threads)]
 #[test]
-fn input_formats_parse_records() {
+async fn input_formats_parse_records() {
     let fixed = run_formatter::<Fixed<3>>(
         |text, record| text.extend(record.data.iter().map(|byte| char::from(*byte + 1))),
         b"abcdef",
         OutputFormat::LINES,
     );
-    assert_eq!(fixed.unwrap(), "bcd\t1\nefg\t2\nend\t2\n");
+    assert_eq!(fixed.await.unwrap(), "bcd\t1\nefg\t2\nend\t2\n");
     let whole = run_formatter::<WholeFile>(
         |text, record| text.push_str(&record.data.len().to_string()),
         b"a\nb\n",
         OutputFormat::NUL_SEPARATED,
     );
-    assert_eq!(whole.unwrap(), "4\t1\0end\t1\0");
+    assert_eq!(whole.await.unwrap(), "4\t1\0end\t1\0");
     let lines = run_formatter::<TextLines>(
         |text, record| text.push_str(record.data),
         "\u{e4}\n".as_bytes(),
         OutputFormat::RECORDS,
     );
-    assert_eq!(lines.unwrap(), "\u{e4}1end1");
-    let bad =
-        run_formatter::<TextLines>(|_, _| {}, b"fine\n\xff\n", OutputFormat::LINES).unwrap_err();
+    assert_eq!(lines.await.unwrap(), "\u{e4}1end1");
+    let bad = run_formatter::<TextLines>(|_, _| {}, b"fine\n\xff\n", OutputFormat::LINES)
+        .await
+        .unwrap_err();
     assert!(
         bad.to_string().contains("not valid UTF-8") && bad.to_string().contains("byte 5"),
         "{bad}"
@@ -406,15 +413,16 @@ impl Reducer for Largest {
     }
 }
 
+#[virtual_time(threads)]
 #[test]
-fn combiner_reduces_record_count() {
+async fn combiner_reduces_record_count() {
     let mapper = || Formatter::<TextLines>(|text, record| text.push_str(record.data), 0);
     let plain = move |_: &[String]| Ok(Job::builder(mapper(), Largest).into());
     let combined = move |_: &[String]| Ok(Job::builder(mapper(), Largest).combine(Largest).into());
     let input = [("a", "x\ny\n".repeat(500).into_bytes())];
     let input: Vec<_> = input.iter().map(|(name, text)| (*name, text.as_slice())).collect();
-    let (all, expected) = run(plain, &input, |_| {}).unwrap();
-    let (few, parts) = run(combined, &input, |_| {}).unwrap();
+    let (all, expected) = run(plain, &input, |_| {}).await.unwrap();
+    let (few, parts) = run(combined, &input, |_| {}).await.unwrap();
     assert_eq!(parts, expected);
     let mut lines: Vec<&str> = parts.iter().flat_map(|part| part.lines()).collect();
     lines.sort_unstable();
@@ -455,22 +463,23 @@ fn failing_job(_: &[String]) -> Result<Job, Error> {
     Ok(Job::builder(lines, FailingReducer).into())
 }
 
-#[test]
-fn failed_reduce_reports_the_key() {
+#[tokio::test]
+async fn failed_reduce_reports_the_key() {
     for (word, reason) in BAD_KEYS {
         let input = format!("good\n{word}\n");
-        let error = run(failing_job, &[("a", input.as_bytes())], |_| {}).unwrap_err().to_string();
+        let error =
+            run(failing_job, &[("a", input.as_bytes())], |_| {}).await.unwrap_err().to_string();
         assert!(error.contains(&format!("the key {word}: ")) && error.contains(reason), "{error}");
     }
 }
 
-#[test]
-fn bad_keys_are_skipped_if_allowed() {
+#[tokio::test]
+async fn bad_keys_are_skipped_if_allowed() {
     // The mapper adds `end`.
     let input = "bad\ngood\nworse\nbad\nworst\nzebra\n";
     let change =
         |skip_groups| move |spec: &mut JobSpec| (spec.skip_groups, spec.reduces) = (skip_groups, 1);
-    let (summary, _) = run(failing_job, &[("a", input.as_bytes())], change(3)).unwrap();
+    let (summary, _) = run(failing_job, &[("a", input.as_bytes())], change(3)).await.unwrap();
     let counted = ["Reduce skipped groups", "Reduce skipped records", "Reduce input groups"];
     assert_eq!(counted.map(|name| summary.counters.framework(name)), [3, 4, 3]);
     assert_eq!(summary.failures, 6);
@@ -481,15 +490,17 @@ fn bad_keys_are_skipped_if_allowed() {
         let named = skip.reason.contains(&format!("the key {word}: "));
         assert!(named && skip.reason.contains(reason), "{skip:?}");
     }
-    let error = run(failing_job, &[("a", input.as_bytes())], change(2)).unwrap_err().to_string();
+    let error =
+        run(failing_job, &[("a", input.as_bytes())], change(2)).await.unwrap_err().to_string();
     assert!(error.contains("reduce 0 failed 4 times"), "{error}");
 }
 
+#[virtual_time(threads)]
 #[test]
-fn unknown_job_lists_registered_jobs() {
+async fn unknown_job_lists_registered_jobs() {
     let change = |spec: &mut JobSpec| {
         spec.program = Program::Native { name: "yours".to_owned(), arguments: Vec::new() };
     };
-    let error = run(temperatures, &[("a", MEASURED)], change).unwrap_err().to_string();
+    let error = run(temperatures, &[("a", MEASURED)], change).await.unwrap_err().to_string();
     assert!(error.contains("\"yours\"") && error.contains("mine"), "{error}");
 }

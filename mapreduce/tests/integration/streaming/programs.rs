@@ -2,7 +2,9 @@
 
 use std::io::{Cursor, Write as _};
 
-use crate::harness::{Sandbox, sorted};
+use world::internal::testing::block_until;
+
+use super::harness::{Sandbox, sorted};
 
 /// Sums the counts of each word, without relying on sorted input.
 const COUNT: &str =
@@ -219,19 +221,15 @@ fn live_status_and_counters_are_shown() {
     let watch = mapreduce::Watch::default();
     let view = watch.page.subscribe();
     let observer = std::thread::spawn(move || {
-        for _ in 0..1000 {
-            std::thread::sleep(std::time::Duration::from_millis(20));
-            let seen = view.borrow().clone();
-            if seen.attempts.iter().any(|one| one.status == "half way") {
-                std::fs::write(end, "").unwrap();
-                return seen.counters.get("mine", "seen");
-            }
-        }
-        0
+        let is_shown = || view.borrow().attempts.iter().any(|one| one.status == "half way");
+        block_until("the status is shown", is_shown);
+        block_until("the counter is shown", || view.borrow().counters.get("mine", "seen") == 5);
+        std::fs::write(end, "").unwrap();
     });
     let mapper = format!("{script} {}", sandbox.text("end"));
     let result = sandbox.run_watched(&["-mapper", &mapper], &watch).unwrap();
-    assert_eq!((observer.join().unwrap(), result.summary.counters.get("mine", "seen")), (5, 5));
+    observer.join().unwrap();
+    assert_eq!(result.summary.counters.get("mine", "seen"), 5);
     assert_eq!(result.all(), "a\nb\n");
 }
 
@@ -272,6 +270,10 @@ fn child_processes_are_killed() {
     let script = format!("sh -c 'sleep 1000 >/dev/null 2>&1 & echo $! >{mark}; cat'");
     sandbox.ok(&["-mapper", &script]);
     let pid = std::fs::read_to_string(&mark).unwrap();
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
-    assert!(stat.is_empty() || stat.contains(") Z "), "{stat}");
+    // A process needs the processor to die.
+    block_until("the child is dead", || {
+        let stat =
+            std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
+        stat.is_empty() || stat.contains(") Z ")
+    });
 }

@@ -6,14 +6,18 @@ use mapreduce::{
     Cluster, Config, Error, Files, JobRegistry, JobSpec, Peers, Phase, Watch, Worker,
     WorkerAddress, run, server,
 };
-use world::{Address, World};
+use world::{
+    Address,
+    internal::testing::{test_world, virtual_time},
+};
 
-use crate::{
-    harness::{Counts, Workers, check, input, small_input, spec, submission, text},
+use super::{
+    harness::{Counts, Workers, check, count, input, small_input, spec, submission, text, until},
     memory::{FaultyFiles, MemoryFiles},
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn counts_match_and_output_is_protected() {
     let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
@@ -39,7 +43,8 @@ async fn counts_match_and_output_is_protected() {
     assert!(files.below("/out2").is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn spilling_gives_the_same_result() {
     let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
@@ -50,7 +55,8 @@ async fn spilling_gives_the_same_result() {
     assert_eq!(cluster.leftover_files(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn job_survives_one_bad_worker_but_not_all() {
     let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
@@ -70,7 +76,8 @@ async fn job_survives_one_bad_worker_but_not_all() {
     assert!(files.below("/out3").is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn failed_task_waits_for_a_worker_that_answers_late() {
     let files = Arc::new(MemoryFiles::new());
     let expected = small_input(&files, 1, 1000);
@@ -105,11 +112,12 @@ async fn failed_task_waits_for_a_worker_that_answers_late() {
     check(&files, "/out", &expected, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn dead_remote_workers_maps_run_again() {
     let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
-    let world = World::real();
+    let world = test_world();
     let me = wire::Identity::new(wire::ClusterId(7), wire::NodeId(1), wire::Role::Worker);
     let dir = tempfile::tempdir().unwrap();
     // The second worker blocks in its third read and is killed there.
@@ -141,9 +149,7 @@ async fn dead_remote_workers_maps_run_again() {
     let spec = JobSpec { silence: Duration::from_secs(3), ..spec("/out") };
     let job = run(&world, &cluster, &places, submission(spec), &watch);
     let killer = async {
-        while stopping.reads.load(Ordering::SeqCst) < 3 {
-            tokio::task::yield_now().await;
-        }
+        until(&world, || stopping.reads.load(Ordering::SeqCst) >= 3).await;
         drop(serving.pop());
         stopping.gate.close();
     };
@@ -152,7 +158,8 @@ async fn dead_remote_workers_maps_run_again() {
     assert!(summary.unwrap().failures > 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn empty_input_gives_empty_parts() {
     let files = Arc::new(MemoryFiles::new());
     files.put("/in/empty", b"");
@@ -162,19 +169,16 @@ async fn empty_input_gives_empty_parts() {
     check(&files, "/out", &Counts::new(), 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_input_reports_throughput() {
+#[virtual_time(threads)]
+#[test]
+async fn large_split_is_counted_whole() {
     let files = Arc::new(MemoryFiles::new());
-    let content = text(1, 16_000_000);
-    for number in 0..4 {
-        files.put(&format!("/in/{number}"), &content);
-    }
+    let (content, mut expected) = (text(1, 250_000), Counts::new());
+    count(&mut expected, &content);
+    expected.values_mut().for_each(|number| *number *= 64);
+    files.put("/in/large", &content.repeat(64));
     let mut cluster = Workers::new();
     cluster.add(files.clone(), 64 << 20).await;
-    cluster.add(files.clone(), 64 << 20).await;
-    let spec = JobSpec { split_bytes: 16 << 20, ..spec("/out") };
-    let (summary, _) = cluster.run(&files, spec).await.unwrap();
-    let speed = summary.counters.input_bytes() as f64 / summary.elapsed.as_secs_f64() / 1e6;
-    eprintln!("{speed:.0} MB/s, {:?}", summary.elapsed);
-    assert_eq!(summary.counters.get("wordcount", "words") % 4, 0);
+    cluster.run(&files, JobSpec { split_bytes: 16 << 20, ..spec("/out") }).await.unwrap();
+    check(&files, "/out", &expected, 3);
 }

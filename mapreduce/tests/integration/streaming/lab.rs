@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mapreduce::{JobSpec, Program};
+use world::internal::testing::DEADLINE;
 
-use crate::harness::{Sandbox, sorted};
+use super::harness::{Sandbox, sorted};
 
 fn native(sandbox: &Sandbox, name: &str, arguments: &[&str], reduces: u32) -> JobSpec {
     JobSpec {
@@ -38,12 +39,12 @@ fn texts(sandbox: &Sandbox) -> Vec<(String, String)> {
 
 /// A barrier script that waits until `count` instances are running.
 fn barrier_script(sandbox: &Sandbox, count: usize) -> String {
-    let dir = sandbox.text("met");
+    let (dir, polls) = (sandbox.text("met"), DEADLINE.as_millis() / 50);
     std::fs::create_dir_all(&dir).unwrap();
     sandbox.script(
         "meet",
         &format!(
-            "#!/bin/sh\ncat >/dev/null\ntouch {dir}/$$\ni=0\nwhile [ $(ls {dir} | wc -l) -lt {count} ]; do\n  i=$((i+1)); [ $i -gt 400 ] && exit 1\n  sleep 0.05\ndone\necho met\n"
+            "#!/bin/sh\ncat >/dev/null\ntouch {dir}/$$\ni=0\nwhile [ $(ls {dir} | wc -l) -lt {count} ]; do\n  i=$((i+1)); [ $i -gt {polls} ] && exit 1\n  sleep 0.05\ndone\necho met\n"
         ),
     )
 }
@@ -129,7 +130,7 @@ fn early_exit() {
 }
 
 #[test]
-fn crash() {
+fn real_time_crash() {
     let sandbox = Sandbox::new();
     let files = texts(&sandbox);
     let dir = sandbox.text("seen");

@@ -7,8 +7,9 @@ use std::{
 };
 
 use mapreduce::{Cluster, Files, JobInfo, JobRegistry, JobStatus, Phase, Progress, Watch, run};
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     election::MemoryElection,
     failover::{check_once, input, is_over, leftovers, spec},
     harness::{Counts, Workers, check, submission, until},
@@ -107,7 +108,8 @@ async fn workers(
     workers
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn new_workers_finish_orphaned_job() {
     let outage = Outage::during_a_job(LastAction::Nothing).await;
     let workers = outage.start(outage.files.clone(), JobRegistry::builtin()).await;
@@ -118,7 +120,8 @@ async fn new_workers_finish_orphaned_job() {
     assert_eq!(info.iter().map(|job| job.view.progress.phase).collect::<Vec<_>>(), [Phase::Done]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn killed_job_is_not_resumed() {
     let outage = Outage::during_a_job(LastAction::Kill).await;
     let before = outage.attempts();
@@ -128,7 +131,8 @@ async fn killed_job_is_not_resumed() {
     assert!(outage.files.lookup("/out").is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn corrupt_journal_fails_the_job() {
     let outage = Outage::during_a_job(LastAction::Nothing).await;
     for name in outage.files.below("/out/_journal") {
@@ -140,7 +144,8 @@ async fn corrupt_journal_fails_the_job() {
     assert!(outage.files.lookup("/out").is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn replaced_output_is_left_unchanged() {
     let outage = Outage::during_a_job(LastAction::Nothing).await;
     outage.files.remove("/out").await.unwrap();
@@ -150,7 +155,8 @@ async fn replaced_output_is_left_unchanged() {
     assert_eq!(outage.files.below("/out"), ["letter"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn missing_input_or_program_fails_job() {
     let outage = Outage::during_a_job(LastAction::Nothing).await;
     let broken = Arc::new(FaultyFiles::new(&outage.files));
@@ -164,7 +170,8 @@ async fn missing_input_or_program_fails_job() {
     assert!(outage.files.lookup("/out").is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn failed_job_is_not_resumed() {
     let outage = Outage::during_a_job(LastAction::Nothing).await;
     let before = outage.attempts();

@@ -2,7 +2,9 @@
 
 use std::io::Read as _;
 
-use crate::harness::Sandbox;
+use world::internal::testing::block_until;
+
+use super::harness::Sandbox;
 
 #[test]
 fn existing_output_is_rejected() {
@@ -116,11 +118,7 @@ fn replaced_output_is_left_to_new_job() {
     let options = ["-D", "plumeria.shell=true", "-mapper", &waits, "-D", "mapreduce.job.reduces=1"];
     std::thread::scope(|threads| {
         let running = threads.spawn(|| first.error_of(&options));
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-        while !first.path("begun").exists() {
-            assert!(std::time::Instant::now() < deadline, "the mapper did not start");
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
+        block_until("the mapper starts", || first.path("begun").exists());
         std::fs::remove_dir_all(first.path("out")).unwrap();
         second.run_only(&["-input", "@/in", "-output", &first.text("out")]).unwrap();
         first.put("go", "");

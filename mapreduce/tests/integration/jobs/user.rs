@@ -6,8 +6,9 @@ use mapreduce::{
     Cluster, JobRegistry, JobSpec, ShippedFile, Submission, Upload, User, Watch, run,
     streaming_options, upload_path,
 };
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     election::MemoryElection,
     harness::{self, Workers, check},
     memory::MemoryFiles,
@@ -17,7 +18,8 @@ fn spec(output: &str) -> JobSpec {
     JobSpec { user: User { uid: 7, ..User::default() }, ..harness::spec(output) }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn submitter_owns_the_output() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 2, 20_000);
@@ -32,7 +34,8 @@ async fn submitter_owns_the_output() {
     assert_eq!(["/out", "/out/part-00000"].map(|path| files.owner(path)), [0; 2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn permissions_are_checked_before_start() {
     let files = Arc::new(MemoryFiles::new());
     harness::small_input(&files, 3, 2000);

@@ -1,6 +1,6 @@
 //! Command-line parsing and the environment of programs.
 
-use crate::harness::Sandbox;
+use super::harness::Sandbox;
 
 #[test]
 fn input_and_output_are_required() {

@@ -8,10 +8,11 @@ use std::{
 use mapreduce::{JobSpec, Program, RecordFormat};
 use world::{
     World,
+    internal::testing::virtual_time,
     testing::{FaultyDisk, Operation},
 };
 
-use crate::{
+use super::{
     harness::{self, Workers, check, until},
     memory::{FaultyFiles, MemoryFiles},
 };
@@ -28,7 +29,8 @@ fn limit_writes(world: &mut World, limit: u64) {
     world.disk = disk;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn full_worker_disk_is_reported() {
     let files = Arc::new(MemoryFiles::new());
     harness::small_input(&files, 2, 20_000);
@@ -40,7 +42,8 @@ async fn full_worker_disk_is_reported() {
     assert!(files.below("/out").is_empty() && workers.leftover_files() == 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn large_map_output_streams_to_disk() {
     let files = Arc::new(MemoryFiles::new());
     let records: String = (0..80_000_u32).rev().map(|number| format!("{number:0100}")).collect();
@@ -63,7 +66,8 @@ async fn large_map_output_streams_to_disk() {
     assert!(files.get("/out/part-00000").unwrap() == sorted.as_bytes());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn full_volume_leaves_no_partial_output() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 2, 20_000);
@@ -79,7 +83,8 @@ async fn full_volume_leaves_no_partial_output() {
     check(&files, "/out", &expected, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn removed_output_fails_the_job() {
     let files = Arc::new(MemoryFiles::new());
     harness::small_input(&files, 2, 20_000);
@@ -98,7 +103,8 @@ async fn removed_output_fails_the_job() {
     assert!(files.lookup("/out").is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn worker_shutdown_costs_no_task_attempt() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 6, 20_000);
@@ -127,6 +133,9 @@ async fn restarted_worker_kills_old_programs() {
     orphan.arg("1000").current_dir(&work_dir).env("mapreduce_task_attempt_id", "attempt_1");
     let mut orphan =
         std::os::unix::process::CommandExt::process_group(&mut orphan, 0).spawn().unwrap();
+    // `spawn` can return before the kernel shows the new program's environment.
+    let environment = || std::fs::read(format!("/proc/{}/environ", orphan.id())).unwrap();
+    until(&workers.world, || String::from_utf8_lossy(&environment()).contains("attempt_1")).await;
     workers.add(Arc::new(MemoryFiles::new()), 1 << 20).await;
     assert!(!orphan.wait().unwrap().success());
     assert_eq!(workers.leftover_files(), 0);

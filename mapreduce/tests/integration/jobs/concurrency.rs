@@ -3,8 +3,9 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use mapreduce::{Error, JobSpec};
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     harness::{self, Counts, Workers, check, until},
     memory::{FaultyFiles, MemoryFiles},
 };
@@ -32,7 +33,8 @@ fn words(counts: &Counts) -> i64 {
     counts.values().sum::<u64>() as i64
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn concurrent_jobs_are_isolated() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 4, 20_000);
@@ -65,7 +67,8 @@ async fn concurrent_jobs_are_isolated() {
     assert_eq!((counted(all), counted(one)), (words(&expected), words(&one_file)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn backed_up_task_is_counted_once() {
     let files = Arc::new(MemoryFiles::new());
     let expected = harness::small_input(&files, 4, 20_000);
@@ -110,12 +113,14 @@ async fn kill_job(added: &[&str]) -> Arc<MemoryFiles> {
     files
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn killed_job_removes_its_output() {
     assert!(kill_job(&["part-00002"]).await.lookup("/out").is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn killed_job_keeps_the_files_of_others() {
     let files = kill_job(&["part-00002", "part-00002.notes", "README"]).await;
     for (name, stays) in [

@@ -10,9 +10,12 @@ use rand_xoshiro::{
     SplitMix64,
     rand_core::{RngCore as _, SeedableRng as _},
 };
-use world::World;
+use world::{
+    World,
+    internal::testing::{DEADLINE, test_world},
+};
 
-use crate::memory::MemoryFiles;
+use super::memory::MemoryFiles;
 
 pub(crate) type Counts = BTreeMap<Vec<u8>, u64>;
 
@@ -111,7 +114,7 @@ pub(crate) struct Workers {
 
 impl Workers {
     pub(crate) fn new() -> Self {
-        let world = World::real();
+        let world = test_world();
         let peers = Peers::new(&world, None);
         let (ballots, workers, programs) = (None, Vec::new(), JobRegistry::builtin());
         Self { world, peers, ballots, programs, workers, dir: tempfile::tempdir().unwrap() }
@@ -189,7 +192,7 @@ pub(crate) fn spec(output: &str) -> JobSpec {
 
 /// Waits until `condition` holds.
 pub(crate) async fn until(world: &World, condition: impl Fn() -> bool) {
-    let deadline = world.clock.now() + Duration::from_secs(60);
+    let deadline = world.clock.now() + DEADLINE;
     while !condition() {
         assert!(world.clock.now() < deadline, "timed out waiting for the condition");
         world.clock.sleep(Duration::from_millis(5)).await;

@@ -17,8 +17,9 @@ use fs::InodeNo;
 use mapreduce::{Cluster, DirEntry, Error, Files, JobSpec, Stat, Watch, WorkerAddress, run};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     election::MemoryElection,
     harness::{self, Counts, Workers, check, submission, until},
     memory::{FaultyFiles, MemoryFiles},
@@ -278,7 +279,8 @@ async fn run_with_crash(point: i64, after: bool) -> bool {
     lost
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn failover_at_every_file_call() {
     // Alternate between crashing before and after the call. The soak test does both.
     let both = std::env::var_os("PLUMERIA_CASES").is_some();
@@ -296,7 +298,8 @@ async fn failover_at_every_file_call() {
     assert!(points > 30, "{points} points");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn deposed_coordinator_stops() {
     let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);

@@ -1,6 +1,4 @@
 //! Hadoop Streaming compatibility, one test per rule, with real programs and local files.
-#![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(clippy::disallowed_methods, reason = "the tests inspect files directly")]
 
 mod command;
 mod failures;

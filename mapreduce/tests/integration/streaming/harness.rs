@@ -104,6 +104,8 @@ impl Sandbox {
     }
 
     fn run_with(&self, spec: JobSpec, watch: &Watch) -> Result<JobResult, String> {
+        // On a slow machine, a backup attempt would change the counts of runs and failures.
+        let spec = JobSpec { backups: (false, false), ..spec };
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let done = runtime.block_on(async {
             let submission =

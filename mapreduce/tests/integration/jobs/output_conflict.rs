@@ -4,8 +4,9 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use mapreduce::{Error, Files as _, JobSpec};
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     harness::{self, Counts, Workers, check, until},
     memory::{FaultyFiles, MemoryFiles},
 };
@@ -72,17 +73,20 @@ async fn run_conflict(first: First) {
     check(&files, "/out", &expected, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn displaced_job_ending_first_is_harmless() {
     run_conflict(First::Sooner).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn displaced_job_ending_last_is_harmless() {
     run_conflict(First::Later).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn displaced_job_failing_keeps_new_output() {
     run_conflict(First::Fails).await;
 }

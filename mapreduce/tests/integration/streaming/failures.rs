@@ -1,6 +1,6 @@
 //! Error messages, retries and cleanup of failing streaming jobs.
 
-use crate::harness::Sandbox;
+use super::harness::Sandbox;
 
 #[test]
 fn job_fails_after_four_attempts() {
@@ -79,7 +79,7 @@ fn exit_code_can_be_ignored() {
 }
 
 #[test]
-fn silent_program_times_out() {
+fn real_time_silent_program_times_out() {
     let sandbox = Sandbox::with("a\n");
     let options = ["-D", "mapreduce.task.timeout=2000", "-D", "mapreduce.map.maxattempts=1"];
     let script = "sh -c 'echo waits for nothing >&2; exec sleep 1000'";

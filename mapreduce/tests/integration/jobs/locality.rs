@@ -3,13 +3,15 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use mapreduce::JobSpec;
+use world::internal::testing::virtual_time;
 
-use crate::{
+use super::{
     harness::{self, Counts, Workers, check, until},
     memory::{FaultyFiles, MemoryFiles},
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time(threads)]
+#[test]
 async fn map_runs_on_host_with_its_input() {
     let files = Arc::new(MemoryFiles::new());
     let mut expected = Counts::new();
