@@ -13,7 +13,10 @@ use wire::{
     pki::{Authority, CertificateInfo, NodeKey, SigningRequest},
     tls::{Credentials, Mode},
 };
-use world::{Address, Wall, World};
+use world::{
+    Address, Wall, World,
+    internal::testing::{DEADLINE, test_world, virtual_time},
+};
 
 use crate::{
     Application, Catalog, ClusterSettings, Enrollment, EnrollmentClient, Error, Joined, Machine,
@@ -22,7 +25,6 @@ use crate::{
 
 const CLUSTER: ClusterId = ClusterId(7);
 const HOUR: Duration = Duration::from_secs(3600);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster with hand-written IDs: coordinator 1 and block server 13.
 struct Fixed;
@@ -79,7 +81,7 @@ fn assert_refused<T>(result: Result<T, Error>, text: &str) {
 
 impl Fixture {
     async fn start() -> Self {
-        let (world, scratch) = (World::real(), tempfile::tempdir().unwrap());
+        let (world, scratch) = (test_world(), tempfile::tempdir().unwrap());
         let now = world.clock.wall();
         let authority = Authority::create(CLUSTER, days_before(now, 30)).unwrap();
         let dir = TlsDir::new(&world, &scratch.path().join("coordinator"));
@@ -90,7 +92,7 @@ impl Fixture {
         let credentials = Credentials::load(&world, dir.path(), Mode::Require).unwrap();
         let secured = wire::tls::secure(&world, credentials.clone());
         let locks = LocalLocks::new(world.clone());
-        let catalog = Catalog::new(&world, locks.server(), TIMEOUT);
+        let catalog = Catalog::new(&world, locks.server(), DEADLINE);
         let service = Enrollment::new(
             &secured,
             (credentials.clone(), dir),
@@ -119,7 +121,7 @@ impl Fixture {
 
     async fn join_at(&self, token: &Token, key: &NodeKey, at: &[Address]) -> Result<Joined, Error> {
         let application = Application { key, machine: &machine(), disks: 2, addresses: at };
-        self.client().join(token, &application, self.world.clock.now() + TIMEOUT).await
+        self.client().join(token, &application, self.world.clock.now() + DEADLINE).await
     }
 
     async fn join(&self, token: &Token, key: &NodeKey) -> Result<Principal, Error> {
@@ -129,7 +131,7 @@ impl Fixture {
 
     async fn renew(&self, certificate: &str, key: &NodeKey) -> Result<CertificateInfo, Error> {
         let (request, deadline) =
-            (key.signing_request().unwrap(), self.world.clock.now() + TIMEOUT);
+            (key.signing_request().unwrap(), self.world.clock.now() + DEADLINE);
         let request = crate::proto::RenewRequest {
             certificate: certificate.to_owned(),
             signing_request: request,
@@ -148,9 +150,10 @@ fn key() -> NodeKey {
     NodeKey::generate().unwrap()
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn token_survives_line_breaks_and_detects_damage() {
-    let world = World::real();
+    let world = test_world();
     let addresses = ["host1:7400", "[::1]:7400"].map(|text| text.parse().unwrap()).to_vec();
     let roles = [GrantKind::Block, GrantKind::MountReadOnly].into();
     let token = Token::generate(world.rng(), CLUSTER, key().fingerprint(), addresses, roles);
@@ -164,7 +167,8 @@ async fn token_survives_line_breaks_and_detects_damage() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn retried_and_concurrent_joins_use_a_token_once_each() {
     let cluster = Fixture::start().await;
     let token = cluster.token(GrantKind::Block, 3600, 2).await;
@@ -188,7 +192,8 @@ async fn retried_and_concurrent_joins_use_a_token_once_each() {
     assert_eq!((extended.node, extended.grants.len()), (first.node, 3));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unlimited_token_admits_more_machines_than_it_records() {
     let cluster = Fixture::start().await;
     let token = cluster.token(GrantKind::Mount, 3600, 1).await;
@@ -212,7 +217,8 @@ async fn unlimited_token_admits_more_machines_than_it_records() {
     assert_refused(cluster.join(&token, &key()).await, "has expired");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn join_needs_a_valid_token_and_a_reachable_machine() {
     let cluster = Fixture::start().await;
     let expired = cluster.token(GrantKind::Mount, -1, 1).await;
@@ -239,7 +245,8 @@ async fn join_needs_a_valid_token_and_a_reachable_machine() {
     assert_eq!(cluster.join(&mount, &key()).await.unwrap().grants, [Grant::Mount].into());
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn expired_certificate_is_renewed_only_for_its_key_until_revoked() {
     let cluster = Fixture::start().await;
     let (own, now) = (key(), cluster.world.clock.wall());
@@ -256,7 +263,8 @@ async fn expired_certificate_is_renewed_only_for_its_key_until_revoked() {
     assert_refused(cluster.renew(&expired, &own).await, "was revoked");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn node_admits_only_its_own_servers() {
     let cluster = Fixture::start().await;
     let dir = TlsDir::new(&cluster.world, &cluster.scratch.path().join("block"));
@@ -274,7 +282,8 @@ async fn node_admits_only_its_own_servers() {
 }
 
 /// A removed coordinator may be first in the list of every process on its own machine.
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn refusing_coordinator_does_not_hide_a_revocation() {
     let cluster = Fixture::start().await;
     let (world, dir) = (&cluster.world, cluster.scratch.path().join("coordinator"));
@@ -286,14 +295,15 @@ async fn refusing_coordinator_does_not_hide_a_revocation() {
     let poll = async |addresses: &[Address]| {
         let ca = cluster.authority.fingerprint();
         let mut client = EnrollmentClient::anonymous(world, CLUSTER, ca, addresses);
-        client.poll(crate::proto::PollRequest::default(), TIMEOUT).await
+        client.poll(crate::proto::PollRequest::default(), DEADLINE).await
     };
     let addresses = [refusing.address().clone(), cluster.server.address().clone()];
     assert_refused(poll(&addresses[..1]).await, "does not serve");
     assert_eq!(poll(&addresses).await.unwrap().revoked, [5]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn last_node_number_is_assigned_and_the_next_refused() {
     let fixture = Fixture::start().await;
     let last = wire::rights::MAX_NODE;
@@ -303,7 +313,8 @@ async fn last_node_number_is_assigned_and_the_next_refused() {
     assert_refused(fixture.join(&token, &key()).await, "used up all node numbers");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn new_token_deletes_those_that_expired_a_day_ago() {
     let fixture = Fixture::start().await;
     let mut ids = Vec::new();

@@ -97,18 +97,44 @@ fn lineage(process: Process) -> impl Iterator<Item = Process> {
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        os::unix::fs::MetadataExt as _,
+        process::{Command, Stdio},
+    };
+
+    use rustix::{
+        fs::{major, minor},
+        process::{Uid, geteuid},
+    };
+    use world::internal::testing::block_until;
+
     use super::*;
 
+    /// The hidden ancestor is the process of root that has started the test.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the user ID belongs to a thread")]
-    fn hidden_ancestor_may_have_a_file_that_no_visible_process_has() {
-        let as_ordinary_user = std::thread::spawn(|| {
-            let _ = rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65534));
-            let users = FileUsers { connection: 0, files: [Ino(7)].into() };
-            let me = Process::new(Process::UNKNOWN.caller(), std::process::id());
+    fn as_root_hidden_ancestor_may_have_a_file_that_no_visible_process_has() {
+        if !geteuid().is_root() {
+            assert!(std::env::var_os("CI").is_none(), "this test needs root");
+            return eprintln!("skipped: this test needs root");
+        }
+        // The path keeps the inode number from being reused.
+        let (file, _path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        let found = file.metadata().unwrap();
+        let connection = major(found.dev()) << MINOR_BITS | minor(found.dev());
+        let users = FileUsers { connection, files: [Ino(found.ino())].into() };
+        let as_ordinary_user = std::thread::spawn(move || {
+            rustix::thread::set_thread_uid(Uid::from_raw(65534)).unwrap();
+            let process = |id| Process::new(Process::UNKNOWN.caller(), id);
+            let me = process(std::process::id());
+            let mut opener =
+                Command::new("cat").stdin(Stdio::piped()).stdout(file).spawn().unwrap();
+            block_until("the opener is visible", || users.is_opener(process(opener.id())));
+            assert_eq!(users.includes(me), Some(false), "the file has a visible opener");
+            // Waiting closes its input.
+            opener.wait().unwrap();
             assert_eq!(users.has_open(me), Some(false));
-            let has_hidden_ancestor = lineage(me).any(|it| users.has_open(it).is_none());
-            assert_eq!(users.includes(me).is_none(), has_hidden_ancestor);
+            assert_eq!(users.includes(me), None, "the file has no visible opener");
         });
         as_ordinary_user.join().unwrap();
     }

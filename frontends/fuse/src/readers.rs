@@ -315,6 +315,8 @@ impl Readers {
 mod tests {
     use std::{io::Write as _, os::fd::OwnedFd};
 
+    use world::internal::testing::DEADLINE;
+
     use super::*;
 
     /// Readers whose device is the read end of a pipe, and the pipe's write end.
@@ -344,7 +346,7 @@ mod tests {
     }
 
     fn wait_until(readers: &Readers, condition: impl Fn(&Threads) -> bool) {
-        let deadline = readers.world.clock.now() + Duration::from_secs(20);
+        let deadline = readers.world.clock.now() + DEADLINE;
         while !condition(&readers.threads.lock()) {
             assert!(readers.world.clock.now() < deadline);
             std::thread::yield_now();
@@ -360,7 +362,7 @@ mod tests {
         readers.before_copy(100);
         assert!(second.try_recv().is_err(), "a small request must not unpark a thread");
         readers.before_copy(LARGE_REQUEST_BYTES);
-        second.recv_timeout(Duration::from_secs(20)).unwrap();
+        second.recv_timeout(DEADLINE).unwrap();
     }
 
     #[tokio::test]
@@ -382,7 +384,7 @@ mod tests {
             }
             assert_eq!(readers.threads.lock().parked, parked);
         }
-        second.recv_timeout(Duration::from_secs(20)).unwrap();
+        second.recv_timeout(DEADLINE).unwrap();
     }
 
     #[tokio::test]
@@ -399,7 +401,7 @@ mod tests {
         readers.expect_destroy();
         readers.after_request();
         let second = spawn_reader(&readers, |readers| readers.after_request());
-        second.recv_timeout(Duration::from_secs(20)).unwrap();
+        second.recv_timeout(DEADLINE).unwrap();
         let threads = readers.threads.lock();
         assert_eq!((threads.active, threads.parked), (2, 0));
     }
@@ -413,7 +415,7 @@ mod tests {
         });
         wait_until(&readers, |threads| threads.active == 1);
         readers.after_request();
-        first.recv_timeout(Duration::from_secs(20)).unwrap();
+        first.recv_timeout(DEADLINE).unwrap();
     }
 
     #[tokio::test]

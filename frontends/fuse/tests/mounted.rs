@@ -19,9 +19,10 @@ use std::{
 
 use fuse::{Ended, Error, Ino, Invalidation, Options, Session, SizeHint, StaleName, serve};
 use tiny::Tiny;
-use world::World;
-
-const TIMEOUT: Duration = Duration::from_secs(5);
+use world::{
+    World,
+    internal::testing::{DEADLINE, block_until},
+};
 
 /// A mounted [`Tiny`]. Dropping it unmounts, by abort if necessary, also when a test fails.
 struct Mount {
@@ -75,7 +76,7 @@ impl Mount {
     }
 
     fn unmount(&self) -> Result<(), Error> {
-        self.runtime.block_on(self.session().unmount(TIMEOUT))
+        self.runtime.block_on(self.session().unmount(DEADLINE))
     }
 }
 
@@ -153,7 +154,7 @@ fn lists_large_directory() {
         mount.tiny.omit_attributes.store(omit, Ordering::SeqCst);
         mount
             .runtime
-            .block_on(mount.session().notifier().invalidate(Ino::ROOT, all_pages(), TIMEOUT))
+            .block_on(mount.session().notifier().invalidate(Ino::ROOT, all_pages(), DEADLINE))
             .unwrap();
         let mut names: Vec<_> = fs::read_dir(mount.dir.path())
             .unwrap()
@@ -183,9 +184,7 @@ fn pending_operation_blocks_no_others() {
                 scope.spawn(move || fs::read(path).unwrap())
             })
             .collect();
-        while mount.session().waited() == 0 {
-            std::thread::yield_now();
-        }
+        block_until("a request waits", || mount.session().waited() > 0);
         assert_eq!(fs::read(mount.path("other")).unwrap(), b"other data");
         // The pending read has the page locked, so the invalidation times out.
         let notifier = mount.session().notifier();
@@ -201,7 +200,7 @@ fn pending_operation_blocks_no_others() {
         for reader in readers {
             assert_eq!(reader.join().unwrap(), b"slow data");
         }
-        mount.runtime.block_on(notifier.invalidate(ino, all_pages(), TIMEOUT)).unwrap();
+        mount.runtime.block_on(notifier.invalidate(ino, all_pages(), DEADLINE)).unwrap();
     });
     mount.unmount().unwrap();
 }
@@ -213,15 +212,13 @@ fn blocked_invalidations_do_not_block_attributes() {
     std::thread::scope(|scope| {
         let path = mount.path("waits");
         let reader = scope.spawn(move || fs::read(path).unwrap());
-        while mount.session().waited() == 0 {
-            std::thread::yield_now();
-        }
+        block_until("a request waits", || mount.session().waited() > 0);
         let invalidate =
             |what, limit| mount.runtime.block_on(notifier.invalidate(ino, what, limit));
         // These occupy all threads, and the last one stays queued.
         let are_blocked =
             (0..6).all(|_| invalidate(all_pages(), Duration::from_millis(50)).is_err());
-        let attributes = invalidate(Invalidation::attributes(), TIMEOUT);
+        let attributes = invalidate(Invalidation::attributes(), DEADLINE);
         mount.tiny.gate.add_permits(1000);
         assert_eq!(reader.join().unwrap(), b"slow data");
         assert!(are_blocked && attributes.is_ok(), "{attributes:?}");
@@ -239,11 +236,11 @@ fn kernel_caches_until_invalidated() {
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"first", "served from the page cache");
     assert_eq!(mount.tiny.reads.load(Ordering::SeqCst), reads, "no READ was sent");
     let notifier = mount.session().notifier();
-    mount.runtime.block_on(notifier.invalidate(ino, all_pages(), TIMEOUT)).unwrap();
+    mount.runtime.block_on(notifier.invalidate(ino, all_pages(), DEADLINE)).unwrap();
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"other");
 
     mount.tiny.put("file", b"longer than before");
-    mount.runtime.block_on(notifier.invalidate(ino, Invalidation::attributes(), TIMEOUT)).unwrap();
+    mount.runtime.block_on(notifier.invalidate(ino, Invalidation::attributes(), DEADLINE)).unwrap();
     assert_eq!(fs::metadata(mount.path("file")).unwrap().len(), 18);
 
     assert!(fs::metadata(mount.path("absent")).is_err());
@@ -275,12 +272,12 @@ fn size_hint_prevents_false_eof() {
     mount.tiny.put("file", &[2; 9000]);
     let notifier = mount.session().notifier();
     let invalidate =
-        |stale| mount.runtime.block_on(notifier.invalidate(ino, stale, TIMEOUT)).unwrap();
+        |stale| mount.runtime.block_on(notifier.invalidate(ino, stale, DEADLINE)).unwrap();
     let send_size = |bytes, free_page| {
         mount.runtime.block_on(notifier.send_size_hint(
             ino,
             SizeHint { bytes, free_page },
-            TIMEOUT,
+            DEADLINE,
         ));
     };
     invalidate(all_pages());
@@ -291,9 +288,7 @@ fn size_hint_prevents_false_eof() {
             let mut buffer = [0; 100];
             (file.read_at(&mut buffer, 8950).unwrap(), buffer)
         });
-        while mount.session().waited() == 0 {
-            std::thread::yield_now();
-        }
+        block_until("a request waits", || mount.session().waited() > 0);
         send_size(9000, 8192);
         invalidate(all_pages());
         mount.tiny.gate.add_permits(1000);
@@ -311,7 +306,7 @@ fn size_hint_prevents_false_eof() {
 }
 
 #[test]
-fn panic_or_timeout_fails_one_request() {
+fn real_time_panic_or_timeout_fails_one_request() {
     let options = Options { answer_within: Duration::from_millis(200), ..Options::default() };
     let Some(mount) = Mount::with(&options) else { return };
     for _ in 0..5 {
@@ -320,7 +315,7 @@ fn panic_or_timeout_fails_one_request() {
     let mut file = fs::File::create(mount.path("file")).unwrap();
     let (sender, written) = mpsc::channel();
     let writer = std::thread::spawn(move || sender.send(file.write(b"never answered")).unwrap());
-    let written = written.recv_timeout(TIMEOUT).expect("the write ends without an answer");
+    let written = written.recv_timeout(DEADLINE).expect("the write ends without an answer");
     assert_eq!(written.unwrap_err().raw_os_error(), Some(5));
     writer.join().unwrap();
     fs::write(mount.path("still"), b"alive").unwrap();
@@ -328,7 +323,7 @@ fn panic_or_timeout_fails_one_request() {
 }
 
 #[test]
-fn late_result_releases_its_resources() {
+fn real_time_late_result_releases_its_resources() {
     let options = Options { answer_within: Duration::from_millis(100), ..Options::default() };
     let Some(mount) = Mount::with(&options) else { return };
     mount.tiny.put("cached", b"");
@@ -346,7 +341,7 @@ fn late_result_releases_its_resources() {
 }
 
 #[test]
-fn write_back_progress_defers_timeout() {
+fn real_time_write_back_progress_defers_timeout() {
     let options = Options { answer_within: Duration::from_millis(50), ..Options::default() };
     let Some(mount) = Mount::with(&options) else { return };
     mount.tiny.put("file", b"");
@@ -375,7 +370,7 @@ fn busy_mount_stays_usable() {
     let ino = Ino(2);
     mount
         .runtime
-        .block_on(mount.session().notifier().invalidate(ino, all_pages(), TIMEOUT))
+        .block_on(mount.session().notifier().invalidate(ino, all_pages(), DEADLINE))
         .unwrap();
     let again = mount.runtime.block_on(async {
         let world = World::real();
@@ -394,9 +389,7 @@ fn abort_fails_callers_and_kills_mount() {
     std::thread::scope(|scope| {
         let path = mount.path("waits");
         let reader = scope.spawn(move || fs::read(path));
-        while mount.session().waited() == 0 {
-            std::thread::yield_now();
-        }
+        block_until("a request waits", || mount.session().waited() > 0);
         let aborted = fuse::abort(mount.dir.path());
         if aborted.is_err() {
             mount.tiny.gate.close();
@@ -406,7 +399,7 @@ fn abort_fails_callers_and_kills_mount() {
     });
     let again = mount.runtime.block_on(async {
         let world = World::real();
-        let deadline = world.clock.now() + Duration::from_secs(5);
+        let deadline = world.clock.now() + DEADLINE;
         loop {
             let path = mount.dir.path();
             let again =

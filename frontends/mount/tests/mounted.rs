@@ -21,9 +21,10 @@ use fs::{Config, Fs, Recovery, mkfs};
 use lockservice::{Clerk, Locks, testing::LocalLocks};
 use mount::{Error, Mount, Options};
 use tokio::runtime::Runtime;
-use world::World;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
+use world::{
+    World,
+    internal::testing::{DEADLINE, block_until, test_world},
+};
 
 struct Volume {
     runtime: Runtime,
@@ -54,7 +55,7 @@ impl Volume {
             .build()
             .unwrap();
         let (world, disk, locks) = runtime.block_on(async {
-            let world = World::real();
+            let world = test_world();
             let disk = MemoryDisk::new();
             let format: Arc<dyn VirtualDisk> = disk.open(Fence(u64::MAX));
             let root = mkfs::Root { uid: 0, gid: 0, mode: 0o755 };
@@ -74,7 +75,7 @@ impl Volume {
         let (fs, clerk, mount) = self.runtime.block_on(async {
             let clerk = self.locks.open("test").await.unwrap();
             let disk: Arc<dyn VirtualDisk> = self.disk.open(Fence(clerk.session().0));
-            let config = Config { cache_bytes, patience: TIMEOUT, ..Config::default() };
+            let config = Config { cache_bytes, patience: DEADLINE, ..Config::default() };
             let fs = Fs::new(self.world.clone(), disk.clone(), clerk.clone() as _, config);
             clerk.attach(fs.clone() as _, Some(Recovery::new(self.world.clone(), disk)));
             fs.start().await.unwrap();
@@ -105,7 +106,7 @@ impl Mounted<'_> {
 
     fn unmount(&self) -> Result<(), Error> {
         let mount = self.mount.as_ref().unwrap();
-        self.volume.runtime.block_on(mount.unmount(TIMEOUT, false))
+        self.volume.runtime.block_on(mount.unmount(DEADLINE, false))
     }
 }
 
@@ -279,10 +280,11 @@ fn cached_stats_and_durable_unmount() {
 }
 
 #[test]
-fn kernel_evicts_unused_inodes_beyond_their_share() {
+fn new_kernel_evicts_unused_inodes_beyond_their_share() {
     const FILES: u64 = 3000;
     let release = os::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     if fuse::KernelVersion::parse(&release) < Some(fuse::KernelVersion(6, 18)) {
+        assert!(std::env::var_os("CI").is_none(), "this test needs Linux 6.18");
         return eprintln!("skipped: this kernel cannot evict inodes on request");
     }
     let volume = Volume::new();
@@ -292,13 +294,7 @@ fn kernel_evicts_unused_inodes_beyond_their_share() {
         os::File::create_new(mount.path(&number.to_string())).unwrap();
     }
     let known = || mount.mount.as_ref().unwrap().stats().known;
-    for _ in 0..600 {
-        if known() < FILES / 3 * 2 {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    assert!(known() < FILES / 3 * 2, "the kernel still references {} inodes", known());
+    block_until("the kernel forgets a third of the inodes", || known() < FILES / 3 * 2);
     open.write_all(b"still open").unwrap();
     assert_eq!(os::read(mount.path("open")).unwrap(), b"still open");
     assert!((0..FILES).all(|number| mount.path(&number.to_string()).exists()));

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use world::{Address, World};
+use world::{
+    Address, World,
+    internal::testing::{test_world, virtual_time},
+};
 
 use crate::{
     Access, ClientReport, ClusterState, Dashboard, HttpServer, Job, QuotaUsage, Report, Role,
@@ -86,7 +89,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start(access: Access) -> Self {
-        let (world, source) = (World::real(), Arc::new(Invented(Mutex::new(cluster()))));
+        let (world, source) = (test_world(), Arc::new(Invented(Mutex::new(cluster()))));
         let listener = world.net.listen(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.address();
         let server = Dashboard::serve(&world, listener, access, source.clone());
@@ -108,7 +111,8 @@ impl Fixture {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn text_of_users_is_escaped() {
     let (code, page) = Fixture::start(Access::default()).await.get("/content").await;
     assert_eq!(code, 200);
@@ -116,7 +120,8 @@ async fn text_of_users_is_escaped() {
     assert!(page.matches("&lt;script&gt;&quot;").count() >= 10, "{page}");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn foreign_hosts_and_changes_are_refused() {
     let hosts = vec!["dash.example".to_owned()];
     let dashboard = Fixture::start(Access { hosts, ..Access::default() }).await;
@@ -131,7 +136,8 @@ async fn foreign_hosts_and_changes_are_refused() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn every_path_needs_the_password() {
     let password = Some("open:sesame:12".to_owned());
     let dashboard = Fixture::start(Access { password, ..Access::default() }).await;
@@ -156,7 +162,8 @@ fn reachable_address_needs_tls_and_a_password() {
     assert!(with("short").check(&local).unwrap_err().contains("at least 12"));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn targets_are_distinct_and_outlast_an_outage() {
     let dashboard = Fixture::start(Access::default()).await;
     let (_, listed) = dashboard.get("/targets").await;

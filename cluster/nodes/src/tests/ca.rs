@@ -1,5 +1,7 @@
 //! Tests of the replacement of the CA, and of certificates from the future.
 
+use world::internal::testing::{DEADLINE, virtual_time};
+
 use super::*;
 use crate::{
     Agent,
@@ -16,7 +18,7 @@ struct Node {
 
 impl Node {
     async fn refresh(&self) {
-        self.agent.refresh(false, self.world.clock.now() + TIMEOUT).await.unwrap();
+        self.agent.refresh(false, self.world.clock.now() + DEADLINE).await.unwrap();
     }
 
     fn is_issued_by(&self, ca: &Authority) -> bool {
@@ -54,12 +56,12 @@ impl Fixture {
 
     async fn replace_ca(&self, caller: &Node, new: &Authority) -> Result<(), Error> {
         let coordinators = [self.server.address().clone()];
-        start_ca_replacement(&caller.world, &self.catalog, (CLUSTER, &coordinators), new, TIMEOUT)
+        start_ca_replacement(&caller.world, &self.catalog, (CLUSTER, &coordinators), new, DEADLINE)
             .await
     }
 
     async fn eventually(&self, mut condition: impl AsyncFnMut() -> bool) {
-        let deadline = self.world.clock.now() + TIMEOUT;
+        let deadline = self.world.clock.now() + DEADLINE;
         while !condition().await {
             assert!(self.world.clock.now() < deadline);
             self.world.clock.sleep(Duration::from_millis(100)).await;
@@ -75,11 +77,12 @@ impl Fixture {
     async fn accepts(&self, node: &Node) -> bool {
         let addresses = [self.server.address().clone()];
         let mut client = EnrollmentClient::new(&node.world, CLUSTER, &addresses);
-        client.poll(crate::proto::PollRequest::default(), TIMEOUT).await.is_ok()
+        client.poll(crate::proto::PollRequest::default(), DEADLINE).await.is_ok()
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn nodes_switch_to_a_new_ca_in_any_order() {
     let cluster = Fixture::start().await;
     let (now, first) = (cluster.world.clock.wall(), cluster.open("coordinator"));
@@ -125,7 +128,7 @@ async fn nodes_switch_to_a_new_ca_in_any_order() {
         assert!(late.is_issued_by(&new) && cluster.accepts(late).await);
         assert_eq!(late.dir.ca().unwrap(), new.certificate_pem());
     }
-    let deadline = cluster.world.clock.now() + TIMEOUT;
+    let deadline = cluster.world.clock.now() + DEADLINE;
     assert_refused(forged.agent.refresh(true, deadline).await, "has no record of it");
     let joined = cluster.join_at(&old_token, &key(), &[]).await.unwrap();
     assert_eq!(joined.ca, new.certificate_pem());
@@ -146,7 +149,8 @@ async fn nodes_switch_to_a_new_ca_in_any_order() {
     assert!(cluster.accepts(&idle).await);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn certificate_from_the_future_is_renewed() {
     let cluster = Fixture::start().await;
     let now = cluster.world.clock.wall();

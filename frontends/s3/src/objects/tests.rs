@@ -18,7 +18,7 @@ use http::HeaderMap;
 use lockservice::{Clerk, Locks as _, testing::LocalLocks};
 use s3s::{Body, HttpResponse, S3Request, dto::StreamingBlob};
 use tokio::sync::mpsc;
-use world::World;
+use world::{World, internal::testing::test_world};
 
 use super::{Objects, Options};
 use crate::{
@@ -64,7 +64,7 @@ impl Volume {
     }
 
     async fn on(disk: MemoryDisk) -> (Self, Gateway) {
-        let world = World::real();
+        let world = test_world();
         let format: Arc<dyn VirtualDisk> = disk.open(Fence(u64::MAX));
         mkfs::format(&world, &format, mkfs::Root { uid: 0, gid: 0, mode: 0o1777 }).await.unwrap();
         let locks = LocalLocks::new(world.clone());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use replica::{Follower, GroupReport, Index, NodeReport, Term};
+use world::internal::testing::{test_world, virtual_time};
 
 use super::*;
 
@@ -78,20 +79,22 @@ fn admin<'a>(world: &'a World, winners: &[Option<u64>]) -> RaftAdmin<'a> {
 
 /// Transfers leadership to coordinator 2, and returns the leader.
 async fn transfer(winners: &[Option<u64>]) -> Outcome<NodeId> {
-    let world = World::real();
+    let world = test_world();
     let admin = admin(&world, winners);
     admin.transfer(&(GROUP, "locks".to_owned()), NodeId(2)).await?;
     Ok(admin.survey().await.leader(GROUP).unwrap().me)
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn transfer_is_repeated_until_its_target_leads() {
     for winners in [&[Some(2)][..], &[Some(3), Some(2)], &[None, Some(3), None, Some(2)]] {
         assert_eq!(transfer(winners).await.unwrap(), NodeId(2), "{winners:?}");
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn transfer_fails_after_a_few_attempts() {
     for (winner, reason) in [(None, "too late"), (Some(3), "coordinator 3 has it")] {
         let failure = transfer(&[winner; 4]).await.unwrap_err();
@@ -99,9 +102,10 @@ async fn transfer_fails_after_a_few_attempts() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn hand_over_needs_a_successor() {
-    let (world, groups) = (World::real(), [(GROUP, "locks".to_owned())]);
+    let (world, groups) = (test_world(), [(GROUP, "locks".to_owned())]);
     let admin = admin(&world, &[Some(1), Some(2)]);
     let failure = admin.hand_over_all(&groups, NodeId(1), &[NodeId(2), NodeId(3)]).await;
     assert!(failure.unwrap_err().to_string().contains("no other coordinator"));

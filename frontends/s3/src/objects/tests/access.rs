@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use fs::{InodeNo, Node, XattrMode, permissions::ACCESS_ACL};
+use world::internal::testing::virtual_time;
 
 use super::{ALICE, BOB, Gateway, MIB, Volume, pattern, user};
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn key_is_limited_to_its_buckets_and_to_reading() {
     let (volume, s3) = Volume::new().await;
     volume.write("/Other_Name/secret", b"secret").await;
@@ -32,7 +34,8 @@ async fn key_is_limited_to_its_buckets_and_to_reading() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn modes_groups_and_acls_apply() {
     let (volume, alice) = Volume::new().await;
     let bob = alice.with_key(user(BOB), &[], false);
@@ -78,7 +81,8 @@ async fn modes_groups_and_acls_apply() {
     assert_eq!((own.uid, own.gid, own.mode), (BOB, BOB, 0o644));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn overwrite_changes_no_permission() {
     let (volume, s3) = Volume::new().await;
     let file = volume.write("/data/file", b"").await;
@@ -92,7 +96,8 @@ async fn overwrite_changes_no_permission() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn anyone_may_put_a_directory_that_exists() {
     let (volume, alice) = Volume::new().await;
     let (bob, home) = (alice.with_key(user(BOB), &[], false), volume.mkdir("/data/home").await);
@@ -102,7 +107,8 @@ async fn anyone_may_put_a_directory_that_exists() {
     bob.put("/data/home/new/", "").await.fails(403, "AccessDenied");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn no_key_and_no_link_leaves_the_bucket() {
     let (volume, s3) = Volume::new().await;
     volume.write("/other/secret", b"secret").await;
@@ -140,7 +146,8 @@ async fn no_key_and_no_link_leaves_the_bucket() {
     assert_eq!(volume.read("/other/secret").await, b"secret");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn put_does_not_follow_a_directory_out_of_the_bucket() {
     let (volume, s3) = Volume::new().await;
     volume.mkdir("/data/dir").await;
@@ -155,7 +162,8 @@ async fn put_does_not_follow_a_directory_out_of_the_bucket() {
     assert_eq!(volume.mount.resolve_name(InodeNo::ROOT, b"data").await, Ok(None));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn quota_below_the_bucket_limits_a_put() {
     let (volume, s3) = Volume::new().await;
     volume.set_quota("/data/team", MIB).await;
@@ -165,7 +173,8 @@ async fn quota_below_the_bucket_limits_a_put() {
     s3.put("/data/large", pattern(2 * MIB)).await.ok();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn directory_with_a_restriction_is_not_deleted() {
     let (volume, s3) = Volume::new().await;
     for (name, mode) in [("plain", 0o755), ("private", 0o700), ("sticky", 0o1777)] {
@@ -180,7 +189,8 @@ async fn directory_with_a_restriction_is_not_deleted() {
     assert_eq!(volume.names("/data").await, ["limited", "private", "sticky"]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn object_inherits_from_a_directory_that_appears_during_its_put() {
     let (volume, s3) = Volume::new().await;
     let prepare = async {

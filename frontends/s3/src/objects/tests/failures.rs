@@ -2,6 +2,7 @@
 
 use blockstore::{Fence, testing::MemoryDisk};
 use lockservice::{Holder as _, Locks as _};
+use world::internal::testing::virtual_time;
 
 use super::{Gateway, MIB, Volume, pattern, start};
 use crate::error::Error;
@@ -13,7 +14,8 @@ fn expire(volume: &Volume, s3: &Gateway) {
     s3.objects.fs().expired();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn acknowledged_changes_survive_a_power_loss() {
     let (volume, s3) = Volume::new().await;
     volume.mount.close().await.unwrap();
@@ -36,7 +38,8 @@ async fn acknowledged_changes_survive_a_power_loss() {
     assert!(got.body == pattern(MIB + 1) && got.header("etag") == large.header("etag"));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn gateway_continues_in_a_new_session() {
     let (volume, s3) = Volume::new().await;
     s3.put("/data/old", "").await.ok();
@@ -51,7 +54,8 @@ async fn gateway_continues_in_a_new_session() {
     assert_eq!(s3.keys().await, ["new", "old"]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn full_disk_keeps_the_old_object() {
     let (volume, s3) = Volume::on(MemoryDisk::with_capacity(24 * MIB as u64)).await;
     s3.put("/data/x", "old").await.ok();

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use world::internal::testing::virtual_time;
+
 use super::{Gateway, Volume};
 use crate::{names::NameCache, node::Node};
 
@@ -44,7 +46,8 @@ fn expected(prefix: &str, delimiter: &str, after: &str) -> Vec<String> {
     entries.into_iter().filter(|entry| entry.as_str() > after).collect()
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn listings_equal_those_of_a_sorted_set() {
     let (volume, s3) = Volume::new().await;
     for key in KEYS {
@@ -68,7 +71,8 @@ async fn listings_equal_those_of_a_sorted_set() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn next_page_shows_the_changes_of_a_mount() {
     let (volume, s3) = Volume::new().await;
     for name in ["a", "b", "c", "d"] {
@@ -83,7 +87,8 @@ async fn next_page_shows_the_changes_of_a_mount() {
     assert_eq!(s3.get("/data?versions").await.all("VersionId"), ["null"; 4]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn directory_is_sorted_once_for_all_pages() {
     let (volume, s3) = Volume::new().await;
     for file in 0..1500 {

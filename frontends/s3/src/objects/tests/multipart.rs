@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::join};
-use world::Wall;
+use world::{Wall, internal::testing::virtual_time};
 
 use super::{BOB, Gateway, MIB, Reply, Volume, pattern, user};
 use crate::cleanup::remove_expired;
@@ -33,7 +33,8 @@ async fn complete(
     s3.send(&format!("POST {upload}"), headers, body).await
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn any_gateway_continues_an_upload() {
     let (volume, first) = Volume::new().await;
     let second = volume.gateway().await;
@@ -69,7 +70,8 @@ async fn any_gateway_continues_an_upload() {
     first.put(&format!("{upload}&partNumber=1"), "").await.fails(404, "NoSuchUpload");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn upload_belongs_to_its_user_and_key() {
     let (volume, alice) = Volume::new().await;
     volume.chmod("/data", 0o777).await;
@@ -89,7 +91,8 @@ async fn upload_belongs_to_its_user_and_key() {
     alice.delete("/data").await.ok();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn parts_count_against_the_quota_until_they_expire() {
     let (volume, s3) = Volume::new().await;
     volume.set_quota("/data/team", MIB).await;
@@ -108,7 +111,8 @@ async fn parts_count_against_the_quota_until_they_expire() {
     s3.put("/data/team/y", pattern(MIB)).await.ok();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn object_that_fits_its_quota_is_completed() {
     let (volume, s3) = Volume::new().await;
     volume.set_quota("/data/team", 6 * MIB).await;
@@ -135,7 +139,8 @@ async fn object_that_fits_its_quota_is_completed() {
     complete(&s3, &upload, &[], &[&part]).await.fails(403, "QuotaExceeded");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn failure_after_status_200_breaks_the_reply() {
     let (_volume, s3) = Volume::new().await;
     let upload = begin(&s3, "x", &[]).await;
@@ -157,7 +162,8 @@ async fn failure_after_status_200_breaks_the_reply() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn completion_outlives_its_request() {
     let (volume, s3) = Volume::new().await;
     let upload = begin(&s3, "x", &[]).await;
@@ -167,7 +173,8 @@ async fn completion_outlives_its_request() {
     assert_eq!(volume.read("/data/x").await, b"hello");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn only_the_same_completion_can_be_repeated() {
     let (_volume, s3) = Volume::new().await;
     let upload = begin(&s3, "x", &[]).await;
@@ -180,7 +187,8 @@ async fn only_the_same_completion_can_be_repeated() {
     complete(&s3, &upload, &size, &[&head]).await.fails(404, "NoSuchUpload");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn object_gets_no_name_while_its_parts_count() {
     let (volume, s3) = Volume::new().await;
     volume.set_quota("/data/team", 6 * MIB).await;
@@ -202,7 +210,8 @@ async fn object_gets_no_name_while_its_parts_count() {
     s3.get("/data/team/x").await.fails(404, "NoSuchKey");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn abort_and_completion_do_not_both_succeed() {
     let (_volume, s3) = Volume::new().await;
     for delay in 0..40 {
@@ -220,7 +229,8 @@ async fn abort_and_completion_do_not_both_succeed() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn slow_completion_lets_other_clients_time_out_before_its_reply() {
     let (volume, s3) = Volume::new().await;
     let upload = begin(&s3, "x", &[]).await;

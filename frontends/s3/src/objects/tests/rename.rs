@@ -1,5 +1,7 @@
 //! `RenameObject`.
 
+use world::internal::testing::virtual_time;
+
 use super::{BOB, Gateway, MIB, Reply, Volume, user};
 
 async fn rename(s3: &Gateway, from: &str, to: &str, headers: &[(&str, &str)]) -> Reply {
@@ -7,7 +9,8 @@ async fn rename(s3: &Gateway, from: &str, to: &str, headers: &[(&str, &str)]) ->
     s3.send(&format!("PUT /data/{to}?renameObject"), &headers, "").await
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn object_moves_with_its_etag_and_metadata() {
     let (volume, s3) = Volume::new().await;
     let put = s3.send("PUT /data/a/x", &[("x-amz-meta-a", "b")], "hello").await.ok();
@@ -30,7 +33,8 @@ async fn object_moves_with_its_etag_and_metadata() {
     assert_eq!(volume.read("/data/link").await, b"hello");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn refused_rename_changes_nothing() {
     let (volume, s3) = Volume::new().await;
     volume.set_quota("/data/quota", MIB).await;

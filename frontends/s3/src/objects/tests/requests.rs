@@ -1,8 +1,11 @@
 //! A request does what it says, or is refused.
 
+use world::internal::testing::virtual_time;
+
 use super::{MIB, Volume};
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn unknown_parameter_or_header_changes_nothing() {
     let (volume, s3) = Volume::new().await;
     s3.put("/data/x", "old").await.ok();
@@ -28,7 +31,8 @@ async fn unknown_parameter_or_header_changes_nothing() {
     assert_eq!(volume.names("/").await, ["data", "empty"]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn parameters_count_like_headers() {
     let (volume, s3) = Volume::new().await;
     volume.mkdir("/my_data").await;
@@ -47,7 +51,8 @@ async fn parameters_count_like_headers() {
     assert_eq!((got.text().as_str(), got.header("x-amz-meta-a")), ("hello", "b c"));
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn bulk_delete_takes_its_xml_literally() {
     let (_volume, s3) = Volume::new().await;
     for key in ["rep", "rep&x", "%F0%9F%98%80", "Icon%0D"] {
@@ -68,7 +73,8 @@ async fn bulk_delete_takes_its_xml_literally() {
     assert_eq!(s3.keys().await, ["rep"]);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn headers_that_http_allows_are_accepted() {
     let (volume, s3) = Volume::new().await;
     let name = "attachment; filename=r\u{e9}sum\u{e9}.pdf";

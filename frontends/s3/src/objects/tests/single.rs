@@ -4,12 +4,14 @@ use bytes::Bytes;
 use fs::{SetAttributes, SetTime};
 use futures_util::future::join_all;
 use s3s::Body;
+use world::internal::testing::virtual_time;
 
 use super::{MIB, Reply, Volume, pattern};
 
 const HELLO_ETAG: &str = "\"5d41402abc4b2a76b9719d911017c592\"";
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn object_is_a_file_with_its_headers() {
     let (volume, s3) = Volume::new().await;
     let headers = [
@@ -39,7 +41,8 @@ async fn object_is_a_file_with_its_headers() {
     );
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn ranges_and_conditions_of_a_get() {
     let (_volume, s3) = Volume::new().await;
     let data = pattern(2 * MIB + 77);
@@ -63,7 +66,8 @@ async fn ranges_and_conditions_of_a_get() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn refused_put_changes_nothing() {
     let (volume, s3) = Volume::new().await;
     let metadata = "x".repeat(2048);
@@ -86,7 +90,8 @@ async fn refused_put_changes_nothing() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn every_change_through_a_mount_gives_a_new_etag() {
     let (volume, s3) = Volume::new().await;
     s3.send("PUT /data/x", &[("x-amz-meta-a", "b")], "hello").await.ok();
@@ -107,7 +112,8 @@ async fn every_change_through_a_mount_gives_a_new_etag() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[virtual_time]
+#[test]
 async fn conditional_writes_of_several_gateways_lose_no_update() {
     let (volume, first) = Volume::new().await;
     let gateways = [first.clone(), first, volume.gateway().await, volume.gateway().await];
@@ -131,7 +137,8 @@ async fn conditional_writes_of_several_gateways_lose_no_update() {
     assert_eq!(volume.read("/data/a/n").await, b"40");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn conditional_put_notices_a_mount_during_its_upload() {
     let (volume, s3) = Volume::new().await;
     s3.put("/data/old", "hello").await.ok();
@@ -150,7 +157,8 @@ async fn conditional_put_notices_a_mount_during_its_upload() {
     assert_eq!(volume.read("/data/new/x").await, b"mount");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn get_never_mixes_two_versions() {
     let (volume, s3) = Volume::new().await;
     let data = pattern(2 * MIB);
@@ -172,7 +180,8 @@ async fn get_never_mixes_two_versions() {
     }
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn get_survives_appends_but_no_rewrite_that_also_grows() {
     let (volume, s3) = Volume::new().await;
     let ino = volume.write("/data/log", &pattern(3 * MIB)).await;
@@ -186,7 +195,8 @@ async fn get_survives_appends_but_no_rewrite_that_also_grows() {
     assert!(!Reply::of(started).await.is_whole);
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn sync_tools_notice_a_change_through_a_mount() {
     let (volume, s3) = Volume::new().await;
     let ino = volume.write("/data/x", b"hello").await;
@@ -204,7 +214,8 @@ async fn sync_tools_notice_a_change_through_a_mount() {
         .ok();
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn delete_removes_only_implied_directories() {
     let (volume, s3) = Volume::new().await;
     volume.set_quota("/data/quota", MIB).await;
@@ -239,7 +250,8 @@ async fn delete_removes_only_implied_directories() {
     s3.get("/data/x").await.fails(404, "NoSuchBucket");
 }
 
-#[tokio::test]
+#[virtual_time]
+#[test]
 async fn put_survives_the_removal_of_its_directory() {
     let (volume, s3) = Volume::new().await;
     s3.put("/data/a/b/old", "").await.ok();

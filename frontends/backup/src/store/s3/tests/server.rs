@@ -1,12 +1,12 @@
 //! An HTTP server on loopback that follows a script.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::{TcpListener, TcpStream},
+    net::{TcpSocket, TcpStream},
 };
 use world::{Task, World};
 
@@ -58,7 +58,13 @@ pub(super) struct Server {
 impl Server {
     /// Each connection gets the next act. After the last one, the port is closed.
     pub(super) async fn start(world: &World, acts: Vec<Act>) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
+        // The client sees no progress while the server reads what the kernel has buffered.
+        socket.set_recv_buffer_size(256 << 10).unwrap();
+        // No other process uses this address, so none can take over the closed port.
+        let own_address = Ipv4Addr::from_bits(0x7fc0_0000 | std::process::id());
+        socket.bind((own_address, 0).into()).unwrap();
+        let listener = socket.listen(128).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::<Mutex<Vec<String>>>::default();
         let (own_world, seen) = (world.clone(), Arc::clone(&requests));
