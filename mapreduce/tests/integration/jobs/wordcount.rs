@@ -64,7 +64,7 @@ async fn job_survives_one_bad_worker_but_not_all() {
     broken.broken.store(true, Ordering::SeqCst);
     let mut cluster = Workers::new();
     cluster.add(broken.clone(), 64 << 20).await;
-    cluster.add(files.clone(), 64 << 20).await;
+    cluster.add(broken.follower(), 64 << 20).await;
     let (summary, _) = cluster.run(&files, spec("/out")).await.unwrap();
     check(&files, "/out", &expected, 3);
     assert!(summary.failures > 0);
@@ -122,7 +122,9 @@ async fn dead_remote_workers_maps_run_again() {
     let dir = tempfile::tempdir().unwrap();
     // The second worker blocks in its third read and is killed there.
     let stopping = Arc::new(FaultyFiles { stop_after: 2, ..FaultyFiles::new(&files) });
-    let clients: [Arc<dyn Files>; 2] = [files.clone(), stopping.clone()];
+    // The first one waits until then, or it could run all maps.
+    let surviving = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(&files) });
+    let clients: [Arc<dyn Files>; 2] = [surviving.clone(), stopping.clone()];
     let mut places = Vec::new();
     let mut serving = Vec::new();
     for (number, files) in clients.into_iter().enumerate() {
@@ -152,6 +154,7 @@ async fn dead_remote_workers_maps_run_again() {
         until(&world, || stopping.reads.load(Ordering::SeqCst) >= 3).await;
         drop(serving.pop());
         stopping.gate.close();
+        surviving.gate.add_permits(10_000);
     };
     let (summary, ()) = tokio::join!(job, killer);
     check(&files, "/out", &expected, 3);
