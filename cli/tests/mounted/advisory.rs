@@ -1,12 +1,6 @@
 //! `flock` and `fcntl` locks across two mounts: blocking, deadlock detection and release.
 
-use std::{
-    fs::File,
-    os::unix::fs::FileExt as _,
-    path::Path,
-    process::{Child, Command},
-    time::{Duration, Instant},
-};
+use std::{fs::File, os::unix::fs::FileExt as _, path::Path, process::Command};
 
 use rustix::{
     fs::{FlockOperation, fcntl_lock, flock},
@@ -16,9 +10,9 @@ use rustix::{
 use crate::{
     harness::{Cluster, eventually, kill, operations},
     linux_calls::{mounted_twice, run_case},
+    shell::wait_until,
 };
 
-const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The increments that each of four threads makes.
 const STEPS: u64 = 40;
 
@@ -28,27 +22,14 @@ fn open(path: &Path) -> File {
 
 fn two_mounts() -> (Cluster, u32) {
     let cluster = Cluster::new();
-    // A short lease frees the locks of a killed mount quickly.
-    cluster.start(&["--lease", "3s"]);
+    cluster.start(&[]);
     let second = cluster.mount_second();
     (cluster, second)
 }
 
-/// Retries a non-blocking lock until it succeeds, for up to [`LOCK_TIMEOUT`].
+/// Retries a non-blocking lock until it succeeds.
 fn lock_eventually(file: &File, operation: FlockOperation) {
-    eventually(LOCK_TIMEOUT, || fcntl_lock(file, operation).map_err(|error| error.to_string()));
-}
-
-/// Whether `child` exits within ten seconds.
-fn exits_in_time(child: &mut Child) -> bool {
-    let started_at = Instant::now();
-    while started_at.elapsed() < Duration::from_secs(10) {
-        if child.try_wait().unwrap().is_some() {
-            return true;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    false
+    eventually(|| fcntl_lock(file, operation).map_err(|error| error.to_string()));
 }
 
 #[test]
@@ -91,17 +72,17 @@ fn close_signal_or_crash_releases_locks() {
     assert_eq!(report["advisory"][0]["process"], std::process::id(), "{report}");
     drop(other);
     let try_lock = || flock(&mine, FlockOperation::NonBlockingLockExclusive);
-    eventually(LOCK_TIMEOUT, || try_lock().map_err(|error| error.to_string()));
+    eventually(|| try_lock().map_err(|error| error.to_string()));
 
     // A signal ends the wait, and the waiter does not get the lock.
     let mut waiting = Command::new("flock").arg(&there).arg("true").spawn().unwrap();
-    eventually(LOCK_TIMEOUT, || {
+    eventually(|| {
         let report = cluster.json(&["locks", &cluster.text("data")]).remove(0);
         let waits = report["advisory"].as_array().unwrap().iter().any(|row| row["waits"] == true);
         if waits { Ok(()) } else { Err(report.to_string()) }
     });
     kill(waiting.id());
-    assert!(exits_in_time(&mut waiting), "a process that waits for a lock cannot be killed");
+    wait_until("the killed waiter to exit", || waiting.try_wait().unwrap().is_some());
     flock(&mine, FlockOperation::Unlock).unwrap();
 
     // Closing also releases a shared fcntl lock.
@@ -117,7 +98,7 @@ fn close_signal_or_crash_releases_locks() {
     let other = open(&there);
     fcntl_lock(&other, FlockOperation::LockExclusive).unwrap();
     assert!(fcntl_lock(&mine, FlockOperation::NonBlockingLockExclusive).is_err());
-    kill(second);
+    cluster.crash_second(second);
     lock_eventually(&mine, FlockOperation::NonBlockingLockExclusive);
 }
 

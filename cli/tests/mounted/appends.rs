@@ -5,10 +5,12 @@ use std::{
     io::Write as _,
     path::Path,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
-    time::Duration,
 };
 
-use crate::harness::{Cluster, eventually, kill};
+use crate::{
+    harness::{Cluster, eventually},
+    sessions::crash,
+};
 
 fn open_log(path: &Path) -> fs::File {
     fs::File::options().append(true).create(true).open(path).unwrap()
@@ -31,7 +33,7 @@ fn forwarded_record_is_visible_and_outlives_its_mount() {
     // Truncation takes the lock, in case a timeout has moved it.
     files[0].set_len(0).unwrap();
     files[1].write_all(b"unsynced").unwrap();
-    kill(appender);
+    cluster.crash_second(appender);
     assert_eq!(fs::read_to_string(&paths[0]).unwrap(), "unsynced");
 }
 
@@ -40,6 +42,7 @@ fn each_record_appears_once_when_the_holder_is_killed() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let holder = cluster.mount_second();
+    let [data, mnt2] = ["data", "mnt2"].map(|name| cluster.text(name));
     fs::create_dir(cluster.path("mnt3")).unwrap();
     cluster.run(&["mount", &cluster.text("data"), &cluster.text("mnt3"), "--detach"]);
     let held = open_log(&cluster.path("mnt2/log"));
@@ -47,7 +50,7 @@ fn each_record_appears_once_when_the_holder_is_killed() {
     let (stop, counts) = (AtomicBool::new(false), [AtomicU64::new(0), AtomicU64::new(0)]);
     let wait_for_more = || {
         let before = counts.each_ref().map(|count| count.load(Ordering::SeqCst));
-        eventually(Duration::from_secs(60), || {
+        eventually(|| {
             let now = counts.each_ref().map(|count| count.load(Ordering::SeqCst));
             let has_grown = now[0] > before[0] + 100 && now[1] > before[1] + 100;
             has_grown.then_some(()).ok_or(format!("{now:?} records"))
@@ -68,7 +71,7 @@ fn each_record_appears_once_when_the_holder_is_killed() {
         }
         let progress = std::panic::catch_unwind(|| {
             wait_for_more();
-            kill(holder);
+            crash(&data, holder, &mnt2);
             wait_for_more();
         });
         stop.store(true, Ordering::SeqCst);

@@ -49,7 +49,7 @@ fn mount_ignores_setuid_bits_and_devices_unless_asked() {
     check(
         r"export PLUMERIA_BACKUP_KEY_FILE=key
         mknod mnt/null c 1 3; $P backup init repo; $P backup create data repo
-        restrictions() { findmnt -no VFS-OPTIONS mnt2 | grep -oE 'nosuid|nodev' | xargs; }
+        restrictions() { findmnt -no VFS-OPTIONS mnt2 | tr , '\n' | sed -nE '/nosuid|nodev/p' | xargs; }
         $P backup mount repo mnt2 --detach
         [ $(restrictions | tr ' ' ,) = nosuid,nodev ]; fails 1 'Permission denied' cat mnt2/null
         $P umount mnt2; $P backup mount repo mnt2 --detach -o suid,dev

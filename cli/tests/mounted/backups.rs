@@ -8,22 +8,16 @@ use std::{fs, path::Path};
 
 use crate::{harness::Cluster, shell::sh};
 
-/// Defines `fails CODE TEXT COMMAND...`, `field KEY` for JSON, and `await_checkpoint`.
+/// Defines `fails CODE TEXT COMMAND...`, `field KEY` for JSON, and `has_checkpoint`.
 const PRELUDE: &str = r#"
 export PLUMERIA_BACKUP_KEY_FILE=key XDG_STATE_HOME=$PWD/state
 fails() {
     local code=0
-    timeout 120 "${@:3}" >said 2>&1 || code=$?
+    timeout $DEADLINE "${@:3}" >said 2>&1 || code=$?
     [ "$code" = "$1" ] && grep -q -- "$2" said || { echo "exit $code"; cat said; return 1; }
 }
 field() { python3 -c 'import json, sys; print(json.load(sys.stdin)[sys.argv[1]])' "$1"; }
-await_checkpoint() {
-    for _ in $(seq 1200); do
-        ls repo/checkpoints/* 2>/dev/null | grep -qv new$ && [ -z "$(ls repo/pending)" ] && return
-        sleep 0.05
-    done
-    return 1
-}
+has_checkpoint() { ls repo/checkpoints/* 2>/dev/null | grep -v new$ && is_empty repo/pending; }
 "#;
 
 fn check(cluster: &Cluster, script: &str) {
@@ -32,10 +26,10 @@ fn check(cluster: &Cluster, script: &str) {
 
 fn started() -> Cluster {
     let cluster = Cluster::new();
-    cluster.start(&["--no-dashboard", "--lease=4s"]);
+    cluster.start(&["--no-dashboard"]);
     check(
         &cluster,
-        "$P backup init repo | grep -q 'Nothing can be restored'; [ $(stat -c %a key) = 600 ]",
+        "$P backup init repo | grep 'Nothing can be restored'; [ $(stat -c %a key) = 600 ]",
     );
     cluster
 }
@@ -59,7 +53,7 @@ fn damage_is_named_by_path_and_a_wrong_key_is_none() {
         $P backup init repo; $P backup verify repo --data --fsck
         fails 2 'no backup of volume typo' $P backup prune repo --volume typo
 
-        pack=$(ls -S repo/packs/*/* | head -1)
+        pack=$(ls -S repo/packs/*/* | sed -n 1p)
         printf damage | dd of=$pack bs=1 seek=2000000 conv=notrunc status=none
         $P backup verify repo
         fails 4 '^  /large$' $P backup verify repo --data; ! grep -q small said || false
@@ -83,7 +77,7 @@ fn killed_backup_is_continued_and_keeps_a_prune_out() {
         &started(),
         r#"head -c 24M /dev/urandom >mnt/large
         $P backup create data repo --rate 4MiB/s & running=$!
-        await_checkpoint; kill -STOP $running
+        await has_checkpoint; kill -STOP $running
         fails 1 'in use by a backup' $P backup prune repo --keep-last 1 --wait 0s
         $P backup prune repo --keep-last 1 --wait 0s --dry-run
         $P backup ls repo | grep 'an unfinished backup of volume main'
@@ -119,17 +113,10 @@ fn full_directory_keeps_its_backups_and_can_be_pruned() {
 fn backup_that_never_opens_its_repository_becomes_overdue() {
     check(
         &started(),
-        r#"await_overdue() {
-            for _ in $(seq 300); do
-                $P health data >said || true
-                grep -q "no good backup in $PWD/$1 " said && return
-                sleep 0.2
-            done
-            cat said; return 1
-        }
+        r#"is_overdue() { fails 1 "no good backup in $PWD/$1 " $P health data; }
         is_current() { $P health data >said || true; ! grep 'no good backup' said; }
         fails 2 'no backup repository' $P backup create data mistyped --max-age 1s
-        await_overdue mistyped
+        await is_overdue mistyped
         $P backup init mnt/inside
         fails 2 'inside the volume' $P backup create data mnt/inside
         $P backup create data repo --max-age 1h; is_current
@@ -137,7 +124,7 @@ fn backup_that_never_opens_its_repository_becomes_overdue() {
         # The working backup of the volume does not hide another one.
         $P backup init second --key-file second-key
         fails 2 'wrong key' $P backup create data second --max-age 1s
-        $P backup create data repo; await_overdue second
+        $P backup create data repo; await is_overdue second
         $P backup create data second --key-file second-key --max-age 1h; is_current"#,
     );
 }

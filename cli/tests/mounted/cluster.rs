@@ -1,6 +1,6 @@
 //! End-to-end tests of mounted clusters: basic use, crashes and administration.
 
-use std::{fs, io::Write as _, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+use std::{fs, io::Write as _, os::unix::fs::MetadataExt as _, path::Path};
 
 use crate::{
     harness::{Cluster, describe, eventually, is_mounted, is_running, kill, plumeria, program},
@@ -82,7 +82,7 @@ fn data_survives_a_clean_restart() {
 #[test]
 fn fsynced_data_survives_a_cluster_kill() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "4s"]);
+    cluster.start(&[]);
     let mnt = cluster.path("mnt");
     fs::create_dir(mnt.join("d")).unwrap();
     for number in 0..30_u32 {
@@ -93,11 +93,9 @@ fn fsynced_data_survives_a_cluster_kill() {
     }
     fs::write(mnt.join("d/not-synced"), "perhaps").unwrap();
     kill(cluster.pid("dev"));
-    eventually(Duration::from_secs(5), || {
-        match plumeria(&["umount", "--force", &cluster.text("mnt")]) {
-            output if output.status.success() || !is_mounted(&mnt) => Ok(()),
-            output => Err(describe(&output)),
-        }
+    eventually(|| match plumeria(&["umount", "--force", &cluster.text("mnt")]) {
+        output if output.status.success() || !is_mounted(&mnt) => Ok(()),
+        output => Err(describe(&output)),
     });
     cluster.start(&[]);
     for number in 0..30_u32 {
@@ -112,9 +110,9 @@ fn fsynced_data_survives_a_cluster_kill() {
 }
 
 #[test]
-fn killed_mount_is_recovered_by_another() {
+fn real_time_killed_mount_is_recovered_by_another() {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--lease", "2s"]);
+    cluster.start(&["--processes"]);
     let victim = cluster.mount_second();
     let (one, two) = (cluster.path("mnt"), cluster.path("mnt2"));
     fs::create_dir(two.join("d")).unwrap();
@@ -136,7 +134,7 @@ fn killed_mount_is_recovered_by_another() {
 #[test]
 fn helper_sync_mount_survives_a_kill() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "6s"]);
+    cluster.start(&[]);
     let helper = cluster.path("mount.fuse.plumeria");
     std::os::unix::fs::symlink(program(), &helper).unwrap();
     let source = cluster.text("data/run/client.toml");
@@ -163,11 +161,9 @@ fn helper_sync_mount_survives_a_kill() {
     fs::write(two.join("old"), "cut off here").unwrap();
     fs::rename(two.join("old"), two.join("new")).unwrap();
     fs::File::options().write(true).open(two.join("new")).unwrap().set_len(7).unwrap();
-    kill(cluster.pid("mount-mnt2"));
+    cluster.crash_second(cluster.pid("mount-mnt2"));
     let one = cluster.path("mnt");
-    eventually(Duration::from_secs(60), || {
-        fs::read_to_string(one.join("dir/file")).map_err(|error| error.to_string())
-    });
+    eventually(|| fs::read_to_string(one.join("dir/file")).map_err(|error| error.to_string()));
     assert_eq!(fs::read_to_string(one.join("dir/file")).unwrap(), "acknowledged");
     assert_eq!(fs::read_to_string(one.join("new")).unwrap(), "cut off");
     assert_eq!(names(&one), ["dir", "new"]);
@@ -206,7 +202,7 @@ fn umount_waits_for_the_right_daemon() {
         .stdout(std::process::Stdio::null())
         .spawn()
         .unwrap();
-    eventually(Duration::from_secs(60), || {
+    eventually(|| {
         if is_mounted(&cluster.path("a/same")) { Ok(()) } else { Err("not mounted".to_owned()) }
     });
     fs::write(cluster.path("a/same/file"), "written").unwrap();
@@ -217,7 +213,7 @@ fn umount_waits_for_the_right_daemon() {
 #[test]
 fn io_resumes_after_block_server_kill() {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--lease", "3s"]);
+    cluster.start(&["--processes"]);
     let mnt = cluster.path("mnt");
     write_durably(&mnt.join("before"), &vec![1; 100_000]);
     kill(cluster.pid("block-12"));
@@ -233,7 +229,7 @@ fn io_resumes_after_block_server_kill() {
 #[test]
 fn add_drain_and_remove_block_servers() {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--lease", "3s"]);
+    cluster.start(&["--processes"]);
     let (mnt, data) = (cluster.path("mnt"), cluster.text("data"));
     write_durably(&mnt.join("before"), &vec![1; 5_000_000]);
     let state = |node: u64| -> Result<serde_json::Value, String> {
@@ -246,7 +242,7 @@ fn add_drain_and_remove_block_servers() {
     let refused = plumeria(&["server", "drain", &data, "12"]);
     assert_eq!(refused.status.code(), Some(1), "three copies need three servers");
     cluster.run(&["server", "add", &data, "14"]);
-    eventually(Duration::from_secs(60), || match state(14)? {
+    eventually(|| match state(14)? {
         // 64 groups, three copies, four servers: an equal share is 48.
         row if row["groups"].as_u64() >= Some(48) && row["missing_groups"] == 0 => Ok(()),
         row => Err(format!("server 14 does not have its share yet: {row}")),

@@ -19,8 +19,8 @@ fn working_directory_names_the_cluster_and_the_volume() {
         cd mnt2/dir; $P snapshot create monday; $P status >$top/said; $P fsck; $P server list
         refused 'can destroy data' $P snapshot rm monday
         refused '<NAME>' $P snapshot create $top/mnt
-        [ "$(ls ../.snapshots)" = monday ]; [ -z "$(ls $top/mnt/.snapshots)" ]
-        $P snapshot rm . monday; [ -z "$(ls ../.snapshots)" ]
+        [ "$(ls ../.snapshots)" = monday ]; fails_with 'No such file' ls $top/mnt/.snapshots
+        $P snapshot rm . monday; fails_with 'No such file' ls ../.snapshots
         cd $top; refused 'other mounts' $P stop mnt; $P umount mnt2 >said; [ $(wc -l <said) = 1 ]
         cd mnt; $P stop; cd $top; refused 'is not running' $P sessions data"#);
 }

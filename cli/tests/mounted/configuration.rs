@@ -3,20 +3,22 @@
 use std::{
     fs,
     process::{Command, Output},
-    time::Duration,
 };
 
 use launcher::{Notifications, Process};
 use serde_json::Value;
 
-use crate::harness::{Cluster, assert_rejected, describe, plumeria, program};
+use crate::{
+    harness::{Cluster, assert_rejected, describe, plumeria, program},
+    timers::DEADLINE,
+};
 
 /// Starts a coordinator in `working_dir`, and waits for its readiness notification.
 pub(crate) fn start_coordinator(cluster: &Cluster, file: &str, working_dir: &str) -> Process {
     let mut command = Command::new(program());
     command.args(["coordinator", "--config", &cluster.text(file)]);
     command.current_dir(cluster.path(working_dir));
-    let timeout = Duration::from_secs(60);
+    let timeout = DEADLINE;
     let manager = Notifications::listen(&mut command, &cluster.path("notify"), timeout).unwrap();
     let server = Process::start(&mut command, &cluster.path("coordinator.log")).unwrap();
     assert_eq!(manager.receive().expect("the coordinator reports readiness"), "READY=1\n");

@@ -66,7 +66,7 @@ fn copy_of_a_cluster_shares_no_cached_snapshot() {
 }
 
 #[test]
-fn hung_cache_blocks_neither_reads_nor_the_unmount() {
+fn hung_cache_with_loop_device_blocks_neither_reads_nor_the_unmount() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     sh(

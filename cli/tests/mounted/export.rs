@@ -15,7 +15,10 @@ use std::{
 use launcher::Process;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Frozen, assert_rejected, describe, program};
+use crate::{
+    harness::{Cluster, Frozen, assert_rejected, describe, program},
+    timers::DEADLINE,
+};
 
 const MIB: usize = 1 << 20;
 
@@ -44,7 +47,7 @@ impl Export {
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        self.process.wait_for_exit(Duration::from_secs(120)).unwrap().code()
+        self.process.wait_for_exit(DEADLINE).unwrap().code()
     }
 
     fn stop(mut self) {
@@ -74,7 +77,7 @@ fn client(program: &str, arguments: &[&str]) -> Vec<u8> {
 /// Connects and selects the default export.
 fn connect(socket: &Path) -> UnixStream {
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0").unwrap();
     // The greeting, and the export's size and flags.
     stream.read_exact(&mut [0; 28]).unwrap();
@@ -210,7 +213,7 @@ fn snapshot_keeps_its_contents() {
 }
 
 #[test]
-fn one_writer_at_a_time() {
+fn real_time_one_writer_at_a_time() {
     let cluster = cluster_with_disk(&["--lease", "3s", "--processes"]);
     // Only the servers start again, so no mount can fence the first writer.
     cluster.stop();
@@ -238,7 +241,7 @@ fn one_writer_at_a_time() {
 }
 
 #[test]
-fn export_and_worker_outlast_an_outage() {
+fn real_time_export_and_worker_outlast_an_outage() {
     let cluster = cluster_with_disk(&["--processes", "--lease", "2s"]);
     let export = Export::start(&cluster, &[]);
     let worker_sessions = || -> Vec<u64> {

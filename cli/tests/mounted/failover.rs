@@ -4,20 +4,20 @@ use std::{
     fs,
     io::{Seek as _, Write as _},
     process::Command,
-    time::Duration,
 };
 
-use crate::harness::{Cluster, Frozen, eventually, kill};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::{
+    harness::{Cluster, Frozen, eventually},
+    timers::ENDLESS_LEASE,
+};
 
 fn wait_until(what: &str, mut condition: impl FnMut() -> Option<()>) {
-    eventually(TIMEOUT, || condition().ok_or_else(|| format!("waiting until {what}")));
+    eventually(|| condition().ok_or_else(|| format!("waiting until {what}")));
 }
 
 fn start() -> Cluster {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--lease", "600s"]);
+    cluster.start(&["--processes", "--lease", ENDLESS_LEASE]);
     cluster
 }
 
@@ -87,7 +87,7 @@ fn syncs_continue_while_a_server_is_frozen() {
 #[test]
 fn journal_on_four_of_six_survives_a_zone_and_is_recovered() {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--lease", "9s"]);
+    cluster.start(&["--processes"]);
     let (data, config) = (cluster.text("data"), cluster.path("data/run/six.toml"));
     for (verb, server, zone) in [("set", 11, "a"), ("set", 12, "b"), ("set", 13, "c")]
         .into_iter()
@@ -116,7 +116,7 @@ fn journal_on_four_of_six_survives_a_zone_and_is_recovered() {
     let zone = [11, 14].map(|server| Frozen::new(cluster.pid(&format!("block-{server}"))));
     (0..10).for_each(|_| append(2));
     assert!([12, 13, 15, 16].into_iter().all(|server| has_replica(server, 2)));
-    kill(mounted[0]["pid"].as_u64().unwrap() as u32);
+    cluster.crash_second(mounted[0]["pid"].as_u64().unwrap() as u32);
     assert!(fs::read(cluster.path("mnt/log")).unwrap() == written);
     drop(zone);
 }

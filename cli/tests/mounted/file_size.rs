@@ -6,7 +6,8 @@ use crate::harness::{Cluster, operations};
 
 /// The kernel discards the reply to a request for the size while a write of its own extends the file.
 #[test]
-fn local_write_does_not_hide_a_remote_extension() {
+#[ignore = "part of the search"]
+fn search_local_write_does_not_hide_a_remote_extension() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_second();

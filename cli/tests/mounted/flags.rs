@@ -6,12 +6,11 @@ use std::{
     os::unix::process::CommandExt as _,
     path::Path,
     process::Command,
-    time::Duration,
 };
 
 use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
 
-use crate::harness::{Cluster, eventually, kill};
+use crate::harness::{Cluster, eventually};
 
 const PAGE: usize = 4096;
 const EFBIG: i32 = 27;
@@ -73,7 +72,7 @@ fn direct_and_buffered_io_are_coherent() {
 #[test]
 fn o_sync_writes_survive_a_mount_kill() {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--lease", "2s"]);
+    cluster.start(&["--processes"]);
     let victim = cluster.mount_second();
     let flags = [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)];
     for (name, flag) in flags {
@@ -82,9 +81,9 @@ fn o_sync_writes_survive_a_mount_kill() {
             file.write_all_at(&[part as u8; 3000], part * 3000).unwrap();
         }
     }
-    kill(victim);
+    cluster.crash_second(victim);
     for (name, _) in flags {
-        let content = eventually(Duration::from_secs(60), || {
+        let content = eventually(|| {
             fs::read(cluster.path("mnt").join(name)).map_err(|error| error.to_string())
         });
         let expected: Vec<u8> = (0..10_u8).flat_map(|part| [part; 3000]).collect();

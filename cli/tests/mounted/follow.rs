@@ -12,9 +12,11 @@ use std::{
 
 use rustix::io::Errno;
 
-use crate::harness::{Cluster, Frozen, assert_rejected, describe, eventually, kill, plumeria};
+use crate::{
+    harness::{Cluster, Frozen, assert_rejected, describe, eventually, kill, plumeria},
+    timers::{DEADLINE, ENDLESS_LEASE},
+};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_LAG_SECONDS: f64 = 3.0;
 
 /// A cluster with a writer on `mnt` and a read replica on `mnt2`.
@@ -35,7 +37,7 @@ fn start(flags: &[&str]) -> Cluster {
 }
 
 fn wait_for_text(path: &Path, text: &str) {
-    eventually(TIMEOUT, || match fs::read_to_string(path) {
+    eventually(|| match fs::read_to_string(path) {
         Ok(found) if found == text => Ok(()),
         other => Err(format!("{}: {other:?}", path.display())),
     });
@@ -112,7 +114,7 @@ fn replica_shows_one_point_in_time() {
     let is_done = AtomicBool::new(false);
     let check = || {
         let (mut newest, mut steps) = (0, 0);
-        let deadline = std::time::Instant::now() + TIMEOUT;
+        let deadline = std::time::Instant::now() + DEADLINE;
         for slot in (0..20).cycle() {
             let number = read(slot);
             assert!(number + 20 > newest, "{number} was read after {newest}");
@@ -199,7 +201,7 @@ fn replaced_files_stay_readable_until_their_time_ends() {
     fs::write(path("mnt/first"), "replaced").unwrap();
     wait_for("replaced");
 
-    eventually(TIMEOUT, || expiring.metadata().err().ok_or_else(String::new));
+    eventually(|| expiring.metadata().err().ok_or_else(String::new));
     let error = expiring.read_at(&mut [0; 4096], 0).unwrap_err();
     assert_eq!(Errno::from_io_error(&error), Some(Errno::STALE));
     let mut content = vec![0; 4 << 20];
@@ -229,7 +231,7 @@ fn running_replica_allows_revert_and_repair_but_not_deletion() {
     let frozen = Frozen::new(cluster.pid("mount-mnt2"));
     cluster.run(&delete);
     drop(frozen);
-    eventually(Duration::from_secs(40), || {
+    eventually(|| {
         fs::metadata(cluster.path("mnt2/name"))
             .err()
             .filter(|it| Errno::from_io_error(it) == Some(Errno::IO))
@@ -240,9 +242,9 @@ fn running_replica_allows_revert_and_repair_but_not_deletion() {
 
 #[test]
 fn calls_wait_while_the_lag_exceeds_its_bound() {
-    let cluster = start(&["--processes", "--lease", "600s"]);
+    let cluster = start(&["--processes", "--lease", ENDLESS_LEASE]);
     let frozen = Frozen::new(cluster.pid("coordinator-1"));
-    eventually(TIMEOUT, || (lag(&cluster) > MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+    eventually(|| (lag(&cluster) > MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
     thread::scope(|scope| {
         let reader = scope.spawn(|| fs::read_to_string(cluster.path("mnt2/first")).unwrap());
         thread::sleep(Duration::from_millis(500));
@@ -250,21 +252,21 @@ fn calls_wait_while_the_lag_exceeds_its_bound() {
         drop(frozen);
         assert_eq!((has_waited, reader.join().unwrap().as_str()), (true, "first"));
     });
-    eventually(TIMEOUT, || (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+    eventually(|| (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
 }
 
 #[test]
 fn health_names_a_replica_while_it_waits() {
-    let cluster = start(&["--processes", "--lease", "600s"]);
+    let cluster = start(&["--processes", "--lease", ENDLESS_LEASE]);
     let await_health = |is_waiting: bool| {
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let health = describe(&plumeria(&["health", &cluster.text("data")]));
             let is_named = health.contains("is waiting for a newer snapshot");
             if is_named == is_waiting { Ok(()) } else { Err(health) }
         });
     };
     // A frozen writer keeps the barrier, so nothing can be published.
-    let frozen = eventually(TIMEOUT, || {
+    let frozen = eventually(|| {
         fs::write(cluster.path("mnt/first"), "second").unwrap();
         let frozen = Frozen::new(cluster.pid("mount-mnt"));
         thread::sleep(Duration::from_secs_f64(MAX_LAG_SECONDS + 1.0));
@@ -281,10 +283,10 @@ fn health_names_a_replica_while_it_waits() {
 
 #[test]
 fn dead_publisher_keeps_no_locks_for_its_lease() {
-    let cluster = start(&["--processes", "--lease", "600s"]);
+    let cluster = start(&["--processes", "--lease", ENDLESS_LEASE]);
     let sessions = || format!("{:?}", cluster.json(&["sessions", &cluster.text("data")]));
     // A writer that is frozen with unpublished changes keeps the publisher's session open.
-    let frozen = eventually(TIMEOUT, || {
+    let frozen = eventually(|| {
         fs::write(cluster.path("mnt/busy"), "busy").unwrap();
         let frozen = Frozen::new(cluster.pid("mount-mnt"));
         thread::sleep(Duration::from_secs(2));
@@ -293,7 +295,7 @@ fn dead_publisher_keeps_no_locks_for_its_lease() {
     });
     kill(cluster.pid("coordinator-1"));
     drop(frozen);
-    eventually(TIMEOUT, || (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
+    eventually(|| (lag(&cluster) < MAX_LAG_SECONDS).then_some(()).ok_or_else(String::new));
     fs::write(cluster.path("mnt/first"), "second").unwrap();
     wait_for_text(&cluster.path("mnt2/first"), "second");
 }

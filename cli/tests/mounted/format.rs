@@ -1,6 +1,6 @@
 //! Feature bits and the structures that need them.
 
-use crate::harness::{Cluster, kill, python};
+use crate::harness::{Cluster, python};
 
 const SET: &str = r#"
 import fcntl, os, struct, sys
@@ -28,11 +28,11 @@ except PermissionError:
 #[test]
 fn features_enabled_by_a_killed_mount_work() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "3s"]);
+    cluster.start(&[]);
     let second = cluster.mount_second();
     let opcode = rustix::ioctl::opcode::write::<std::ffi::c_long>(b'f', 2);
     python(&format!("FS_IOC_SETFLAGS = {opcode}{SET}"), &[cluster.path("mnt2/f")]);
-    kill(second);
+    cluster.crash_second(second);
     python(CHECK, &[cluster.path("mnt/f")]);
     assert_eq!(cluster.json(&["fsck", &cluster.text("data")])[0]["clean"], true);
 }

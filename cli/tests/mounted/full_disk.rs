@@ -5,7 +5,6 @@ use std::{
     io::Write as _,
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
 };
 
 use crate::{
@@ -80,9 +79,7 @@ fn mount_recovers_from_enospc() {
     for path in &written {
         fs::remove_file(path).unwrap();
     }
-    eventually(Duration::from_secs(60), || {
-        fill(&cluster.path("mnt/again")).map_err(|error| error.to_string())
-    });
+    eventually(|| fill(&cluster.path("mnt/again")).map_err(|error| error.to_string()));
     assert!(fs::read(cluster.path("mnt/again")).unwrap() == vec![7; 4 * MIB]);
     cluster.stop();
 }
@@ -111,7 +108,7 @@ fn fill_delete_and_refill_a_shared_disk(flags: &[&str]) -> (Cluster, SmallDisk, 
     let host_free = available_mib(&disk.0);
     // Three copies share what the reserve of 256 MiB leaves.
     let expected = (host_free - 256) / 3 + 16 - 4;
-    let offered = eventually(Duration::from_secs(30), || {
+    let offered = eventually(|| {
         let offered = available_mib(&cluster.path("mnt"));
         let is_right = offered.abs_diff(expected) <= 4;
         if is_right { Ok(offered) } else { Err(format!("df offers {offered} of {expected} MiB")) }
@@ -133,7 +130,7 @@ fn df_space_fits_before_and_after_delete() {
 #[test]
 fn deleted_space_returns_to_the_host() {
     let (cluster, disk, before) = fill_delete_and_refill_a_shared_disk(&[]);
-    eventually(Duration::from_secs(60), || {
+    eventually(|| {
         let now = available_mib(&disk.0);
         // Each of three servers keeps up to 16 MiB of spare slots, and has its journal.
         if now + 3 * 16 >= before { Ok(()) } else { Err(format!("{now} of {before} MiB are free")) }
@@ -160,7 +157,7 @@ fn deleting_a_snapshot_frees_a_full_disk() {
     assert!(fs::read(cluster.path("mnt/.snapshots/one/file")).unwrap() == vec![1; 40 * MIB]);
 
     cluster.run(&["snapshot", "delete", &data, "one"]);
-    eventually(Duration::from_secs(60), || {
+    eventually(|| {
         let available = available_mib(&cluster.path("mnt"));
         if available >= 32 { Ok(()) } else { Err(format!("{available} MiB are free")) }
     });
@@ -201,7 +198,7 @@ fn clone_takes_space_only_for_its_changes_until_it_is_deleted() {
     cluster.run(&["umount", &clone]);
 
     cluster.run(&["volume", "delete", &data, "copy"]);
-    eventually(Duration::from_secs(60), || match available() {
+    eventually(|| match available() {
         60.. => Ok(()),
         available => Err(format!("{available} MiB are free")),
     });
@@ -250,7 +247,7 @@ fn free_space_follows_writes_and_deletes() {
         }
     };
     for mount in ["mnt", "mnt2"] {
-        eventually(Duration::from_secs(30), || check_free(mount, &|bytes| bytes <= fallen));
+        eventually(|| check_free(mount, &|bytes| bytes <= fallen));
     }
     let lowest = free("mnt");
     assert!(lowest >= before - 120 * MIB as u64, "100 MiB took {} bytes", before - lowest);
@@ -259,8 +256,12 @@ fn free_space_follows_writes_and_deletes() {
     }
     for mount in ["mnt", "mnt2"] {
         let risen = |bytes| bytes >= lowest + 80 * MIB as u64;
-        eventually(Duration::from_secs(60), || check_free(mount, &risen));
+        eventually(|| check_free(mount, &risen));
     }
+    // An `fsync` may also put its data into the journal, which grows to at most 64 MiB.
+    (0..25).for_each(|number| fill(&cluster.path(&format!("mnt/f{number}"))).unwrap());
+    let least = before - (120 + 64) * MIB as u64;
+    eventually(|| check_free("mnt", &|bytes| (least..=fallen).contains(&bytes)));
     cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();
 }

@@ -55,9 +55,9 @@ fn file_commands_work_below_the_root() {
         fs -touchz /../empty; [ -f "$root/empty" ]; refused 'not empty' fs -touchz in/tree/a
         fs -get in/tree/sub/b copy; cmp copy tree/sub/b
         refused 'root cannot' fs -rm -r hdfs:///; refused 'directory' fs -rm in
-        fs -rm -R -f -skipTrash in missing; [ -z "$(ls -A "$root/user/user")" ]
+        fs -rm -R -f -skipTrash in missing; is_empty "$root/user/user"
         $P quota set "$root" --bytes 1MiB; head -c 9M /dev/urandom >large
-        refused quota fs -put large /user/user; [ -z "$(ls -A "$root/user/user")" ]
+        refused quota fs -put large /user/user; is_empty "$root/user/user"
         $P stop data; mkdir "$root"; refused 'inside a Plumeria mount' fs -touchz /lost"#);
 }
 
@@ -66,16 +66,13 @@ fn mrjob_runs_steps_and_reports_counters_and_failures() {
     // The test binary is in `PROFILE/deps` under the target directory.
     let here = std::env::current_exe().unwrap();
     let bin = here.ancestors().nth(3).unwrap().join("oracles/jobs/bin");
-    if !bin.join("mrjob").exists() {
-        assert!(std::env::var_os("CI").is_none(), "mrjob is missing");
-        return eprintln!("skipped: install mrjob with scripts/testing/job-oracles");
-    }
+    assert!(bin.join("mrjob").exists(), "install mrjob with scripts/testing/job-oracles");
     let script = r#"
         job() { "$bin/python" job.py --no-conf --python-bin "$bin/python" --no-bootstrap-mrjob "$@"; }
         cp /usr/share/common-licenses/GPL-3 text; job text | sort >expected
         job -r hadoop text 2>said | sort >got || { cat said >&2; exit 1; }; diff expected got
         grep -q "words=$(wc -w <text)$" said; grep -q 'Running job: job_' said
-        [ -z "$(ls "$root/user/user/tmp/mrjob")" ]
+        is_empty "$root/user/user/tmp/mrjob"
         echo poison >bad; refused 'Probable cause of failure' job -r hadoop bad
         sed -n '/Probable cause/,$p' error | grep 'ValueError: found the poison'"#;
     run(&format!("bin='{}'{script}", bin.display()));

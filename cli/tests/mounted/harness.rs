@@ -6,11 +6,12 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Output},
-    time::Duration,
 };
 
 use launcher::{Launcher, Scratch};
 use parking_lot::{Mutex, MutexGuard};
+
+use crate::timers::{self, DEADLINE};
 
 /// The program under test: the one built with the tests, or the one that `PLUMERIA_TEST_PROGRAM`
 /// names.
@@ -21,7 +22,7 @@ pub(crate) fn program() -> PathBuf {
 
 /// Runs `plumeria` with `arguments`.
 pub(crate) fn plumeria(arguments: &[&str]) -> Output {
-    Command::new(program()).args(arguments).output().expect("the program starts")
+    timers::command(program()).args(arguments).output().expect("the program starts")
 }
 
 /// Runs `plumeria`, and asserts that it exits with `code` and prints `message`.
@@ -67,6 +68,7 @@ impl Cluster {
         // Not /tmp: a tmpfs has no disk to sync.
         let scratch = Scratch::new(Path::new("/var/tmp"), "plumeria-test.").unwrap();
         let mut launcher = Launcher::new(program(), scratch);
+        launcher.set_environment(timers::variables());
         launcher.stop_dev_on_drop("data");
         for name in ["mnt", "mnt2"] {
             fs::create_dir(launcher.path(name)).unwrap();
@@ -85,8 +87,10 @@ impl Cluster {
     /// Starts the cluster on `data`, mounted on `mnt`.
     pub(crate) fn start(&self, flags: &[&str]) {
         let (data, mnt) = (self.text("data"), self.text("mnt"));
+        let is_new = !self.path("data/plumeria.toml").exists();
+        let lease = timers::lease_flag(flags).filter(|_| is_new);
         let mut arguments = vec!["dev", &data, &mnt, "--detach"];
-        arguments.extend_from_slice(flags);
+        arguments.extend(flags.iter().copied().chain(lease.as_deref()));
         let output = plumeria(&arguments);
         assert!(output.status.success(), "{}", describe(&output));
     }
@@ -168,7 +172,7 @@ impl Frozen {
         signal(pid, "-STOP");
         let frozen = Self(pid);
         // The threads stop one by one. Until then, one could still accept a request.
-        eventually(Duration::from_secs(60), || {
+        eventually(|| {
             let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
             let mut stats =
                 threads.filter_map(|it| fs::read_to_string(it.path().join("stat")).ok());
@@ -187,9 +191,13 @@ impl Drop for Frozen {
     }
 }
 
-/// Retries `attempt` until it succeeds. Panics with its last error after `timeout`.
-pub(crate) fn eventually<T>(timeout: Duration, attempt: impl FnMut() -> Result<T, String>) -> T {
-    launcher::retry(timeout, attempt).unwrap_or_else(|error| panic!("{error}"))
+/// Retries `attempt` until it succeeds. Panics with its last error at the deadline.
+#[track_caller]
+pub(crate) fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
+    match launcher::retry(DEADLINE, attempt) {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
 }
 
 /// Closes a directory to other users. A worker refuses to start if its tasks could read its key.
@@ -202,6 +210,11 @@ pub(crate) fn kernel_is_at_least(major: u32, minor: u32) -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     let mut numbers = release.split(['.', '-']).map(|number| number.trim().parse::<u32>().ok());
     (numbers.next().flatten(), numbers.next().flatten()) >= (Some(major), Some(minor))
+}
+
+/// Fails a test named `linux_MAJOR_MINOR_...` on an older kernel, where the runner leaves it out.
+pub(crate) fn require_kernel(major: u32, minor: u32) {
+    assert!(kernel_is_at_least(major, minor), "this test needs Linux {major}.{minor}");
 }
 
 /// The number of operations for a test: `default`, unless a soak test sets `PLUMERIA_OPERATIONS`.

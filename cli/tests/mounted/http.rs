@@ -27,7 +27,7 @@ fn exchange(mut stream: impl Read + Write, path: &str) -> std::io::Result<String
 
 /// Waits until `path` has the status `code`, and returns the body.
 pub(crate) fn await_code(server: &str, path: &str, code: u16) -> String {
-    crate::harness::eventually(std::time::Duration::from_secs(60), || match get(server, path)? {
+    crate::harness::eventually(|| match get(server, path)? {
         (found, body) if found == code => Ok(body),
         other => Err(format!("{server}{path}: {other:?}")),
     })

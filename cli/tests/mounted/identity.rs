@@ -23,7 +23,7 @@ use blockstore::{
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, World};
 
-use self::roles::{CLUSTER_ID, COORDINATOR, Roles, TIMEOUT};
+use self::roles::{CLUSTER_ID, COORDINATOR, Roles};
 use crate::harness::{Cluster, describe, eventually, plumeria, program};
 
 const REFUSES: &str = "refuses the volume map";
@@ -88,7 +88,7 @@ fn empty_coordinator_is_refused() {
     cluster.start(&[]);
     verify(&cluster.path("mnt"), 1);
     cluster.run(&["fsck", &cluster.text("data")]);
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let adopted = blocks[0].join("map").exists();
         adopted.then_some(()).ok_or_else(|| "the server has not adopted the map".to_owned())
     });
@@ -246,8 +246,6 @@ fn invalid_replica_count_is_rejected() {
 #[test]
 fn duplicate_server_id_is_logged() {
     let mut roles = Roles::new();
-    // The first server must keep its lease on a busy machine too.
-    roles.lease = "60s";
     roles.coordinator(&[11, 12]);
     roles.blocks(&[11]);
     roles.await_registration(11);

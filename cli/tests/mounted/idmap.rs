@@ -1,7 +1,7 @@
 //! ID-mapped bind mounts, which containers with a user namespace get.
 
 use crate::{
-    harness::{Cluster, kernel_is_at_least, python},
+    harness::{Cluster, python, require_kernel},
     shell::sh,
 };
 
@@ -39,10 +39,8 @@ for name in "directory", "fifo", "link", "file":
 "#;
 
 #[test]
-fn owners_are_mapped_after_a_reload() {
-    if !kernel_is_at_least(6, 12) {
-        return;
-    }
+fn linux_6_12_owners_are_mapped_after_a_reload() {
+    require_kernel(6, 12);
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_second();

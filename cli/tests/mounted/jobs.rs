@@ -1,12 +1,13 @@
 //! Jobs on a mounted cluster, with misbehaving user code or unusual paths.
 
-use std::{ffi::OsStr, fs, os::unix::ffi::OsStrExt as _, process::Command, time::Duration};
+use std::{ffi::OsStr, fs, os::unix::ffi::OsStrExt as _, process::Command};
 
 use launcher::Process;
 
 use crate::{
     examples::example,
     harness::{Cluster, eventually, program},
+    timers::DEADLINE,
 };
 
 /// Writes the configuration of one custom worker, and of a client that uses only that worker.
@@ -38,7 +39,7 @@ fn job_survives_restart_of_hung_worker() {
     let start =
         || Process::start(example("endless").args(["worker", "--config", &worker]), &log).unwrap();
     let mut first = start();
-    eventually(Duration::from_secs(30), || {
+    eventually(|| {
         if cluster.path("w31").exists() {
             Ok(())
         } else {
@@ -50,11 +51,11 @@ fn job_survives_restart_of_hung_worker() {
     run.args(["--skip", "3", "--reduces", "0", &cluster.text("mnt/in"), &cluster.text("mnt/out")]);
     let job_log = cluster.path("job.log");
     let mut job = Process::start(&mut run, &job_log).unwrap();
-    let code = first.wait_for_exit(Duration::from_secs(60)).unwrap().code();
+    let code = first.wait_for_exit(DEADLINE).unwrap().code();
     let worker_log = fs::read_to_string(&log).unwrap();
     assert!(code == Some(1) && worker_log.contains("never return"), "{code:?}: {worker_log}");
     let _second = start();
-    let code = job.wait_for_exit(Duration::from_secs(60)).unwrap().code();
+    let code = job.wait_for_exit(DEADLINE).unwrap().code();
     assert_eq!(code, Some(0), "{}", fs::read_to_string(&job_log).unwrap());
     assert_eq!(fs::read_to_string(cluster.path("mnt/out/part-00000")).unwrap(), "a\nb\nc\nd\n");
 }

@@ -2,12 +2,15 @@
 
 use std::{ffi::OsStr, path, process::Command};
 
-use crate::harness::{Cluster, describe};
+use crate::{
+    harness::{Cluster, describe},
+    timers,
+};
 
 /// A command that runs the Python script `calls/NAME.py`.
 pub(crate) fn script(name: &str) -> Command {
     let directory = path::absolute("tests/mounted/calls").unwrap();
-    let mut command = Command::new("python3");
+    let mut command = timers::command("python3");
     command.arg("-B").arg(directory.join(name).with_extension("py"));
     command
 }

@@ -11,7 +11,7 @@ fn with_bind_mount(script: &str) -> String {
     let setup = r#"
         refused() { if "${@:2}" 2> error; then return 1; fi; cat error >&2; grep -q "$1" error; }
         count() { $P mr run wordcount "$@" >&2 && cut -f 1 "${@: -1}"/part-* | sort | xargs; }
-        quotas() { $P quota ls data --json | grep -o '"/[^"]*"' | xargs; }
+        quotas() { $P quota ls data --json | { grep -o '"/[^"]*"' || [ $? = 1 ]; } | xargs; }
         mkdir -p home mnt/team/dir mnt/dir
         echo mine > mnt/team/in; echo other > mnt/in
         mount --bind mnt/team home"#;

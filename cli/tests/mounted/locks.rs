@@ -5,7 +5,10 @@ use std::{fs, thread, time::Duration};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Frozen, eventually, kill};
+use crate::{
+    harness::{Cluster, Frozen, eventually, kill},
+    timers::lease,
+};
 
 fn sessions(cluster: &Cluster) -> Vec<Value> {
     let rows = cluster.json(&["sessions", &cluster.text("data")]).remove(0);
@@ -30,7 +33,7 @@ fn shows_holders_and_waiters() {
     assert_eq!((&row["kind"], &row["state"]), (&"mount".into(), &"live".into()));
     assert!(row["spans"].as_u64().unwrap() > 0 && row["names"].as_u64() > row["spans"].as_u64());
     let left = row["lease_left_ms"].as_u64().unwrap();
-    assert!((10_000..=30_000).contains(&left), "{left} ms are left of a lease of 30 s");
+    assert!((lease() / 3..=lease()).contains(&Duration::from_millis(left)), "{left} ms are left");
     let data = cluster.text("data");
     let locks = cluster.json(&["locks", &data]).remove(0);
     assert!(locks["waiters"].as_array().unwrap().is_empty(), "{locks}");
@@ -42,7 +45,7 @@ fn shows_holders_and_waiters() {
     assert!(held["held_ms"].is_u64() && held["owners"][0]["grant"].as_u64() > Some(0), "{held}");
 
     // A mount reports its paths a moment after it has used them.
-    eventually(Duration::from_secs(30), || {
+    eventually(|| {
         let locks = cluster.json(&["locks", &data]).remove(0).to_string();
         if locks.contains("\"/file\"") { Ok(()) } else { Err(locks) }
     });
@@ -50,14 +53,14 @@ fn shows_holders_and_waiters() {
     let frozen = Frozen::new(pid);
     let file = cluster.path("mnt/file");
     let reader = thread::spawn(move || fs::read_to_string(file));
-    let waiter = eventually(Duration::from_secs(10), || {
+    let waiter = eventually(|| {
         let locks = cluster.json(&["locks", &data]).remove(0);
         let waiter = locks["waiters"][0].clone();
         if waiter.is_object() { Ok(waiter) } else { Err(locks.to_string()) }
     });
     assert_eq!(waiter["for"], serde_json::json!([holder]), "{waiter}");
     assert_ne!(waiter["session"], holder);
-    eventually(Duration::from_secs(10), || {
+    eventually(|| {
         let locks = cluster.json(&["locks", &data]).remove(0);
         let waited = locks["waiters"][0]["waited_ms"].as_u64();
         if waited > Some(300) { Ok(()) } else { Err(locks.to_string()) }
@@ -74,14 +77,14 @@ fn shows_holders_and_waiters() {
 }
 
 #[test]
-fn dead_session_disappears_after_recovery() {
+fn real_time_dead_session_disappears_after_recovery() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "2s"]);
+    cluster.start(&[]);
     let pid = cluster.mount_second();
     fs::write(cluster.path("mnt2/file"), "not flushed").unwrap();
     let session = second(&cluster)["session"].clone();
     kill(pid);
-    eventually(Duration::from_secs(10), || {
+    eventually(|| {
         let rows = sessions(&cluster);
         let listed = rows.iter().any(|row| row["session"] == session);
         if listed { Err(format!("{rows:?}")) } else { Ok(()) }

@@ -9,7 +9,6 @@ use std::{
     io::Write as _,
     os::unix::fs::MetadataExt as _,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
-    time::Duration,
 };
 
 use serde_json::Value;
@@ -17,9 +16,8 @@ use serde_json::Value;
 use crate::{
     harness::{Cluster, Frozen, assert_rejected, eventually},
     http,
+    timers::DEADLINE,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn stdout(cluster: &Cluster, arguments: &[&str]) -> String {
     String::from_utf8(cluster.run(arguments).stdout).unwrap()
@@ -27,7 +25,7 @@ fn stdout(cluster: &Cluster, arguments: &[&str]) -> String {
 
 /// Waits until `read` returns text that has all of `parts`, and returns the text.
 fn await_text(parts: &[&str], read: impl Fn() -> String) -> String {
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let text = read();
         let missing = parts.iter().find(|part| !text.contains(*part));
         missing.map_or(Ok(()), |part| Err(format!("no {part:?} in {text}"))).map(|()| text)
@@ -56,7 +54,7 @@ fn dashboard_serves_the_metrics_of_every_role() {
         serde_json::from_str(&http::await_code(url, "/targets", 200)).unwrap();
     assert_eq!(targets.len(), 8, "{targets:?}");
     let await_total = |role: &str, series: &str, least: f64| {
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let mut total = 0.0;
             for target in targets.iter().filter(|target| target["labels"]["role"] == role) {
                 let (_, text) =
@@ -121,7 +119,7 @@ fn locks_and_top_name_the_contended_file() {
             overwrite(&cluster, &format!("{mount}/{name}"));
         }
     }
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let locks = cluster.json(&["locks", &data]).remove(0);
         let first = &locks["contended"][0];
         let is_hot = first["path"] == format!("/{hot}") && first["moves"].as_u64() >= Some(59);
@@ -136,7 +134,7 @@ fn locks_and_top_name_the_contended_file() {
     let stop = AtomicBool::new(false);
     let (samples, table) = std::thread::scope(|scope| {
         scope.spawn(|| {
-            let deadline = std::time::Instant::now() + TIMEOUT;
+            let deadline = std::time::Instant::now() + DEADLINE;
             while !stop.load(Relaxed) && std::time::Instant::now() < deadline {
                 overwrite(&cluster, &format!("mnt/{hot}"));
                 overwrite(&cluster, &format!("mnt2/{hot}"));
@@ -202,7 +200,7 @@ fn slow_operation_is_logged_with_its_wait() {
     let frozen = Frozen::new(holder);
     let path = cluster.path("mnt/shared");
     let reader = std::thread::spawn(move || fs::read(path));
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let locks = cluster.json(&["locks", &cluster.text("data")]).remove(0);
         let waiter = &locks["waiters"][0];
         let has_waited = waiter["path"] == "/shared" && waiter["waited_ms"].as_u64() > Some(1500);

@@ -136,7 +136,7 @@ fn daemon_keeps_process_group_until_ready() {
     cluster.start(&[]);
     let script = format!(
         "group() {{ ps -o pgid= $1; }}; kill -STOP {dev}; trap 'kill -CONT {dev}' EXIT; \
-         $P mount data mnt2 --detach & until [ -s data/run/mount-mnt2.pid ]; do sleep 0.02; done; \
+         $P mount data mnt2 --detach & await [ -s data/run/mount-mnt2.pid ]; \
          daemon=$(cat data/run/mount-mnt2.pid); [ $(group $daemon) = $(group $$) ]; \
          kill -CONT {dev}; wait $!; [ $(group $daemon) = $daemon ]",
         dev = cluster.pid("dev")
@@ -184,13 +184,13 @@ fn namespace_ordinary_user_can_mount() {
         $P dev data mnt --detach
         trap '$P umount mnt2 || true; $P stop --force data' EXIT
         if ls mnt; then exit 1; fi
-        $P mount data mnt2 --detach -o allow_other 2>&1 | grep 'needs the line user_allow_other'
+        fails_with 'needs the line user_allow_other' $P mount data mnt2 --detach -o allow_other
         echo user_allow_other > fuse.conf
         $P mount data mnt2 --detach -o allow_other,noatime,nodiratime,lazytime,user
         echo shared > mnt2/file
         findmnt -no OPTIONS mnt2 | grep noatime
         $P sync mnt mnt2
-        $P mount data mnt2 -o remount,ro 2>&1 | grep 'only root'
+        fails_with 'only root' $P mount data mnt2 -o remount,ro
         $P umount --json mnt2 | grep '"written_back":true'
         $P mount data mnt2 --detach
         ./plumeria umount --json mnt2 | grep '"confirmed":true'

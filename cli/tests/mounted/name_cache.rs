@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::{
-    harness::{Cluster, kernel_is_at_least, python},
+    harness::{Cluster, python, require_kernel},
     linux_calls::run_case,
 };
 
@@ -161,42 +161,36 @@ fn run_with_lease(case: &str, lease: &str) {
     run_case("name_cache", case, &[cluster.text("mnt"), cluster.text("mnt2"), metrics]);
 }
 
-fn has_long_lifetimes() -> bool {
-    kernel_is_at_least(6, 2) && std::env::var_os("PLUMERIA_KERNEL").is_none()
+#[test]
+fn real_time_linux_6_2_closed_files_stay_cached_beyond_the_lease() {
+    require_kernel(6, 2);
+    run_with_lease("closed_files_stay_cached_beyond_the_lease", "6s");
 }
 
 #[test]
-fn closed_files_stay_cached_beyond_the_lease() {
-    if has_long_lifetimes() {
-        run_with_lease("closed_files_stay_cached_beyond_the_lease", "6s");
-    }
-}
-
-#[test]
-fn reading_one_file_after_another_costs_no_extra_request() {
+fn real_time_reading_one_file_after_another_costs_no_extra_request() {
     run("reading_one_file_after_another_costs_no_extra_request");
 }
 
 #[test]
-fn a_stat_between_two_opens_costs_no_extra_request() {
+fn real_time_a_stat_between_two_opens_costs_no_extra_request() {
     // Attributes that ended with a short lease would cost requests too.
     run_with_lease("a_stat_between_two_opens_costs_no_extra_request", "60s");
 }
 
 #[test]
-fn a_walk_gets_attributes_with_the_listing() {
+fn real_time_linux_6_16_a_walk_gets_attributes_with_the_listing() {
     // Older kernels take only 25 entries with each request.
-    if kernel_is_at_least(6, 16) {
-        run("a_walk_gets_attributes_with_the_listing");
-    }
+    require_kernel(6, 16);
+    run("a_walk_gets_attributes_with_the_listing");
 }
 
 #[test]
-fn changed_names_go_while_a_call_holds_the_directory() {
+fn real_time_changed_names_go_while_a_call_holds_the_directory() {
     run("changed_names_go_while_a_call_holds_the_directory");
 }
 
 #[test]
-fn an_unreachable_mount_ends_its_long_lifetimes() {
+fn real_time_an_unreachable_mount_ends_its_long_lifetimes() {
     run("an_unreachable_mount_ends_its_long_lifetimes");
 }

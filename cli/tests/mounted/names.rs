@@ -4,7 +4,12 @@ use std::{fs, io::ErrorKind, os::unix::fs::MetadataExt as _};
 
 use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
 
-use crate::harness::{Cluster, python};
+use crate::{
+    harness::{Cluster, python},
+    linux_calls::run_case,
+    shell::sh,
+    timers::ENDLESS_LEASE,
+};
 
 #[test]
 fn create_races_with_remote_unlink() {
@@ -69,9 +74,24 @@ while (now := time.monotonic()) < end:
 ";
 
 #[test]
-fn invalidation_overtaking_lookup_is_kept() {
+#[ignore = "part of the search"]
+fn search_invalidation_overtaking_lookup_is_kept() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_second();
     python(FIRST_LOOKUP, &[cluster.path("mnt"), cluster.path("mnt2")]);
+}
+
+#[test]
+fn invalidation_of_an_inode_that_the_kernel_creates_later_is_kept() {
+    let cluster = Cluster::new();
+    cluster.start(&["--lease", ENDLESS_LEASE]);
+    cluster.mount_second();
+    sh(
+        &cluster,
+        "$P volume create data other; mkdir mnt3; $P mount data mnt3 --volume other --detach",
+    );
+    let [a, b, c] = ["mnt", "mnt2", "mnt3"].map(|name| cluster.text(name));
+    let daemon = cluster.pid("mount-mnt3").to_string();
+    run_case("name_cache", "an_invalidation_overtakes_a_listing", &[a, b, c, daemon]);
 }

@@ -24,7 +24,7 @@ use std::{
 
 use serde_json::Value;
 
-use self::machines::{DEADLINE, Machines, write_synced};
+use self::machines::{Machines, write_synced};
 use crate::harness::{assert_rejected, describe, eventually, is_running, kill, plumeria, program};
 
 #[test]
@@ -60,7 +60,7 @@ fn setup_checks_its_surroundings_and_can_be_repeated() {
 #[test]
 fn cluster_grows_and_removes_and_revokes_machines() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "2", "--lease", "6s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "2", "--no-worker"]);
     cluster.start("a");
     let (a, b) = (cluster.text("a"), cluster.text("b"));
     let token = cluster.token("a", "coordinator,block", 2);
@@ -71,13 +71,7 @@ fn cluster_grows_and_removes_and_revokes_machines() {
     assert_eq!(cluster.join("b", 2, &token)["changed"], false);
     cluster.start("b");
     cluster.wait_for_states("b", &["up", "up"]);
-    // Just after an election, a later check refuses with other words.
-    eventually(DEADLINE, || {
-        let output = plumeria(&["node", "remove", &b, "a"]);
-        let text = describe(&output);
-        assert_eq!(output.status.code(), Some(1), "{text}");
-        text.contains("join another machine first").then_some(()).ok_or(text)
-    });
+    assert_rejected(&["node", "remove", &b, "a"], 1, "join another machine first");
     assert_rejected(&["node", "revoke", &b, "a"], 1, "no majority");
     assert_rejected(&["node", "remove", &b, "b"], 2, "is this machine");
     cluster.join("c", 3, &token);
@@ -99,7 +93,7 @@ fn cluster_grows_and_removes_and_revokes_machines() {
     let block = cluster.child("c", "block");
     kill(block);
     // The map lists the killed server as up until its exit is reported, so wait for the restart first.
-    eventually(DEADLINE, || {
+    eventually(|| {
         let log = fs::read_to_string(cluster.path("c.log")).unwrap();
         (log.matches("block server started").count() == 2).then_some(()).ok_or(log)
     });
@@ -113,14 +107,14 @@ fn cluster_grows_and_removes_and_revokes_machines() {
 
     cluster.run(&["node", "revoke", &b, "client"]);
     // The volume has no other client, so a coordinator recovers the revoked mount.
-    eventually(DEADLINE, || {
+    eventually(|| {
         let mounts = cluster.one(&["status", &b])["mounts"].to_string();
         if mounts == "[]" { Ok(()) } else { Err(mounts) }
     });
     cluster.run(&["mount", &b, &cluster.text("mnt2"), "--detach", "--timeout", "2m"]);
     assert_eq!(fs::read_to_string(cluster.path("mnt2/kept")).unwrap(), "kept");
     assert_eq!(fs::read_to_string(cluster.path("mnt2/later")).unwrap(), "later");
-    eventually(DEADLINE, || match write_synced(&cluster.path("mnt/revoked"), "x") {
+    eventually(|| match write_synced(&cluster.path("mnt/revoked"), "x") {
         Ok(()) => Err("the revoked mount still writes".to_owned()),
         Err(_) => Ok(()),
     });
@@ -132,13 +126,13 @@ fn cluster_grows_and_removes_and_revokes_machines() {
 #[test]
 fn dead_machine_is_removed_unless_it_has_the_only_copy() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
     cluster.start("a");
     cluster.join("b", 2, &cluster.token("a", "block", 1));
     cluster.start("b");
     let a = cluster.text("a");
     let wait_for_groups = |cluster: &Machines, is_enough: fn(u64) -> bool| {
-        eventually(DEADLINE, || {
+        eventually(|| {
             let servers = cluster.one(&["server", "ls", &a]);
             let rows = servers["block_servers"].as_array().unwrap();
             let settled = |row: &Value| row["state"] == "up" && row["missing_groups"] == 0;
@@ -163,7 +157,7 @@ fn dead_machine_is_removed_unless_it_has_the_only_copy() {
 }
 
 #[test]
-fn certificates_renew_and_an_expired_cluster_comes_back() {
+fn real_time_certificates_renew_and_an_expired_cluster_comes_back() {
     let mut cluster = Machines::new();
     let own_ca =
         cluster.one(&["cert", "create-ca", &cluster.text("ca"), "--cluster-id", &"1".repeat(32)]);
@@ -179,7 +173,7 @@ fn certificates_renew_and_an_expired_cluster_comes_back() {
     assert_eq!(show(&cluster, "client")["ca"], own_ca["ca"]);
     cluster.run(&["mount", &client, &mnt, "--detach"]);
     let first = show(&cluster, "client")["expires_at"].clone();
-    eventually(DEADLINE, || {
+    eventually(|| {
         let renewed = show(&cluster, "client")["expires_at"] != first;
         renewed.then_some(()).ok_or_else(|| "the mount has not renewed its certificate".to_owned())
     });
@@ -225,5 +219,5 @@ fn read_only_node_follows_a_volume() {
     cluster.run(&follow);
     fs::write(cluster.path("mnt/file"), "text").unwrap();
     let read = || fs::read_to_string(cluster.path("mnt2/file")).unwrap_or_default();
-    eventually(DEADLINE, || (read() == "text").then_some(()).ok_or_else(String::new));
+    eventually(|| (read() == "text").then_some(()).ok_or_else(String::new));
 }

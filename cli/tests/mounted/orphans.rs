@@ -3,15 +3,12 @@
 use std::{
     fs::{self, File},
     io::Read as _,
-    time::Duration,
 };
 
 use crate::{
-    harness::{Cluster, eventually, kill},
+    harness::{Cluster, eventually},
     shell::sh,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn fsck(cluster: &Cluster, volume: &str) -> serde_json::Value {
     cluster.json(&["fsck", &cluster.text("data"), "--volume", volume]).remove(0)
@@ -25,7 +22,7 @@ fn mount(cluster: &Cluster, flags: &[&str]) -> u32 {
 
 /// Waits for the sweeper's log line. Polling with `fsck` would itself request a sweep.
 fn assert_swept(cluster: &Cluster, volume: &str) {
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let log = sh(cluster, "cat data/run/*.log");
         let is_freed = |line: &str| line.contains("freed deleted files") && line.contains(volume);
         log.lines().any(is_freed).then_some(()).ok_or_else(|| format!("{volume} is not swept"))
@@ -36,7 +33,7 @@ fn assert_swept(cluster: &Cluster, volume: &str) {
 #[test]
 fn orphans_are_freed_whichever_mounts_remain() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "4s"]);
+    cluster.start(&[]);
     sh(&cluster, "mkdir mnt/team mnt3; $P quota set mnt/team --bytes 10MiB");
     sh(&cluster, "$P volume create data other; $P mount data mnt3 --volume other --detach");
 
@@ -48,7 +45,7 @@ fn orphans_are_freed_whichever_mounts_remain() {
     let report = fsck(&cluster, "main");
     assert_eq!((&report["orphans"], &report["abandoned_orphans"]), (&1.into(), &0.into()));
     sh(&cluster, "$P volume clone data main copy");
-    kill(pid);
+    cluster.crash_second(pid);
     drop(scratch);
     assert_swept(&cluster, "copy");
     assert_swept(&cluster, "main");
@@ -70,14 +67,14 @@ fn orphans_are_freed_whichever_mounts_remain() {
 #[test]
 fn truncation_of_a_killed_mount_is_finished_without_another_mount() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "4s"]);
+    cluster.start(&[]);
     sh(&cluster, "$P volume create data other");
     let pid = mount(&cluster, &["--volume", "other"]);
     sh(&cluster, "head -c 1M /dev/zero >mnt2/file; $P sync mnt2");
     // The new data stays in the cache, and keeps the old extent in use. Only the truncation is synced.
     sh(&cluster, "head -c 1M /dev/zero >mnt2/file; mkdir mnt2/dir; sync mnt2");
-    kill(pid);
-    eventually(TIMEOUT, || {
+    cluster.crash_second(pid);
+    eventually(|| {
         let report = fsck(&cluster, "other");
         let is_freed = report["bytes"] == 0 && report["runs"] == 1;
         is_freed.then_some(()).ok_or_else(|| report.to_string())

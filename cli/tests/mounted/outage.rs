@@ -3,7 +3,7 @@
 
 mod jobs;
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use crate::{
     harness::{Cluster, Frozen, assert_rejected, eventually, is_running, kill},
@@ -44,36 +44,36 @@ fn run_on(cluster: &Cluster, case: &str) {
 }
 
 #[test]
-fn outage_loses_nothing() {
+fn real_time_outage_loses_nothing() {
     let log = run("an_outage_loses_nothing", "defaults");
     assert!(log.contains("session resumed") && !log.contains("reconnected"), "{log}");
 }
 
 #[test]
-fn silent_mount_resumes() {
+fn real_time_silent_mount_resumes() {
     let log = run("a_silent_mount_resumes", "hard");
     assert!(log.contains("session resumed") && !log.contains("reconnected"), "{log}");
 }
 
 #[test]
-fn silent_mount_forfeits_what_it_has_read() {
+fn real_time_silent_mount_forfeits_what_it_has_read() {
     let log = run("a_silent_mount_forfeits_what_it_has_read", "defaults");
     assert!(log.contains("session resumed") && !log.contains("reconnected"), "{log}");
 }
 
 #[test]
-fn cached_files_are_not_used_after_the_lease() {
+fn real_time_cached_files_are_not_used_after_the_lease() {
     run("cached_files_are_not_used_after_the_lease", "defaults");
 }
 
 #[test]
-fn silent_mount_loses_its_session_with_an_open_file() {
+fn real_time_silent_mount_loses_its_session_with_an_open_file() {
     let log = run("a_silent_mount_loses_an_open_file", "defaults");
     assert!(log.contains("still needed was taken") && !log.contains("session resumed"), "{log}");
 }
 
 #[test]
-fn lost_session_fails_only_what_it_lost() {
+fn real_time_lost_session_fails_only_what_it_lost() {
     let log = run("a_lost_session_fails_only_what_it_lost", "defaults");
     for (path, loss) in [
         ("/changed", "lost unsaved changes"),
@@ -87,7 +87,7 @@ fn lost_session_fails_only_what_it_lost() {
 }
 
 #[test]
-fn loss_is_kept_until_plumeria_sync_has_reported_it() {
+fn real_time_loss_is_kept_until_plumeria_sync_has_reported_it() {
     let cluster = start("defaults");
     let mnt2 = cluster.text("mnt2");
     run_on(&cluster, "lose_a_change");
@@ -105,42 +105,42 @@ fn loss_is_kept_until_plumeria_sync_has_reported_it() {
 }
 
 #[test]
-fn lost_lock_stops_its_holder() {
+fn real_time_lost_lock_stops_its_holder() {
     run("a_lost_lock_stops_its_holder", "defaults");
 }
 
 #[test]
-fn file_that_lost_data_keeps_its_name() {
+fn real_time_file_that_lost_data_keeps_its_name() {
     run("a_file_that_lost_data_keeps_its_name", "defaults");
 }
 
 #[test]
-fn modified_mappings_are_unreadable_in_an_outage() {
+fn real_time_modified_mappings_are_unreadable_in_an_outage() {
     run("modified_mappings_are_unreadable_in_an_outage", "defaults");
 }
 
 #[test]
-fn waiting_calls_do_not_keep_mapped_pages() {
+fn real_time_waiting_calls_do_not_keep_mapped_pages() {
     run("waiting_calls_do_not_keep_mapped_pages", "defaults");
 }
 
 #[test]
-fn lost_stores_do_not_undo_other_writes() {
+fn real_time_lost_stores_do_not_undo_other_writes() {
     let log = run("lost_stores_do_not_undo_other_writes", "defaults");
     assert!(log.contains("lost unsaved changes"), "{log}");
 }
 
 #[test]
-fn calls_fail_after_the_limit() {
+fn real_time_calls_fail_after_the_limit() {
     run("calls_fail_after_the_limit", "outage_timeout=5s");
 }
 
 #[test]
-fn unmount_does_not_wait_for_the_end_of_an_outage() {
+fn real_time_unmount_does_not_wait_for_the_end_of_an_outage() {
     let cluster = start("hard");
     let daemon = cluster.pid("mount-mnt2");
     let _coordinator = Frozen::new(cluster.pid("coordinator-1"));
-    eventually(Duration::from_secs(30), || {
+    eventually(|| {
         let log = log(&cluster);
         log.contains("the lease has ended").then_some(()).ok_or(log)
     });
@@ -149,7 +149,7 @@ fn unmount_does_not_wait_for_the_end_of_an_outage() {
 }
 
 #[test]
-fn killed_daemon_that_cannot_exit_is_replaced() {
+fn real_time_killed_daemon_that_cannot_exit_is_replaced() {
     let cluster = start("nofuseblk");
     let daemon = cluster.pid("mount-mnt2");
     sh(&cluster, "head -c 20M /dev/urandom > mnt/file; sync mnt/file; mkfifo go");

@@ -4,25 +4,36 @@ use std::{
     fs::{self, File},
     io::Write as _,
     os::unix::fs::FileExt as _,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use crate::harness::{Cluster, kernel_is_at_least};
+use rustix::fs::{Mode, OFlags};
+
+use crate::{
+    harness::{Cluster, kernel_is_at_least},
+    linux_calls::mounted_twice,
+    timers::DEADLINE,
+};
 
 /// Changes a file from both mounts, while both call `stat` and read it through descriptors that are
 /// older than the changes. No zero is ever written.
-fn assert_no_zeros(change: impl Fn(&File, usize) + Sync) {
+fn assert_no_zeros(flags: OFlags, change: impl Fn(&File, usize) + Sync) {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_second();
     let paths = [cluster.path("mnt/log"), cluster.path("mnt2/log")];
     File::create(&paths[0]).unwrap().set_modified(UNIX_EPOCH).unwrap();
-    let readers = paths.each_ref().map(|path| File::open(path).unwrap());
-    let (change, end) = (&change, Instant::now() + Duration::from_secs(3));
-    let rounds = move || (0_usize..).take_while(move |_| Instant::now() < end);
+    let open =
+        |path| File::from(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty()).unwrap());
+    let readers = paths.each_ref().map(open);
+    let (change, has_read) = (&change, &AtomicBool::new(false));
+    let (start, sides) = (Instant::now(), paths.iter().zip(&readers));
+    let limit = move || if has_read.load(Relaxed) { Duration::from_secs(3) } else { DEADLINE };
+    let rounds = move || (0_usize..).take_while(move |_| Instant::now() < start + limit());
     thread::scope(|scope| {
-        for (path, reader) in paths.iter().zip(&readers) {
+        for (path, reader) in sides {
             scope.spawn(move || {
                 let file = File::options().append(true).open(path).unwrap();
                 for round in rounds() {
@@ -37,6 +48,7 @@ fn assert_no_zeros(change: impl Fn(&File, usize) + Sync) {
                     let count = reader.read_at(&mut buffer, offset).unwrap();
                     let zero = buffer[..count].iter().position(|byte| *byte == 0);
                     assert_eq!(zero, None, "in {count} bytes at {offset} of {}", path.display());
+                    has_read.fetch_or(count > 0, Relaxed);
                     thread::sleep(Duration::from_micros(100));
                 }
             };
@@ -44,23 +56,66 @@ fn assert_no_zeros(change: impl Fn(&File, usize) + Sync) {
             scope.spawn(read);
         }
     });
+    assert!(has_read.load(Relaxed), "no read has returned a byte");
 }
 
 fn append(mut file: &File, round: usize) {
     file.write_all(&vec![b'x'; 1 + round * 37 % 300]).unwrap();
 }
 
-#[test]
-fn reads_beside_appends_return_no_zeros() {
-    assert_no_zeros(append);
+fn append_or_truncate(file: &File, round: usize) {
+    if round % 8 == 7 { file.set_len(0).unwrap() } else { append(file, round) }
 }
 
 #[test]
-fn reads_beside_truncations_return_no_zeros() {
-    assert_no_zeros(|file, round| match round % 8 {
-        7 => file.set_len(0).unwrap(),
-        _ => append(file, round),
-    });
+#[ignore = "part of the search"]
+fn search_reads_beside_appends_return_no_zeros() {
+    assert_no_zeros(OFlags::RDONLY, append);
+}
+
+#[test]
+#[ignore = "part of the search"]
+fn search_reads_beside_truncations_return_no_zeros() {
+    assert_no_zeros(OFlags::RDONLY, append_or_truncate);
+}
+
+/// Without the page cache, no schedule of the threads permits a zero.
+#[test]
+fn direct_reads_beside_changes_return_no_zeros() {
+    assert_no_zeros(OFlags::DIRECT, append_or_truncate);
+}
+
+/// Every sequence of three steps, each of which is an append, a truncation or a read on either mount.
+#[test]
+fn cached_reads_are_exact_in_every_order_of_changes() {
+    let cluster = mounted_twice();
+    for order in 0..6 * 6 * 6_usize {
+        let paths = ["mnt", "mnt2"].map(|mount| cluster.path(&format!("{mount}/{order}")));
+        let mut expected = vec![b'o'; 5000];
+        fs::write(&paths[0], &expected).unwrap();
+        // A descriptor that can write always uses the page cache.
+        let readers =
+            paths.each_ref().map(|it| File::options().read(true).write(true).open(it).unwrap());
+        let writers = paths.each_ref().map(|it| File::options().append(true).open(it).unwrap());
+        for step in [0, 1, order % 6, order / 6 % 6, order / 36, 0, 1] {
+            let (reader, mut writer) = (&readers[step % 2], &writers[step % 2]);
+            match step / 2 {
+                0 => {
+                    let mut buffer = [0; 8192];
+                    let count = reader.read_at(&mut buffer, 0).unwrap();
+                    assert!(buffer[..count] == expected, "order {order}: {count} bytes");
+                }
+                1 => {
+                    expected.extend([step as u8; 300]);
+                    writer.write_all(&[step as u8; 300]).unwrap();
+                }
+                _ => {
+                    expected.truncate(expected.len() / 2);
+                    writer.set_len(expected.len() as u64).unwrap();
+                }
+            }
+        }
+    }
 }
 
 #[test]

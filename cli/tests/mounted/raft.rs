@@ -4,15 +4,12 @@
 use std::{
     fs,
     process::{Command, Stdio},
-    time::Duration,
 };
 
 use launcher::Process;
 use serde_json::Value;
 
 use crate::harness::{Cluster, describe, eventually, plumeria, program};
-
-const TIMEOUT: &str = "20s";
 
 fn groups(cluster: &Cluster) -> Value {
     let data = cluster.text("data");
@@ -25,7 +22,7 @@ fn node(group: &Value, id: u64) -> Value {
 }
 
 fn wait_for_leaders(cluster: &Cluster) -> Value {
-    eventually(Duration::from_secs(20), || {
+    eventually(|| {
         let groups = groups(cluster);
         let has_leaders = groups.as_array().unwrap().iter().all(|group| group["leader"].is_u64());
         if has_leaders { Ok(groups) } else { Err(groups.to_string()) }
@@ -46,17 +43,8 @@ fn status_and_leadership_transfer() {
     }
     let name = status[0]["group"].as_str().unwrap().to_owned();
     let next = status[0]["leader"].as_u64().unwrap() % 3 + 1;
-    cluster.run(&[
-        "raft",
-        "transfer",
-        &data,
-        &next.to_string(),
-        "--group",
-        &name,
-        "--timeout",
-        TIMEOUT,
-    ]);
-    eventually(Duration::from_secs(10), || {
+    cluster.run(&["raft", "transfer", &data, &next.to_string(), "--group", &name]);
+    eventually(|| {
         let now = groups(&cluster)[0]["leader"].clone();
         if now == next { Ok(()) } else { Err(format!("{now} leads, not {next}")) }
     });
@@ -71,7 +59,7 @@ fn status_and_leadership_transfer() {
 #[test]
 fn add_and_remove_a_coordinator() {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--coordinators", "3", "--lease", "4s"]);
+    cluster.start(&["--processes", "--coordinators", "3"]);
     let data = cluster.text("data");
     wait_for_leaders(&cluster);
     fs::write(cluster.path("mnt/before"), "content").unwrap();
@@ -91,28 +79,28 @@ fn add_and_remove_a_coordinator() {
     let file = cluster.path("fourth.toml");
     fs::write(&file, config.to_string()).unwrap();
     let start = || {
-        let mut command = Command::new(program());
+        let mut command = cluster.launcher.command();
         command.args(["coordinator", "--config"]).arg(&file).stdout(Stdio::null());
         Process::spawn(&mut command).unwrap()
     };
     let started = start();
-    cluster.run(&["raft", "add", &data, "4", "--address", &address, "--timeout", TIMEOUT]);
+    cluster.run(&["raft", "add", &data, "4", "--address", &address]);
     for group in wait_for_leaders(&cluster).as_array().unwrap() {
         assert_eq!(group["voters"], serde_json::json!([1, 2, 3, 4]), "{group}");
     }
     // Adding is idempotent.
-    cluster.run(&["raft", "add", &data, "4", "--address", &address, "--timeout", TIMEOUT]);
-    cluster.run(&["raft", "remove", &data, "1", "--timeout", TIMEOUT]);
+    cluster.run(&["raft", "add", &data, "4", "--address", &address]);
+    cluster.run(&["raft", "remove", &data, "1"]);
     for group in wait_for_leaders(&cluster).as_array().unwrap() {
         assert_eq!(group["voters"], serde_json::json!([2, 3, 4]), "{group}");
         assert_ne!(group["leader"], 1, "{group}");
     }
     // The mount knows only coordinators 1 to 3, so one of those must lead while the fourth is down.
-    cluster.run(&["raft", "transfer", &data, "2", "--timeout", TIMEOUT]);
+    cluster.run(&["raft", "transfer", &data, "2"]);
     // A restart reads the group from its own directory, not from the configuration.
     drop(started);
     let _started = start();
-    eventually(Duration::from_secs(20), || {
+    eventually(|| {
         let groups = groups(&cluster);
         let good = groups.as_array().unwrap().iter().all(|group| {
             let state = node(group, 4)["state"].clone();
@@ -134,13 +122,13 @@ fn change_waits_for_a_busy_leader() {
     // The leader waits for seconds until it gives up on a coordinator that does not run.
     let add = ["raft", "add", &data, "4", "--address", &nobody, "--group", "locks"];
     let mut add = Process::spawn(Command::new(program()).args(add).stderr(Stdio::null())).unwrap();
-    eventually(Duration::from_secs(60), || {
+    eventually(|| {
         let locks = groups(&cluster)[0].clone();
         let has_begun = locks["learners"][0] == 4 || add.try_wait().unwrap().is_some();
         if has_begun { Ok(()) } else { Err(locks.to_string()) }
     });
     cluster.run(&["raft", "remove", &data, &follower, "--group", "locks", "--timeout", "60s"]);
-    eventually(Duration::from_secs(60), || {
+    eventually(|| {
         let voters = groups(&cluster)[0]["voters"].clone();
         if voters.as_array().map(Vec::len) == Some(2) { Ok(()) } else { Err(voters.to_string()) }
     });

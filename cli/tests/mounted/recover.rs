@@ -36,7 +36,7 @@ fn report(output: &Output, code: i32) -> Value {
 fn cluster_is_recovered_twice_and_only_with_consent() {
     let cluster = Cluster::new();
     let (data, coordinator) = (cluster.text("data"), cluster.path("data/coordinator-1"));
-    cluster.start(&["--lease", "5s", "--coordinators", "3", "--lock-shards", "2"]);
+    cluster.start(&["--coordinators", "3", "--lock-shards", "2"]);
     write_files(&cluster.path("mnt"));
     cluster.run(&["registry", "create", &data, "/kept", "value"]);
     assert_rejected(&["recover", "from-survivor", &data, "--yes"], 1, "in use");
@@ -73,7 +73,7 @@ fn journal_of_a_clone_is_replayed() {
     let cluster = Cluster::new();
     let (data, clone) = (cluster.text("data"), cluster.text("mnt2"));
     // The cluster must stop before the killed mount's lease ends, or it replays the journal itself.
-    cluster.start(&["--lease", "6s"]);
+    cluster.start(&[]);
     write_files(&cluster.path("mnt"));
     cluster.run(&["volume", "clone", &data, "main", "copy"]);
     let mount = ["mount", &data, &clone, "--volume", "copy", "--detach"];
@@ -98,7 +98,7 @@ fn journal_of_a_clone_is_replayed() {
 fn files_on_a_lost_block_server_are_named() {
     let cluster = Cluster::new();
     let data = cluster.text("data");
-    cluster.start(&["--lease", "2s", "--replicas", "1"]);
+    cluster.start(&["--replicas", "1"]);
     write_files(&cluster.path("mnt"));
     cluster.stop();
     fs::remove_dir_all(cluster.path("data/coordinator-1")).unwrap();

@@ -4,10 +4,9 @@ use std::{
     fs,
     io::{BufRead as _, BufReader},
     process::{Command, Stdio},
-    time::Duration,
 };
 
-use crate::harness::{Cluster, assert_rejected, describe, eventually, kill, plumeria, program};
+use crate::harness::{Cluster, assert_rejected, describe, eventually, plumeria, program};
 
 /// The nodes that `plumeria status` lists as registered.
 fn registered(cluster: &Cluster) -> Vec<String> {
@@ -86,7 +85,7 @@ fn watch_prints_changes_in_order() {
 #[test]
 fn clients_are_registered_while_alive() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "2s"]);
+    cluster.start(&[]);
     let first = registered(&cluster);
     let count_in =
         |group: &str, nodes: &[String]| nodes.iter().filter(|node| node.starts_with(group)).count();
@@ -96,8 +95,8 @@ fn clients_are_registered_while_alive() {
     assert_eq!(count_in("/mounts/", &both), 2, "{both:?}");
     let table = plumeria(&["status", &cluster.text("data")]);
     assert!(describe(&table).contains(&cluster.text("mnt2")), "{}", describe(&table));
-    kill(pid);
-    eventually(Duration::from_secs(10), || {
+    cluster.crash_second(pid);
+    eventually(|| {
         let left = registered(&cluster);
         if left == first { Ok(()) } else { Err(format!("{left:?}")) }
     });
@@ -108,7 +107,7 @@ fn clients_are_registered_while_alive() {
 fn worker_processes_are_registered() {
     let cluster = Cluster::new();
     cluster.start(&["--processes"]);
-    let nodes = eventually(Duration::from_secs(20), || {
+    let nodes = eventually(|| {
         let nodes = registered(&cluster);
         if nodes.len() == 3 { Ok(nodes) } else { Err(format!("{nodes:?}")) }
     });

@@ -59,7 +59,7 @@ fn dev_with_processes_ends_with_its_reloaded_mount() {
     sh(
         &cluster,
         "echo kept > mnt/file; exec 3< mnt/file; $P reload mnt; $P reload mnt; grep kept <&3; exec 3<&-
-        dev=$(cat data/run/dev.pid); $P umount mnt; timeout 60 tail --pid $dev -s 0.1 -f /dev/null",
+        dev=$(cat data/run/dev.pid); $P umount mnt; timeout $DEADLINE tail --pid $dev -s 0.1 -f /dev/null",
     );
 }
 
@@ -75,7 +75,7 @@ fn read_replica_keeps_deleted_files_and_follows() {
 
 #[test]
 fn foreground_process_stays_in_control() {
-    run_case(&started(&["--lease", "3s"]), "foreground_process_stays_in_control");
+    run_case(&started(&[]), "foreground_process_stays_in_control");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn systemd_learns_the_main_process() {
 
 #[test]
 fn failure_before_the_switch_changes_nothing() {
-    run_case(&started(&["--lease", "3s"]), "failure_before_the_switch_changes_nothing");
+    run_case(&started(&[]), "failure_before_the_switch_changes_nothing");
 }
 
 #[test]
@@ -108,10 +108,10 @@ fn namespace_bind_mounts_continue_after_a_take_over_from_a_container() {
         unshare -mpf --kill-child bash -ec 'mount --bind mnt2/volume bound; exec 4<> resume
             cd bound; exec 3> log; echo before >&3; read <&4; echo after >&3; touch new' &
         program=$!
-        until grep -qs before mnt/volume/log; do sleep 0.05; done
+        await grep -qs before mnt/volume/log
         old=$(cat data/run/mount-mnt2.pid)
         unshare -mpf --mount-proc --kill-child $P mount data mnt2 --take-over &
-        timeout 60 tail --pid $old -s 0.05 -f /dev/null
+        timeout $DEADLINE tail --pid $old -s 0.05 -f /dev/null
         $P reload mnt2
         echo > resume; wait $program
         test "$(echo $(cat mnt/volume/log) $(ls mnt2/volume))" = "before after log new"
@@ -134,7 +134,7 @@ fn namespace_ordinary_user_reloads() {
             ./plumeria reload mnt2; ./plumeria reload mnt; ./plumeria mount data mnt2 --take-over --detach 3>&-
             echo two >&3; if flock -n mnt/file true; then exit 1; fi'
         $P reload mnt2
-        as 65533 ./plumeria reload mnt2 2>&1 | grep 'only the user who has mounted it'
+        fails_with 'only the user who has mounted it' as 65533 ./plumeria reload mnt2
         test $(as 65534 cat mnt/file | wc -l) = 2
     "#;
     sh(&cluster, in_namespace(&cluster, script));

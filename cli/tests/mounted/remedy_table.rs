@@ -1,13 +1,14 @@
 //! Runs a table of faults. Each row causes one, waits until `health` names it, follows the printed
 //! remedy, and waits until the cluster is healthy again.
 
-use std::{collections::BTreeSet, process::Command, time::Duration};
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::harness::{describe, eventually, plumeria, program};
-
-const DEADLINE: Duration = Duration::from_secs(120);
+use crate::{
+    harness::{describe, eventually, plumeria, program},
+    timers,
+};
 
 /// A running cluster.
 pub(crate) trait Site {
@@ -38,8 +39,11 @@ pub(crate) struct Row<S: 'static> {
 /// Runs a shell command on a machine whose default cluster is `cluster`.
 pub(crate) fn shell(command: &str, cluster: &str) -> (Option<i32>, String) {
     let script = format!("plumeria() {{ \"$PROGRAM\" \"$@\"; }}; {command}");
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &script]).env("PROGRAM", program()).env("PLUMERIA_CLUSTER", cluster);
+    let mut shell = timers::command("bash");
+    shell
+        .args(["-o", "pipefail", "-c", &script])
+        .env("PROGRAM", program())
+        .env("PLUMERIA_CLUSTER", cluster);
     shell.env("PLUMERIA_BACKUP_KEY_FILE", format!("{cluster}.backup-key"));
     let output = shell.output().unwrap();
     (output.status.code(), describe(&output))
@@ -55,7 +59,7 @@ pub(crate) fn problem(cluster: &str, code: &str) -> Result<Value, String> {
 }
 
 pub(crate) fn await_healthy(cluster: &str) {
-    eventually(DEADLINE, || {
+    eventually(|| {
         let output = plumeria(&["health", cluster]);
         output.status.success().then_some(()).ok_or_else(|| describe(&output))
     });
@@ -96,7 +100,7 @@ pub(crate) fn run<S: Site>(site: &mut S, rows: &[Row<S>]) {
         for (code, steps) in row.problems {
             // A remedy can change while the cluster learns of the fault, as when a second server is
             // found to be down.
-            let remedy = eventually(DEADLINE, || {
+            let remedy = eventually(|| {
                 let problem = problem(&site.cluster(), code)?;
                 let remedy = problem["remedy"].as_str().unwrap();
                 let mentions =

@@ -1,6 +1,6 @@
 //! `plumeria fsck --repair`, on a directory page or a journal that every replica has lost.
 
-use std::{fs, os::unix::fs::FileExt as _, time::Duration};
+use std::{fs, os::unix::fs::FileExt as _};
 
 use crate::harness::{Cluster, assert_rejected, eventually, kill};
 
@@ -68,7 +68,7 @@ fn repair_moves_the_files_of_a_lost_directory_page_to_lost_and_found() {
 fn repair_takes_over_a_recovery_that_the_cluster_cannot_finish() {
     let cluster = Cluster::new();
     let data = cluster.text("data");
-    cluster.start(&["--lease", "6s"]);
+    cluster.start(&[]);
     cluster.run(&["volume", "create", &data, "other"]);
     let mount = ["mount", &data, &cluster.text("mnt2"), "--volume", "other", "--detach"];
     let pid = cluster.json(&mount)[0]["pid"].as_u64().unwrap();
@@ -78,7 +78,7 @@ fn repair_takes_over_a_recovery_that_the_cluster_cannot_finish() {
     cluster.start(&[]);
     // The journal's header has a magic number, a checksum and the session.
     damage_all_copies(&cluster, |page| page.starts_with(b"HLLP") && page[8..16] == session);
-    eventually(Duration::from_secs(60), || {
+    eventually(|| {
         let log = fs::read_to_string(cluster.path("data/run/dev.log")).unwrap();
         log.contains("recovery failed").then_some(()).ok_or(log)
     });

@@ -107,7 +107,7 @@ fn namespace_without_fusectl_shows_the_queue_depth() {
     cluster.start(&[]);
     let script = r#"umount -q /sys/fs/fuse/connections || true
         $P mount data mnt2 >&2 & daemon=$!
-        timeout 60 sh -c "until mountpoint -q mnt2; do sleep 0.1; done"; ls mnt2 >&2
+        await mountpoint -q mnt2; ls mnt2 >&2
         ls -l /proc/$daemon/fd | grep -o 'waiting$' || true; $P umount mnt2 >&2; wait $daemon"#;
     assert_eq!(sh(&cluster, in_namespace(&cluster, script)), "waiting");
 }

@@ -1,6 +1,6 @@
 //! `plumeria server scrub` and `plumeria fsck --data`, with flipped bits in the servers' files.
 
-use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path, time::Duration};
+use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path};
 
 use serde_json::{Value, json};
 
@@ -106,7 +106,7 @@ fn lost_data_is_reported_by_path() {
     assert_eq!(run(&cluster, &["fsck"]).0, 0);
 
     write(&cluster, "mnt/link", 4);
-    eventually(Duration::from_secs(60), || {
+    eventually(|| {
         cluster.run(&["sync", &cluster.text("mnt")]);
         let (code, report) = run(&cluster, &["server", "scrub"]);
         if code == 0 { Ok(()) } else { Err(report.to_string()) }

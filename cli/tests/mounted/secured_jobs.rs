@@ -20,7 +20,6 @@ submit=(mr streaming --cluster client.toml -D plumeria.shell=true -D mapreduce.m
 # The user may be unable to search the directories above the program.
 job() { rm -rf mnt/home/out; as_user /proc/self/fd/9 "${submit[@]}" -output mnt/home/out "$@" 9<"$P" >said 2>&1; }
 refused() { local text=$1; shift; if job "$@"; then false; fi; grep -q -- "$text" said; }
-wait_for() { for _ in $(seq 1200); do test -e "$1" && return; sleep 0.1; done; false; }
 # A program that runs until the test lets it end.
 pause="touch $PWD/sync/started; until test -e $PWD/sync/go; do sleep 0.1; done; cat"
 "#;
@@ -31,7 +30,7 @@ fn check(cluster: &Cluster, script: &str) {
 
 /// Starts a cluster whose only worker has TLS. The other servers use Unix sockets.
 fn start(cluster: &Cluster) -> Background {
-    cluster.start(&["--lease", "3s"]);
+    cluster.start(&[]);
     let client = fs::read_to_string(cluster.path("data/run/client.toml")).unwrap();
     let mut client: toml::Table = toml::from_str(&client).unwrap();
     let id = u128::from_str_radix(client["cluster"].as_str().unwrap(), 16).unwrap();
@@ -63,7 +62,7 @@ find data/run -type s -name 'w*' -delete
 chmod 755 . tls-worker; chmod 711 data data/run; find data/run -type s -exec chmod 666 {} +
 chown -R 1234 tls-user; mkdir -m 777 sync; mkdir mnt/home; chown 1234:1234 mnt/home; seq 3 >mnt/in
 chmod 644 tls-worker/node.key
-if timeout 60 $P worker --config worker.toml 2>said; then false; fi
+if timeout $DEADLINE $P worker --config worker.toml 2>said; then false; fi
 grep -q 'private key\|node.key' said
 chmod 600 tls-worker/node.key
 "#,
@@ -78,10 +77,6 @@ chmod 600 tls-worker/node.key
 
 #[test]
 fn jobs_have_the_rights_of_their_submitter() {
-    if !rustix::process::geteuid().is_root() {
-        assert!(std::env::var_os("CI").is_none(), "changing the user needs root");
-        return eprintln!("skipped: changing the user needs root");
-    }
     let cluster = Cluster::new();
     let _worker = start(&cluster);
     tasks_are_unprivileged(&cluster);
@@ -138,10 +133,10 @@ job -input mnt/500 mnt/acl; sort mnt/in mnt/in | diff - mnt/home/out/part-00000
 # The worker checks the directories above the second file after they have been closed.
 mkdir mnt/dir; cp mnt/in mnt/dir/1; cp mnt/in mnt/dir/2
 refused 'not permitted' -input mnt/dir -mapper "$pause" &
-wait_for sync/started; chmod 700 mnt/dir; touch sync/go; wait $!; rm sync/*
+await test -e sync/started; chmod 700 mnt/dir; touch sync/go; wait $!; rm sync/*
 # A hard link in the output does not let the job truncate another user's file.
 job -input mnt/in -mapper "$pause" &
-wait_for sync/started; ln mnt/501 mnt/home/out/_SUCCESS; touch sync/go; wait $!; rm sync/*
+await test -e sync/started; ln mnt/501 mnt/home/out/_SUCCESS; touch sync/go; wait $!; rm sync/*
 cmp mnt/in mnt/501; test "$(stat -c %u:%s mnt/home/out/_SUCCESS)" = 1234:0
 "#,
     );
@@ -154,8 +149,8 @@ fn failover_keeps_the_user(cluster: &Cluster) {
 rm -r mnt/home/out
 setpriv --reuid 1234 --regid 1234 --groups 500 /proc/self/fd/9 "${submit[@]}" -input mnt/500 \
     -output mnt/home/out -mapper "$pause" 9<"$P" >said 2>&1 &
-wait_for sync/started; kill -9 $!; touch sync/go
-wait_for mnt/home/out/_SUCCESS
+await test -e sync/started; kill -9 $!; touch sync/go
+await test -e mnt/home/out/_SUCCESS
 cmp mnt/in mnt/home/out/part-00000
 test "$(stat -c %u mnt/home/out/{_SUCCESS,part-00000} | uniq)" = 1234
 "#,

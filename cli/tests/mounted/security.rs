@@ -11,10 +11,11 @@ mod sessions;
 mod volumes;
 
 use self::{callers::Callers, cluster::SecuredCluster};
+use crate::timers::ENDLESS_LEASE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_enforce_roles_and_session_owners() {
-    let mut cluster = SecuredCluster::start("60s");
+    let mut cluster = SecuredCluster::start(ENDLESS_LEASE.to_owned());
     cluster.start_worker();
     cluster.await_worker();
     let callers = Callers::connect(&cluster).await;

@@ -3,23 +3,37 @@
 use std::{
     fs,
     process::{Child, Command, Output, Stdio},
-    time::Duration,
 };
 
-use crate::harness::{Cluster, describe, eventually, program};
+use crate::{
+    harness::{Cluster, describe, eventually, program},
+    timers,
+};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// `fails_with TEXT COMMAND...` requires that a command fails, and prints TEXT. `await COMMAND...`
+/// repeats one until it succeeds.
+const PRELUDE: &str = r#"set -eo pipefail
+fails_with() { local said; ! said=$("${@:2}" 2>&1) && grep -- "$1" <<<"$said" || ! echo "$said" >&2; }
+is_empty() { local names; names=$(ls -A "$1") && [ -z "$names" ]; }
+await() { local end=$((SECONDS + DEADLINE)); until "$@"; do ((SECONDS < end)) || return; sleep 0.05; done; }
+"#;
+const NAME_FAILURE: &str = "trap 'echo \"FAILED: $BASH_COMMAND\" >&2' ERR\n";
+
+fn bash(cluster: &Cluster, script: &str) -> Command {
+    let mut command = timers::command("bash");
+    command.arg("-c").arg(format!("{PRELUDE}{script}")).env("P", program()).env("LC_ALL", "C");
+    command.current_dir(cluster.launcher.root());
+    command
+}
 
 /// Runs a shell script in the cluster's scratch directory, with the program in `$P`.
 pub(crate) fn shell(cluster: &Cluster, script: &str) -> Output {
-    let mut command = Command::new("bash");
-    command.args(["-ec", script]).env("P", program()).env("LC_ALL", "C");
-    command.current_dir(cluster.launcher.root()).output().unwrap()
+    bash(cluster, script).output().unwrap()
 }
 
 /// As [`shell`], for a script that must succeed. Returns its standard output.
 pub(crate) fn sh(cluster: &Cluster, script: &str) -> String {
-    let output = shell(cluster, script);
+    let output = shell(cluster, &format!("{NAME_FAILURE}{script}"));
     assert!(output.status.success(), "{script}: {}", describe(&output));
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
@@ -32,12 +46,14 @@ pub(crate) fn sh(cluster: &Cluster, script: &str) -> String {
 pub(crate) fn in_namespace(cluster: &Cluster, script: &str) -> &'static str {
     let drop_copies = r#"for m in $(findmnt -rno TARGET,FSTYPE | awk '/ fuse/ {print $1}'); do
         case $m in $PWD/*) ;; *) umount -lc $m 2> /dev/null || true ;; esac; done"#;
-    fs::write(cluster.path("script"), format!("{drop_copies}\n{script}")).unwrap();
-    "exec unshare -m bash -e script"
+    fs::write(cluster.path("script"), format!("{PRELUDE}{NAME_FAILURE}{drop_copies}\n{script}"))
+        .unwrap();
+    "exec unshare -m bash script"
 }
 
+#[track_caller]
 pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    eventually(TIMEOUT, || if condition() { Ok(()) } else { Err(format!("waiting for {what}")) });
+    eventually(|| if condition() { Ok(()) } else { Err(format!("waiting for {what}")) });
 }
 
 /// A child process that is killed when the test ends.
@@ -46,9 +62,7 @@ pub(crate) struct Background(Child);
 impl Background {
     /// Runs `script`, which must `exec` its last command.
     pub(crate) fn start(cluster: &Cluster, script: &str) -> Self {
-        let mut command = Command::new("bash");
-        command.args(["-ec", script]).env("P", program()).current_dir(cluster.launcher.root());
-        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+        Self(bash(cluster, script).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
     }
 
     /// Keeps `path` open.
@@ -72,5 +86,24 @@ impl Drop for Background {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.try_wait();
+    }
+}
+
+#[test]
+fn no_failure_in_a_script_is_hidden() {
+    let cluster = Cluster::new();
+    for (script, succeeds) in [
+        ("false | cat", false),
+        ("fails_with text echo text", false),
+        ("fails_with text false", false),
+        ("fails_with absent cat absent", true),
+        ("DEADLINE=0 await false", false),
+        ("is_empty absent", false),
+        ("await true", true),
+    ] {
+        let script = format!("{script}; true");
+        for script in [&script, in_namespace(&cluster, &script)] {
+            assert_eq!(shell(&cluster, script).status.success(), succeeds, "{script}");
+        }
     }
 }

@@ -1,20 +1,18 @@
 //! Signals end blocked calls. The cases are in `calls/signals.py`.
 
-use std::{
-    process::{Command, Stdio},
-    time::Duration,
-};
+use std::process::{Command, Stdio};
 
 use crate::{
     harness::{Cluster, eventually, is_mounted, program},
     linux_calls::{cases, run_case},
+    timers::ENDLESS_LEASE,
 };
 
 /// Runs a case that freezes the second mount. Its lease outlasts the case's timeouts, so a call
 /// that ends was ended by its signal.
 fn with_a_frozen_mount(case: &str) {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "60s"]);
+    cluster.start(&["--lease", ENDLESS_LEASE]);
     let daemon = cluster.mount_second().to_string();
     run_case("signals", case, &[cluster.text("mnt"), cluster.text("mnt2"), daemon]);
 }
@@ -43,7 +41,7 @@ fn signal_crosses_pid_namespaces() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    eventually(Duration::from_secs(30), || {
+    eventually(|| {
         is_mounted(&cluster.path("mnt2")).then_some(()).ok_or_else(|| "not mounted".to_owned())
     });
     run_case("signals", "a_lock_wait_without_restart_fails_with_eintr", &mounts);

@@ -1,6 +1,6 @@
 //! `plumeria snapshot`, `.snapshots` and mounts of snapshots, on real mounts.
 
-use std::{fs, io, os::unix::fs::FileExt as _, time::Duration};
+use std::{fs, io, os::unix::fs::FileExt as _};
 
 use serde_json::{Value, json};
 
@@ -206,7 +206,7 @@ fn schedule_is_followed_by_a_mount() {
     cluster.run(&["snapshot", "schedule", &cluster.text("data"), "--quarter-hourly", "4"]);
     // A client reads the schedule when it starts, and then once a minute.
     cluster.mount_second();
-    eventually(Duration::from_secs(90), || {
+    eventually(|| {
         let complete = list(&cluster).into_iter().filter(|it| it["complete"] == true);
         let periods: Vec<Value> = complete.map(|it| it["period"].clone()).collect();
         let has_all =

@@ -5,18 +5,17 @@ use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{Ipv4Addr, TcpStream},
     process::{Command, Stdio},
-    time::Duration,
 };
 
 use wire::{ClusterId, NodeId, auth::Grant, tls::testing::TestCa};
 use world::World;
 
-use crate::harness::{
-    Cluster, assert_rejected, describe, eventually, make_private, plumeria, program,
+use crate::{
+    harness::{Cluster, assert_rejected, describe, eventually, make_private, plumeria, program},
+    timers::{DEADLINE, lease},
 };
 
 const CLUSTER: ClusterId = ClusterId(0x715);
-const TIMEOUT: Duration = Duration::from_secs(60);
 const SERVER: &[Grant] =
     &[Grant::Coordinator(NodeId(1)), Grant::Block(NodeId(11)), Grant::Worker(NodeId(21))];
 
@@ -42,9 +41,10 @@ impl SecureCluster {
         let [coordinator, _, worker] = &self.addresses;
         let tls = node.map(|node| format!("tls = {{ dir = {:?} }}", self.cluster.text(node)));
         format!(
-            "cluster = \"{CLUSTER}\"\nlease = \"10s\"\n\
+            "cluster = \"{CLUSTER}\"\nlease = \"{:?}\"\n\
              coordinators = [{{ node = 1, address = \"{coordinator}\" }}]\n\
              workers = [{{ node = 21, address = \"{worker}\" }}]\n{}\n",
+            lease(),
             tls.unwrap_or_default()
         )
     }
@@ -82,7 +82,7 @@ impl SecureCluster {
 
 fn http_get(address: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(DEADLINE))?;
     stream.write_all(format!("GET / HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
@@ -104,14 +104,14 @@ fn mounts_commands_and_jobs_use_tls() {
     let mut open = fs::File::open(cluster.path("mnt2/in")).unwrap();
     open.lock().unwrap();
     // A busy machine may exceed the limit on the pause.
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let output = plumeria(&["reload", &mnt2]);
         output.status.success().then_some(()).ok_or_else(|| describe(&output))
     });
     assert!(std::io::read_to_string(&mut open).unwrap() == text);
     assert!(fs::File::open(cluster.path("mnt/in")).unwrap().try_lock().is_err());
     drop(open);
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let status = cluster.json(&["status", &user]).remove(0);
         let registered = status["registered"].to_string().contains(&secure.addresses[2]);
         registered.then_some(()).ok_or_else(|| status.to_string())
@@ -143,7 +143,7 @@ fn mounts_commands_and_jobs_use_tls() {
 
     // The running coordinator presents a replaced certificate, here one without its role.
     secure.ca.write(&cluster.path("server"), 1, &[Grant::Monitor]);
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let output = describe(&plumeria(&["raft", "status", &user, "--timeout", "2s"]));
         output.contains("lacks the role coordinator").then_some(()).ok_or(output)
     });

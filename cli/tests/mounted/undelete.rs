@@ -9,7 +9,7 @@ use crate::{
 
 /// `as UID` runs the program as that user, and `describe` lists all that a restore must keep.
 pub(crate) const PRELUDE: &str = r#"
-    set -o pipefail; trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR; chmod 755 .; top=$PWD
+    chmod 755 .; top=$PWD
     as() { setpriv --reuid=$1 --regid=$1 --clear-groups /proc/self/fd/9 "${@:2}" 9<"$P"; }
     refused() { if "${@:2}" 2>$top/error; then return 1; fi; cat $top/error >&2; grep -q -- "$1" $top/error; }
     snapshot() { $P snapshot create $top/data $1 >/dev/null; }
@@ -78,7 +78,7 @@ fn namespace_user_in_a_bind_mount_has_only_own_rights() {
         snapshot one; rm -r mnt/homes/ann/dir mnt/private/moved/secret; mv mnt/private/moved mnt
         mount --bind mnt/homes/ann home; $P mount data sub -o subdir=/homes/ann --detach; trap "$P umount sub" EXIT
         for view in home sub; do
-            as 1001 versions $view | grep -q dir
+            as 1001 versions $view | grep dir >&2
             refused 'secret: Permission denied' as 1001 undelete $view/dir
             test "$(ls -A mnt2/homes/ann/dir; cat $view/dir/file)" = $'file\nmine'; rm -r $view/dir
         done
@@ -94,9 +94,9 @@ fn namespace_failed_restore_leaves_no_part_of_a_file() {
     run(r#"
         mkdir -p mnt/q/tree; head -c 64M /dev/urandom >large; cp large mnt/q/tree; snapshot one
         rm -r mnt/q/tree; $P quota set mnt/q --bytes 9MiB >/dev/null
-        refused 'quota exceeded' $P undelete mnt/q/tree; test -z "$(ls -A mnt2/q/tree)"
+        refused 'quota exceeded' $P undelete mnt/q/tree; is_empty mnt2/q/tree
         $P quota rm mnt/q
-        $P undelete mnt/q/tree & until ls -l /proc/$!/fd | grep -q deleted || test -e mnt/q/tree/large; do :; done
+        $P undelete mnt/q/tree & until ls -l /proc/$!/fd | grep deleted >/dev/null || test -e mnt/q/tree/large; do :; done
         kill -9 $! || true; wait $! || true
         for file in $(ls -A mnt2/q/tree); do cmp large mnt2/q/tree/$file; rm mnt/q/tree/$file; done
         $P undelete mnt/q/tree; cmp large mnt2/q/tree/large"#);

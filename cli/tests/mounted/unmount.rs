@@ -5,11 +5,9 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use crate::{
     harness::{Cluster, Frozen, assert_rejected, describe, is_mounted, is_running, kill, plumeria},
+    sessions::crash,
     shell::{Background, in_namespace, sh, shell, wait_until},
 };
-
-/// Short, because the surviving mount waits for the lease of a killed one.
-const SHORT_LEASE: [&str; 2] = ["--lease", "3s"];
 
 /// Writes a file that is too large for the journal and stays in the daemon's cache.
 fn write_unsynced(path: &Path) {
@@ -26,9 +24,9 @@ fn assert_intact(path: &Path) {
 }
 
 #[test]
-fn namespace_umount_8_waits_for_write_back() {
+fn namespace_umount_8_waits_for_write_back_with_loop_device() {
     let cluster = Cluster::new();
-    cluster.start(&SHORT_LEASE);
+    cluster.start(&[]);
     write_unsynced(&cluster.path("source"));
     // In a namespace of its own, no other test's namespace can hold a copy of the mount.
     let script = "$P mount data mnt2 --detach > /dev/null; cp source mnt2/file
@@ -48,16 +46,19 @@ fn kernel_forwards_sync() -> bool {
 }
 
 #[test]
-fn synced_data_survives_a_kill() {
+fn synced_data_survives_a_kill_with_loop_device() {
     let cluster = Cluster::new();
-    cluster.start(&SHORT_LEASE);
+    cluster.start(&[]);
     sh(&cluster, "mkdir mnt3 mnt/a mnt/b; $P mount data mnt3 --detach -o nofuseblk");
     let daemons = [cluster.mount_second(), cluster.pid("mount-mnt3")];
     write_unsynced(&cluster.path("mnt2/a/file"));
     write_unsynced(&cluster.path("mnt3/b/file"));
     sh(&cluster, if kernel_forwards_sync() { "sync -f mnt2/a/file" } else { "$P sync mnt2" });
     let report = cluster.json(&["sync", &cluster.text("mnt3/b/file")]);
-    daemons.into_iter().for_each(kill);
+    let frozen = Frozen::new(daemons[1]);
+    cluster.crash_second(daemons[0]);
+    crash(cluster.path("data"), daemons[1], &cluster.text("mnt3"));
+    drop(frozen);
     assert_eq!(report, [serde_json::json!({"synced": [cluster.path("mnt3")]})]);
     assert_intact(&cluster.path("mnt/a/file"));
     assert_intact(&cluster.path("mnt/b/file"));
@@ -80,7 +81,7 @@ fn namespace_without_loop_device_uses_fuse() {
 }
 
 #[test]
-fn umount_waits_for_a_short_use() {
+fn real_time_umount_waits_for_a_short_use() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     for option in ["rw", "nofuseblk"] {
@@ -96,7 +97,7 @@ fn umount_waits_for_a_short_use() {
 #[test]
 fn refused_umount_reports_lost_changes() {
     let cluster = Cluster::new();
-    cluster.start(&SHORT_LEASE);
+    cluster.start(&[]);
     let daemon = cluster.mount_second();
     let _holder = Background::holding(&cluster, "mnt2");
     kill(daemon);
@@ -116,7 +117,7 @@ fn umount_around(cluster: &Cluster, script: &str) -> String {
 /// Checks a late write that is saved, and two that are lost. `mount` must mount `mnt2`.
 fn assert_late_writes_are_reported(mount: &str, clean_up: &str) {
     let cluster = Cluster::new();
-    cluster.start(&["--processes", "--lease", "5s"]);
+    cluster.start(&["--processes"]);
     sh(&cluster, &format!("mkdir mnt/a mnt/b mnt/c; {mount}"));
     let saved = umount_around(&cluster, "echo late > mnt2/a/file");
     assert!(saved.contains(r#""written_back":true"#), "{saved}");
@@ -137,12 +138,12 @@ fn assert_late_writes_are_reported(mount: &str, clean_up: &str) {
 }
 
 #[test]
-fn umount_reports_the_fate_of_a_late_write() {
+fn real_time_umount_reports_the_fate_of_a_late_write() {
     assert_late_writes_are_reported("$P mount data mnt2 --detach -o soft", "true");
 }
 
 #[test]
-fn late_write_is_reported_beside_a_bind_mount() {
+fn real_time_late_write_is_reported_beside_a_bind_mount() {
     assert_late_writes_are_reported(
         "$P mount data mnt2 --detach -o soft; mkdir -p bound; mount --bind mnt2 bound",
         "kill -KILL $(cat data/run/mount-mnt2.pid) || true; $P umount --force bound
@@ -180,7 +181,7 @@ fn umount_confirms_a_mount_that_another_process_removes() {
 }
 
 #[test]
-fn concurrent_mounts_get_loop_devices() {
+fn concurrent_mounts_start_with_loop_devices() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let script = "for i in $(seq 10); do mkdir m$i; $P mount data m$i --detach -q & done; wait; \
@@ -239,7 +240,7 @@ fn daemon_unmounts_only_its_own_mount() {
 #[test]
 fn new_mount_replaces_a_dead_one() {
     let cluster = Cluster::new();
-    cluster.start(&SHORT_LEASE);
+    cluster.start(&[]);
     sh(&cluster, "mount -t tmpfs none mnt2; touch mnt2/underneath");
     kill(cluster.mount_second());
     sh(&cluster, "$P mount data mnt2 --detach; test $(findmnt -n mnt2 | wc -l) = 2");
@@ -254,7 +255,7 @@ fn new_mount_replaces_a_dead_one() {
 #[test]
 fn namespace_copy_is_reported_by_umount() {
     let cluster = Cluster::new();
-    cluster.start(&SHORT_LEASE);
+    cluster.start(&[]);
     let daemon = cluster.mount_second();
     let script = in_namespace(&cluster, "touch ready; exec sleep 600");
     let _namespace = Background::start(&cluster, script);
@@ -263,7 +264,7 @@ fn namespace_copy_is_reported_by_umount() {
     let report = cluster.json(&["umount", &cluster.text("mnt2")]).remove(0);
     assert_eq!((&report["still_in_use"], &report["written_back"]), (&true.into(), &true.into()));
     assert!(!is_mounted(&cluster.path("mnt2")));
-    kill(daemon);
+    cluster.crash_second(daemon);
     assert_intact(&cluster.path("mnt/file"));
 }
 
@@ -278,10 +279,13 @@ fn frozen_daemon_blocks_nothing_forever() {
     cluster.run(&["umount", "--force", &mnt2]);
     assert!(!is_mounted(&cluster.path("mnt2")));
     drop(frozen);
+}
 
-    // `umount(8)` has no timeout of its own: the watchdog ends its wait.
+/// `umount(8)` has no timeout of its own.
+#[test]
+fn real_time_watchdog_ends_the_wait_of_umount_8() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "2s"]);
+    cluster.start(&[]);
     let daemon = cluster.mount_second();
     wait_until("the watchdog", || {
         shell(&cluster, &format!("pgrep -P {daemon} -f watchdog")).status.success()

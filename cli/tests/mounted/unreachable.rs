@@ -4,7 +4,6 @@ use std::{
     fs,
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     process::Command,
-    time::Duration,
 };
 
 use crate::{
@@ -83,7 +82,7 @@ fn every_command_obeys_the_timeout() {
             (command, scope.spawn(run))
         });
         // A command that ignored the flag would run for the default of 30 s.
-        eventually(Duration::from_secs(28), || {
+        eventually(|| {
             let running = runs.iter().find(|(_, run)| !run.is_finished());
             running.map_or(Ok(()), |(command, _)| Err(format!("{command:?} is still running")))
         });

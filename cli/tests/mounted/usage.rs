@@ -26,7 +26,9 @@ fn json(cluster: &Cluster, script: &str) -> Value {
 }
 
 fn assert_equals_du(cluster: &Cluster, report: &Value, prefix: &str, path: &str) {
-    let du = |flag| sh(cluster, &format!("{prefix} du -s {flag} {path} 2>/dev/null | cut -f 1"));
+    // `du` fails if it may not read a directory, and still prints the sum of the others.
+    let du =
+        |flag| sh(cluster, &format!("({prefix} du -s {flag} {path} || [ $? = 1 ]) | cut -f 1"));
     assert_eq!(
         [&report["bytes"], &report["files"]].map(Value::to_string),
         ["-B1", "--inodes"].map(du)
@@ -61,7 +63,7 @@ fn totals_equal_du_and_writers_keep_their_locks() {
     assert!(sh(&cluster, "$P usage mnt").contains("####"));
 
     let url = started[0]["dashboard"].as_str().unwrap();
-    let page = eventually(std::time::Duration::from_secs(60), || {
+    let page = eventually(|| {
         let page = http::await_code(url, "/", 200);
         if page.contains("Space of main by user") { Ok(page) } else { Err(page) }
     });

@@ -8,7 +8,7 @@ use crate::{
 /// Defines `refused REASON COMMAND...` and `intact FILE...`.
 const PRELUDE: &str = r#"
 refused() {
-    if timeout 60 "${@:2}" >said 2>&1 || ! grep -q "$1" said; then cat said; return 1; fi
+    if timeout $DEADLINE "${@:2}" >said 2>&1 || ! grep -q "$1" said; then cat said; return 1; fi
 }
 intact() { for file; do [ "$(cat "$file")" = precious ] || { echo "lost $file"; return 1; }; done; }
 "#;

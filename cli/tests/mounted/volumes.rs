@@ -1,16 +1,15 @@
 //! Named volumes and clones, with real mounts, workers and crashes.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, process::Command};
 
 use launcher::Process;
 use serde_json::json;
 
 use crate::{
-    harness::{Cluster, assert_rejected, describe, eventually, kill, program},
+    harness::{Cluster, assert_rejected, describe, eventually, program},
     shell::{sh, shell},
+    timers::DEADLINE,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn mount(cluster: &Cluster, volume: &str) -> u32 {
     let flags = ["--volume", volume, "--detach"];
@@ -58,13 +57,13 @@ fn clone_and_source_change_independently() {
 #[test]
 fn killed_mount_is_recovered_on_its_own_volume() {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "3s"]);
+    cluster.start(&[]);
     sh(&cluster, "$P volume create data other");
     let pid = mount(&cluster, "other");
     sh(&cluster, "mkdir mnt2/dir; echo kept >mnt2/dir/file; sync mnt2/dir/file");
-    kill(pid);
+    cluster.crash_second(pid);
     // The mount of the main volume can recover sessions, but must leave this one to the coordinator.
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let mounts = cluster.status()["mounts"].to_string();
         if mounts.contains("(volume other)") { Err(mounts) } else { Ok(()) }
     });
@@ -72,8 +71,8 @@ fn killed_mount_is_recovered_on_its_own_volume() {
     assert_eq!(fs::read_to_string(cluster.path("mnt2/dir/file")).unwrap(), "kept\n");
     assert!(!cluster.path("mnt/dir").exists());
 
-    kill(pid);
-    eventually(TIMEOUT, || {
+    cluster.crash_second(pid);
+    eventually(|| {
         let deleted = shell(&cluster, "$P volume delete data other");
         deleted.status.success().then_some(()).ok_or_else(|| describe(&deleted))
     });
@@ -107,7 +106,7 @@ fn jobs_run_on_the_volume_of_their_paths() {
     let mut worker =
         Process::start(Command::new(program()).args(["worker", "--config", &config]), &log)
             .unwrap();
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let registered = cluster.status()["registered"].to_string();
         registered.contains("/workers/31").then_some(()).ok_or(fs::read_to_string(&log).unwrap())
     });
@@ -120,5 +119,5 @@ fn jobs_run_on_the_volume_of_their_paths() {
     assert_rejected(&mixed, 2, "different clusters or volumes");
 
     sh(&cluster, "$P umount mnt2; $P volume delete data copy");
-    assert_ne!(worker.wait_for_exit(TIMEOUT).unwrap().code(), Some(0));
+    assert_ne!(worker.wait_for_exit(DEADLINE).unwrap().code(), Some(0));
 }

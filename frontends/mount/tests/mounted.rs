@@ -280,7 +280,7 @@ fn cached_stats_and_durable_unmount() {
 }
 
 #[test]
-fn new_kernel_evicts_unused_inodes_beyond_their_share() {
+fn linux_6_18_evicts_unused_inodes_beyond_their_share() {
     const FILES: u64 = 3000;
     let release = os::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     if fuse::KernelVersion::parse(&release) < Some(fuse::KernelVersion(6, 18)) {

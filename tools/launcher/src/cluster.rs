@@ -25,6 +25,7 @@ use crate::{
 #[non_exhaustive]
 pub struct Launcher {
     program: PathBuf,
+    environment: Vec<(&'static str, String)>,
     processes: BTreeMap<String, Process>,
     /// A directory on which a detached `plumeria dev` may be running.
     dev_dir: Option<PathBuf>,
@@ -34,7 +35,19 @@ pub struct Launcher {
 impl Launcher {
     /// Takes over `scratch`. `program` is the `plumeria` binary.
     pub fn new(program: PathBuf, scratch: Scratch) -> Self {
-        Self { program, processes: BTreeMap::new(), dev_dir: None, scratch }
+        Self {
+            program,
+            environment: Vec::new(),
+            processes: BTreeMap::new(),
+            dev_dir: None,
+            scratch,
+        }
+    }
+
+    /// Sets variables for all later commands. This is no part of the API.
+    #[doc(hidden)]
+    pub fn set_environment(&mut self, variables: Vec<(&'static str, String)>) {
+        self.environment = variables;
     }
 
     /// Makes the clean-up stop a detached `plumeria dev` on the directory `name`.
@@ -54,7 +67,9 @@ impl Launcher {
 
     /// The `plumeria` binary, without arguments.
     pub fn command(&self) -> Command {
-        Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        command.envs(self.environment.clone());
+        command
     }
 
     /// Writes the configuration file of `name`, and returns its path.

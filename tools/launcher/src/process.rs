@@ -76,7 +76,8 @@ impl Notifications {
     /// Waits for the next message.
     pub fn receive(&self) -> io::Result<String> {
         let mut buffer = [0; 4096];
-        let length = self.0.recv(&mut buffer)?;
+        // With a timeout, the call also ends when its thread is stopped and continued.
+        let length = rustix::io::retry_on_intr(|| rustix::io::read(&self.0, &mut buffer))?;
         Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
     }
 }

@@ -7,7 +7,7 @@ use super::{check, started};
 const HELPERS: &str = r#"
 trap 'set +e; trap - ERR; { $P umount mnt2 --force; $P stop standby --force; } 2>/dev/null; true' EXIT
 mkdir other view
-up() { $P dev $1 $2 --detach --no-dashboard --lease=4s >/dev/null; }
+up() { $P dev $1 $2 --detach --no-dashboard >/dev/null; }
 holds() {
     $P mount $1 view --volume $2 -oro --detach >/dev/null
     local code=0; diff -r $3 view || code=$?
@@ -22,7 +22,7 @@ for path in sys.argv[1:]:
         while (at := data.find(b"ROTTEN", at + 1)) >= 0:
             file.seek(at); file.write(b"X")' "$@"
 }
-set -E; trap 'echo "failed: $BASH_COMMAND" >&2' ERR
+set -E
 "#;
 
 fn run(script: &str) {
@@ -40,7 +40,7 @@ fn drill_of_damage_failover_and_the_way_back() {
         $P backup restore repo standby --volume files --source-volume main --max-age 1h
 
         # The repository is damaged. The next backup repairs it.
-        printf damage | dd of=$(ls -S repo/packs/*/* | head -1) bs=1 seek=1000000 conv=notrunc status=none
+        printf damage | dd of=$(ls -S repo/packs/*/* | sed -n 1p) bs=1 seek=1000000 conv=notrunc status=none
         fails 4 '^  /large$' $P backup verify repo --data --report data
         fails 1 'damaged backups: 1' $P health data
         echo tuesday | tee expected/ledger >mnt/ledger
@@ -120,7 +120,7 @@ fn lossy_restore_keeps_the_good_copy_and_is_not_relied_on() {
         $P backup restore repo data --volume copy --max-age 1h
         head -c 3M /dev/urandom | dd of=mnt/file conv=notrunc status=none
         ls repo/packs/*/* >before; $P backup create data repo
-        pack=$(ls -S repo/packs/*/* | grep -vFf before | head -1); mv $pack away
+        pack=$(ls -S repo/packs/*/* | grep -vFf before | sed -n 1p); mv $pack away
         fails 4 'left as it is' $P backup restore repo data --volume copy
         fails 1 'last restore of the standby' $P health data
         fails 4 "restore-$old keeps" $P backup restore repo data --volume copy --accept-data-loss
@@ -181,7 +181,7 @@ fn restore_that_fails_early_or_halfway_reaches_health() {
     run(r#"failed() { $P health data --json | grep -c backup_upkeep_failed || true; }
         echo one >mnt/file; $P backup create data repo; $P backup restore repo data --volume copy
         head -c 1M /dev/urandom >mnt/file; $P backup create data repo; cp -a repo good
-        pack=$(ls -t $(find repo/packs -size +900k) | head -1)
+        pack=$(ls -t $(find repo/packs -size +900k) | sed -n 1p)
         printf junk | dd of=$pack bs=1 seek=500000 conv=notrunc status=none
         fails 4 . $P backup restore repo data --volume copy; test $(failed) = 1
         cp -a good/. repo; rm -f repo/damaged/*

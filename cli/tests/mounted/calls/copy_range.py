@@ -29,6 +29,8 @@ def data_stays_in_the_daemon_and_holes_stay_holes(a, b, metrics):
     target = os.open(f"{b}/copy", os.O_RDWR | os.O_CREAT)
     os.pwrite(target, b"replaced by a hole" * 1000, 10 * MIB)
     await_requests(metrics, "write", 1)
+    os.read(os.open(f"{b}/source", os.O_RDONLY | os.O_DIRECT), 1)
+    await_requests(metrics, "read", 1)
     count = requests(metrics, lambda: equal(copy(source, target, 2 * size), size), "read", "write")
     equal(count, 0)
     for fd in target, os.open(f"{a}/copy", os.O_RDONLY):

@@ -1,8 +1,10 @@
 """What the kernel of B caches. The usual lease is 2 s, and `metrics` is the address of B's."""
 
 import ctypes
+import mmap
 import os
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,12 +13,14 @@ from support import (
     equal,
     error_of,
     eventually,
+    frozen,
     libc,
     main,
     read,
     requests,
     spawn,
     wait,
+    wait_until_blocked,
     write,
 )
 
@@ -147,6 +151,26 @@ def listed(fd):
     """Calls only `getdents`. The C library would first ask for the attributes without the lock."""
     buffer = ctypes.create_string_buffer(4096)
     return checked(libc.getdents64(fd, buffer, len(buffer))) > 0
+
+
+def an_invalidation_overtakes_a_listing(a, b, c, daemon_of_c):
+    """The kernel creates a listed inode after it has copied the name. A page fault holds that."""
+    (path,) = fill(a, a, "top", 1)
+    write(f"{c}/buffer")
+    os.truncate(f"{c}/buffer", mmap.PAGESIZE)
+    page = mmap.mmap(os.open(f"{c}/buffer", os.O_RDWR), 0, mmap.MAP_PRIVATE)
+    buffer = ctypes.byref(ctypes.c_char.from_buffer(page))
+    directory = os.open(f"{b}/top", os.O_RDONLY)
+    lister = threading.Thread(target=libc.getdents64, args=(directory, buffer, len(page)))
+    with frozen(daemon_of_c):
+        lister.start()
+        wait_until_blocked(lister.native_id)
+        write(path, b"longer")
+    lister.join()
+    assert any(page[:]), "the listing has failed"
+    # Unlike a path, this descriptor causes no further lookup that would correct the size.
+    fd = os.open("0", os.O_PATH, dir_fd=directory)
+    eventually(lambda: os.fstat(fd).st_size == 6, "the new size shows")
 
 
 def an_unreachable_mount_ends_its_long_lifetimes(a, b, metrics):

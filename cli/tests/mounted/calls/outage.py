@@ -17,6 +17,7 @@ from support import (
     equal,
     error_of,
     eventually,
+    frozen,
     libc,
     main,
     read,
@@ -29,15 +30,6 @@ from support import (
 LEASE = 2
 PAGE = mmap.PAGESIZE
 MIB = 1 << 20
-
-
-@contextlib.contextmanager
-def frozen(pid):
-    os.kill(int(pid), signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(int(pid), signal.SIGCONT)
 
 
 @contextlib.contextmanager

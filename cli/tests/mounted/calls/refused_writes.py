@@ -5,7 +5,7 @@ import os
 import signal
 import subprocess
 
-from support import equal, error_of, eventually, main, read, spawn, wait, wait_until_blocked
+from support import equal, error_of, eventually, frozen, main, read, spawn, wait, wait_until_blocked
 
 PAGE = mmap.PAGESIZE
 MIB = 1 << 20
@@ -70,8 +70,7 @@ def killed_writer(a, b):
     os.close(cached_file(f"{b}/q/other"))
     mapping = mmap.mmap(fd, 0, prot=mmap.PROT_READ)
     os.pread(fd, len(OLD), 0)
-    os.kill(other_daemon, signal.SIGSTOP)
-    try:
+    with frozen(other_daemon):
         # This write waits for the other mount's share of the quota.
         writer = spawn(os.pwrite, fd, b"n" * MIB, 0)
         eventually(lambda: mapping[:1] == b"n", "the kernel changes its page")
@@ -79,8 +78,6 @@ def killed_writer(a, b):
         os.kill(writer, signal.SIGKILL)
         equal(wait(writer), -signal.SIGKILL)
         equal(os.pread(fd, len(OLD), 0).count(b"n"), 0)
-    finally:
-        os.kill(other_daemon, signal.SIGCONT)
     check(a, b, "q/file", OLD)
     log = read(f"{a}/../data/run/dev.log")
     assert b"lease expired" not in log, "the read has waited for the other mount"

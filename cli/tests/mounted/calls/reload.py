@@ -13,6 +13,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 from support import (
+    TIMEOUT,
     checked,
     equal,
     error_of,
@@ -278,11 +279,12 @@ def foreground_process_stays_in_control():
     eventually(lambda: not error_of(urllib.request.urlopen, url), "the new daemon serves http")
     write("mnt2/unsynced", b"saved")
     first.terminate()
-    equal((first.wait(60), os.path.ismount("mnt2"), read("mnt/unsynced")), (0, False, b"saved"))
+    equal(first.wait(TIMEOUT), 0)
+    equal((os.path.ismount("mnt2"), read("mnt/unsynced")), (False, b"saved"))
 
     first = start_foreground()
     os.kill(reload("mnt2"), signal.SIGKILL)
-    equal(first.wait(60), 1)
+    equal(first.wait(TIMEOUT), 1)
 
     first = start_foreground()
     last = reload("mnt2")
@@ -294,7 +296,7 @@ def systemd_learns_the_main_process():
     manager = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     manager.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
     manager.bind("notify")
-    manager.settimeout(60)
+    manager.settimeout(TIMEOUT)
     environment = {**os.environ, "NOTIFY_SOCKET": os.path.abspath("notify")}
     environment.pop("SYSTEMD_EXEC_PID", None)
     environment["PLUMERIA_TEST_SIGNAL"] = "STOP:old-sent-go"

@@ -1,6 +1,5 @@
 """Signals to processes that are blocked in a call."""
 
-import contextlib
 import ctypes
 import os
 import signal
@@ -11,6 +10,7 @@ from support import (
     checked,
     equal,
     error_of,
+    frozen,
     libc,
     main,
     read,
@@ -19,15 +19,6 @@ from support import (
     wait_until_blocked,
     write,
 )
-
-
-@contextlib.contextmanager
-def frozen(pid):
-    os.kill(int(pid), signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(int(pid), signal.SIGCONT)
 
 
 def handle(number, restart):

@@ -1,5 +1,6 @@
-"""Helpers for the system call tests. Run one case with `SCRIPT CASE DIRECTORY DIRECTORY`."""
+"""Helpers for the system call tests. Run one with `DEADLINE=SECONDS SCRIPT CASE DIR DIR`."""
 
+import contextlib
 import ctypes
 import errno
 import os
@@ -13,7 +14,7 @@ from http.client import HTTPConnection
 
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
-TIMEOUT = 20
+TIMEOUT = int(os.environ["DEADLINE"])
 REQUESTS = "plumeria_operation_duration_seconds_count"
 # Architectures differ in the direction bits of an ioctl number. Those that use the generic terminal
 # ioctls also use the generic bits.
@@ -100,6 +101,22 @@ def kill(pid):
     wait(pid)
 
 
+@contextlib.contextmanager
+def frozen(pid):
+    """Stops a process. Its threads stop one by one, and could answer a request until then."""
+
+    def is_awake(thread):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            return read(f"/proc/{pid}/task/{thread}/stat").rsplit(b") ", 1)[1][:1] in b"RS"
+
+    os.kill(int(pid), signal.SIGSTOP)
+    try:
+        eventually(lambda: not any(map(is_awake, os.listdir(f"/proc/{pid}/task"))), f"{pid} stops")
+        yield
+    finally:
+        os.kill(int(pid), signal.SIGCONT)
+
+
 def wait_until_blocked(thread):
     """Returns once a thread has slept for 0.2 s without waking."""
 
@@ -109,33 +126,34 @@ def wait_until_blocked(thread):
 
     def is_blocked():
         before = switches()
+        assert before[0].split()[1] != b"Z", f"thread {thread} has ended instead of blocking"
         time.sleep(0.2)
         return before == switches() and before[0].split()[1] in (b"S", b"D")
 
     eventually(is_blocked, f"thread {thread} blocks")
 
 
-def metric(address, name, *labels):
-    """The sum of a mount's series that have one of the label values, or of all."""
+def request_counts(address):
+    """The number of a mount's requests, for each operation that it has served."""
     connection = HTTPConnection(address, timeout=TIMEOUT)
     connection.request("GET", "/metrics")
     lines = connection.getresponse().read().decode().splitlines()
-    series = [line for line in lines if line.startswith(name)]
-    wanted = [it for it in series if not labels or any(f'"{label}"' in it for label in labels)]
-    return sum(float(line.split()[-1]) for line in wanted)
+    return {it.split('"')[1]: float(it.split()[-1]) for it in lines if it.startswith(REQUESTS)}
 
 
 def await_requests(address, operation, total):
     """Waits for exactly `total` requests since the start. A request is counted after its reply."""
-    eventually(lambda: metric(address, REQUESTS, operation) >= total, f"{total} of {operation}")
-    equal(metric(address, REQUESTS, operation), total)
+    eventually(lambda: request_counts(address).get(operation, -1) >= total, operation)
+    equal(request_counts(address)[operation], total)
 
 
 def requests(address, call, *operations):
-    """The number of requests that the kernel sends during `call`."""
-    before = metric(address, REQUESTS, *operations)
+    """The number of requests during `call`. Each operation must have a series by its end."""
+    before = request_counts(address)
     call()
-    return metric(address, REQUESTS, *operations) - before
+    after = request_counts(address)
+    assert after, f"the mount has no metric {REQUESTS}"
+    return sum(after[name] - before.get(name, 0) for name in operations or after)
 
 
 def flock_struct(kind, start=0, length=0):

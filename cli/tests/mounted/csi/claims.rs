@@ -29,9 +29,9 @@ fn claim_is_created_shared_expanded_and_deleted() {
     assert_eq!(driver.shared_mounts(), ["main"]);
     driver.sh("test $(stat -c %a:%u:%g pods/one) = 2770:7:8
         head -c 512K /dev/urandom > pods/one/file; cmp pods/two/file pods/ro/file
-        cmp pods/one/file mnt/kubernetes/a/file; test -z \"$(ls -A pods/other)\"
-        touch pods/ro/new 2>&1 | grep 'Read-only'; findmnt -no OPTIONS pods/ro | grep noexec
-        fallocate -l 1M pods/two/large 2>&1 | grep 'quota exceeded'
+        cmp pods/one/file mnt/kubernetes/a/file; is_empty pods/other
+        fails_with 'Read-only' touch pods/ro/new; findmnt -no OPTIONS pods/ro | grep noexec
+        fails_with 'quota exceeded' fallocate -l 1M pods/two/large
         mkdir container; mount --bind pods/one container; umount container");
     let usage = driver.stats(id, "one").unwrap().usage;
     let figures: Vec<_> = usage.iter().map(|it| (it.total, it.used, it.available)).collect();
@@ -84,7 +84,7 @@ fn access_modes_apply_in_another_volume() {
     driver.sh("echo text > pods/one/file; test ! -e mnt/a");
     driver.unpublish(&id, "one").unwrap();
     publish("two", Mode::MultiNodeReaderOnly).unwrap();
-    driver.sh("grep text pods/two/file; touch pods/two/new 2>&1 | grep Read-only");
+    driver.sh("grep text pods/two/file; fails_with Read-only touch pods/two/new");
     driver.unpublish(&id, "two").unwrap();
     // An idle driver has no session that would prevent this.
     driver.sh("$P volume delete data second");
@@ -102,7 +102,7 @@ fn directory_snapshot_and_replica_are_static_volumes() {
         driver.publish(&id(target), target, options).unwrap();
         assert_eq!(driver.problem(&id(target), target), None);
     }
-    driver.sh("echo new > pods/live/file; touch pods/replica/x 2>&1 | grep Read-only");
+    driver.sh("echo new > pods/live/file; fails_with Read-only touch pods/replica/x");
     wait_until("the replica to follow", || driver.read("pods/replica/file") == "new\n");
     assert_eq!(driver.read("pods/snapshot/file"), "old\n");
     assert!(driver.publish(&id("x"), "x", "snapshot=none").is_err());

@@ -38,7 +38,7 @@ fn open_file_outlives_restarts_of_the_driver() {
 
 #[test]
 fn crashed_daemon_is_replaced_and_reported() {
-    let driver = Driver::new(&["--lease", "3s"]);
+    let driver = Driver::new(&[]);
     let id = driver.claim("a");
     for (target, options) in [("writer", ""), ("one", ""), ("two", "ro")] {
         driver.publish(&id, target, options).unwrap();
@@ -55,7 +55,7 @@ fn crashed_daemon_is_replaced_and_reported() {
         assert!(is_reported());
     }
     driver.sh("cmp expected pods/one/file; echo more > pods/one/new; grep more pods/two/new
-        touch pods/two/x 2>&1 | grep Read-only; test $(grep -c \" $PWD/pods/\" /proc/mounts) = 2");
+        fails_with Read-only touch pods/two/x; test $(grep -c \" $PWD/pods/\" /proc/mounts) = 2");
     driver.unpublish(&id, "one").unwrap();
     driver.publish(&id, "one", "").unwrap();
     assert_eq!(driver.problem(&id, "one"), None);
@@ -104,7 +104,7 @@ fn calls_end_during_an_outage_and_succeed_after_a_crash() {
 
 #[test]
 fn controller_continues_after_a_crash() {
-    let mut driver = Driver::new(&["--lease", "3s"]);
+    let mut driver = Driver::new(&[]);
     let id = driver.claim("a");
     // What a crash leaves after each step of a creation.
     driver
@@ -112,7 +112,7 @@ fn controller_continues_after_a_crash() {
     for name in ["b", "c"] {
         let id = driver.claim(name);
         driver.sh(&format!(
-            "cd mnt/kubernetes/{name}; test $(stat -c %a .) = 777; truncate -s 2M x 2>&1 | grep quota"
+            "cd mnt/kubernetes/{name}; test $(stat -c %a .) = 777; fails_with quota truncate -s 2M x"
         ));
         driver.delete(&id).unwrap();
     }

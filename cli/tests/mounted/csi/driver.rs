@@ -1,6 +1,6 @@
 //! Runs the controller and the node service beside a cluster, and calls them.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, path::PathBuf};
 
 use csi::internal::proto::{
     AccessMode, CapacityRange, CreateVolumeRequest, DeleteVolumeRequest, ExpandVolumeRequest, Mode,
@@ -17,10 +17,10 @@ use tonic::{
 use crate::{
     harness::{Cluster, eventually},
     shell::{sh, wait_until},
+    timers::DEADLINE,
 };
 
 pub(super) const MIB: i64 = 1 << 20;
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster that is mounted on `mnt`, and its driver. Targets are in `pods`.
 pub(super) struct Driver {
@@ -64,7 +64,7 @@ impl Driver {
     }
 
     pub(super) fn terminate(&mut self, name: &str) {
-        assert!(self.cluster.launcher.terminate(name, TIMEOUT).unwrap().success());
+        assert!(self.cluster.launcher.terminate(name, DEADLINE).unwrap().success());
     }
 
     pub(super) fn sh(&self, script: &str) -> String {
@@ -83,7 +83,7 @@ impl Driver {
 
     /// The process that serves the shared mount of the main volume.
     pub(super) fn daemon(&self) -> u32 {
-        let daemon = runtime::control::daemon(&self.cluster.path("state/mounts/main"), TIMEOUT);
+        let daemon = runtime::control::daemon(&self.cluster.path("state/mounts/main"), DEADLINE);
         daemon.unwrap().local_pid().unwrap()
     }
 
@@ -151,7 +151,7 @@ impl Driver {
 
     /// Repeats the call while the deletion is running.
     pub(super) fn delete(&self, id: &str) -> Result<(), Status> {
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let request = DeleteVolumeRequest { volume_id: id.to_owned() };
             match self.wait(self.controller().delete_volume(request)) {
                 Err(status) if status.code() == Code::Aborted => Err(status.to_string()),

@@ -36,7 +36,7 @@ fn unsaved_claim_keeps_no_other_pod_from_ending() {
 
 #[test]
 fn dead_sub_path_is_removed_after_a_crash() {
-    let driver = Driver::new(&["--lease", "3s"]);
+    let driver = Driver::new(&[]);
     let id = driver.claim("a");
     let sub_path = "pods/uid/volume-subpaths/pv/container/0";
     driver.sh(&format!("mkdir -p pods/{TARGET} {sub_path}"));
@@ -70,7 +70,7 @@ fn follow_the_log(driver: &mut Driver) {
     wait_until("the copy", || driver.problem(CLAIM, "one").unwrap().contains("expand the claim"));
     assert_eq!(driver.read("pods/one/file"), "old\n");
     driver.expand(CLAIM, 2 * MIB).unwrap();
-    driver.sh("fallocate -l 3M pods/one/large 2>&1 | grep 'quota exceeded'");
+    driver.sh("fails_with 'quota exceeded' fallocate -l 3M pods/one/large");
     assert!(driver.problem(CLAIM, "one").unwrap().contains("recreate the pod"));
     driver.unpublish(CLAIM, "one").unwrap();
     driver.publish(CLAIM, "one", "").unwrap();

@@ -7,7 +7,8 @@ use std::{
 
 use csi::proto::registration::{RegistrationStatus, registration_client::RegistrationClient};
 
-use super::driver::{Driver, TIMEOUT};
+use super::driver::Driver;
+use crate::timers::DEADLINE;
 
 const SOCKET: &str = "registry/plumeria.csi-reg.sock";
 const DATA: u8 = 0;
@@ -30,7 +31,7 @@ fn get_info(socket: &str) -> String {
         field(b"\x5f", "application/grpc"),
     ];
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
     let request = [
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         frame(SETTINGS, 0, 0, &[]),
@@ -61,7 +62,7 @@ fn kubelet_finds_the_driver_and_can_refuse_it() {
     let refusal = RegistrationStatus { plugin_registered: false, error: "too old".to_owned() };
     // The driver may exit before it replies.
     let _ = driver.wait(client.notify_registration_status(refusal));
-    assert_eq!(driver.cluster.launcher.wait_for_exit("node", TIMEOUT).unwrap().code(), Some(1));
+    assert_eq!(driver.cluster.launcher.wait_for_exit("node", DEADLINE).unwrap().code(), Some(1));
     assert!(driver.cluster.launcher.log("node").contains("refused the driver: too old"));
     assert!(!driver.cluster.path(SOCKET).exists());
 }

@@ -7,7 +7,6 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::JoinHandle,
-    time::Duration,
 };
 
 use client::config::Client;
@@ -18,9 +17,11 @@ use runtime::internal::{snapshots::Target, writer_lock::WriterLock};
 use world::World;
 
 use super::{Connection, Export, cluster_with_disk, cluster_with_disk_of};
-use crate::harness::{Cluster, Frozen, assert_rejected, eventually, kill, program};
+use crate::{
+    harness::{Cluster, Frozen, assert_rejected, eventually, kill, program},
+    timers::DEADLINE,
+};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 /// Each slot is in a chunk of its own, so the slots are spread over the chains.
 const SLOTS: u64 = 64;
 const CHUNK: u64 = 64 << 20;
@@ -55,7 +56,7 @@ impl Counter {
     /// Waits until every slot has been written again. Returns the last number.
     fn advance(&self) -> u64 {
         let goal = self.last() + SLOTS;
-        eventually(TIMEOUT, || {
+        eventually(|| {
             assert!(!self.thread.is_finished(), "a write has failed");
             Some(self.last()).filter(|last| *last >= goal).ok_or("the writes are stuck".into())
         })
@@ -86,7 +87,7 @@ fn take(cluster: &Cluster, name: &str) {
 
 async fn target<'a>(world: &'a World, cluster: &Cluster) -> Target<'a> {
     let client = Client::find(cluster.path("data")).unwrap().on_volume(Some("disk"));
-    Target::open(world, client, TIMEOUT).await.unwrap()
+    Target::open(world, client, DEADLINE).await.unwrap()
 }
 
 #[test]
@@ -147,7 +148,7 @@ async fn changes_wait_at_the_barrier_and_reads_do_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_outlasts_a_snapshot_command_that_stops() {
+async fn real_time_export_outlasts_a_snapshot_command_that_stops() {
     let (cluster, world) = (cluster_with_disk_of("4GiB", &["--lease", "4s"]), World::real());
     let data = cluster.text("data");
     let export = Export::start(&cluster, &[]);
@@ -162,7 +163,7 @@ async fn export_outlasts_a_snapshot_command_that_stops() {
         let mut command = Command::new(program());
         command.args(["snapshot", "create", &data, "lost", "--volume", "disk"]);
         let mut command = Process::spawn(command.stderr(Stdio::null())).unwrap();
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let locks = cluster.json(&["locks", &data, "--ranges"]).remove(0);
             let is_paused = locks["waiters"].as_array().unwrap().len() == 2;
             is_paused.then_some(()).ok_or_else(|| locks.to_string())
@@ -175,7 +176,7 @@ async fn export_outlasts_a_snapshot_command_that_stops() {
         }
         counter.advance();
         drop(frozen);
-        assert!(!command.wait_for_exit(TIMEOUT).unwrap().success());
+        assert!(!command.wait_for_exit(DEADLINE).unwrap().success());
     }
     take(&cluster, "later");
     moment(&cluster, "disk", &["--snapshot", "later"]);
@@ -184,7 +185,7 @@ async fn export_outlasts_a_snapshot_command_that_stops() {
 }
 
 #[test]
-fn stopped_export_is_fenced_before_the_snapshot() {
+fn real_time_stopped_export_is_fenced_before_the_snapshot() {
     let cluster = cluster_with_disk_of("4GiB", &["--lease", "3s"]);
     for name in ["killed", "frozen"] {
         let mut export = Export::start(&cluster, &[]);
@@ -210,12 +211,12 @@ async fn writer_that_cannot_pause_excludes_snapshots_and_exports() {
     let (cluster, world) = (cluster_with_disk(&[]), World::real());
     let data = cluster.text("data");
     let Target { client, connector, .. } = target(&world, &cluster).await;
-    let lock = WriterLock::acquire(&world, &client, &connector, TIMEOUT).await.unwrap();
+    let lock = WriterLock::acquire(&world, &client, &connector, DEADLINE).await.unwrap();
     assert_rejected(&["snapshot", "create", &data, "torn", "--volume", "disk"], 1, "cannot pause");
     assert_rejected(&["volume", "export", &data, "disk"], 1, "has a writer");
-    lock.release(&world, TIMEOUT).await;
+    lock.release(&world, DEADLINE).await;
 
     let _export = Export::start(&cluster, &[]);
-    let refused = WriterLock::acquire(&world, &client, &connector, TIMEOUT).await;
+    let refused = WriterLock::acquire(&world, &client, &connector, DEADLINE).await;
     assert!(refused.is_err_and(|failure| failure.to_string().contains("has a writer")));
 }

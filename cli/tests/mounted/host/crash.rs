@@ -9,11 +9,12 @@ use std::{
 use crate::{
     harness::{Cluster, is_mounted, is_running, kernel_is_at_least, kill},
     shell::{Background, sh, shell, wait_until},
+    timers::ENDLESS_LEASE,
 };
 
 fn cluster() -> Cluster {
     let cluster = Cluster::new();
-    cluster.start(&["--lease", "5m"]);
+    cluster.start(&["--lease", ENDLESS_LEASE]);
     sh(&cluster, "mkdir mnt/dir; touch mnt2/bare");
     cluster
 }
@@ -67,7 +68,7 @@ fn new_mount_does_not_wait_for_the_lease() {
         let was_bare = shows_bare_directory(&cluster, || {
             crash(&cluster);
             mount(&cluster, options);
-            assert_eq!(sh(&cluster, "timeout 60 cat mnt2/file"), options);
+            assert_eq!(sh(&cluster, "timeout $DEADLINE cat mnt2/file"), options);
         });
         assert!(!was_bare || !kernel_is_at_least(6, 5), "{options}");
         sh(&cluster, "$P umount mnt2");
@@ -87,7 +88,7 @@ fn session_of_a_killed_successor_ends_too() {
             sh(&cluster, "$P reload mnt2 2>&1 || true").contains("after the switch")
         });
         mount(&cluster, "defaults");
-        assert_eq!(sh(&cluster, "timeout 60 cat mnt2/file"), step);
+        assert_eq!(sh(&cluster, "timeout $DEADLINE cat mnt2/file"), step);
         wait_until("the dead sessions to end", || {
             sh(&cluster, "$P sessions data --json").matches(r#""kind":"mount""#).count() == 2
         });
@@ -109,7 +110,7 @@ fn open_file_of_the_dead_mount_keeps_its_session() {
         let writer = shell(&cluster, "timeout 1 sh -c 'echo new > mnt2/file'");
         assert_eq!(writer.status.code(), Some(124), "{text}");
         drop(holder);
-        assert_eq!(sh(&cluster, "timeout 60 cat mnt2/file"), text);
+        assert_eq!(sh(&cluster, "timeout $DEADLINE cat mnt2/file"), text);
         sh(&cluster, "$P umount mnt2");
     }
 }
@@ -124,7 +125,7 @@ fn placeholder_covers_the_directory_between_mounts() {
         crash(&cluster);
         mount(&cluster, "defaults");
         sh(&cluster, "$P placeholder mnt2; $P placeholder --remove mnt2");
-        assert_eq!(sh(&cluster, "timeout 60 cat mnt2/file"), "synced");
+        assert_eq!(sh(&cluster, "timeout $DEADLINE cat mnt2/file"), "synced");
         sh(&cluster, "$P umount mnt2");
         let error = fs::write(cluster.path("mnt2/stray"), "").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotConnected);

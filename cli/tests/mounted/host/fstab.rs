@@ -30,7 +30,7 @@ fn namespace_entries_are_recognized_and_remounted() {
 
         # From util-linux 2.39 on, `mount -o remount` runs this helper.
         /usr/sbin/mount.fuseblk.fuse.plumeria $PWD/data $PWD/volume -o remount,ro
-        touch volume/new 2>&1 | grep Read-only
+        fails_with Read-only touch volume/new
     "#;
     sh(&cluster, in_namespace(&cluster, script));
 }

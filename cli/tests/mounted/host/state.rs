@@ -1,6 +1,6 @@
 //! A mount that cannot serve says so in `doctor`, its probe, its metrics and its systemd status.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use launcher::Notifications;
 use serde_json::Value;
@@ -9,9 +9,8 @@ use crate::{
     harness::{Cluster, Frozen, assert_rejected, eventually, plumeria},
     http::{await_code, value},
     shell::{Background, sh, shell, wait_until},
+    timers::DEADLINE,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster, and a foreground mount on `mnt2`.
 struct Observed {
@@ -30,7 +29,7 @@ impl Observed {
         command.args(["mount", &cluster.text("data"), &cluster.text("mnt2"), "-o"]);
         command.arg(format!("{options},http={probes}"));
         let socket = cluster.path("notify");
-        let notifications = Notifications::listen(&mut command, &socket, TIMEOUT).unwrap();
+        let notifications = Notifications::listen(&mut command, &socket, DEADLINE).unwrap();
         cluster.launcher.start("mount", &mut command).unwrap();
         let observed = Self { cluster, probes, notifications };
         observed.await_state("serving");
@@ -43,7 +42,7 @@ impl Observed {
         let (code, level, word) =
             if state == "serving" { (200, "ok", "serves") } else { (503, "error", state) };
         let series = format!("plumeria_mount_state{{state=\"{state}\"}}");
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let reason = await_code(&self.probes, "/readyz", code);
             let (gauge, check) = (self.metric(&series), self.checks("mount").remove(0));
             let is_shown = (code == 200 || reason.contains(state))
@@ -81,7 +80,7 @@ impl Observed {
 }
 
 #[test]
-fn waiting_mount_is_reported_and_kept() {
+fn real_time_waiting_mount_is_reported_and_kept() {
     let observed = Observed::start("defaults");
     let cluster = &observed.cluster;
     let coordinator = Frozen::new(cluster.pid("coordinator-1"));
@@ -93,7 +92,7 @@ fn waiting_mount_is_reported_and_kept() {
 }
 
 #[test]
-fn doctor_names_the_files_that_lost_changes() {
+fn real_time_doctor_names_the_files_that_lost_changes() {
     let observed = Observed::start("defaults");
     let cluster = &observed.cluster;
     sh(cluster, "mkdir mnt2/dir; echo synced | tee mnt2/clean > mnt2/log; $P sync mnt2");
@@ -105,7 +104,7 @@ fn doctor_names_the_files_that_lost_changes() {
     let frozen = observed.silence();
     sh(cluster, "echo other >> mnt/log");
     drop(frozen);
-    let lost = eventually(TIMEOUT, || {
+    let lost = eventually(|| {
         Some(observed.checks("lost file")).filter(|it| !it.is_empty()).ok_or("none".into())
     });
     assert_eq!(lost.len(), 1, "{lost:?}");
@@ -123,7 +122,7 @@ fn doctor_names_the_files_that_lost_changes() {
 }
 
 #[test]
-fn failed_mount_is_reported_and_replaced() {
+fn real_time_failed_mount_is_reported_and_replaced() {
     let mut observed = Observed::start("volume=other");
     let frozen = observed.silence();
     let delete = "$P volume delete data other";
@@ -132,24 +131,24 @@ fn failed_mount_is_reported_and_replaced() {
     observed.await_state("failed");
     let cluster = &mut observed.cluster;
     fs::read(cluster.path("mnt2/file")).unwrap_err();
-    let is_reported = "$P health data --json | grep mount_failed";
+    let is_reported = "fails_with mount_failed $P health data --json";
     wait_until("health to report the mount", || shell(cluster, is_reported).status.success());
 
     sh(cluster, "echo text > mnt/file; $P mount data mnt2 --detach");
     assert_eq!(sh(cluster, "cat mnt2/file; findmnt -n mnt2 | wc -l"), "text\n1");
-    cluster.launcher.wait_for_exit("mount", TIMEOUT).unwrap();
+    cluster.launcher.wait_for_exit("mount", DEADLINE).unwrap();
     sh(cluster, "$P health data --wait");
 }
 
 #[test]
-fn read_replica_waits_while_it_is_too_far_behind() {
+fn real_time_read_replica_waits_while_it_is_too_far_behind() {
     let observed = Observed::start("follow=3s");
     let _coordinator = Frozen::new(observed.cluster.pid("coordinator-1"));
     observed.await_state("waiting");
 }
 
 #[test]
-fn mount_of_a_deleted_snapshot_has_failed() {
+fn real_time_mount_of_a_deleted_snapshot_has_failed() {
     let observed = Observed::start("snapshot=first");
     sh(&observed.cluster, "$P snapshot delete data first");
     observed.await_state("failed");

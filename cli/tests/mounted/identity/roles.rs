@@ -1,23 +1,23 @@
 //! A cluster with explicit configuration files, whose processes a test starts one by one.
 
-use std::{fs, process::Output, time::Duration};
+use std::{fs, process::Output};
 
-use crate::harness::{Cluster, describe, eventually};
+use crate::{
+    harness::{Cluster, describe, eventually},
+    timers::{DEADLINE, lease},
+};
 
 pub(super) const CLUSTER_ID: u128 = 0x1d;
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The node ID of the only coordinator.
 pub(super) const COORDINATOR: u64 = 1;
 
 pub(super) struct Roles {
     pub(super) cluster: Cluster,
-    /// The lease of sessions in the configuration of processes that start from now on.
-    pub(super) lease: &'static str,
 }
 
 impl Roles {
     pub(super) fn new() -> Self {
-        let roles = Self { cluster: Cluster::new(), lease: "3s" };
+        let roles = Self { cluster: Cluster::new() };
         fs::write(roles.client(), roles.client_table("")).unwrap();
         roles
     }
@@ -27,9 +27,9 @@ impl Roles {
     }
 
     fn client_table(&self, prefix: &str) -> String {
-        let (socket, lease) = (self.cluster.text("coordinator.sock"), self.lease);
+        let (socket, lease) = (self.cluster.text("coordinator.sock"), lease());
         format!(
-            "cluster = \"{CLUSTER_ID:032x}\"\nlease = \"{lease}\"\n[[{prefix}coordinators]]\n\
+            "cluster = \"{CLUSTER_ID:032x}\"\nlease = \"{lease:?}\"\n[[{prefix}coordinators]]\n\
              node = {COORDINATOR}\naddress = \"unix:{socket}\"\n"
         )
     }
@@ -58,7 +58,7 @@ impl Roles {
     }
 
     pub(super) fn stop(&mut self, name: &str) {
-        self.cluster.launcher.terminate(name, TIMEOUT).unwrap();
+        self.cluster.launcher.terminate(name, DEADLINE).unwrap();
     }
 
     /// Stops the block servers, then the coordinator.
@@ -69,7 +69,7 @@ impl Roles {
     }
 
     pub(super) fn await_log(&self, name: &str, words: &str) {
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let log = self.cluster.launcher.log(name);
             if log.contains(words) { Ok(()) } else { Err(format!("{name} has logged: {log}")) }
         });
@@ -80,7 +80,7 @@ impl Roles {
     }
 
     pub(super) fn await_registration(&self, node: u64) {
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let status = self.status();
             let mut servers = status["block_servers"].as_array().unwrap().iter();
             let registered = servers.any(|row| row["node"] == node && row["incarnation"] != 0);

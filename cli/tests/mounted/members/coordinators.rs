@@ -9,8 +9,11 @@ use std::{
     time::Duration,
 };
 
-use super::processes::{Processes, column, is_healthy, lease_seconds};
-use crate::harness::{assert_rejected, describe, plumeria};
+use super::processes::{Processes, column, is_healthy};
+use crate::{
+    harness::{assert_rejected, describe, plumeria},
+    timers::lease,
+};
 
 const SERVERS: &str = "replicas = 2\nservers = [11, 12]";
 const SHARDS: &str = "lock_shards = 2";
@@ -81,7 +84,7 @@ fn every_coordinator_is_replaced_under_load() {
     });
     assert_eq!(
         (&before["lease_ms"], &before["lock_shards"]),
-        (&(lease_seconds() * 1000).into(), &2.into())
+        (&(lease().as_secs() * 1000).into(), &2.into())
     );
 
     let (mnt, stop) = (processes.cluster.path("mnt"), AtomicBool::new(false));
@@ -132,7 +135,7 @@ fn status_names_the_members_that_are_down(processes: &mut Processes, admin: &str
     processes.await_status(admin, |status| status["health"].to_string().contains("c5.sock"));
     processes.kill("c6");
     // The survivor may be a leader that has yet to notice.
-    crate::harness::eventually(super::processes::TIMEOUT, || {
+    crate::harness::eventually(|| {
         let output = plumeria(&["status", admin, "--timeout", "1s", "--json"]);
         let text = describe(&output);
         let names_both = text.contains("c5.sock") && text.contains("c6.sock");

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::processes::{Processes, TIMEOUT, column, is_healthy};
+use super::processes::{Processes, column, is_healthy};
 use crate::harness::{assert_rejected, describe, eventually, program};
 
 const BY_NAME: &str = "listen = \"localhost:0\"";
@@ -111,7 +111,7 @@ fn workers_join_a_running_job(processes: &mut Processes, client: &str) {
     job.args(["-D", "mapreduce.map.maxattempts=1"]);
     job.args(["-input", &input, "-output", &output, "-mapper", &mapper, "-reducer", "cat"]);
     let job = job.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually(TIMEOUT, || {
+    eventually(|| {
         fs::read_dir(&started).unwrap().next().map(drop).ok_or_else(|| "no map runs".to_owned())
     });
     processes.start("w22", &format!("node = 22\n{BY_NAME}"));

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::processes::{Processes, TIMEOUT, is_healthy};
+use super::processes::{Processes, is_healthy};
 use crate::{
     harness::{describe, eventually, kill, plumeria},
     http,
@@ -26,7 +26,7 @@ fn await_probe(processes: &Processes, name: &str, path: &str, code: u16) -> Stri
 
 /// Waits until `plumeria health` exits with `code` and prints `text`.
 fn await_health(client: &str, code: i32, text: &str) {
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let output = plumeria(&["health", client]);
         let is_expected = output.status.code() == Some(code) && describe(&output).contains(text);
         if is_expected { Ok(()) } else { Err(describe(&output)) }
@@ -34,7 +34,7 @@ fn await_health(client: &str, code: i32, text: &str) {
 }
 
 fn await_log(processes: &Processes, names: &[&str], events: &[&str]) {
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let logs: String = names.iter().map(|name| processes.log(name)).collect();
         assert!(!logs.contains('\x1b'), "{logs}");
         let missing = events.iter().find(|event| !logs.contains(*event));
@@ -50,7 +50,7 @@ fn cluster() -> (Processes, String) {
 }
 
 #[test]
-fn verdict_and_probes_follow_failures() {
+fn real_time_verdict_and_probes_follow_failures() {
     let (mut processes, client) = cluster();
     start(&mut processes, &["b11"]);
     await_probe(&processes, "b11", "/livez", 200);
@@ -89,7 +89,7 @@ fn verdict_and_probes_follow_failures() {
 }
 
 #[test]
-fn default_logs_have_the_events() {
+fn real_time_default_logs_have_the_events() {
     let (mut processes, client) = cluster();
     let coordinators = ["c1", "c2", "c3"];
     start(&mut processes, &["c1", "c2", "c3", "b11", "b12", "b13"]);

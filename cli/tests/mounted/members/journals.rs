@@ -5,8 +5,11 @@ use std::{fs, io::Write as _, process::Command};
 use launcher::Process;
 use serde_json::{Value, json};
 
-use super::processes::{Processes, TIMEOUT, is_healthy};
-use crate::harness::{assert_rejected, describe, eventually, is_mounted, plumeria, program};
+use super::processes::{Processes, is_healthy};
+use crate::{
+    harness::{assert_rejected, describe, eventually, is_mounted, plumeria, program},
+    timers::DEADLINE,
+};
 
 const LINES: usize = 20;
 
@@ -39,7 +42,7 @@ fn mount_with(processes: &Processes, client: &str, volume: &str, options: &str) 
     command.args(["-o", options]);
     command.env("PLUMERIA_LOG", "info,fs::journal=debug");
     let mount = Process::start(&mut command, &processes.cluster.path("mount.log")).unwrap();
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let log = processes.log("mount");
         let is_ready = log.contains("servers: [") && is_mounted(&processes.cluster.path("mnt"));
         is_ready.then_some(()).ok_or(log)
@@ -76,7 +79,7 @@ fn report(arguments: &[&str], code: i32) -> Value {
 }
 
 #[test]
-fn drain_waits_until_the_cluster_has_recovered_a_killed_mount() {
+fn real_time_drain_waits_until_the_cluster_has_recovered_a_killed_mount() {
     let (mut processes, client) = cluster();
     processes.cluster.run(&["volume", "create", &client, "other"]);
     sync_lines_and_kill(&processes, mount_with(&processes, &client, "other", "hard"));
@@ -91,7 +94,7 @@ fn drain_waits_until_the_cluster_has_recovered_a_killed_mount() {
 }
 
 #[test]
-fn recovery_without_a_quorum_waits_for_consent() {
+fn real_time_recovery_without_a_quorum_waits_for_consent() {
     let (mut processes, client) = cluster();
     sync_lines_and_kill(&processes, mount(&processes, &client, "main"));
     processes.kill("b12");
@@ -133,7 +136,7 @@ fn disaster_recovery_reports_only_real_losses() {
     cluster.run(&["snapshot", "create", &client, "before", "--volume", "reverted"]);
     cluster.run(&["volume", "clone", &client, "reverted", "idle"]);
     processes.unmount();
-    first.wait_for_exit(TIMEOUT).unwrap();
+    first.wait_for_exit(DEADLINE).unwrap();
     cluster.run(&["snapshot", "revert", &client, "before", "--volume", "reverted"]);
     sync_lines_and_kill(&processes, mount(&processes, &client, "main"));
     ["c1", "b12", "b13"].into_iter().for_each(|name| processes.kill(name));

@@ -1,17 +1,13 @@
 //! Starts and stops the processes of a cluster whose configuration files list only seeds.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, describe, eventually};
-
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The session lease in seconds. A slow machine needs a longer one, set by `PLUMERIA_TEST_LEASE`.
-pub(super) fn lease_seconds() -> u64 {
-    std::env::var("PLUMERIA_TEST_LEASE").ok().and_then(|text| text.parse().ok()).unwrap_or(6)
-}
+use crate::{
+    harness::{Cluster, describe, eventually},
+    timers::{DEADLINE, lease},
+};
 
 pub(super) struct Processes {
     pub(super) cluster: Cluster,
@@ -45,7 +41,7 @@ impl Processes {
     pub(super) fn configure(&self, name: &str, keys: &str, client_keys: &str) {
         let (dir, client) = (self.cluster.text(name), self.client_keys());
         let dir_key = if name.starts_with('w') { "scratch" } else { "dir" };
-        let lease = format!("lease = \"{}s\"", lease_seconds());
+        let lease = format!("lease = \"{:?}\"", lease());
         let lease = if name.starts_with('c') { &lease } else { "" };
         let text = format!("{dir_key} = {dir:?}\n{keys}\n[client]\n{client}{lease}\n{client_keys}");
         self.cluster.launcher.configure(name, &text).unwrap();
@@ -74,13 +70,13 @@ impl Processes {
 
     /// Waits until a process has exited with an error that contains `message`.
     pub(super) fn assert_refused(&mut self, name: &str, message: &str) {
-        let exit = self.cluster.launcher.wait_for_exit(name, TIMEOUT).unwrap();
+        let exit = self.cluster.launcher.wait_for_exit(name, DEADLINE).unwrap();
         assert!(!exit.success() && self.log(name).contains(message), "{exit}: {}", self.log(name));
     }
 
     /// Waits until the status satisfies `condition`, and returns it.
     pub(super) fn await_status(&self, client: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let status = self.cluster.json(&["status", client, "--timeout", "60s"]).remove(0);
             if condition(&status) { Ok(status) } else { Err(status.to_string()) }
         })

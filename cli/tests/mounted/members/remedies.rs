@@ -2,10 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink, process::Command, thread, time::Duration};
 
-use super::{
-    journals,
-    processes::{Processes, TIMEOUT},
-};
+use super::{journals, processes::Processes};
 use crate::{
     harness::{Frozen, eventually},
     remedy_table::{
@@ -14,6 +11,7 @@ use crate::{
         await_healthy, problem, shell,
     },
     scrub,
+    timers::DEADLINE,
 };
 
 const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
@@ -82,7 +80,7 @@ fn slow_down(site: &mut Processes) {
     let pid = site.cluster.launcher.process_id("b13").unwrap();
     let script = format!("while kill -STOP {pid}; do sleep 0.6; kill -CONT {pid}; sleep 0.1; done");
     site.cluster.launcher.start("slowdown", Command::new("sh").args(["-c", &script])).unwrap();
-    eventually(3 * TIMEOUT, || {
+    eventually(|| {
         thread::sleep(Duration::from_secs(2));
         problem(&Site::cluster(site), "server_slow")
     });
@@ -110,7 +108,7 @@ fn restore_a_block_server(site: &mut Processes) {
     let before = map_version(site);
     write(site);
     // The version rises when the map records the progress of the disks.
-    eventually(TIMEOUT, || (map_version(site) > before).then_some(()).ok_or_else(String::new));
+    eventually(|| (map_version(site) > before).then_some(()).ok_or_else(String::new));
     kill(site, &["b12", "b13", "b11"]);
     sh(site, "rm -r b11 && mv image b11");
     start(site, &["b11"]);
@@ -162,14 +160,17 @@ const SERVERS: &[Row<Processes>] = &[
     },
     Row {
         cause: |it| {
-            sh(it, "for n in 11 12; do plumeria server set client.toml $n --domain rack; done");
+            sh(
+                it,
+                "for n in 11 12; do plumeria server set client.toml $n --domain rack || exit; done",
+            );
         },
         problems: &[("too_few_domains", &[Run("volume replicas", 0)])],
     },
 ];
 
 #[test]
-fn remedies_restore_the_servers() {
+fn real_time_remedies_restore_the_servers() {
     remedy_table::run(&mut cluster(), SERVERS);
 }
 
@@ -180,7 +181,7 @@ fn damage_all_copies(site: &mut Processes) {
     scrub::write(&site.cluster, "mnt/damaged", 1);
     site.unmount();
     for name in BLOCK_SERVERS {
-        site.cluster.launcher.terminate(name, TIMEOUT).unwrap();
+        site.cluster.launcher.terminate(name, DEADLINE).unwrap();
         assert!(scrub::flip_in(&site.cluster.path(name), &scrub::page(1, 7)));
     }
     start(site, &BLOCK_SERVERS);
@@ -195,7 +196,7 @@ fn delete_the_damaged_file(site: &mut Processes) {
     site.unmount();
     // On a busy machine, `volume ls` may repeat an old figure for a minute.
     let client = Site::cluster(site);
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let (code, output) = shell(&format!("plumeria server scrub {client}"), &client);
         (code == Some(0)).then_some(()).ok_or(output)
     });
@@ -210,11 +211,9 @@ fn delete_the_volume_of_a_silent_mount(site: &mut Processes) {
     let _frozen = Frozen::new(daemon as u32);
     // The watchdog would abort the connection.
     sh(site, &format!("kill -KILL $(pgrep -P {daemon})"));
-    eventually(TIMEOUT, || {
-        match shell(&format!("plumeria volume delete {client} other"), &client) {
-            (Some(0), _) => Ok(()),
-            (_, output) => Err(output),
-        }
+    eventually(|| match shell(&format!("plumeria volume delete {client} other"), &client) {
+        (Some(0), _) => Ok(()),
+        (_, output) => Err(output),
     });
 }
 
@@ -226,7 +225,9 @@ fn block_the_schedule(site: &mut Processes) {
     fs::write(site.cluster.path("name"), &name).unwrap();
     sh(
         site,
-        &format!("for verb in delete create; do plumeria snapshot $verb client.toml {name}; done"),
+        &format!(
+            "for verb in delete create; do plumeria snapshot $verb client.toml {name} || exit; done"
+        ),
     );
     site.mount(&client);
 }
@@ -315,7 +316,7 @@ const DATA: &[Row<Processes>] = &[
 ];
 
 #[test]
-fn remedies_restore_the_data() {
+fn real_time_remedies_restore_the_data() {
     remedy_table::run(&mut journals::cluster().0, DATA);
 }
 

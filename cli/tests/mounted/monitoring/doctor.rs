@@ -26,7 +26,7 @@ fn doctor_finds_a_dead_mount_and_an_unreachable_server() {
     let second = cluster.mount_second();
     assert_eq!(errors(&cluster, &[]), [""; 0]);
     kill(second);
-    eventually(super::TIMEOUT, || (!is_running(second)).then_some(()).ok_or_else(String::new));
+    eventually(|| (!is_running(second)).then_some(()).ok_or_else(String::new));
     // The server keeps its lease, but no new client can connect.
     fs::remove_file(cluster.path("data/run/b12.sock")).unwrap();
     assert_eq!(errors(&cluster, &[]), ["mount", "network"]);
@@ -41,13 +41,13 @@ fn doctor_follows_a_failing_background_task() {
     let (data, progress) = (cluster.text("data"), cluster.path("data/block-12/scrub"));
     let shows_after_scrub = |words: &[&str]| {
         assert!(plumeria(&["server", "scrub", &data]).status.success());
-        eventually(super::TIMEOUT, || {
+        eventually(|| {
             let text = String::from_utf8(plumeria(&["doctor", &data, "--tasks"]).stdout).unwrap();
             words.iter().all(|word| text.contains(word)).then_some(()).ok_or(text)
         });
     };
     shows_after_scrub(&["tasks: none of", "tasks of the mount", "journal commit", "map monitor"]);
-    eventually(super::TIMEOUT, || {
+    eventually(|| {
         let _ = fs::remove_file(&progress);
         fs::create_dir(&progress).map_err(|error| error.to_string())
     });
@@ -71,7 +71,7 @@ fn bundle_has_logs_and_metrics_but_no_secrets() {
 
     let (data, bundle) = (cluster.text("data"), cluster.text("bundle.zip"));
     // A new mount sends its first metrics a moment after it has started.
-    eventually(super::TIMEOUT, || {
+    eventually(|| {
         let locks = cluster.json(&["locks", &data]).remove(0).to_string();
         if locks.contains("\"/file\"") { Ok(()) } else { Err(locks) }
     });

@@ -63,7 +63,7 @@ fn only_the_journal_gets_priorities() {
     let script = r#"
         touch journal mnt2/hidden; export JOURNAL_STREAM=$(stat -c %d:%i journal)
         for log in journal file; do
-            $P mount data mnt2 2>>$log & until mountpoint -q mnt2; do sleep 0.05; done
+            $P mount data mnt2 2>>$log & await mountpoint -q mnt2
             $P umount mnt2; wait $!
             if $P mount data missing 2>>$log; then false; fi
         done

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::{TIMEOUT, stdout};
+use super::stdout;
 use crate::{
     harness::{Cluster, eventually},
     http,
@@ -16,12 +16,10 @@ use crate::{
 const MIB: u64 = 1 << 20;
 /// The journal and the metadata of a small volume take less than this.
 const OVERHEAD: u64 = 4 * MIB;
-/// A server reuses the result of a slow scan for 50 times its duration.
-const USAGE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Waits until `volume ls` shows these MiB as used, in snapshots and shared.
 fn await_sizes(cluster: &Cluster, name: &str, mib: [u64; 3]) {
-    eventually(USAGE_TIMEOUT, || {
+    eventually(|| {
         cluster.run(&["sync", &cluster.text("mnt")]);
         let listed = cluster.json(&["volume", "ls", &cluster.text("data")]).remove(0);
         let volumes = listed["volumes"].as_array().unwrap();
@@ -64,7 +62,7 @@ fn space_is_attributed_and_charts_have_a_history() {
         "plumeria_quota_used_bytes{directory=\"/teams/red\"} 16777216\n",
         "plumeria_quota_max_bytes{directory=\"copy:/teams/red\"} 33554432\n",
     ];
-    eventually(USAGE_TIMEOUT, || {
+    eventually(|| {
         let text = http::await_code(url, "/metrics", 200);
         series.iter().all(|it| text.contains(it)).then_some(()).ok_or(text)
     });
@@ -74,7 +72,7 @@ fn space_is_attributed_and_charts_have_a_history() {
         cluster.store("busy", 1);
         std::thread::sleep(Duration::from_millis(500));
     }
-    let page = eventually(TIMEOUT, || {
+    let page = eventually(|| {
         let page = http::await_code(url, "/", 200);
         let peak = page.split("peak ").nth(1).unwrap().split('<').next().unwrap();
         if peak == "0 B/s" { Err(page) } else { Ok(page) }

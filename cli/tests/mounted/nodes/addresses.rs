@@ -10,7 +10,7 @@ use super::{
 #[test]
 fn whole_cluster_moves_to_new_addresses() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--lease", "6s"]);
+    cluster.init("a", &[]);
     cluster.start("a");
     for (name, number) in [("b", 2), ("c", 3)] {
         cluster.join(name, number, &cluster.token("a", "coordinator,block,worker", 1));

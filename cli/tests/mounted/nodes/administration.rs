@@ -2,7 +2,7 @@
 
 use std::{fs, net::TcpListener, process::Command};
 
-use super::machines::{DEADLINE, Machines, write_synced};
+use super::machines::{Machines, write_synced};
 use crate::{
     harness::{assert_rejected, describe, eventually, plumeria, program},
     shell::sh,
@@ -38,7 +38,7 @@ fn containers_without_fuse_join_with_an_unlimited_token() {
 #[test]
 fn tokens_are_revoked_and_a_mounted_client_is_removed_by_force() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
     cluster.start("a");
     let (a, client) = (cluster.text("a"), cluster.text("client"));
     let tokens = || cluster.one(&["token", "ls", &a])["tokens"].as_array().unwrap().clone();
@@ -64,7 +64,7 @@ fn tokens_are_revoked_and_a_mounted_client_is_removed_by_force() {
     write_synced(&cluster.path("mnt/kept"), "kept").unwrap();
 
     cluster.run(&["node", "remove", &a, "client", "--force"]);
-    eventually(DEADLINE, || match write_synced(&cluster.path("mnt/late"), "x") {
+    eventually(|| match write_synced(&cluster.path("mnt/late"), "x") {
         Ok(()) => Err("the removed client still writes".to_owned()),
         Err(_) => Ok(()),
     });

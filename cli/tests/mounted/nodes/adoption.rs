@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     disk_commands::{await_disks, rejected, run},
-    machines::{DEADLINE, Machines, write_synced},
+    machines::{Machines, write_synced},
 };
 use crate::harness::eventually;
 
@@ -35,7 +35,7 @@ fn domains(cluster: &Machines) -> Vec<Value> {
 fn reinstalled_machines_adopt_their_disks() {
     let mut cluster = Machines::new();
     let (a, b) = (place(&cluster, "a", 1, "disk-a"), place(&cluster, "b", 2, "disk-b"));
-    let settings = "--replicas 2 --lease 4s --no-worker";
+    let settings = "--replicas 2 --no-worker";
     let id = run(&cluster, &format!("init @a {a} {settings}"))["cluster"].clone();
     cluster.start("a");
     let token = cluster.token("a", "block", 3);
@@ -75,7 +75,7 @@ fn reinstalled_machines_adopt_their_disks() {
     run(&cluster, "recover from-blocks @a --yes");
     cluster.start("a");
     cluster.wait_for_states("a", &["up", "up"]);
-    eventually(DEADLINE, || {
+    eventually(|| {
         let found = domains(&cluster);
         (found == ["a", "b"]).then_some(()).ok_or_else(|| format!("{found:?}"))
     });
@@ -89,7 +89,7 @@ fn reinstalled_machines_adopt_their_disks() {
 #[test]
 fn node_changes_its_place_and_its_directory() {
     let mut cluster = Machines::new();
-    cluster.init("old", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.init("old", &["--replicas", "1", "--no-worker"]);
     cluster.start("old");
     let (token, host) = (cluster.token("old", "block", 1), cluster.host(7));
     rejected(&cluster, &format!("join @old {token} --domain rack"), 2, "plumeria node set");
@@ -100,7 +100,7 @@ fn node_changes_its_place_and_its_directory() {
     run(&cluster, &format!("node set @a --name a --domain rack --advertise {host}"));
     cluster.start("a");
     assert!(!cluster.path("old").exists());
-    eventually(DEADLINE, || {
+    eventually(|| {
         let node = run(&cluster, "node ls @a")["nodes"][0].clone();
         let found = json!([node["name"], node["host"], node["state"], domains(&cluster)]);
         (found == json!(["a", host, "up", ["rack"]])).then_some(()).ok_or_else(|| found.to_string())

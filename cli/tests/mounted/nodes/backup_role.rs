@@ -8,7 +8,7 @@ use crate::{harness::assert_rejected, shell::sh};
 #[test]
 fn backup_node_backs_up_and_changes_nothing() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
     cluster.start("a");
     let token = cluster.token("a", "backup", 1);
     // The second time, nothing changes.
@@ -51,7 +51,7 @@ fn backup_node_backs_up_and_changes_nothing() {
 #[test]
 fn backup_node_backs_up_an_exported_raw_volume() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
     cluster.start("a");
     let [a, saver, repo, key, socket] =
         ["a", "saver", "repo", "key", "disk.sock"].map(|name| cluster.text(name));

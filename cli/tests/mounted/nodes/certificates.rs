@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::machines::{DEADLINE, Machines, write_synced};
+use super::machines::{Machines, write_synced};
 use crate::harness::{assert_rejected, eventually};
 
 fn show(cluster: &Machines, name: &str) -> Value {
@@ -14,7 +14,7 @@ fn show(cluster: &Machines, name: &str) -> Value {
 #[test]
 fn ca_is_replaced_while_the_cluster_serves() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "1", "--lease", "3s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
     cluster.start("a");
     let token = cluster.token("a", "coordinator", 2);
     for (name, machine) in [("b", 2), ("c", 3)] {
@@ -46,7 +46,7 @@ fn ca_is_replaced_while_the_cluster_serves() {
     let read = |name: &str| fs::read_to_string(cluster.path(name)).unwrap();
     for name in ["a", "b", "c", "client", "idle"] {
         assert_eq!(show(&cluster, name)["ca"], started["ca"], "{name}");
-        eventually(DEADLINE, || {
+        eventually(|| {
             let trusted = read(&format!("{name}/tls/ca.pem"));
             (trusted.matches("BEGIN").count() == 1).then_some(()).ok_or(trusted)
         });

@@ -18,7 +18,7 @@ fn check_and_write(cluster: &Machines, name: &str, earlier: &[&str], next: &str)
 #[test]
 fn cluster_survives_the_loss_of_its_majority_and_then_of_its_ca() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "2", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "2", "--no-worker"]);
     cluster.start("a");
     for (name, machine, role) in [("b", 2, "block"), ("c", 3, "coordinator")] {
         cluster.join(name, machine, &cluster.token("a", role, 1));

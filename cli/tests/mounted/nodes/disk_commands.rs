@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::machines::{DEADLINE, Machines, write_synced};
+use super::machines::{Machines, write_synced};
 use crate::{
     harness::{assert_rejected, eventually},
     shell::{sh, wait_until},
@@ -29,7 +29,7 @@ fn words(cluster: &Machines, line: &str) -> Vec<String> {
 
 /// Waits until `disk ls` on `node` shows these servers and states.
 pub(super) fn await_disks(cluster: &Machines, node: &str, expected: &[(u64, &str)]) {
-    eventually(DEADLINE, || {
+    eventually(|| {
         let listed = run(cluster, &format!("disk ls @{node}"));
         let disks = listed["disks"].as_array().unwrap().iter();
         let found = disks.map(|it| (it["server"].as_u64().unwrap(), it["state"].as_str().unwrap()));
@@ -40,7 +40,7 @@ pub(super) fn await_disks(cluster: &Machines, node: &str, expected: &[(u64, &str
 #[test]
 fn disks_change_and_machines_are_maintained_while_the_cluster_serves() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "2", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "2", "--no-worker"]);
     cluster.start("a");
     cluster.join("b", 2, &cluster.token("a", "block,worker", 1));
     cluster.start("b");
@@ -101,7 +101,7 @@ fn disks_change_and_machines_are_maintained_while_the_cluster_serves() {
 #[test]
 fn node_finds_disks_that_it_forgot_or_that_traded_places() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "1", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
     cluster.start("a");
     let (token, host, port) = (cluster.token("a", "block", 1), cluster.host(2), cluster.port());
     run(
@@ -119,7 +119,7 @@ fn node_finds_disks_that_it_forgot_or_that_traded_places() {
     wait_until("the disk to be listed", || {
         run(&cluster, "disk ls @b")["not_configured"] == json!([202])
     });
-    eventually(DEADLINE, || {
+    eventually(|| {
         let health = sh(&cluster, "$P health a || true");
         let is_right = health.contains("disk add PATH") && !health.contains("server remove");
         is_right.then_some(()).ok_or(health)

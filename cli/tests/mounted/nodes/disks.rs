@@ -4,12 +4,12 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::machines::{DEADLINE, Machines, write_synced};
+use super::machines::{Machines, write_synced};
 use crate::harness::{assert_rejected, eventually, plumeria};
 
 /// Waits until the problems that `health` reports on node `b` satisfy `select`.
 fn await_health<T>(cluster: &Machines, select: impl Fn(&[Value]) -> Option<T>) -> T {
-    eventually(DEADLINE, || {
+    eventually(|| {
         let output = plumeria(&["health", &cluster.text("b"), "--json"]);
         let health: Value = serde_json::from_slice(&output.stdout).unwrap();
         let problems = health["problems"].as_array();
@@ -38,7 +38,7 @@ fn rename(cluster: &Machines, from: &str, to: &str) {
 #[test]
 fn servers_wait_for_their_disks_until_they_appear_or_are_replaced() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--lease", "6s", "--no-worker"]);
+    cluster.init("a", &["--no-worker"]);
     cluster.start("a");
     let token = cluster.token("a", "coordinator,block", 2);
     for (name, machine) in [("b", 2), ("c", 3)] {

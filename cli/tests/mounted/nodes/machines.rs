@@ -6,15 +6,15 @@ use std::{
     io::{self, Write as _},
     ops::Deref,
     path::Path,
-    time::Duration,
 };
 
 use launcher::Notifications;
 use serde_json::Value;
 
-use crate::harness::{Cluster, eventually, plumeria};
-
-pub(super) const DEADLINE: Duration = Duration::from_secs(120);
+use crate::{
+    harness::{Cluster, eventually, plumeria},
+    timers::{self, DEADLINE},
+};
 
 /// A scratch directory, and the processes that run on its node directories.
 pub(super) struct Machines {
@@ -55,7 +55,7 @@ impl Machines {
     pub(super) fn init(&self, name: &str, flags: &[&str]) {
         let (dir, host, port) = (self.text(name), self.host(1), self.port());
         let init = ["init", &dir, "--name", name, "--advertise", &host, "--port", &port];
-        self.run(&[&init, flags].concat());
+        self.run(&[&init, flags, timers::lease_flag(flags).as_deref().as_slice()].concat());
     }
 
     pub(super) fn token(&self, admin: &str, roles: &str, uses: u32) -> String {
@@ -113,7 +113,7 @@ impl Machines {
 
     /// Waits until `plumeria node ls`, run on `admin`, shows these states.
     pub(super) fn wait_for_states(&self, admin: &str, states: &[&str]) {
-        eventually(DEADLINE, || {
+        eventually(|| {
             let listed = self.one(&["node", "ls", &self.text(admin)]);
             let found = listed["nodes"].as_array().unwrap().iter().map(|node| &node["state"]);
             found.eq(states).then_some(()).ok_or_else(|| listed.to_string())

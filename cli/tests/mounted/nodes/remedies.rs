@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, process::Command};
 
 use super::machines::Machines;
 use crate::{
-    harness::{assert_rejected, describe, kill, plumeria},
+    harness::{assert_rejected, describe, eventually, kill, plumeria},
     remedy_table::{
         self, Row, Site,
         Step::{Do, Run},
@@ -48,10 +48,14 @@ impl Site for Nodes {
 
 impl Nodes {
     /// Runs a shell command in the scratch directory, with `a` as the default cluster.
-    fn sh(&self, command: &str) {
+    fn try_sh(&self, command: &str) -> Result<(), String> {
         let command = format!("cd {} && {command}", self.machines.text(""));
         let (code, output) = shell(&command, &self.cluster());
-        assert_eq!(code, Some(0), "{command}: {output}");
+        (code == Some(0)).then_some(()).ok_or(format!("{command}: {output}"))
+    }
+
+    fn sh(&self, command: &str) {
+        self.try_sh(command).unwrap();
     }
 
     fn add(&mut self, name: &str, number: u8, roles: &str) {
@@ -155,7 +159,7 @@ const SERVERS: &[Row<Nodes>] = &[
             // The new server allocates space at the same time, so an attempt can fail.
             let size = "$(($(df -k --output=avail small | tail -n 1) - 8192))k";
             let fill = format!("fallocate -l {size} small/other");
-            it.sh(&format!("for _ in $(seq 20); do {fill} && exit; sleep 1; done; false"));
+            eventually(|| it.try_sh(&fill));
         },
         problems: &[(
             "disk_full",
@@ -176,7 +180,7 @@ const SERVERS: &[Row<Nodes>] = &[
         cause: |it| {
             it.machines.stop("d");
             // The removal is refused until the cluster sees that the machine is down.
-            it.sh("for _ in $(seq 60); do plumeria node remove a 4 && exit; sleep 1; done; false");
+            eventually(|| it.try_sh("plumeria node remove a 4"));
         },
         problems: &[(
             "coordinator_missing",
@@ -188,7 +192,7 @@ const SERVERS: &[Row<Nodes>] = &[
 #[test]
 fn remedies_restore_the_servers() {
     let mut nodes = Nodes { mounts: Vec::new(), machines: Machines::new() };
-    nodes.machines.init("a", &["--lease", "6s", "--no-worker"]);
+    nodes.machines.init("a", &["--no-worker"]);
     nodes.machines.start("a");
     nodes.add("b", 2, "coordinator,block");
     nodes.add("c", 3, "coordinator,block");
@@ -223,7 +227,7 @@ const CERTIFICATES: &[Row<Nodes>] = &[
 ];
 
 #[test]
-fn remedies_renew_the_certificates() {
+fn real_time_remedies_renew_the_certificates() {
     let mut nodes = Nodes { mounts: Vec::new(), machines: Machines::new() };
     let [certificate, key] = ["ca.pem", "ca.key"].map(|name| nodes.machines.text(name));
     let mut openssl = Command::new("openssl");
@@ -233,7 +237,7 @@ fn remedies_renew_the_certificates() {
     let output = openssl.output().unwrap();
     assert!(output.status.success() && fs::exists(&key).unwrap(), "{}", describe(&output));
     let own_ca = ["--ca-cert", &certificate, "--ca-key", &key, "--cert-lifetime", "40s"];
-    let small = ["--lease", "4s", "--replicas", "1", "--no-worker"];
+    let small = ["--replicas", "1", "--no-worker"];
     nodes.machines.init("a", &[&own_ca[..], &small].concat());
     nodes.machines.start("a");
     nodes.add("b", 2, "block");

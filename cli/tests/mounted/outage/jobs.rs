@@ -4,10 +4,12 @@ use std::{fs, process::Command, time::Duration};
 
 use launcher::Process;
 
-use crate::harness::{Cluster, Frozen, eventually, program};
+use crate::{
+    harness::{Cluster, Frozen, eventually, program},
+    timers::DEADLINE,
+};
 
 const LEASE: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_secs(60);
 const WORKERS: [&str; 2] = ["worker-21", "worker-22"];
 
 /// Starts a cluster, and a job whose map has begun and waits for the file `go`.
@@ -30,7 +32,7 @@ fn start_job() -> (Cluster, Process) {
     ]);
     job.args(["-input", &cluster.text("mnt/in"), "-output", &cluster.text("mnt/out")]);
     let job = Process::start(&mut job, &cluster.path("job.log")).unwrap();
-    eventually(TIMEOUT, || {
+    eventually(|| {
         cluster.path("started").exists().then_some(()).ok_or_else(|| read(&cluster, "job.log"))
     });
     (cluster, job)
@@ -41,20 +43,20 @@ fn read(cluster: &Cluster, name: &str) -> String {
 }
 
 fn wait_for_log(cluster: &Cluster, process: &str, text: &str) {
-    eventually(TIMEOUT, || {
+    eventually(|| {
         let log = read(cluster, &format!("data/run/{process}.log"));
         log.contains(text).then_some(()).ok_or(log)
     });
 }
 
 fn assert_succeeds(cluster: &Cluster, mut job: Process) {
-    let code = job.wait_for_exit(TIMEOUT).unwrap().code();
+    let code = job.wait_for_exit(DEADLINE).unwrap().code();
     assert_eq!(code, Some(0), "{}", read(cluster, "job.log"));
     assert_eq!(read(cluster, "mnt/out/part-00000").replace('\t', ""), "a\nb\n");
 }
 
 #[test]
-fn job_and_submitter_wait_for_the_servers() {
+fn real_time_job_and_submitter_wait_for_the_servers() {
     let (cluster, job) = start_job();
     let servers = ["coordinator-1", "block-11", "block-12", "block-13"];
     let frozen = servers.map(|name| Frozen::new(cluster.pid(name)));
@@ -66,13 +68,13 @@ fn job_and_submitter_wait_for_the_servers() {
 }
 
 #[test]
-fn workers_rejoin_a_job_after_losing_their_sessions() {
+fn real_time_workers_rejoin_a_job_after_losing_their_sessions() {
     let (cluster, job) = start_job();
     let pids = WORKERS.map(|name| cluster.pid(name));
     let frozen = pids.map(Frozen::new);
     for name in WORKERS {
         let owner = name.replace('-', " ");
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let log = read(&cluster, "data/run/coordinator-1.log");
             let is_expiry = |line: &str| line.contains("lease expired") && line.contains(&owner);
             log.lines().any(is_expiry).then_some(()).ok_or_else(|| log.clone())

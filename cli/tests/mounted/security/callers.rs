@@ -13,7 +13,8 @@ use lockservice::{
 use wire::{Identity, NodeId, Role, auth::Grant};
 use world::{Address, Time, World};
 
-use super::cluster::{BLOCK_SERVERS, CLUSTER, REVOKED_NODE, SecuredCluster, TIMEOUT};
+use super::cluster::{BLOCK_SERVERS, CLUSTER, REVOKED_NODE, SecuredCluster};
+use crate::timers::DEADLINE;
 
 // Sets of callers, as the names that `Callers::connect` gives them. `block` has the number of a
 // block server that is in every chain, and `other-block` that of none.
@@ -64,7 +65,7 @@ impl Caller {
     }
 
     pub(super) fn deadline(&self) -> Time {
-        self.world.clock.now() + TIMEOUT
+        self.world.clock.now() + DEADLINE
     }
 
     pub(super) fn next_seq(&self) -> Seq {
@@ -150,7 +151,7 @@ async fn view_in_sync(caller: &Caller, coordinator: &Address) -> MapView {
     let map = RemoteMap::new(&caller.world, caller.identities[0], coordinator);
     let deadline = caller.deadline();
     while map.servers(deadline).await.unwrap().iter().any(|row| row.state != ServerState::Up) {
-        caller.world.clock.sleep(TIMEOUT / 1000).await;
+        caller.world.clock.sleep(DEADLINE / 1000).await;
     }
     map.chart(0, deadline).await.unwrap().unwrap()
 }

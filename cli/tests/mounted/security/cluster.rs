@@ -1,6 +1,6 @@
 //! A cluster on loopback that requires TLS: one coordinator, two block servers and a worker.
 
-use std::{fs, net::Ipv4Addr, time::Duration};
+use std::{fs, net::Ipv4Addr};
 
 use wire::{ClusterId, NodeId, auth::Grant, tls::testing::TestCa};
 use world::{Address, World};
@@ -8,7 +8,6 @@ use world::{Address, World};
 use crate::harness::{Cluster, describe, eventually, make_private, plumeria};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0x5ec);
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const BLOCK_SERVERS: [u64; 2] = [11, 12];
 pub(super) const WORKER: u64 = 21;
 /// The node that all servers know to be revoked.
@@ -19,7 +18,7 @@ pub(super) struct SecuredCluster {
     pub(super) ca: TestCa,
     pub(super) coordinator: Address,
     pub(super) worker: Address,
-    lease: &'static str,
+    lease: String,
 }
 
 /// A free port on a random loopback address, where no other test takes it before it is used.
@@ -32,7 +31,7 @@ fn free_address(world: &World) -> Address {
 
 impl SecuredCluster {
     /// Starts the coordinator and the block servers.
-    pub(super) fn start(lease: &'static str) -> Self {
+    pub(super) fn start(lease: String) -> Self {
         let world = World::real();
         let mut cluster = Self {
             files: Cluster::new(),
@@ -61,7 +60,7 @@ impl SecuredCluster {
     /// Waits until the worker has formatted the volume and registered.
     pub(super) fn await_worker(&self) {
         let admin = self.client(2, Grant::Admin);
-        eventually(TIMEOUT, || {
+        eventually(|| {
             let output = plumeria(&["registry", "get", &admin, &format!("/workers/{WORKER}")]);
             if output.status.success() { Ok(()) } else { Err(describe(&output)) }
         });

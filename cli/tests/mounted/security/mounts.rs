@@ -13,8 +13,11 @@ use rustix::{
 };
 use wire::auth::Grant;
 
-use super::cluster::{SecuredCluster, TIMEOUT};
-use crate::harness::{describe, eventually, is_mounted, plumeria, program};
+use super::cluster::SecuredCluster;
+use crate::{
+    harness::{describe, eventually, is_mounted, plumeria, program},
+    timers::lease,
+};
 
 fn assert_fails(arguments: &[&str], message: &str) {
     let output = plumeria(arguments);
@@ -26,7 +29,7 @@ fn assert_fails(arguments: &[&str], message: &str) {
 fn read_only_certificate_reads_and_never_writes() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _context = runtime.enter();
-    let cluster = SecuredCluster::start("4s");
+    let cluster = SecuredCluster::start(format!("{:?}", lease()));
     let files = &cluster.files;
     let (writer, reader) =
         (cluster.client(31, Grant::Mount), cluster.client(32, Grant::MountReadOnly));
@@ -35,7 +38,7 @@ fn read_only_certificate_reads_and_never_writes() {
     let mut first = Command::new(program());
     first.args(["mount", &writer, &rw, "--timeout", "60s"]).stdout(Stdio::null());
     let mut first = first.spawn().unwrap();
-    eventually(TIMEOUT, || is_mounted(rw_dir).then_some(()).ok_or_else(|| "no mount".to_owned()));
+    eventually(|| is_mounted(rw_dir).then_some(()).ok_or_else(|| "no mount".to_owned()));
     fs::write(rw_dir.join("file"), "one").unwrap();
 
     assert_fails(&["mount", &reader, &ro], "mount with `-o ro`");
@@ -63,7 +66,7 @@ fn read_only_certificate_reads_and_never_writes() {
     // The reader's session is the oldest, yet another writer recovers the dead one.
     fs::write(rw_dir.join("synced"), "three").unwrap();
     File::open(rw_dir.join("synced")).unwrap().sync_all().unwrap();
-    first.kill().unwrap();
+    crate::sessions::crash(&writer, first.id(), &rw);
     first.wait().unwrap();
     let next = cluster.client(35, Grant::Mount);
     files.run(&["mount", &next, &rw, "--detach", "--timeout", "60s"]);

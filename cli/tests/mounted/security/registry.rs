@@ -13,8 +13,9 @@ use super::{
     callers::{
         ANY_NODE, CALLING_WORKER, Caller, Callers, Mismatches, OPERATORS, Outcome, SESSION_HOLDERS,
     },
-    cluster::{TIMEOUT, WORKER},
+    cluster::WORKER,
 };
+use crate::timers::DEADLINE;
 
 fn path(text: &str) -> NodePath {
     NodePath::new(text).unwrap()
@@ -99,7 +100,7 @@ pub(super) async fn check_tokens_are_hidden(callers: &Callers) {
     change(admin, create("/last", true, false)).await.unwrap();
     let mut reported = Vec::new();
     while !reported.contains(&path("/last")) {
-        let batch = tokio::time::timeout(TIMEOUT, batches.next()).await.unwrap().unwrap();
+        let batch = tokio::time::timeout(DEADLINE, batches.next()).await.unwrap().unwrap();
         reported.extend(batch.changes.into_iter().map(|change| change.path));
     }
     assert!(!reported.iter().any(|it| path("/cluster/tokens").contains(it)), "{reported:?}");

@@ -14,8 +14,9 @@ use wire::Role;
 
 use super::{
     callers::{Caller, Callers, identity},
-    cluster::{BLOCK_SERVERS, TIMEOUT, WORKER},
+    cluster::{BLOCK_SERVERS, WORKER},
 };
+use crate::timers::DEADLINE;
 
 async fn session_row(caller: &Caller, session: SessionId) -> SessionRow {
     let rows = caller.locks.sessions(caller.deadline()).await.unwrap();
@@ -72,7 +73,7 @@ pub(super) async fn check_fencing(callers: &Callers) {
     // The idle worker would recover the first dead session at once. Sessions with no recovery in
     // progress are preferred, so repeat until one is assigned to `mount`, which does nothing.
     let recoverer = mount.open("recoverer", true).await;
-    let give_up = mount.world.clock.now() + TIMEOUT;
+    let give_up = mount.world.clock.now() + DEADLINE;
     let dead = loop {
         let opens = (0..4).map(|_| jobs.open("restarting", false));
         futures_util::future::join_all(opens).await;

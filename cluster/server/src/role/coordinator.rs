@@ -82,6 +82,9 @@ impl Coordinator {
             let mut settings =
                 GroupConfig::new(me.cluster, group, me.node, nodes.clone(), dir.clone());
             settings.joining = config.joining;
+            if let Some(timeout) = election_timeout_of_test() {
+                (settings.election_min, settings.election_max) = (timeout, timeout * 3 / 2);
+            }
             settings
         };
         let transport: Arc<dyn Transport> = mesh.clone();
@@ -193,6 +196,12 @@ impl Coordinator {
         self.runtime.stop().await;
         tracing::info!(node = self.node, "coordinator stopped");
     }
+}
+
+/// Only a build for tests reads this, because a leader's lease is safe only if all members agree.
+fn election_timeout_of_test() -> Option<Duration> {
+    let text = std::env::var("PLUMERIA_TEST_ELECTION_TIMEOUT").ok()?;
+    humantime::parse_duration(&text).ok().filter(|_| world::bug::AVAILABLE)
 }
 
 /// A new client knows no other relay than the coordinators.
