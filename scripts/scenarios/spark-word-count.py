@@ -1,4 +1,4 @@
-"""The job of scripts/scenarios/spark: converts MOUNT/text to Parquet, and counts the words in the Parquet.
+"""The job of `spark`: converts MOUNT/text to Parquet, and counts the words in the Parquet.
 
 Usage: spark-submit spark-word-count.py MOUNT
 """

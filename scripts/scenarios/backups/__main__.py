@@ -9,7 +9,6 @@ import argparse
 import contextlib
 import json
 import os
-import random
 import subprocess
 import time
 from collections.abc import Iterator
@@ -38,7 +37,9 @@ def plumeria(*arguments: object) -> dict[str, Any]:
 
 
 def assert_refused(reason: str, variables: dict[str, str], *arguments: object) -> None:
-    command = ["plumeria", "--timeout=1s", *map(str, arguments)]
+    # A refused connection is tried again until the timeout.
+    timeout = "1s" if reason == "Connection refused" else "2m"
+    command = ["plumeria", f"--timeout={timeout}", *map(str, arguments)]
     done = subprocess.run(command, env=os.environ | variables, capture_output=True, check=False)
     assert done.returncode == 1 and reason.encode() in done.stderr, f"{command}: {done}"
 
@@ -142,9 +143,10 @@ def run(stack: contextlib.ExitStack, server: str, options: argparse.Namespace) -
         paths = check_diff(site, f"round-{number - 1}", f"round-{number}") if number else 0
         for repository in repositories:
             made = back_up(site, repository, workload)
+            assert made["incremental"] == (number > 0), made
             digests[made["id"]] = made["digest"]
         restored = plumeria("backup", "restore", S3_REPOSITORY, standby.data, "--volume=copy")
-        assert made["incremental"] == restored["incremental"] == (number > 0), (made, restored)
+        assert restored["incremental"] == (number > 0), restored
         if number == 0:
             plumeria("mount", standby.data, replica, "--volume=copy", "-ofollow=6s", "--detach")
         with site.snapshot(made["snapshot"]) as expected:
@@ -164,7 +166,7 @@ def main() -> None:
     parser.add_argument("--server", choices=["rclone", "moto"], help="default: what is available")
     parser.add_argument("--rounds", type=int, default=3, help="at least 2")
     parser.add_argument("--operations", type=int, default=60, help="changes in each round")
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     server = s3.install(options.server)
     if options.install:

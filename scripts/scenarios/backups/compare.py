@@ -1,6 +1,6 @@
 """Compares trees, and the output of `snapshot diff`, with what rsync reports."""
 
-import contextlib
+import errno
 import hashlib
 import os
 import subprocess
@@ -23,13 +23,18 @@ def digest(root: Path) -> str:
 
 
 def data_ranges(file: Path) -> list[tuple[int, int]]:
-    ranges, end = [], 0
-    with file.open("rb") as opened, contextlib.suppress(OSError):
+    ranges: list[tuple[int, int]] = []
+    end = 0
+    with file.open("rb") as opened:
         while True:
-            start = os.lseek(opened.fileno(), end, os.SEEK_DATA)
+            try:
+                start = os.lseek(opened.fileno(), end, os.SEEK_DATA)
+            except OSError as error:
+                if error.errno == errno.ENXIO:
+                    return ranges
+                raise
             end = os.lseek(opened.fileno(), start, os.SEEK_HOLE)
             ranges.append((start, end))
-    return ranges
 
 
 def assert_equal(expected: Path, found: Path) -> None:
