@@ -1,4 +1,4 @@
-"""Checks that the Rust items that each release exported still work.
+"""Checks the doc comments, and that the Rust items that each release exported still work.
 
 Compares the workspace with the listings in releases/. Exits with 1 if it finds a break that
 releases.toml does not accept.
@@ -39,8 +39,8 @@ def record(version: str, commit: str) -> None:
         archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
         # With the times of the commit, cargo could take the files for those of another release.
         subprocess.run(["tar", "--extract", "--touch"], input=archive, cwd=checkout, check=True)
-        listing = list_exports(Workspace(Path(checkout), "dev", variables).document())
-    write_listing(listing, listing_file(version))
+        documents = Workspace(Path(checkout), "dev", variables).document("--cap-lints=allow")
+    write_listing(list_exports(documents, only_api=True), listing_file(version))
 
 
 def check(version: str, release: Json, current: Listing) -> bool:
@@ -75,7 +75,7 @@ def main() -> int:
         record(version, releases[version]["commit"])
         return 0
     workspace = Workspace(ROOT, "ci", {"CARGO_TARGET_DIR": str(target_directory())})
-    current = list_exports(workspace.document())
+    current = list_exports(workspace.document("--deny=warnings"))
     results = [check(version, release, current) for version, release in releases.items()]
     return 0 if all(results) else 1
 

@@ -1,5 +1,6 @@
 """Finds items in rustdoc's JSON, and follows re-exports within and across crates."""
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -44,11 +45,15 @@ class Item:
     def definition_path(self) -> list[str]:
         return list(self.crate.paths[str(self.id)]["path"])
 
+    @property
+    def is_public(self) -> bool:
+        """Variants, impls and the members of traits have no visibility of their own."""
+        return self.json["visibility"] in ("public", "default")
+
     def children(self, ids: Iterable[int | None]) -> list["Item"]:
-        """Looks up members. rustdoc gives None for a private field of a tuple struct."""
-        return [
-            Item(self.crate, id) for id in ids if id is not None and str(id) in self.crate.index
-        ]
+        """Looks up the public members."""
+        known = (id for id in ids if id is not None and str(id) in self.crate.index)
+        return [item for id in known if (item := Item(self.crate, id)).is_public]
 
 
 class Crate:
@@ -70,7 +75,13 @@ class Crate:
         return self.definitions.get((item.kind, *item.definition_path), item)
 
     def items(self) -> Iterator[Item]:
-        return (Item(self, int(id)) for id in self.index)
+        return iter(self.root.children(map(int, self.index)))
+
+    def hide_internal_items(self) -> None:
+        """Makes private what is documented as no part of the API, which may be the whole crate."""
+        for item in self.index.values():
+            if re.search(r"[Nn]o\s+part\s+of\s+the\s+API", item["docs"] or ""):
+                item["visibility"] = "crate"
 
 
 def load_crates(documents: Iterable[Json]) -> list[Crate]:

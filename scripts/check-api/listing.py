@@ -51,9 +51,12 @@ def read_listing(file: Path) -> Listing:
     return {(subject, Property(property)): value for subject, property, value in rows}
 
 
-def list_exports(documents: Iterable[Json]) -> Listing:
+def list_exports(documents: Iterable[Json], only_api: bool = False) -> Listing:
     crates = load_crates(documents)
-    paths = [pair for crate in crates for pair in exported_paths(crate.root, crate.root.name)]
+    for crate in crates if only_api else ():
+        crate.hide_internal_items()
+    roots = [crate.root for crate in crates if crate.root.is_public]
+    paths = [pair for root in roots for pair in exported_paths(root, root.name)]
     names = preferred_names(paths)
     entries: list[Entry] = []
     for path, item in paths:
@@ -154,10 +157,9 @@ def fields_of(item: Item) -> tuple[str, list[Item], bool]:
     if isinstance(kind, str):
         return "unit", [], may_be_exhaustive
     ((shape, inner),) = kind.items()
-    if shape == "tuple":
-        return "tuple", item.children(inner), may_be_exhaustive and None not in inner
-    is_exhaustive = may_be_exhaustive and not inner["has_stripped_fields"]
-    return "named", item.children(inner["fields"]), is_exhaustive
+    shape, ids = ("tuple", inner) if shape == "tuple" else ("named", inner["fields"])
+    fields = item.children(ids)
+    return shape, fields, may_be_exhaustive and len(fields) == len(ids)
 
 
 def trait_entries(name: str, trait: Item, printer: Printer) -> Iterator[Entry]:

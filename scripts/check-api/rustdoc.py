@@ -1,5 +1,6 @@
 """Runs rustdoc for its JSON description of each library of a workspace.
 
+The same pass checks the doc comments, including those of private items and of programs.
 rustdoc is called directly. `cargo doc` would pass RUSTC_BOOTSTRAP, which JSON output needs, to
 build scripts as well, and cargo would then compile their dependents again.
 """
@@ -18,8 +19,8 @@ Json = dict[str, Any]
 
 
 def document_crate(arguments: Sequence[str], variables: Mapping[str, str]) -> str:
-    """Returns the JSON text for one crate, including its hidden items."""
-    command = ["rustdoc", *arguments, "--crate-type=lib", "--cap-lints=allow", "--output=-"]
+    """Returns the JSON text for one crate, including its hidden and private items."""
+    command = ["rustdoc", *arguments, "--output=-", "--document-private-items"]
     command += ["-Zunstable-options", "--output-format=json", "--document-hidden-items"]
     environment = {**os.environ, **variables, "RUSTC_BOOTSTRAP": "1"}
     return subprocess.check_output(command, env=environment, text=True)
@@ -42,10 +43,11 @@ class Workspace:
         self.dependencies = {node["id"]: node["deps"] for node in metadata["resolve"]["nodes"]}
         self.cache = Path(metadata["target_directory"]) / "tools/check-api/json"
         self.libraries: dict[str, Json] = {}
+        self.programs: list[Json] = []
         self.out_dirs: dict[str, str] = {}
         message_format = "--message-format=json-render-diagnostics"
         for line in cargo(
-            "check", f"--profile={profile}", "--workspace", "--lib", message_format
+            "check", f"--profile={profile}", "--workspace", "--lib", "--bins", message_format
         ).splitlines():
             message = json.loads(line)
             if message["reason"] == "build-script-executed":
@@ -53,30 +55,41 @@ class Workspace:
             elif message["reason"] == "compiler-artifact":
                 # The dependencies of build scripts have a second artifact, which is an rlib.
                 is_macro = message["target"]["kind"] == ["proc-macro"]
-                if message["filenames"][0].endswith(".so" if is_macro else ".rmeta"):
+                if message["target"]["kind"] == ["bin"]:
+                    self.programs.append(message)
+                elif message["filenames"][0].endswith(".so" if is_macro else ".rmeta"):
                     self.libraries[message["package_id"]] = message
 
-    def document(self) -> list[Json]:
+    def document(self, lints: str) -> list[Json]:
+        """Returns the descriptions of the libraries. `lints` is rustdoc's flag for its warnings."""
         self.cache.mkdir(parents=True, exist_ok=True)
-        kinds = {member: library["target"]["kind"] for member, library in self.libraries.items()}
-        members = [member for member in self.members if kinds.get(member) == ["lib"]]
+        crates = [self.libraries[it] for it in self.members if it in self.libraries] + self.programs
         with ThreadPoolExecutor(os.cpu_count()) as pool:
-            return [json.loads(file.read_text()) for file in pool.map(self._json_file, members)]
+            files = list(pool.map(lambda crate: self._json_file(crate, lints), crates))
+        pairs = zip(crates, files, strict=True)
+        return [
+            json.loads(file.read_text()) for it, file in pairs if it["target"]["kind"] == ["lib"]
+        ]
 
-    def _json_file(self, member: str) -> Path:
-        """Documents a library, unless its JSON is newer than its last type check."""
-        checked = Path(self.libraries[member]["filenames"][0])
+    def _json_file(self, crate: Json, lints: str) -> Path:
+        """Documents a crate, unless its JSON is newer than its last type check."""
+        checked = Path(crate["filenames"][0])
         file = self.cache / f"{checked.stem}.json"
         if not file.exists() or file.stat().st_mtime < checked.stat().st_mtime:
-            partial = file.with_suffix(".partial")
-            partial.write_text(document_crate(self._arguments(member), self._variables(member)))
+            partial, variables = file.with_suffix(".partial"), self._variables(crate["package_id"])
+            partial.write_text(document_crate([*self._arguments(crate), lints], variables))
             partial.replace(file)
         return file
 
-    def _arguments(self, member: str) -> list[str]:
-        library = self.libraries[member]
-        target = library["target"]
-        arguments = [target["src_path"], f"--crate-name={target['name']}"]
+    def _arguments(self, library: Json) -> list[str]:
+        member, target = library["package_id"], library["target"]
+        (kind,) = target["kind"]
+        arguments = [target["src_path"], f"--crate-name={target['name'].replace('-', '_')}"]
+        arguments += [f"--crate-type={kind}", "--extern=proc_macro"]
+        if kind == "bin":
+            arguments.append("--allow=rustdoc::private-intra-doc-links")
+            if own := self.libraries.get(member):
+                arguments.append(f"--extern={own['target']['name']}={own['filenames'][0]}")
         arguments.append(f"--edition={target['edition']}")
         arguments.append(f"-Ldependency={Path(library['filenames'][0]).parent}")
         arguments += [f'--cfg=feature="{feature}"' for feature in library["features"]]

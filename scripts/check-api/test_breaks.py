@@ -11,7 +11,7 @@ from listing import list_exports, read_listing, write_listing
 from rustdoc import document_crate
 
 
-def list_crates(source, dependency):
+def list_crates(source, dependency, only_api=False):
     """Lists the crate `a`, which may use the crate `b`, and passes the listing through a file."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -25,14 +25,14 @@ def list_crates(source, dependency):
             documents.append(document_crate([f"{directory}/b.rs", "--edition=2024"], {}))
             arguments.append(f"--extern=b={directory}/libb.rmeta")
         documents.append(document_crate(arguments, {}))
-        write_listing(list_exports(map(json.loads, documents)), directory / "listing")
+        write_listing(list_exports(map(json.loads, documents), only_api), directory / "listing")
         return read_listing(directory / "listing")
 
 
 class Breaks(unittest.TestCase):
     def check(self, old, new, expected, dependency=None):
         """`expected` has a part of the message for each item that must be reported."""
-        breaks = find_breaks(list_crates(old, None), list_crates(new, dependency))
+        breaks = find_breaks(list_crates(old, None, only_api=True), list_crates(new, dependency))
         self.assertCountEqual([item for item, _ in breaks], expected, breaks)
         for item, problem in breaks:
             self.assertIn(expected[item], problem)
@@ -50,6 +50,21 @@ class Breaks(unittest.TestCase):
             dict.fromkeys(
                 ["a::m::Gone", "a::hidden", "a::gone", "a::S::method", "a::E::Removed"], "missing"
             ),
+        )
+
+    def test_items_that_became_private(self):
+        self.check(
+            "pub mod m {} pub fn f() {} pub use f as g; pub struct S { pub a: u8 } pub fn h() {}",
+            "mod m {} pub fn f() {} use f as g; pub struct S { a: u8 } pub(crate) fn h() {}",
+            {"a::S": "private", **dict.fromkeys(["a::m", "a::g", "a::S::a", "a::h"], "missing")},
+        )
+
+    def test_internal_items_may_change(self):
+        self.check("//! No part of the API.\npub struct Gone;", "", {})
+        self.check(
+            "/// No part of the API.\npub mod m { pub struct A; pub struct B; } pub use m::B;",
+            "",
+            {"a::B": "missing"},
         )
 
     def test_type_alias_instead_of_import(self):

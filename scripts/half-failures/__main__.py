@@ -18,6 +18,7 @@ from faults import COMMANDS, FAULTS, Fault
 from machines import CLIENTS, SERVERS, CheckFailed, Cluster, Problem, run, start, wait_until
 from writers import LARGE_BYTES, SMALL_BYTES, Writers
 
+MAX_PAUSE_SECONDS = 45
 EXCLUSION = re.compile("out of its chains|lease expired|direct path|leadership was transferred")
 
 
@@ -59,6 +60,10 @@ def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
         writers.wait_for_progress(10)
     large, small = (writers.longest_pause(size, began) for size in (LARGE_BYTES, SMALL_BYTES))
     print(f"{name:22} {named:5.1f} s {large:9.1f} s {small:9.1f} s  {problem['summary']}")
+    if named > fault.named_within:
+        raise CheckFailed(f"health must name {name} within {fault.named_within} s")
+    if fault.is_tolerated and max(large, small) > MAX_PAUSE_SECONDS:
+        raise CheckFailed(f"{name} may pause a writer for at most {MAX_PAUSE_SECONDS} s")
     for command in COMMANDS.get(name, ()):
         run(command, "host1")
     check_unhealthy(cluster)
@@ -81,7 +86,9 @@ def overload(cluster: Cluster, seconds: int) -> None:
     loads = [start(f"while ((SECONDS < {seconds})); do {loop}; done") for loop in loops]
     while any(load.poll() is None for load in loads):
         writers = Writers()
-        writers.wait_for_progress(3)
+        # The deadline applies to each record, so slow progress is enough.
+        for _ in range(30):
+            writers.wait_for_progress(1)
         writers.finish()
     if any(load.returncode for load in loads):
         raise CheckFailed("a write has failed under overload")

@@ -23,6 +23,8 @@ class Fault:
     remedy: str
     repair: Callable[[Cluster, str], object]
     is_tolerated: bool = True
+    # In seconds.
+    named_within: int = 30
 
 
 def freeze(flag: str, *disks: str) -> None:
@@ -47,7 +49,7 @@ def hung_during_restart() -> Fault:
 
     def cause(cluster: Cluster) -> None:
         cluster.stop("host2")
-        run("plumeria raft remove $PLUMERIA_CLUSTER 3 2>&1 | grep 'no majority'", "host1")
+        run(refused("raft remove $PLUMERIA_CLUSTER 3", "no majority"), "host1")
         freeze("--freeze", "host3/data")
         cluster.restart("host2")
 
@@ -154,7 +156,10 @@ def unplugged(client: str) -> Fault:
         run(f"ip link set {client} up; sync {client}/mnt/own/file")
         run("grep unsaved client2/mnt/own/file")
 
-    return Fault(cause, code="mount_silent", summary=client, remedy="network", repair=repair)
+    # A mount counts as silent only after its lease of 30 s.
+    return Fault(
+        cause, code="mount_silent", summary=client, remedy="network", repair=repair, named_within=60
+    )
 
 
 def loses_large_packets(machine: str) -> Fault:

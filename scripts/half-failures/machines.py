@@ -35,7 +35,7 @@ def start(command: str, machine: str = "") -> subprocess.Popen[str]:
     """Starts a shell command on a machine, or else on the switch."""
     enter = ["nsenter", f"--net=/run/netns/{machine}", f"--uts=/run/uts-{machine}"]
     return subprocess.Popen(
-        [*(enter if machine else []), "bash", "-ec", command],
+        [*(enter if machine else []), "bash", "-o", "pipefail", "-ec", command],
         env={**os.environ, "PLUMERIA_CLUSTER": str(Path(machine, "system/node").absolute())},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,

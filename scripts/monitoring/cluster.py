@@ -113,6 +113,7 @@ class Cluster:
         thread.start()
         try:
             yield
+            require(thread.is_alive(), "the load has failed")
         finally:
             stop.set()
             thread.join(TIMEOUT_SECONDS)

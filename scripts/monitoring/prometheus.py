@@ -102,8 +102,8 @@ class Prometheus:
         for target in json.loads(fetch(f"{base}/targets", context)):
             metrics = fetch(base + target["labels"]["__metrics_path__"], context)
             run(PROMTOOL, "check", "metrics", stdin=metrics)
-        early = self.query('ALERTS{alertname="PlumeriaBlockServerDown", alertstate="firing"}')
-        require(not early, f"an alert fires although all servers run: {early}")
+        quiet = 'absent(ALERTS{alertname="PlumeriaBlockServerDown", alertstate="firing"})'
+        require(self.query(quiet), "an alert fires although all servers run")
 
     def await_alert(self, name: str, node: str) -> None:
         firing = f'ALERTS{{alertname="{name}", alertstate="firing", node="{node}"}}'

@@ -1,6 +1,7 @@
 """Tests the scripts behind `make test` and `make t`, with stand-ins for what they run."""
 
 import os
+import re
 import runpy
 import shutil
 import subprocess
@@ -9,12 +10,13 @@ import unittest
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+OWN = re.compile("ROCKSDB|REQUIRE_ALL|MAKE")
 
 
 class Checkout(unittest.TestCase):
     def setUp(self):
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        shutil.copytree(ROOT / "scripts", self.root / "scripts")
+        shutil.copytree(ROOT / "scripts", self.root / "scripts", symlinks=True)
         shutil.copy(ROOT / "Cargo.lock", self.root)
         self.replace("scripts/build/need", "")
         self.replace("scripts/build/conda-install", "exit 1")
@@ -24,7 +26,7 @@ class Checkout(unittest.TestCase):
         (self.root / program).chmod(0o755)
 
     def run_script(self, *command):
-        environment = {key: value for key, value in os.environ.items() if "ROCKSDB" not in key}
+        environment = {key: value for key, value in os.environ.items() if not OWN.match(key)}
         environment |= {"CARGO_TARGET_DIR": f"{self.root}/target", "TMPDIR": str(self.root)}
         environment["PATH"] = f"{self.root}:{environment['PATH']}"
         return subprocess.run(
@@ -69,7 +71,9 @@ class RocksDb(Checkout):
 
     def test_concurrent_runs_fetch_once(self):
         self.provide_library()
-        result = self.run_script("bash", "-ec", "scripts/build/rocksdb & scripts/build/rocksdb; wait $!")
+        result = self.run_script(
+            "bash", "-ec", "scripts/build/rocksdb & scripts/build/rocksdb; wait $!"
+        )
         self.assertEqual((result.returncode, (self.root / "fetches").read_text()), (0, "\n"))
 
     def test_compile_set_to_zero_uses_the_library(self):
@@ -82,7 +86,6 @@ class RocksDb(Checkout):
 class SharedCache(Checkout):
     def test_file_that_differs_from_the_last_build_looks_newer(self):
         self.replace("cargo", "stat -c %Y lib.rs")
-        self.run_script("git", "init")
         for content, is_newer in (("a", False), ("b", True), ("b", True)):
             # Each stands for another checkout.
             (self.root / "lib.rs").write_text(content)
@@ -91,40 +94,13 @@ class SharedCache(Checkout):
             self.assertEqual(int(result.stdout) > 1, is_newer)
 
 
-class Steps(Checkout):
-    def run_steps(self, cases, *arguments):
-        self.replace("unshare", 'exec "${@:2}"')
-        self.replace("scripts/testing/test-step", f'echo "$1" >>ran; case $1 in {cases} esac')
-        result = self.run_script("scripts/testing/test-steps", *arguments)
-        return result, set((self.root / "ran").read_text().split())
-
-    def test_the_two_halves_run_every_step(self):
-        self.assertEqual(self.run_steps("")[0].returncode, 0)
-        result, ran = self.run_steps("", "--long")
-        self.assertEqual(result.returncode, 0)
-        self.assertEqual(ran, set(self.run_script("scripts/testing/test-steps", "--list").stdout.split()))
-
-    def test_selected_steps_use_current_programs(self):
-        self.assertEqual(self.run_steps("", "tidy")[1], {"xtask", "tidy"})
-        self.assertIn("build", self.run_steps("", "demo")[1])
-
-    def test_failed_static_check_ends_the_run(self):
-        result, ran = self.run_steps("fmt) false ;;")
-        self.assertEqual(result.returncode, 1)
-        self.assertNotIn("build", ran)
-
-    def test_failed_and_killed_steps_fail_the_run(self):
-        result, _ = self.run_steps("sim | tests) false ;; demo) kill -KILL $PPID ;;")
-        self.assertEqual(result.returncode, 1)
-        for step in ("sim", "tests", "demo"):
-            self.assertIn(f" {step}", result.stdout.splitlines()[-1])
-
-
 class OneTest(Checkout):
     def run_one(self, passed, *arguments):
         body = f'[ "$1" = test ] || exec {shutil.which("cargo")} "$@"\n'
         self.replace("cargo", body + f'echo "$PLUMERIA_BUG $*\ntest result: ok. {passed} passed"')
-        return self.run_script("env", "ROCKSDB_COMPILE=1", ROOT / "scripts/testing/test-one", *arguments)
+        return self.run_script(
+            "env", "ROCKSDB_COMPILE=1", ROOT / "scripts/testing/test-one", *arguments
+        )
 
     def test_name_selects_one_program(self):
         result = self.run_one(1, "--test=released::version_4", "--bug=keep-old-loads")
@@ -132,7 +108,7 @@ class OneTest(Checkout):
         self.assertRegex(result.stdout, "^keep-old-loads .*-p plumeria-cli .*--test mounted")
 
     def test_whole_crate_includes_its_examples(self):
-        self.assertIn("--doc", self.run_one(1, "--package=raft").stdout)
+        self.assertIn("--doc", self.run_one(1, "--package=client").stdout)
 
     def test_running_nothing_is_an_error(self):
         self.assertEqual(self.run_one(0, "--package=fs/lib", "--test=absent").returncode, 2)

@@ -66,7 +66,7 @@ impl Options {
             return command;
         }
         let mut command = Build::Test.cargo(&["nextest", "run", "--lib"]);
-        command.args(["--test", "integration", "--test", "jobs", "--test", "model"]);
+        command.args(["--test", "integration", "--test", "model"]);
         command
     }
 

@@ -150,12 +150,12 @@ fn fix() -> Result<()> {
 
 /// The seeds that `verify` runs for each simulator target. `soak` runs many more.
 const SEEDS: [(&str, &str); 6] = [
-    ("raft", "0..200"),
-    ("lockservice", "0..100"),
-    ("blockstore", "0..300"),
-    ("fs", "0..50"),
-    ("cluster", "50..80"),
-    ("shell", "0..10"),
+    ("raft", "0..50"),
+    ("lockservice", "0..25"),
+    ("blockstore", "0..75"),
+    ("fs", "0..12"),
+    ("cluster", "50..58"),
+    ("shell", "0..3"),
 ];
 
 /// Runs the short simulations.

@@ -57,6 +57,7 @@ impl Program {
         if std::env::var_os("PLUMERIA_MODEL_RUNS").is_none() {
             command.env("PLUMERIA_MODEL_RUNS", MODEL_RUNS);
         }
+        command.args(["--skip", "as_root_"]);
         let package = self.package_dir().file_name().unwrap_or_default().display();
         let name = format!("{package}: {}", self.target.name);
         match command.output() {

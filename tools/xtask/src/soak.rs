@@ -77,15 +77,17 @@ fn soak_mapreduce() -> Result<()> {
         command
     };
     let mut counts = tests("test(/record::tests|simulation|failover::/)");
+    // The gate fixes the seed.
+    counts.env("PROPTEST_RNG_SEED", std::process::id().to_string());
     counts.env("PLUMERIA_CASES", "100000");
     run(counts)?;
-    let mut classic = tests("test(/^lab::/)");
+    let mut classic = tests("test(/(^|::)lab::/)");
     classic.args(["--stress-count", "100"]);
     run(classic)?;
     Build::Release.binary("plumeria")?;
     run(Command::new(root().join("scripts/scenarios/page-in-browser")))?;
     run(Command::new(root().join("scripts/testing/job-oracles")))?;
-    let mut oracles = tests("test(/^oracle::/)");
+    let mut oracles = tests("test(/(^|::)oracle::/)");
     // With `CI` set, a missing tool fails the test instead of skipping it.
     oracles.env("CI", "true");
     run(oracles)

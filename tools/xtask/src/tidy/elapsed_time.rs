@@ -6,7 +6,7 @@
 use std::path::Path;
 
 const MEASUREMENTS: [&str; 2] = [".elapsed()", ".now().since("];
-const VIRTUAL_TIME: [&str; 3] = ["FakeClock", "simulate", "simulate_from"];
+const VIRTUAL_TIME: [&str; 4] = ["virtual_time", "FakeClock", "simulate", "simulate_from"];
 
 pub(super) fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
     let is_virtual = words(text).any(|word| VIRTUAL_TIME.contains(&word));
