@@ -1,5 +1,5 @@
 # For `promtool test rules`. In each test all is well for ten minutes, and then the fault begins.
-rule_files: [../../packaging/prometheus/alerts.yml]
+rule_files: [../../../packaging/prometheus/alerts.yml]
 tests:
   - interval: 1m
     input_series:

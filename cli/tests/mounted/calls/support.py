@@ -109,12 +109,13 @@ def frozen(pid):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             return read(f"/proc/{pid}/task/{thread}/stat").rsplit(b") ", 1)[1][:1] in b"RS"
 
-    os.kill(int(pid), signal.SIGSTOP)
+    pid = int(pid)
+    os.kill(pid, signal.SIGSTOP)
     try:
         eventually(lambda: not any(map(is_awake, os.listdir(f"/proc/{pid}/task"))), f"{pid} stops")
         yield
     finally:
-        os.kill(int(pid), signal.SIGCONT)
+        os.kill(pid, signal.SIGCONT)
 
 
 def wait_until_blocked(thread):
