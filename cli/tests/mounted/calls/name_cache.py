@@ -155,12 +155,17 @@ def listed(fd):
 
 def an_invalidation_overtakes_a_listing(a, b, c, daemon_of_c):
     """The kernel creates a listed inode after it has copied the name. A page fault holds that."""
-    (path,) = fill(a, a, "top", 1)
+    os.mkdir(f"{a}/top")
+    write(path := f"{a}/top/0", b"old")
+    # B takes the file's lock, and its kernel forgets the inode. A loan would soon end by itself.
+    os.link(path, f"{a}/link")
+    os.unlink(f"{b}/link")
     write(f"{c}/buffer")
     os.truncate(f"{c}/buffer", mmap.PAGESIZE)
     page = mmap.mmap(os.open(f"{c}/buffer", os.O_RDWR), 0, mmap.MAP_PRIVATE)
     buffer = ctypes.byref(ctypes.c_char.from_buffer(page))
     directory = os.open(f"{b}/top", os.O_RDONLY)
+    os.fsync(directory)
     lister = threading.Thread(target=libc.getdents64, args=(directory, buffer, len(page)))
     with frozen(daemon_of_c):
         lister.start()
