@@ -70,7 +70,7 @@ endurance: build ## run real programs on two mounts with default settings (DURAT
 	@./scripts/build/need fio git sqlite3
 	@python3 scripts/scenarios/endurance --duration $(or $(DURATION),30m) --seed $(or $(SEED),1)
 
-crash: build ## kill, freeze, cut off and unplug real processes (ROUNDS=20 SEED=7)
+crash: need build ## kill, freeze, cut off and unplug real processes (ROUNDS=20 SEED=7)
 	cargo build --release --quiet --workspace --features plumeria-cli/next-version \
 		--bin plumeria-faulty --bin plumeria-sim --bin plumeria-next
 	@./scripts/crash/all --rounds $(or $(ROUNDS),3) --seed $(or $(SEED),1)

@@ -120,7 +120,7 @@ TESTS = [
         Tests(
             f"tests for Linux 6.{minor}",
             f"test(linux_6_{minor}_)",
-            f"mounted {ANY_TESTS}",
+            f"mounted old-kernel {ANY_TESTS}",
             Needs((linux(6, minor),)),
             is_optional=True,
         )
