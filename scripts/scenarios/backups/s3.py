@@ -32,7 +32,7 @@ def install(server: str | None) -> str:
         subprocess.run(["python3", "-m", "venv", "--clear", MOTO.parents[1]], check=True)
         packages = ["moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"]
         pip = [str(MOTO.with_name("pip")), "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, *packages], check=True)
+        subprocess.run([*pip, "--no-compile", *packages], check=True)
     return "moto"
 
 

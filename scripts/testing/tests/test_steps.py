@@ -50,7 +50,9 @@ class Steps(test_commands.Checkout):
         result, gate = self.run_steps("unset STEPS; .ci/run")
         self.assertEqual(result.returncode, 0, result)
         _, search = self.run_steps("make search")
-        self.assertEqual(gate | search, set(self.run_script(STEPS, "--list").stdout.split()))
+        # `build` includes `xtask`.
+        listed = set(self.run_script(STEPS, "--list").stdout.split()) - {"xtask"}
+        self.assertEqual(gate | search, listed)
         self.assertEqual(gate & search, {"setup", "build"})
 
     def test_selected_steps_use_current_programs(self):

@@ -19,7 +19,7 @@ fn members(map: &Map, group: usize) -> Vec<u64> {
 
 /// Reports, as the group's head, that the resync is done and the joiner is ready.
 pub(super) fn advance(map: &mut Map, group: u32) {
-    let chain = map.view().chains.swap_remove(group as usize);
+    let chain = map.chain(group, &map.rows[group as usize]).unwrap();
     let head = &chain.members[0];
     let (server, incarnation) = (head.server, head.incarnation);
     let groups = vec![(Group(group), chain.version)];
