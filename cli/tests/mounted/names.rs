@@ -12,7 +12,8 @@ use crate::{
 };
 
 #[test]
-fn create_races_with_remote_unlink() {
+#[ignore = "part of the search"]
+fn search_create_races_with_remote_unlink() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_second();

@@ -185,7 +185,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_program_and_memory_limit_fail() {
-        let missing = Command { program: "no-such-program".to_owned(), ..sh("") };
+        let missing = Command { program: "/no-such-program".to_owned(), ..sh("") };
         assert_eq!(start(&missing).err().unwrap().kind(), std::io::ErrorKind::NotFound);
         let script = "read line; x=$(head -c 300000000 /dev/zero | tr '\\0' x) && exit 7; exit 1";
         let mut greedy = start(&Command { memory: Some(200 << 20), ..sh(script) }).unwrap();
