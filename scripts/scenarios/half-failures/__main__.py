@@ -14,10 +14,11 @@ import tempfile
 import time
 from pathlib import Path
 
-from faults import COMMANDS, FAULTS, Fault
+from faults import COMMANDS, DISK_FAULTS, FAULTS, LINK_FAULTS, Fault
 from machines import CLIENTS, SERVERS, CheckFailed, Cluster, Problem, run, start, wait_until
 from writers import LARGE_BYTES, SMALL_BYTES, Writers
 
+KINDS = {"all": FAULTS, "disks": DISK_FAULTS, "links": LINK_FAULTS}
 MAX_PAUSE_SECONDS = 45
 EXCLUSION = re.compile("out of its chains|lease expired|direct path|leadership was transferred")
 
@@ -107,7 +108,7 @@ def run_in_namespaces(options: argparse.Namespace) -> None:
             overload(cluster, options.overload)
         else:
             print(f"{'fault':22} {'named':>7} {'large pause':>11} {'small pause':>11}")
-            for name in options.faults or FAULTS:
+            for name in options.faults or KINDS[options.kind]:
                 try_fault(cluster, name, options.hold)
         run('plumeria server scrub "$PLUMERIA_CLUSTER" 2>&1', "host1")
     except CheckFailed as error:
@@ -121,6 +122,7 @@ def run_in_namespaces(options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="half-failures", description=__doc__)
     parser.add_argument("faults", nargs="*", help=f"any of {', '.join(FAULTS)}")
+    parser.add_argument("--kind", choices=KINDS, default="all", help="unless faults are named")
     parser.add_argument("--hold", type=int, default=0, help="the least seconds that a fault lasts")
     parser.add_argument("--overload", type=int, help="seconds of overload, instead of the faults")
     parser.add_argument("--inside", help=argparse.SUPPRESS)

@@ -210,7 +210,7 @@ def slow_port(machine: str) -> Fault:
     return Fault(cause, code="server_slow", summary=machine, remedy=remedy, repair=repair)
 
 
-FAULTS = {
+DISK_FAULTS = {
     "hung-data-disk": hung("host3", "data"),
     "hung-during-restart": hung_during_restart(),
     "hung-leader-disk": hung("host1", "system"),
@@ -220,6 +220,9 @@ FAULTS = {
     "emptied-data-disk": emptied("host3"),
     "deleted-extents": deleted_extents("host2"),
     "emptied-leader-disk": emptied_first_coordinator(),
+    "two-hung-disks": two_hung_disks(),
+}
+LINK_FAULTS = {
     "server-link": cut("host2", "host3"),
     "leader-link-one-way": cut("host1", "host3", both_ways=False),
     "client-leader-link": cut("client1", "host1"),
@@ -230,8 +233,8 @@ FAULTS = {
     "slow-server-port": slow_port("host3"),
     "slow-leader-port": slow_port("host1"),
     "unplugged-client": unplugged(THIRD_CLIENT),
-    "two-hung-disks": two_hung_disks(),
 }
+FAULTS = DISK_FAULTS | LINK_FAULTS
 
 
 def refused(command: str, reason: str = "has a fault") -> str:

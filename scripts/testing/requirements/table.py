@@ -78,7 +78,7 @@ STEPS = {
     "s3": cluster("chromium openssl python3-venv", S3_CLIENTS),
     "samba": cluster("libcups2 samba-vfs-modules smbclient", SAMBA),
     "deployment": cluster("e2fsprogs", None, loop_devices),
-    "half-failures": cluster("e2fsprogs nftables", None, loop_devices),
+    "half-failures*": cluster("e2fsprogs nftables", None, loop_devices),
     "backups": cluster("python3-venv rsync", S3_SERVER),
     "programs": cluster("dbench git sqlite3", None, git),
     "monitoring": cluster("chromium openssl", PROMETHEUS),
