@@ -1,13 +1,13 @@
 //! `cargo xtask bugs`: enables each seeded bug in turn and checks that its test fails.
 //!
-//! The list comes from `plumeria-sim --list-bugs`. Bugs that only the simulator catches are covered
-//! by `cargo xtask soak` instead.
+//! The list comes from `plumeria-sim --list-bugs`. For the bugs that have no test, `cargo xtask
+//! sim-bugs` searches for a schedule that fails.
 
 use std::{collections::BTreeSet, path::PathBuf, process::Command};
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::cargo::{Build, cargo, root, run};
+use crate::cargo::{Build, cargo, root, run, simulator};
 
 /// The exit code of nextest when a test fails, as opposed to a build error or an empty selection.
 const TEST_FAILED: i32 = 100;
@@ -51,13 +51,6 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn simulator(&self) -> Result<Command> {
-        match self.built {
-            Some(_) => Ok(Build::Test.built_binary("plumeria-sim")),
-            None => Build::Test.binary("plumeria-sim"),
-        }
-    }
-
     /// A nextest command for the test targets that catch bugs.
     fn tests(&self) -> Command {
         if let Some([binaries, metadata]) = self.built.as_deref() {
@@ -72,7 +65,7 @@ impl Options {
 
     /// The selected bugs.
     fn cases(&self) -> Result<Vec<Case>> {
-        let mut cases = parse_cases(&stdout_of(self.simulator()?.arg("--list-bugs"))?)?;
+        let mut cases = parse_cases(&stdout_of(simulator()?.arg("--list-bugs"))?)?;
         if let Some(count) = self.rotate {
             return Ok(rotate(cases, count, commit_number()));
         }
@@ -144,9 +137,41 @@ pub(crate) fn check(options: &Options) -> Result<()> {
     if missed.is_empty() { Ok(()) } else { bail!("not caught: {}", missed.join(", ")) }
 }
 
+/// The simulation and the name of each bug that has no test, from the output of `--list-bugs`.
+fn simulated_bugs(listing: &str) -> Vec<(&str, &str)> {
+    let lines = listing.lines().map(|line| line.split('\t').collect::<Vec<_>>());
+    let bugs = lines.filter_map(|fields| match fields[..] {
+        // Only `cluster` has replicas of journals.
+        [_, bug @ ("recover-unsealed" | "unlist-before-copy" | "delete-before-copy"), ..] => {
+            Some(("cluster", bug))
+        }
+        [owner, bug, "-", ..] => Some((owner, bug)),
+        _ => None,
+    });
+    bugs.collect()
+}
+
+/// Checks that a simulation catches each bug that has no test.
+pub(crate) fn search() -> Result<()> {
+    let listing = stdout_of(simulator()?.arg("--list-bugs"))?;
+    let bugs = simulated_bugs(&listing);
+    if bugs.is_empty() {
+        bail!("`plumeria-sim --list-bugs` lists no bug that a simulation catches");
+    }
+    let mut missed = Vec::new();
+    for (target, bug) in bugs {
+        let mut search = simulator()?;
+        search.args([&format!("{target}-bugs"), "--strict", "--only", bug]);
+        if run(search).is_err() {
+            missed.push(bug);
+        }
+    }
+    if missed.is_empty() { Ok(()) } else { bail!("not caught: {}", missed.join(", ")) }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Case, parse_cases, rotate};
+    use super::{Case, parse_cases, rotate, simulated_bugs};
 
     #[test]
     fn rotation_reaches_every_bug() {
@@ -156,10 +181,11 @@ mod tests {
     }
 
     #[test]
-    fn simulator_only_bugs_are_skipped() {
+    fn each_bug_goes_to_a_test_or_a_simulation() {
         let listing = "fs\tone\tcatches_one\ta description\nraft\ttwo\t-\tanother\n";
         let case = Case { bug: "one".to_owned(), test: "catches_one".to_owned() };
         assert_eq!(parse_cases(listing).unwrap(), [case]);
+        assert_eq!(simulated_bugs(listing), [("raft", "two")]);
     }
 
     #[test]

@@ -80,14 +80,9 @@ impl Build {
     /// Builds a binary, and returns a command that runs it.
     pub(crate) fn binary(self, name: &str) -> Result<Command> {
         run(self.cargo(&["build", "--quiet", "--bin", name]))?;
-        Ok(self.built_binary(name))
-    }
-
-    /// A command for a binary that is built already.
-    pub(crate) fn built_binary(self, name: &str) -> Command {
         let mut command = Command::new(target_directory().join(self.profile()).join(name));
         command.current_dir(root());
-        command
+        Ok(command)
     }
 
     /// Builds and runs a binary.
@@ -95,6 +90,14 @@ impl Build {
         let mut command = self.binary(name)?;
         command.args(arguments);
         run(command)
+    }
+}
+
+/// A command for the simulator. `make test` has built it already, and sets `PLUMERIA_BIN`.
+pub(crate) fn simulator() -> Result<Command> {
+    match std::env::var_os("PLUMERIA_BIN") {
+        Some(directory) => Ok(Command::new(PathBuf::from(directory).join("plumeria-sim"))),
+        None => Build::Test.binary("plumeria-sim"),
     }
 }
 

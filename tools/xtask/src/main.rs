@@ -47,6 +47,8 @@ enum Task {
     },
     /// Enable each seeded bug in turn and check that its test catches it.
     Bugs(bugs::Options),
+    /// Check that a simulation catches each seeded bug that has no test.
+    SimBugs,
     /// Run the long simulations, seeded-bug checks and stress tests.
     Soak,
     /// Run a benchmark; by default, compare with MooseFS, bindfs and the local disk.
@@ -65,6 +67,7 @@ fn main() -> ExitCode {
         Task::Fix => fix(),
         Task::Sim { arguments } => Build::Test.run("plumeria-sim", &arguments),
         Task::Bugs(options) => bugs::check(&options),
+        Task::SimBugs => bugs::search(),
         Task::Soak => soak::soak(),
         Task::Bench { arguments } => bench(&arguments),
     };
@@ -161,7 +164,9 @@ const SEEDS: [(&str, &str); 6] = [
 /// Runs the short simulations.
 fn simulate() -> Result<()> {
     for (target, seeds) in SEEDS {
-        Build::Test.run("plumeria-sim", &[target, "--seeds", seeds])?;
+        let mut simulator = cargo::simulator()?;
+        simulator.args([target, "--seeds", seeds]);
+        run(simulator)?;
     }
     Ok(())
 }

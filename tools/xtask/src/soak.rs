@@ -9,13 +9,6 @@ use crate::{
     cargo::{Build, root, run},
 };
 
-/// Runs the simulator with each seeded bug of `target`, and fails unless it finds them all.
-fn find_bugs(target: &str, extra_arguments: &[&str]) -> Result<()> {
-    let mut simulator = Build::Test.binary("plumeria-sim")?;
-    simulator.args([target, "--strict"]).args(extra_arguments);
-    run(simulator)
-}
-
 /// Runs every long check at full size.
 pub(crate) fn soak() -> Result<()> {
     for arguments in [
@@ -29,13 +22,7 @@ pub(crate) fn soak() -> Result<()> {
     ] {
         Build::Release.run("plumeria-sim", arguments)?;
     }
-    find_bugs("raft-bugs", &[])?;
-    find_bugs("lockservice-bugs", &[])?;
-    find_bugs("blockstore-bugs", &[])?;
-    find_bugs("fs-bugs", &["--only", "keep-old-loads"])?;
-    for bug in ["recover-unsealed", "unlist-before-copy", "delete-before-copy"] {
-        find_bugs("cluster-bugs", &["--only", bug])?;
-    }
+    bugs::search()?;
     bugs::check(&bugs::Options::default())?;
     soak_file_system()?;
     soak_mapreduce()
