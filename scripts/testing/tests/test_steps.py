@@ -12,6 +12,7 @@ COMPLETE = {
     "id": "echo 0",
     "sudo": "exit 1",
     "unshare": 'while [[ $1 == -* ]]; do shift; done; exec "$@"',
+    "chrt": 'exec "${@:3}"',
     "losetup": "echo /dev/null",
     "git": "",
     "cargo": "",
@@ -70,6 +71,12 @@ class Steps(test_commands.Checkout):
         self.assertEqual(result.returncode, 1)
         for step in ("real-time", "tests", "demo"):
             self.assertIn(f" {step}", result.stdout.splitlines()[-1])
+
+    def test_failure_beside_the_other_steps_fails_the_run(self):
+        cases = "api) until grep -qx demo ran; do sleep 0.1; done; false ;;"
+        result, _ = self.run_steps(f"{STEPS} --static demo", cases)
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("FAILED: api.", result.stdout)
 
     def test_what_cannot_run_is_listed_last_unless_it_is_required(self):
         for program, body, left_out, cause in [
