@@ -161,7 +161,7 @@ pub(crate) fn search() -> Result<()> {
     let mut missed = Vec::new();
     for (target, bug) in bugs {
         let mut search = simulator()?;
-        search.args([&format!("{target}-bugs"), "--strict", "--only", bug]);
+        search.args([&format!("{target}-bugs"), "--strict", "--within=10000", "--only", bug]);
         if run(search).is_err() {
             missed.push(bug);
         }
