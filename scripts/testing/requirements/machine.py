@@ -23,7 +23,12 @@ def command_check(script: str, problem: str) -> Check:
     return functools.cache(lambda: problem if run(script).returncode else None)
 
 
-root = command_check('[ "$(id -u)" = 0 ]', "this user is not root: run the tests as root")
+user_id_0 = command_check('[ "$(id -u)" = 0 ]', "this user is not root: run the tests as root")
+# Linux gives the initial user namespace this number.
+initial_user_namespace = command_check(
+    '[[ ! -e /proc/self/ns/user || $(readlink /proc/self/ns/user) == "user:[4026531837]" ]]',
+    "root has only the rights of a user namespace here: run the tests as the host's root",
+)
 namespaces = command_check(
     "unshare --mount --net --pid --fork --mount-proc true",
     "namespaces are not permitted: run the tests as root, and a container with --privileged",
@@ -39,10 +44,18 @@ crates = command_check(
     "cargo fetch --locked --target host-tuple",
     "cargo cannot fetch the dependencies: run 'cargo fetch --locked' to see why",
 )
+crates_io = command_check(
+    "cd /; CARGO_NET_RETRY=0 cargo info --registry crates-io fsx",
+    "crates.io is unreachable: check the network",
+)
 may_install = command_check(
     '[ "$(id -u)" = 0 ] || sudo -n true || { : </dev/tty && id -Gn | grep -w sudo; }',
     "this user may not install packages",
 )
+
+
+def root() -> str | None:
+    return user_id_0() or initial_user_namespace()
 
 
 @functools.cache
@@ -80,7 +93,7 @@ def conda_forge() -> str | None:
 @functools.cache
 def debian() -> str | None:
     apt = f"apt-get -qq -o Acquire::Retries=0 -o Acquire::http::Timeout={REGISTRY_TIMEOUT_SECONDS}"
-    update = f"{'sudo' if root() else ''} {apt} update"
+    update = f"{'sudo' if user_id_0() else ''} {apt} update"
     with tempfile.TemporaryDirectory() as scratch:
         fetch = f"{apt} download hostname"
         result = run(f"cd '{scratch}'; {fetch} || {{ {update} || true; {fetch}; }}")

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from machine import (
     Check,
     conda_forge,
+    crates_io,
     debian,
     fuse,
     git,
@@ -55,7 +56,8 @@ S3_CLIENTS = Tool("scripts/scenarios/s3/run --install", "oracles/s3-clients/inst
 S3_SERVER = Tool("python3 scripts/scenarios/backups --install", "oracles/s3/installed", (pypi,))
 SAMBA = Tool("scripts/scenarios/samba --install", "tools/samba-*", (debian,))
 PROMETHEUS = Tool("python3 scripts/scenarios/monitoring --install", "tools/prometheus", (debian,))
-FSX = Tool("scripts/scenarios/oracles --install", "oracles/bin/fsx")
+FSX = Tool("scripts/scenarios/oracles --install", "oracles/bin/fsx", (crates_io,))
+DENY = Tool("scripts/checks/deny --install", "tools/deny/bin/cargo-deny", (crates_io,))
 
 
 def cluster(packages: str = "", tool: Tool | None = None, *checks: Check) -> Needs:
@@ -68,6 +70,7 @@ MOUNTED = cluster("acl attr curl e2fsprogs libnbd-bin openssl qemu-utils rsync x
 STEPS = {
     "lint": Needs((git,), "shellcheck python3-venv node-typescript", LINTERS),
     "tidy": Needs((git,)),
+    "deny": Needs((), "", DENY),
     "manifests": Needs((), "python3-venv", HELM),
     "mounted": MOUNTED,
     "old-kernel": MOUNTED,
@@ -96,7 +99,7 @@ STEPS = {
 
 ANY_TESTS = "real-time races repeat"
 TESTS = [
-    Tests("mounted tests", "binary(/mounted/)", ANY_TESTS, MOUNTED),
+    Tests("mounted tests of other steps", "binary(/mounted/)", ANY_TESTS, MOUNTED),
     Tests("tests as root", "test(as_root_)", f"tests random-seeds {ANY_TESTS}", Needs((root,))),
     Tests(
         "tests with loop devices",

@@ -13,6 +13,7 @@ COMPLETE = {
     "sudo": "exit 1",
     "unshare": 'while [[ $1 == -* ]]; do shift; done; exec "$@"',
     "chrt": 'exec "${@:3}"',
+    "readlink": "echo 'user:[4026531837]'",
     "losetup": "echo /dev/null",
     "git": "",
     "cargo": "",
@@ -82,6 +83,7 @@ class Steps(test_commands.Checkout):
         for program, body, left_out, cause in [
             ("id", "echo 1000", "mounted", "not root"),
             ("scripts/build/check-fuse", "echo no FUSE >&2; false", "demo", "no FUSE"),
+            ("readlink", "echo 'user:[4026532000]'", "mounted", "user namespace"),
             ("unshare", "false", "crash/power-cut", "namespaces"),
             ("losetup", "false", "tests with loop devices", "no loop devices"),
             ("git", "false", "tidy", "not a git checkout"),
@@ -95,6 +97,34 @@ class Steps(test_commands.Checkout):
                 result, ran = self.run_steps(f"REQUIRE_ALL=1 {command}", changes=changes)
                 self.assertEqual((result.returncode, ran), (1, set()))
 
+    def test_bad_settings_are_named_before_any_step(self):
+        for setting in ("JOBS=abc", "JOBS=0", "RUNS=0", "RUNS=-1", "STALL=-1", "STALL=0.0"):
+            with self.subTest(setting):
+                result, ran = self.run_steps(f"{setting} {STEPS} --stalls repeat")
+                self.assertEqual((result.returncode, ran), (2, set()))
+                self.assertIn(setting.split("=")[0], result.stderr)
+
+    def test_run_that_ends_early_says_so(self):
+        result, _ = self.run_steps(STEPS, changes={"scripts/build/source-times": "false"})
+        self.assertEqual(result.returncode, 1)
+        self.assertRegex(result.stdout.splitlines()[-1], "^NOT STARTED.* mounted ")
+
+    def test_failure_of_any_repetition_fails_the_step(self):
+        (self.root / "filter").write_text("all()")
+        self.replace("cargo", 'echo >>runs; [ "$(wc -l <runs)" != "$FAILING" ]')
+        for step in ("repeat", "races"):
+            for failing in range(1, 5):
+                command = f"rm -f runs; PLAN=. JOBS=1 T=a RUNS=3 FAILING={failing} $0 {step}"
+                result = self.run_script("bash", "-c", command, "scripts/testing/test-step")
+                self.assertEqual(result.returncode == 0, failing > 3, (step, failing))
+
+    def test_failed_step_leaves_no_daemon(self):
+        # The output ends only when the daemon has ended.
+        daemon = "setsid --fork sh -c 'sleep 60; echo alive'; false"
+        result = self.run_script("scripts/testing/timed", "results", "step", "sh", "-c", daemon)
+        self.assertEqual(result.returncode, 1)
+        self.assertNotIn("alive", result.stdout)
+
     def test_named_step_must_run(self):
         result, ran = self.run_steps(f"{STEPS} tidy", changes={"git": "false"})
         self.assertEqual((result.returncode, ran), (1, set()))
@@ -103,6 +133,8 @@ class Steps(test_commands.Checkout):
         result, ran = self.run_steps(f"OFFLINE=1 {STEPS}")
         self.assertEqual((result.returncode, "mounted" in ran), (0, True))
         self.assertRegex((self.root / "plan").read_text(), "^not .*mrjob")
+        result, ran = self.run_steps(f"{STEPS} --long", changes={"cargo": '[ "$1" != info ]'})
+        self.assertEqual((result.returncode, ran & {"sim", "oracles"}), (0, {"sim"}))
         result, ran = self.run_steps(STEPS, changes={"apt-get": "false"})
         self.assertEqual((result.returncode, ran & {"tests", "mounted"}), (0, {"tests"}))
 
