@@ -201,6 +201,18 @@ async fn refusal_names_the_member_that_is_down() {
 
 #[virtual_time]
 #[test]
+async fn head_hides_a_write_that_the_tail_lacks() {
+    let mut cluster = Cluster::start().await;
+    cluster.write(1, 0, &pattern(PAGE, 1), false).await;
+    let middle = cluster.member(1, 0);
+    cluster.crash(middle);
+    let reply = cluster.try_write(2, 0, &pattern(PAGE, 2), Duration::from_millis(300)).await;
+    assert_eq!(reply, Reply::Refused(Refusal::Waiting(ServerId(middle))));
+    assert_eq!(cluster.read(0, 0, 4096).await, pattern(PAGE, 1));
+}
+
+#[virtual_time]
+#[test]
 async fn fenced_session_cannot_write() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;

@@ -249,3 +249,28 @@ async fn inode_read_before_its_lock_is_reloaded() {
     assert_eq!(b.content(between).await, b"new");
     close(volume, a, b).await;
 }
+
+#[virtual_time]
+#[test]
+async fn inode_whose_lock_left_during_its_read_is_reloaded() {
+    let volume = Volume::new().await;
+    let a = volume.mount_without_loans().await;
+    let (b, disk) = volume.mount_faulty_with(Config::default()).await;
+    let neighbour = a.file(ROOT, "neighbour", b"").await;
+    let wanted = a.file(ROOT, "wanted", b"").await;
+    let lock = Span::one(neighbour.lock());
+    drop(b.clerk.acquire(lock, lock, Mode::Shared).await.unwrap());
+    let slow = disk.read_replies.lock().await;
+    let reads = b.disk.traffic().reads;
+    let meanwhile = async {
+        while b.disk.traffic().reads == reads {
+            tokio::task::yield_now().await;
+        }
+        a.fs.write(neighbour, 0, Bytes::from_static(b"new")).await.unwrap();
+        drop(b.clerk.acquire(lock, lock, Mode::Shared).await.unwrap());
+        drop(slow);
+    };
+    tokio::join!(b.fs.getattr(wanted), meanwhile).0.unwrap();
+    assert_eq!(b.content(neighbour).await, b"new");
+    close(volume, a, b).await;
+}

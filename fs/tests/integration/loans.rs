@@ -152,6 +152,23 @@ fn file_opened_under_a_loan_outlives_its_name() {
 }
 
 #[test]
+fn unlinked_file_is_kept_for_a_silent_borrower() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "file", b"content").await;
+        b.fs.open(ino, false).await.unwrap();
+        assert!(!holds(&b, ino));
+        b.clerk.abandon();
+        a.fs.unlink(ROOT, b"file").await.unwrap();
+        world.clock.sleep(Duration::from_secs(5)).await;
+        assert_eq!(a.content(ino).await, b"content");
+        volume.locks.kill(b.clerk.session()).await.unwrap();
+        world.clock.sleep(Duration::from_secs(60)).await;
+        assert_eq!(a.fs.read(ino, 0, 100).await, Err(Error::Stale));
+    });
+}
+
+#[test]
 fn advisory_lock_excludes_a_borrower() {
     simulate(|world| async move {
         let (volume, a, b) = lender_and_borrower(&world).await;
@@ -166,6 +183,20 @@ fn advisory_lock_excludes_a_borrower() {
             assert_eq!(outcome.unwrap() == LockOutcome::Done, is_granted);
         }
         close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn fsync_keeps_the_data_of_a_borrowed_file() {
+    simulate(|world| async move {
+        let (volume, a, b) = lender_and_borrower(&world).await;
+        let ino = a.file(ROOT, "file", &[1; 5000]).await;
+        a.fs.sync().await.unwrap();
+        a.fs.write(ino, 0, Bytes::from_static(&[2; 5000])).await.unwrap();
+        assert!(b.content(ino).await == [2; 5000] && !holds(&b, ino));
+        b.fs.fsync(ino).await.unwrap();
+        volume.locks.kill(a.clerk.session()).await.unwrap();
+        assert_eq!(volume.mount().await.content(ino).await, [2; 5000]);
     });
 }
 
