@@ -28,8 +28,14 @@ const LEASE: Duration = Duration::from_secs(30);
 struct SlowService {
     clock: Arc<FakeClock>,
     inner: Arc<Server>,
-    /// If set, renewals never arrive, and each is reported here.
-    lost_renewals: Option<Arc<Notify>>,
+    fault: Option<Fault>,
+}
+
+enum Fault {
+    /// Renewals never arrive, and each is reported here.
+    LosesRenewals(Arc<Notify>),
+    /// The session has expired, and only a renewal says so.
+    ExpiredWithoutEvent,
 }
 
 const ONE_WAY_DELAY: Duration = Duration::from_secs(2);
@@ -49,12 +55,19 @@ impl Service for SlowService {
         self.inner.request(session, seq, asks, deadline).await
     }
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
+        if matches!(self.fault, Some(Fault::ExpiredWithoutEvent)) {
+            return Ok(Box::pin(futures_util::stream::pending()));
+        }
         self.inner.listen(session, deadline).await
     }
     async fn renew(&self, session: SessionId, renewal: Renewal, at: Time) -> Result<(), Error> {
-        if let Some(lost) = &self.lost_renewals {
-            lost.notify_one();
-            return std::future::pending().await;
+        match &self.fault {
+            Some(Fault::LosesRenewals(lost)) => {
+                lost.notify_one();
+                return std::future::pending().await;
+            }
+            Some(Fault::ExpiredWithoutEvent) => return Err(Error::Expired),
+            None => {}
         }
         self.clock.advance(ONE_WAY_DELAY);
         self.inner.renew(session, renewal, at).await?;
@@ -133,17 +146,22 @@ async fn fixture() -> Fixture {
     fixture_with(Arc::new(NoopHolder), None).await
 }
 
-async fn fixture_with(holder: Arc<dyn Holder>, lost_renewals: Option<Arc<Notify>>) -> Fixture {
+async fn fixture_with(holder: Arc<dyn Holder>, fault: Option<Fault>) -> Fixture {
+    let fixture = fixture_without_locks(holder, fault).await;
+    let name = Span::one(Name(1));
+    drop(fixture.clerk.acquire(name, name, Mode::Exclusive).await.unwrap());
+    fixture
+}
+
+async fn fixture_without_locks(holder: Arc<dyn Holder>, fault: Option<Fault>) -> Fixture {
     let opened = Time(1_000_000_000_000);
     let clock = FakeClock::manual(opened);
     let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
     let engine = Arc::new(InMemory::default());
     let inner = Server::start(world.clone(), engine, server::Config { lease: LEASE });
-    let slow = Arc::new(SlowService { clock: Arc::clone(&clock), inner, lost_renewals });
+    let slow = Arc::new(SlowService { clock: Arc::clone(&clock), inner, fault });
     let clerk = Clerk::open(world, slow, config("a")).await.unwrap();
     clerk.attach(holder, None);
-    let name = Span::one(Name(1));
-    drop(clerk.acquire(name, name, Mode::Exclusive).await.unwrap());
     Fixture { clock, clerk, opened }
 }
 
@@ -156,6 +174,15 @@ async fn paused_clerk_notices_lease_expiry() {
     let name = Span::one(Name(1));
     let error = fixture.clerk.acquire(name, name, Mode::Exclusive).await.err();
     assert_eq!(error, Some(Error::Expired));
+}
+
+#[tokio::test]
+async fn expired_session_does_not_resume() {
+    let fault = Some(Fault::ExpiredWithoutEvent);
+    let fixture = fixture_without_locks(Arc::new(NoopHolder), fault).await;
+    fixture.clerk.outlast_outages(Duration::ZERO);
+    fixture.clock.advance(LEASE);
+    assert_eq!(fixture.clerk.wait_for_lease().await, Err(Error::Expired));
 }
 
 #[tokio::test]
@@ -192,7 +219,8 @@ impl Holder for ExpiryWatcher {
 async fn isolated_clerk_expires_before_its_lease() {
     let watcher = Arc::new(ExpiryWatcher::default());
     let lost_renewals = Arc::new(Notify::new());
-    let fixture = fixture_with(Arc::clone(&watcher) as _, Some(Arc::clone(&lost_renewals))).await;
+    let fault = Fault::LosesRenewals(Arc::clone(&lost_renewals));
+    let fixture = fixture_with(Arc::clone(&watcher) as _, Some(fault)).await;
     let real = World::real();
     let deadline = real.clock.now() + DEADLINE;
     fixture.clock.advance(LEASE / 2);
