@@ -20,12 +20,12 @@ world::seeded_bugs! {
         ConfirmAtOnce(
             "confirm-at-once",
             "a fence is confirmed while a write of its session is in flight",
-            Simulation
+            Test("fence_waits_for_mutations_in_flight")
         ),
         ShowUncommitted(
             "show-uncommitted",
             "a replica returns data that the tail may not have yet",
-            Simulation
+            Test("head_hides_a_write_that_the_tail_lacks")
         ),
         ForgetSequences(
             "forget-sequences",
@@ -40,7 +40,7 @@ world::seeded_bugs! {
         CutTooEarly(
             "cut-too-early",
             "the map expires a server before its lease has ended",
-            Simulation
+            Test("silent_servers_expire_then_are_abandoned")
         ),
         IgnoreVersion(
             "ignore-version",

@@ -25,7 +25,7 @@ world::seeded_bugs! {
         KeepOldLoads(
             "keep-old-loads",
             "a load is cached although its lock was revoked during the read",
-            Simulation
+            Test("inode_whose_lock_left_during_its_read_is_reloaded")
         ),
         ReplayAnyGrant(
             "replay-any-grant",
@@ -130,17 +130,17 @@ world::seeded_bugs! {
         SyncUnderLoan(
             "sync-under-loan",
             "fsync counts a loan as the lock",
-            Simulation
+            Test("fsync_keeps_the_data_of_a_borrowed_file")
         ),
         LenderNotCommitted(
             "lender-not-committed",
             "fsync does not make the lenders of directories commit",
-            Simulation
+            Test("fsync_keeps_a_path_that_the_lender_renamed")
         ),
         FreeWhileBorrowed(
             "free-while-borrowed",
             "a file is freed before its borrower has answered the recall",
-            Simulation
+            Test("unlinked_file_is_kept_for_a_silent_borrower")
         ),
         AppendUncommitted(
             "append-uncommitted",

@@ -159,7 +159,7 @@ world::seeded_bugs! {
         ResumeAfterExpiry(
             "resume-after-expiry",
             "a client resumes a session that the service has expired",
-            Test("lock_schedules_resume_sessions")
+            Test("expired_session_does_not_resume")
         ),
         FirstBackExpiresOthers(
             "first-back-expires-others",
