@@ -16,7 +16,8 @@ use client::{
     remote::Remote,
 };
 use fs::{
-    Fs, InodeNo,
+    Caller, Fs, InodeNo,
+    internal::{Handle, Links, View, escaped_path},
     quota::{Limits, Quota},
 };
 use indicatif::ProgressBar;
@@ -158,16 +159,23 @@ async fn with_fs<T>(
     Ok(value)
 }
 
+async fn open(fs: &Fs, target: &Target) -> Result<Handle, fs::Error> {
+    let view = View::unchecked(fs, Caller::default());
+    Ok(view.find(&escaped_path(&target.inside), Links::Never).await?)
+}
+
 /// The inode of `target` and the quota that it is charged to.
-async fn find(fs: &Fs, target: &Target) -> Outcome<(InodeNo, Option<Quota>)> {
+async fn find(fs: &Fs, target: &Target) -> Outcome<(Handle, Option<Quota>)> {
     let cannot = || format!("cannot read the quota of {}", target.shown);
-    let ino = fs::path::resolve(fs, &target.inside).await.or_fail(Kind::Failed, cannot)?;
-    Ok((ino, fs.quota(ino).await.or_fail(Kind::Failed, cannot)?))
+    let inode = open(fs, target).await.or_fail(Kind::Failed, cannot)?;
+    let quota = fs.quota(inode.ino()).await.or_fail(Kind::Failed, cannot)?;
+    Ok((inode, quota))
 }
 
 async fn set(fs: &Fs, target: &Target, request: &SetQuota, output: Output) -> Outcome<Row> {
     let (dir, existing) = find(fs, target).await?;
-    let old = existing.filter(|quota| quota.root == dir).map(|it| it.limits).unwrap_or_default();
+    let old =
+        existing.filter(|quota| quota.root == dir.ino()).map(|it| it.limits).unwrap_or_default();
     let limits = Limits {
         bytes: request.bytes.map_or(old.bytes, |limit| limit.0),
         inodes: request.inodes.map_or(old.inodes, |limit| limit.0),
@@ -180,7 +188,7 @@ async fn set(fs: &Fs, target: &Target, request: &SetQuota, output: Output) -> Ou
     // The size of the tree is unknown in advance, so there is no time left to show.
     let template = "counting the tree: {human_pos} entries, {per_sec}, {elapsed}";
     let bar = if output.json { ProgressBar::hidden() } else { output::progress_bar(0, template) };
-    let result = fs.set_quota(dir, limits, |entries| bar.inc(entries)).await;
+    let result = fs.set_quota(dir.ino(), limits, |entries| bar.inc(entries)).await;
     drop(bar);
     let kind = if result == Err(fs::Error::NotDirectory) { Kind::Usage } else { Kind::Failed };
     result.or_fail(kind, || format!("cannot set a quota on {}", target.shown))?;
@@ -213,8 +221,8 @@ async fn list(fs: &Fs) -> Outcome<Vec<Row>> {
 
 async fn remove(fs: &Fs, target: &Target) -> Outcome {
     let cannot = || format!("cannot remove the quota of {}", target.shown);
-    let dir = fs::path::resolve(fs, &target.inside).await.or_fail(Kind::Failed, cannot)?;
-    if fs.remove_quota(dir).await.or_fail(Kind::Failed, cannot)? {
+    let dir = open(fs, target).await.or_fail(Kind::Failed, cannot)?;
+    if fs.remove_quota(dir.ino()).await.or_fail(Kind::Failed, cannot)? {
         return Ok(());
     }
     let path = output::printable(&get(fs, target).await?.path);

@@ -9,7 +9,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{Fs, InodeNo, Kind, path};
+use fs::{
+    Fs, InodeNo, Kind,
+    internal::{FileError, View, escaped_path},
+    path,
+};
 
 pub use fs::permissions::User;
 
@@ -154,20 +158,15 @@ impl Files for Fs {
     }
 
     async fn create_for(&self, path: &str, user: &User) -> Result<InodeNo, fs::Error> {
-        let (parent, name) =
-            path.trim_end_matches('/').rsplit_once('/').ok_or(fs::Error::Invalid)?;
-        let parent = path::resolve(self, parent).await?;
-        match Fs::create(self, parent, &path::unescape(name), 0o644, user.caller()).await {
-            Ok(entry) => {
-                self.forget(entry.attributes.ino, 1);
-                Ok(entry.attributes.ino)
+        let view = View::unchecked(self, user.caller());
+        let (parent, name) = view.place(&escaped_path(path)).await?.into_name();
+        match view.create(&parent, &name, 0o644).await {
+            Err(FileError::Fs(fs::Error::Exists)) => {
+                let existing = parent.child(&name).await?.ok_or(fs::Error::NotFound)?;
+                self.open(existing.ino(), true).await?;
+                Ok(existing.ino())
             }
-            Err(fs::Error::Exists) => {
-                let ino = path::resolve(self, path).await?;
-                self.open(ino, true).await?;
-                Ok(ino)
-            }
-            Err(error) => Err(error),
+            created => Ok(created?.into_open_inode()),
         }
     }
 

@@ -13,7 +13,7 @@ use super::progress::JobStatus;
 use crate::{
     data::{
         counters::Counters,
-        files::{Files, Stat, User},
+        files::{Files, Stat, User, user},
     },
     proto::{JobRow, Log},
 };
@@ -68,7 +68,7 @@ impl History {
         // The names sort by time.
         let name = format!("{:015}-{job:016x}", millis(self.world.clock.wall()));
         self.write(FINISHED_DIR, &name, view).await?;
-        let mut entries = self.entries().await?;
+        let mut entries = self.reader().entries().await?;
         // An earlier coordinator may have saved a status for the same job before it died.
         for (_, _, duplicate, _) in
             entries.extract_if(.., |entry| entry.1 == job && entry.2 != name)
@@ -88,10 +88,11 @@ impl History {
 
     /// The finished jobs, oldest first.
     pub(crate) async fn rows(&self) -> Result<Vec<JobRow>, fs::Error> {
+        let reader = self.reader();
         let now = millis(self.world.clock.wall());
         let mut rows = Vec::new();
-        for (ended, job, _, stat) in self.entries().await? {
-            let view = self.read(stat, MAX_STATUS_BYTES).await?;
+        for (ended, job, _, stat) in reader.entries().await? {
+            let view = reader.read(stat, MAX_STATUS_BYTES).await?;
             rows.push(JobRow { job, view, over: true, age_ms: now.saturating_sub(ended) });
         }
         Ok(rows)
@@ -99,21 +100,23 @@ impl History {
 
     /// The final status of a finished job.
     pub(crate) async fn find(&self, job: u64) -> Result<Option<JobStatus>, fs::Error> {
-        let entries = self.entries().await?.into_iter().rev().find(|entry| entry.1 == job);
+        let reader = self.reader();
+        let entries = reader.entries().await?.into_iter().rev().find(|entry| entry.1 == job);
         let Some((.., stat)) = entries else { return Ok(None) };
-        Ok(serde_json::from_slice(&self.read(stat, MAX_STATUS_BYTES).await?).ok())
+        Ok(serde_json::from_slice(&reader.read(stat, MAX_STATUS_BYTES).await?).ok())
     }
 
     /// The saved logs of a job's finished attempts.
     pub(crate) async fn logs(&self, job: u64) -> Result<Vec<Log>, fs::Error> {
+        let reader = self.reader();
         let mut logs = Vec::new();
         let mut remaining = MAX_JOB_LOG_BYTES;
-        for (_, worker_dir) in self.list(&format!("{LOGS_DIR}/{job:016x}")).await? {
-            for entry in self.files.list(worker_dir.ino).await? {
+        for (_, worker_dir) in reader.list(&format!("{LOGS_DIR}/{job:016x}")).await? {
+            for entry in reader.files.list(worker_dir.ino).await? {
                 if remaining == 0 {
                     return Ok(logs);
                 }
-                let text = self
+                let text = reader
                     .read(entry.stat, (MAX_LOG_BYTES + MAX_STATUS_BYTES as usize) as u64)
                     .await?;
                 let end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
@@ -129,6 +132,26 @@ impl History {
         Ok(logs)
     }
 
+    fn reader(&self) -> Reader {
+        Reader { files: user::for_root(&self.files) }
+    }
+
+    async fn write(&self, directory: &str, name: &str, text: Vec<u8>) -> Result<(), fs::Error> {
+        self.files.make_directories(directory).await?;
+        let ino: InodeNo =
+            self.files.create_for(&format!("{directory}/{name}"), &self.writer).await?;
+        let written = self.files.write(ino, 0, text.into()).await;
+        let finished = self.files.finish(ino).await;
+        written.and(finished)
+    }
+}
+
+/// Reads the history for one request. Other workers remove old entries meanwhile.
+struct Reader {
+    files: Arc<dyn Files>,
+}
+
+impl Reader {
     /// The finish time, job ID, file name and attributes of each entry, oldest first.
     async fn entries(&self) -> Result<Vec<(u64, u64, String, Stat)>, fs::Error> {
         let parse = |(name, stat): (String, Stat)| {
@@ -156,15 +179,6 @@ impl History {
             return Ok(Vec::new());
         }
         Ok(self.files.read(ino, 0, size.min(limit)).await?.concat())
-    }
-
-    async fn write(&self, directory: &str, name: &str, text: Vec<u8>) -> Result<(), fs::Error> {
-        self.files.make_directories(directory).await?;
-        let ino: InodeNo =
-            self.files.create_for(&format!("{directory}/{name}"), &self.writer).await?;
-        let written = self.files.write(ino, 0, text.into()).await;
-        let finished = self.files.finish(ino).await;
-        written.and(finished)
     }
 }
 

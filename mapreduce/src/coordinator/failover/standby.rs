@@ -106,7 +106,7 @@ impl Standbys {
             standbys: Arc::downgrade(self),
             world: self.world.clone(),
             cluster: self.cluster.clone(),
-            files: self.cluster.files.clone(),
+            files: user::for_root(&self.cluster.files),
             is_secured: self.is_secured,
             submitter: submitter.filter(|_| self.is_secured),
             name: self.name.clone(),

@@ -18,11 +18,20 @@ use super::{DirEntry, Files, Stat, volume::VolumeFiles};
 /// Wraps `files` to enforce the permissions of `user` and make `user` the owner of new files.
 pub(crate) fn for_user(files: &Arc<dyn Files>, user: &User) -> Arc<dyn Files> {
     if user.uid == 0 {
-        return files.clone();
+        return for_root(files);
     }
     match files.clone().volume() {
         Some(fs) => Arc::new(VolumeFiles::new(fs, user.clone())),
         None => Arc::new(UserFiles { files: files.clone(), user: user.clone() }),
+    }
+}
+
+/// Wraps `files` so that an inode number from a lookup cannot lead to a later file. The wrapper
+/// remembers each lookup, so it must not outlive its job or request.
+pub(crate) fn for_root(files: &Arc<dyn Files>) -> Arc<dyn Files> {
+    match files.clone().volume() {
+        Some(fs) => Arc::new(VolumeFiles::new(fs, User::default())),
+        None => files.clone(),
     }
 }
 

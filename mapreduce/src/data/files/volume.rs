@@ -136,4 +136,8 @@ impl Files for VolumeFiles {
     ) -> Result<BTreeMap<String, u64>, fs::Error> {
         Files::hosts(self.fs.as_ref(), ino, offset, length).await
     }
+
+    fn volume(self: Arc<Self>) -> Option<Arc<Fs>> {
+        Some(self.fs.clone())
+    }
 }
