@@ -7,6 +7,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let serde_derives = "#[derive(serde::Serialize, serde::Deserialize)]";
     tonic_prost_build::configure()
         .type_attribute("plumeria.mapreduce.Piece", serde_derives)
+        .type_attribute("plumeria.mapreduce.FileVersion", serde_derives)
+        .type_attribute("plumeria.mapreduce.InodeVersion", serde_derives)
         .compile_fds(files)?;
     Ok(())
 }

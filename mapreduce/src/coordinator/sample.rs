@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use fs::InodeNo;
 use futures_util::{StreamExt as _, stream};
 use world::World;
 
@@ -23,6 +22,7 @@ use crate::{
             plan::Split,
             record::{ParsedRecord, RecordFormat, RecordParser},
             scan::scan,
+            version::read_exact,
         },
     },
     error::Error,
@@ -64,9 +64,8 @@ async fn first_records(
     };
     // A plain piece needs one small read, without the read-ahead of a scan.
     if !options.line_ranges && !options.is_bzip2_range(piece) {
-        let failed = |error| Error::files(format!("sampling {}", piece.path), error);
         let length = SAMPLE_BYTES.min(piece.length);
-        let parts = files.read(InodeNo(piece.ino), piece.offset, length).await.map_err(failed)?;
+        let parts = read_exact(files, piece, piece.offset, length).await?;
         if piece.offset > 0 || options.detect(&parts, &piece.path) == Content::Plain {
             let end = piece.offset + length;
             let mut parser = RecordParser::new(&options.record_format, piece.offset, end);

@@ -15,3 +15,4 @@ pub(crate) mod read;
 pub(crate) mod record;
 pub(crate) mod scan;
 mod utf16;
+pub(crate) mod version;

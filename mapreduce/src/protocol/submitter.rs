@@ -8,7 +8,10 @@ use prost::Message as _;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
-use crate::data::{files::User, input::plan::Split};
+use crate::{
+    data::{files::User, input::plan::Split},
+    proto::Piece,
+};
 
 /// Who submitted a job, and what was submitted. Sent in pings and stored in the registry as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +33,10 @@ impl Submitter {
         add(b'j', spec);
         for split in splits {
             add(b's', &[]);
-            split.pieces.iter().for_each(|piece| add(b'p', &piece.encode_to_vec()));
+            for piece in &split.pieces {
+                // Older releases drop the version, and must compute the same digest.
+                add(b'p', &Piece { version: None, ..piece.clone() }.encode_to_vec());
+            }
         }
         Self { user: user.clone(), digest: context.finish().as_ref().to_vec() }
     }
@@ -42,5 +48,23 @@ impl Submitter {
     /// `None` for the empty field in the pings of older releases, and for invalid bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Piece, Split, Submitter, User};
+    use crate::proto::FileVersion;
+
+    #[test]
+    fn piece_of_an_older_journal_has_the_same_digest() {
+        let old = r#"{"ino":5,"offset":0,"length":9,"last":true,"path":"/a"}"#;
+        let old: Piece = serde_json::from_str(old).unwrap();
+        let new = Piece { version: Some(FileVersion::default()), ..old.clone() };
+        let submitter = |piece| {
+            let split = Split { pieces: vec![piece], ..Split::default() };
+            Submitter::new(&User::default(), b"", &[split])
+        };
+        assert_eq!(submitter(old), submitter(new));
     }
 }

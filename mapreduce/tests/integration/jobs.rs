@@ -1,6 +1,7 @@
 //! End-to-end job tests with real workers, in process and over sockets, including worker and
 //! coordinator failures.
 
+mod changed_input;
 mod concurrency;
 mod election;
 mod errors;

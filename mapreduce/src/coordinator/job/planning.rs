@@ -18,21 +18,28 @@ use crate::{
         codec::Codec,
         files::Files,
         input::{
-            find::{self, InputFile, InputOptions},
+            find::{self, FoundFile, InputOptions},
+            links::Mounts,
             nline,
             plan::{self, Split, SplitOptions},
             probe::{Decoding, probe},
+            version::{IdentifiedFile, InputFile},
         },
     },
     error::Error,
     protocol::{
         peers::{Peers, WorkerAddress},
-        spec::{JobSpec, Program, encoding::ENVELOPE_VERSION},
+        spec::{
+            JobSpec, Program,
+            encoding::{ENVELOPE_VERSION, INPUT_CHECK_VERSION},
+        },
     },
 };
 
 /// Number of files probed concurrently.
 const MAX_CONCURRENT_PROBES: usize = 16;
+/// Number of files whose versions are recorded concurrently.
+const MAX_CONCURRENT_VERSIONS: usize = 64;
 /// How long to wait for the first worker to report its version.
 const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the other workers after that.
@@ -72,7 +79,8 @@ impl Planner<'_> {
         input: &[InputFile],
         versions: &WorkerVersions,
     ) -> Result<Vec<Split>, Error> {
-        spec.named_from = find::named_from(&spec.inputs, input);
+        let paths = input.iter().map(|file| file.path.as_str()).collect();
+        spec.named_from = find::named_from(&spec.inputs, &paths);
         if !versions.0.is_empty() && versions.older_than(ENVELOPE_VERSION).is_empty() {
             spec.exclude_version_4_workers();
         }
@@ -98,6 +106,12 @@ impl Planner<'_> {
             }
             tracing::warn!("{problem}; the job runs without them");
         }
+        let mut unchecked = versions.older_than(INPUT_CHECK_VERSION);
+        unchecked.retain(|worker| !outdated.contains(worker));
+        if !unchecked.is_empty() {
+            let workers = unchecked.join(", ");
+            tracing::warn!("these workers need an upgrade to notice a changed input: {workers}");
+        }
         if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
             let job = self.programs.build(name, arguments)?;
             spec.shuffle = sample::ranges((self.world, self.files), &job, spec, &splits).await?;
@@ -105,19 +119,31 @@ impl Planner<'_> {
         Ok(splits)
     }
 
-    /// Lists the input files, and checks that the job's user may read them.
+    /// Lists the input files, and records their versions.
     async fn readable_input(&self, spec: &JobSpec) -> Result<Vec<InputFile>, Error> {
-        let options =
-            InputOptions { hidden: spec.hidden, nested: spec.nested, mounts: &spec.mounts()? };
-        let input = find::input_files(self.files.as_ref(), &spec.inputs, options).await?;
-        for file in &input {
-            let failed = |error| Error::files(format!("checking the input {}", file.path), error);
-            if !self.files.may(file.ino, &spec.user, READ).await.map_err(failed)? {
-                let reason = format!("user {} does not have read permission", spec.user.uid);
-                return Err(Error::Input { path: file.path.clone(), reason });
-            }
+        let mounts = &spec.mounts()?;
+        let options = InputOptions { hidden: spec.hidden, nested: spec.nested, mounts };
+        let found = find::input_files(self.files.as_ref(), &spec.inputs, options).await?;
+        // Sampling takes longer, and a file may be renamed once it is identified.
+        let identified = stream::iter(found).map(|file| self.identify(spec, mounts, file));
+        let identified: Vec<_> = identified.buffered(MAX_CONCURRENT_VERSIONS).try_collect().await?;
+        let sampled = stream::iter(identified).map(|file| file.sample(self.files));
+        sampled.buffered(MAX_CONCURRENT_VERSIONS).try_collect().await
+    }
+
+    /// Identifies `file`, if the job's user may read it.
+    async fn identify(
+        &self,
+        spec: &JobSpec,
+        mounts: &Mounts,
+        file: FoundFile,
+    ) -> Result<IdentifiedFile, Error> {
+        let failed = |error| Error::files(format!("checking the input {}", file.path), error);
+        if !self.files.may(file.ino, &spec.user, READ).await.map_err(failed)? {
+            let reason = format!("user {} does not have read permission", spec.user.uid);
+            return Err(Error::Input { path: file.path, reason });
         }
-        Ok(input)
+        IdentifiedFile::new(self.files, mounts, file).await
     }
 
     /// Returns the splits, and the first probed file that a version 4 worker would misread.
@@ -131,11 +157,10 @@ impl Planner<'_> {
             false => spec.split_bytes,
         };
         let (options, probe_all) = (spec.read_options(), spec.required_version() == 0);
-        let probed: Vec<_> = input.iter().filter(|file| probe_all || file.size > target).collect();
-        let probes: Vec<_> = probed
-            .iter()
-            .map(|file| probe(self.world, self.files.as_ref(), file, &options))
-            .collect();
+        let probed: Vec<_> =
+            input.iter().filter(|file| probe_all || file.size() > target).collect();
+        let probes: Vec<_> =
+            probed.iter().map(|file| probe(self.world, self.files, file, &options)).collect();
         let decodings: Vec<_> =
             stream::iter(probes).buffered(MAX_CONCURRENT_PROBES).try_collect().await?;
         let probed = || probed.iter().copied().zip(decodings.iter().copied());

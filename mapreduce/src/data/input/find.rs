@@ -21,9 +21,9 @@ const MAX_NAME_BYTES: usize = 255;
 /// Maximum number of paths in one warning.
 const MAX_LISTED_PATHS: usize = 3;
 
-/// One file of the input.
+/// One file of the input, as its directory listed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct InputFile {
+pub(crate) struct FoundFile {
     pub(crate) ino: InodeNo,
     pub(crate) size: u64,
     pub(crate) path: String,
@@ -44,7 +44,7 @@ pub(crate) async fn input_files(
     files: &dyn Files,
     inputs: &[String],
     options: InputOptions<'_>,
-) -> Result<Vec<InputFile>, Error> {
+) -> Result<Vec<FoundFile>, Error> {
     let covered = options.mounts.covered_inodes(files).await?;
     let mut search =
         Search { files, options, covered, found: Vec::new(), hidden: 0, special: Vec::new() };
@@ -95,7 +95,7 @@ struct Search<'a> {
     options: InputOptions<'a>,
     /// The inodes on which the submitter has mounted something else.
     covered: BTreeSet<InodeNo>,
-    found: Vec<InputFile>,
+    found: Vec<FoundFile>,
     /// Number of hidden names skipped in the current input.
     hidden: usize,
     /// The paths of the skipped entries that are neither files nor directories.
@@ -194,7 +194,7 @@ impl Search<'_> {
                 |reason: &str| Error::Input { path: path.clone(), reason: reason.to_owned() };
             match kind {
                 _ if self.covered.contains(&ino) => return Err(covered_error(path)),
-                Kind::File => self.found.push(InputFile { ino, size, path }),
+                Kind::File => self.found.push(FoundFile { ino, size, path }),
                 Kind::Directory if depth > 0 && !self.options.nested => {
                     return Err(Error::Spec(format!(
                         "the input {} is a directory inside an input directory; list it as an \
@@ -251,8 +251,7 @@ impl Search<'_> {
 }
 
 /// Returns the length of the path prefix that names the common parent directory of all inputs.
-pub(crate) fn named_from(inputs: &[String], files: &[InputFile]) -> usize {
-    let paths: BTreeSet<_> = files.iter().map(|file| file.path.as_str()).collect();
+pub(crate) fn named_from(inputs: &[String], paths: &BTreeSet<&str>) -> usize {
     let has_files_below = |parts: &[String]| {
         let prefix = parts.join("/") + "/";
         paths.range(prefix.as_str()..).next().is_some_and(|path| path.starts_with(&prefix))
@@ -273,17 +272,11 @@ pub(crate) fn named_from(inputs: &[String], files: &[InputFile]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use fs::InodeNo;
-
-    use super::InputFile;
-
     #[test]
     fn names_are_relative_to_common_parent() {
         let names = |inputs: &[&str], paths: &[&'static str]| -> Vec<&'static str> {
             let inputs: Vec<_> = inputs.iter().map(|input| (*input).to_owned()).collect();
-            let file =
-                |path: &&str| InputFile { path: (*path).to_owned(), ino: InodeNo(0), size: 1 };
-            let from = super::named_from(&inputs, &paths.iter().map(file).collect::<Vec<_>>());
+            let from = super::named_from(&inputs, &paths.iter().copied().collect());
             paths.iter().map(|path| &path[from..]).collect()
         };
         assert_eq!(names(&["/in"], &["/in/a/x", "/in/b/x"]), ["a/x", "b/x"]);

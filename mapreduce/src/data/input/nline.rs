@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use world::World;
 
-use super::{find::InputFile, options::ReadOptions, plan::Split, scan::scan};
+use super::{options::ReadOptions, plan::Split, scan::scan, version::InputFile};
 use crate::{data::files::Files, error::Error, proto::Piece};
 
 /// Maximum number of splits. The coordinator keeps all of them in memory and in the journal.
@@ -21,8 +21,7 @@ pub(crate) async fn splits(
     let options = ReadOptions { line_ranges: false, ..options.clone() };
     let mut splits = Vec::new();
     for file in inputs {
-        let path = file.path.clone();
-        let whole = Piece { ino: file.ino.0, offset: 0, length: file.size, last: true, path };
+        let whole = file.whole();
         let (mut starts, mut number) = (Vec::new(), 0_u64);
         let size = scan((world, files), &options, (&whole, u64::MAX), |line| {
             if number.is_multiple_of(lines) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{find::InputFile, record::RecordFormat};
+use super::{record::RecordFormat, version::InputFile};
 use crate::proto::Piece;
 
 /// The last split of a file may be this percentage of the target size, which avoids a tiny
@@ -56,7 +56,7 @@ pub(crate) struct SplitOptions<'a> {
 /// Chooses a split size that gives every worker a task if there is enough input. For large inputs
 /// the size may reach twice `wanted`, because fewer, larger sorts cost less.
 pub(crate) fn choose_split_size(files: &[InputFile], workers: usize, wanted: u64) -> u64 {
-    let cost: u64 = files.iter().map(|file| file.size + FILE_COST).sum();
+    let cost: u64 = files.iter().map(|file| file.size() + FILE_COST).sum();
     let each = cost.div_ceil(workers.max(1) as u64);
     // Without the extra `FILE_COST`, the remainder of a small file would become its own split.
     let least = (each + FILE_COST).max(MIN_SPLIT_BYTES).min(wanted);
@@ -71,10 +71,10 @@ pub(crate) fn splits(files: &[InputFile], options: &SplitOptions<'_>) -> Vec<Spl
     let mut group_cost = 0;
     // When files are combined, empty files are dropped. Otherwise each gets a map, as in Hadoop.
     let needs_map = |file: &&InputFile| {
-        file.size > 0 || !options.together || options.record_format == RecordFormat::Whole
+        file.size() > 0 || !options.together || options.record_format == RecordFormat::Whole
     };
     for file in files.iter().filter(needs_map) {
-        if !options.together || file.size > target / 2 {
+        if !options.together || file.size() > target / 2 {
             let whole = !options.splittable.contains(file.path.as_str());
             split_file(
                 file,
@@ -84,23 +84,18 @@ pub(crate) fn splits(files: &[InputFile], options: &SplitOptions<'_>) -> Vec<Spl
             );
             continue;
         }
-        if group_cost > 0 && group_cost + file.size + FILE_COST > target {
+        if group_cost > 0 && group_cost + file.size() + FILE_COST > target {
             splits.push(std::mem::take(&mut group));
             group_cost = 0;
         }
-        group.pieces.push(piece(file, 0, file.size));
-        group.bytes += file.size;
-        group_cost += file.size + FILE_COST;
+        group.pieces.push(file.whole());
+        group.bytes += file.size();
+        group_cost += file.size() + FILE_COST;
     }
     if !group.pieces.is_empty() {
         splits.push(group);
     }
     splits
-}
-
-fn piece(file: &InputFile, offset: u64, length: u64) -> Piece {
-    let last = offset + length == file.size;
-    Piece { ino: file.ino.0, offset, length, last, path: file.path.clone() }
 }
 
 fn split_file(
@@ -111,16 +106,16 @@ fn split_file(
 ) {
     let mut offset = 0;
     loop {
-        let left = file.size - offset;
+        let left = file.size() - offset;
         let slop = target.saturating_add(target / 100 * (SLOP_PERCENT - 100));
         let length =
             if left <= slop { left } else { record_format.align(offset + target) - offset };
         // The record is longer than a split.
         let length = if length == 0 { left } else { length };
-        let pieces = vec![piece(file, offset, length)];
+        let pieces = vec![file.piece(offset, length)];
         splits.push(Split { pieces, bytes: length, held: Vec::new() });
         offset += length;
-        if offset >= file.size {
+        if offset >= file.size() {
             return;
         }
     }
@@ -140,11 +135,7 @@ mod tests {
     };
 
     fn files(sizes: &[u64]) -> Vec<InputFile> {
-        let file = |(at, size): (usize, &u64)| InputFile {
-            ino: InodeNo(at as u64),
-            size: *size,
-            path: format!("/{at}"),
-        };
+        let file = |(at, size): (usize, &u64)| InputFile::fake(InodeNo(at as u64), *size);
         sizes.iter().enumerate().map(file).collect()
     }
 

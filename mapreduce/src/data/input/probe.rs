@@ -1,15 +1,17 @@
 //! Examines the start of an input file during planning. Map tasks detect the format of whole files
 //! themselves, so the planner reads only the files that it must know about.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use world::World;
 
 use super::{
     decode::{DecodeError, Decoded, unsupported},
     detect::{Content, HEAD_BYTES},
-    find::InputFile,
     options::ReadOptions,
     record::RecordFormat,
+    version::{InputFile, read_exact},
 };
 use crate::{
     data::{codec::Codec, files::Files},
@@ -45,11 +47,11 @@ impl Decoding {
 /// Finds the decoding of `file`. Fails if the file has an unsupported format.
 pub(crate) async fn probe(
     world: &World,
-    files: &dyn Files,
+    files: &Arc<dyn Files>,
     file: &InputFile,
     options: &ReadOptions,
 ) -> Result<Decoding, Error> {
-    if options.raw || file.size == 0 {
+    if options.raw || file.size() == 0 {
         return Ok(Decoding::None);
     }
     let head = read_start(files, file, HEAD_BYTES as u64).await?;
@@ -73,7 +75,10 @@ pub(crate) async fn probe(
     }
 }
 
-async fn read_start(files: &dyn Files, file: &InputFile, length: u64) -> Result<Vec<Bytes>, Error> {
-    let failed = |error| Error::files(format!("reading {}", file.path), error);
-    files.read(file.ino, 0, length.min(file.size)).await.map_err(failed)
+async fn read_start(
+    files: &Arc<dyn Files>,
+    file: &InputFile,
+    length: u64,
+) -> Result<Vec<Bytes>, Error> {
+    read_exact(files, &file.whole(), 0, length.min(file.size())).await
 }

@@ -10,7 +10,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::InodeNo;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::mpsc;
 use world::World;
@@ -21,6 +20,7 @@ use super::{
     detect::{Content, HEAD_BYTES},
     options::{ReadOptions, is_whole_file},
     record::{RecordFormat, RecordParser, TailScanner},
+    version::{read_checked, read_exact, total_length},
 };
 use crate::{data::files::Files, error::Error, proto::Piece};
 
@@ -175,16 +175,7 @@ impl Reader {
     }
 
     async fn read_chunk(&self, chunk: Chunk) -> Result<Vec<Bytes>, Error> {
-        let piece = &self.pieces[chunk.piece];
-        let parts = self.read(piece, chunk.offset, chunk.length).await?;
-        let got = total_length(&parts);
-        if got < chunk.length {
-            let end = chunk.offset + got;
-            let reason =
-                format!("the file ends at byte {end}; it was truncated while the job was running");
-            return Err(Error::Input { path: piece.path.clone(), reason });
-        }
-        Ok(parts)
+        read_exact(&self.files, &self.pieces[chunk.piece], chunk.offset, chunk.length).await
     }
 
     /// Reads past the end of a piece until its last record is complete.
@@ -214,12 +205,7 @@ impl Reader {
     }
 
     async fn read(&self, piece: &Piece, offset: u64, length: u64) -> Result<Vec<Bytes>, Error> {
-        if length == 0 {
-            return Ok(Vec::new());
-        }
-        let failed =
-            |error| Error::files(format!("reading {} at byte {offset}", piece.path), error);
-        self.files.read(InodeNo(piece.ino), offset, length).await.map_err(failed)
+        read_checked(&self.files, piece, offset, length).await
     }
 
     /// Reads a piece that is a range of a decoded file. Decoding starts at the start of the file.
@@ -332,10 +318,6 @@ fn send_range(mut file: Decoded, range: Range<u64>, to: &mpsc::Sender<Bytes>) ->
         }
     }
     Ok(())
-}
-
-fn total_length(parts: &[Bytes]) -> u64 {
-    parts.iter().map(|part| part.len() as u64).sum()
 }
 
 fn corrupt_bzip2(piece: &Piece, error: &std::io::Error) -> Error {

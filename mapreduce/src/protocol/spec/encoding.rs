@@ -10,7 +10,9 @@ use super::{JobSpec, Program, mounts::MOUNTS};
 use crate::{data::input::limit::MAX_RECORD_PROPERTY, error::Error};
 
 /// The newest spec version that workers of this release run. Version 4 workers report 0.
-pub(crate) const SPEC_VERSION: u32 = 7;
+pub(crate) const SPEC_VERSION: u32 = 8;
+/// The first spec version whose workers check the versions of input files. No job requires it.
+pub(crate) const INPUT_CHECK_VERSION: u32 = 8;
 /// The first spec version whose workers know the submitter's mounts.
 const MOUNTS_VERSION: u32 = 7;
 /// The first spec version whose workers limit the length of records, and can omit their keys.

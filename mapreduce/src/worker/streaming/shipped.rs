@@ -10,7 +10,16 @@ use std::{
 use world::OpenMode;
 
 use super::{job_dir::JobDir, unpack::unpack};
-use crate::{error::Error, protocol::streaming::ShippedFile, worker::task::TaskContext};
+use crate::{
+    data::input::{
+        find::FoundFile,
+        links::Mounts,
+        version::{IdentifiedFile, read_exact},
+    },
+    error::Error,
+    protocol::streaming::ShippedFile,
+    worker::task::TaskContext,
+};
 
 /// Size of one read.
 const COPY_BYTES: u64 = 1 << 20;
@@ -43,6 +52,9 @@ async fn copy(ctx: &TaskContext, job: &JobDir, from: &str, to: &Path) -> Result<
     let failed = |error| Error::files(format!("reading the job's file {from}"), error);
     let stat = ctx.files.stat(from).await.map_err(failed)?;
     let stat = stat.ok_or_else(|| Error::NoInput(from.to_owned()))?;
+    let found = FoundFile { ino: stat.ino, size: stat.size, path: from.to_owned() };
+    let source = IdentifiedFile::new(&ctx.files, &Mounts::default(), found).await?;
+    let source = source.sample(&ctx.files).await?.whole();
     let (job, target) = (job.clone(), to.to_owned());
     let write_failed = |error| Error::disk(format!("writing {}", to.display()), error);
     let open = move || -> io::Result<_> {
@@ -53,18 +65,13 @@ async fn copy(ctx: &TaskContext, job: &JobDir, from: &str, to: &Path) -> Result<
     };
     let file = ctx.world.blocking(open).await.map_err(write_failed)?;
     let mut offset = 0;
-    while offset < stat.size {
-        let length = COPY_BYTES.min(stat.size - offset);
-        let parts = ctx.files.read(stat.ino, offset, length).await.map_err(failed)?;
-        let before = offset;
-        for part in parts {
+    while offset < source.length {
+        let length = COPY_BYTES.min(source.length - offset);
+        for part in read_exact(&ctx.files, &source, offset, length).await? {
             let (file, at) = (file.clone(), offset);
             offset += part.len() as u64;
             let write = move || file.write_all_at(&part, at);
             ctx.world.blocking(write).await.map_err(write_failed)?;
-        }
-        if offset == before {
-            break;
         }
     }
     Ok(())
