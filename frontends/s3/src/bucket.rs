@@ -1,7 +1,9 @@
 //! A bucket as one user sees it, and the lookup of keys in it.
 
 mod implied;
+mod label;
 mod permissions;
+mod recreation;
 mod remove;
 mod rename;
 mod store;
@@ -12,7 +14,7 @@ use fs::permissions::{READ, SEARCH, User};
 use tokio::sync::oneshot;
 use world::World;
 
-pub(crate) use self::store::Charge;
+pub(crate) use self::{recreation::could_widen_access, store::Charge};
 use crate::{
     error::{Error, Result, no_such_key},
     key::Key,

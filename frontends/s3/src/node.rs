@@ -11,9 +11,22 @@ use fs::{
 
 use crate::error::{Error, Result};
 
+/// Identifies a file that need not be open. Its inode number alone may pass to another file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FileId {
+    ino: InodeNo,
+    generation: u64,
+}
+
+impl FileId {
+    pub(crate) const fn of(file: &Attributes) -> Self {
+        Self { ino: file.ino, generation: file.generation }
+    }
+}
+
 /// Whether two attributes belong to the same file, and no change lies between them.
 pub(crate) fn is_same_version(a: &Attributes, b: &Attributes) -> bool {
-    let version = |it: &Attributes| (it.ino, it.generation, it.size, it.nlink, it.mtime, it.ctime);
+    let version = |it: &Attributes| (FileId::of(it), it.size, it.nlink, it.mtime, it.ctime);
     version(a) == version(b)
 }
 
@@ -65,6 +78,10 @@ impl Node {
         Ok(self.child(name).await?.filter(|child| child.is_directory()))
     }
 
+    pub(crate) fn id(&self) -> FileId {
+        FileId::of(&self.attributes)
+    }
+
     /// This node and the directories through which it was reached.
     pub(crate) fn ancestors(self: &Arc<Self>) -> impl Iterator<Item = Arc<Self>> + use<> {
         successors(Some(Arc::clone(self)), parent_of)
@@ -81,6 +98,11 @@ impl Node {
             node = parent;
         }
         Ok(true)
+    }
+
+    /// Whether this directory is the top of a quota.
+    pub(crate) async fn has_quota(&self) -> Result<bool> {
+        Ok(self.fs.quota_root(self.ino()).await? == Some(self.ino()))
     }
 
     /// Fails unless `user` may remove or replace the node's name.

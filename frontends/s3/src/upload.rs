@@ -216,7 +216,7 @@ impl Upload {
         Ok(NewFile::new(
             &bucket.world,
             file.map_err(|error| as_gone(error.into()))?,
-            self.directory.ino(),
+            self.directory.id(),
         ))
     }
 

@@ -4,7 +4,7 @@ use std::{mem::take, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{Allocate, InodeNo, internal::Handle};
+use fs::{Allocate, internal::Handle};
 use futures_util::future::join3;
 use world::World;
 
@@ -12,7 +12,7 @@ use crate::{
     checksum::Digests,
     error::Result,
     headers::StoredHeaders,
-    node::Node,
+    node::{FileId, Node},
     record::{self, ATTRIBUTE, Content, Record},
 };
 
@@ -32,13 +32,13 @@ pub(crate) trait Source: Send {
 pub(crate) struct NewFile {
     world: World,
     node: Arc<Node>,
-    origin: InodeNo,
+    origin: FileId,
     size: u64,
 }
 
 impl NewFile {
     /// `unnamed` is an empty file that was created in the directory `origin`.
-    pub(crate) fn new(world: &World, unnamed: Handle, origin: InodeNo) -> Self {
+    pub(crate) fn new(world: &World, unnamed: Handle, origin: FileId) -> Self {
         Self { world: world.clone(), node: Node::new(unnamed), origin, size: 0 }
     }
 
@@ -92,7 +92,7 @@ impl NewFile {
 pub(crate) struct Finished {
     pub(crate) node: Arc<Node>,
     /// The directory from which the file has inherited its permissions.
-    pub(crate) origin: InodeNo,
+    pub(crate) origin: FileId,
     pub(crate) mtime: world::Wall,
     pub(crate) content: Content,
 }

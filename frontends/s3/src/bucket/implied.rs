@@ -9,23 +9,15 @@ use fs::{
     permissions::{ACCESS_ACL, DEFAULT_ACL, SEARCH, WRITE},
 };
 
-use super::Bucket;
+use super::{
+    Bucket,
+    label::{LABEL, has_label, label_of},
+    recreation::could_widen_access,
+};
 use crate::{
     error::{Error, Result},
     node::{Node, is_same_version, raced_unless},
 };
-
-const LABEL: &[u8] = b"user.plumeria.s3.implied";
-
-/// The bits of a mode that let the group and all others list and enter a directory.
-const READABLE_BY_OTHERS: u32 = 0o055;
-const STICKY: u32 = 0o1000;
-
-/// The label fits no copy of the directory, and no longer fits after a `chmod` or a `chown`.
-fn label_of(directory: &Attributes) -> Vec<u8> {
-    let Attributes { ino, generation, uid, gid, mode, .. } = directory;
-    format!("{} {generation} {uid} {gid} {mode:o}", ino.0).into_bytes()
-}
 
 impl Bucket {
     pub(super) async fn make_implied(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
@@ -56,7 +48,10 @@ impl Bucket {
 
     async fn remove_if_implied(&self, directory: &Node) -> Result<bool> {
         let seen = directory.current_attributes().await?;
-        if !directory.is_empty().await? || !is_unchanged(directory, &seen).await? {
+        if !directory.is_empty().await?
+            || !is_unchanged(directory, &seen).await?
+            || could_widen_access(directory, &seen, &self.user).await?
+        {
             return Ok(false);
         }
         match directory.require_removal(&self.user).await {
@@ -67,31 +62,10 @@ impl Bucket {
     }
 }
 
-/// Whether a gateway has made `directory`, and it has no setting that it did not start with.
+/// Whether a gateway has made `directory`, and its owner, mode, quota and attributes are as then.
 async fn is_unchanged(directory: &Node, own: &Attributes) -> Result<bool> {
     let is_initial = |name: &Vec<u8>| [LABEL, ACCESS_ACL, DEFAULT_ACL].contains(&name.as_slice());
     Ok(has_label(directory, own).await?
-        && !has_own_acl_or_quota(directory).await?
+        && !directory.has_quota().await?
         && directory.fs.listxattr(own.ino).await?.iter().all(is_initial))
-}
-
-/// Whether a new directory in the place of `directory` could allow what that one forbids.
-pub(super) async fn has_restriction(directory: &Node) -> Result<bool> {
-    let Some(parent) = &directory.parent else { return Ok(true) };
-    let (own, above) = (&directory.attributes, parent.attributes.mode);
-    let is_private = above & !own.mode & READABLE_BY_OTHERS != 0 || own.mode & STICKY != 0;
-    Ok(is_private && !has_label(directory, own).await? || has_own_acl_or_quota(directory).await?)
-}
-
-async fn has_label(directory: &Node, own: &Attributes) -> Result<bool> {
-    Ok(directory.xattr(LABEL).await?.is_some_and(|label| label == label_of(own)))
-}
-
-async fn has_own_acl_or_quota(directory: &Node) -> Result<bool> {
-    let Some(parent) = &directory.parent else { return Ok(true) };
-    let (inherited, access) =
-        (parent.xattr(DEFAULT_ACL).await?, directory.xattr(ACCESS_ACL).await?);
-    Ok(access.is_some() && access != inherited
-        || directory.xattr(DEFAULT_ACL).await? != inherited
-        || directory.fs.quota_root(directory.ino()).await? == Some(directory.ino()))
 }

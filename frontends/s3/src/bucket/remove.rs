@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Bucket, implied::has_restriction};
+use super::{Bucket, recreation::could_widen_access};
 use crate::{
     conditions::Conditions,
     error::{Code, Error, Result, reply, retry},
     key::Key,
-    node::Node,
+    node::{Node, is_same_version},
     object::Object,
 };
 
@@ -34,12 +34,19 @@ impl Bucket {
             return Ok(Some(node));
         }
         node.require_removal(&self.user).await?;
-        if node.is_directory() && has_restriction(&node).await? {
+        if node.is_directory()
+            && (node.has_quota().await?
+                || could_widen_access(&node, &node.attributes, &self.user).await?)
+        {
             let message = "The directory has a quota or permissions of its own, which a later PUT \
                            would not restore. Remove it through a mount.";
             return Err(reply(Code::AccessDenied, message));
         }
-        match node.remove_if(&self.root, |now| conditions.still_hold(&node.attributes, now)).await {
+        let is_as_checked = |now: &_| match node.is_directory() {
+            true => is_same_version(&node.attributes, now),
+            false => conditions.still_hold(&node.attributes, now),
+        };
+        match node.remove_if(&self.root, is_as_checked).await {
             Err(Error::Fs(fs::Error::NotEmpty)) => Err(Error::Raced),
             removed => removed.map(|()| node.parent.clone()),
         }

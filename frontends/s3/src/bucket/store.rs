@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fs::{
-    EntryChange, InodeNo,
+    EntryChange,
     internal::FileError,
     permissions::{SEARCH, WRITE},
 };
@@ -14,7 +14,7 @@ use crate::{
     error::{Code, Error, Result, no_such_bucket, reply, retry},
     headers::StoredHeaders,
     key::Key,
-    node::{Node, raced_unless},
+    node::{FileId, Node, raced_unless},
     object::Object,
     record::{self, ATTRIBUTE, Content, Record},
     writer::{Finished, NewFile},
@@ -63,7 +63,7 @@ impl Bucket {
                 Charge::AsItGrows => directory.create_unnamed(0o666, self.user.caller()).await?,
                 Charge::WhenNamed => directory.create_on_credit(0o666, self.user.caller()).await?,
             };
-            Ok(NewFile::new(&self.world, file, directory.ino()))
+            Ok(NewFile::new(&self.world, file, directory.id()))
         })
         .await;
         // A client that repeats a request may take the object that refuses it for its own.
@@ -147,13 +147,13 @@ impl Bucket {
         key: &Key,
         conditions: &Conditions,
         file: &Node,
-        (origin, initial): &(InodeNo, Permissions),
+        (origin, initial): &(FileId, Permissions),
         charge: Charge,
     ) -> Result<()> {
         let Target { walk, replaced } = self.target(key, conditions).await?;
         let permissions = match &replaced {
             Some(old) => Permissions::of(old).await?,
-            None if walk.directory.ino() == *origin => initial.clone(),
+            None if walk.directory.id() == *origin => initial.clone(),
             // A directory of the key has appeared since. A second file shows what it passes on.
             None => {
                 let sample = walk.directory.create_unnamed(0o666, self.user.caller()).await?;

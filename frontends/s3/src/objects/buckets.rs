@@ -6,10 +6,11 @@ use world::Wall;
 
 use super::{Context, Objects, owner};
 use crate::{
+    bucket::could_widen_access,
     cleanup::clean_area,
     error::{Code, Error, Result, reply, retry},
     key::{UPLOADS, is_bucket_name},
-    node::Node,
+    node::{Node, is_same_version},
     object::timestamp,
     upload::UploadArea,
 };
@@ -112,22 +113,36 @@ async fn try_delete(context: &Context, name: &str) -> Result<()> {
     let bucket = context.bucket(name).await?;
     let directory = &bucket.root;
     directory.require_removal(&bucket.user).await?;
-    // Unfinished uploads go with a bucket that holds nothing else.
+    // The first two entries are `.` and `..`.
     let entries = context.fs.readdir(directory.ino(), 0, 4, false).await?;
-    if matches!(&entries[..], [_, _, only] if only.name == UPLOADS)
+    let has_only_uploads = matches!(&entries[..], [_, _, only] if only.name == UPLOADS);
+    if entries.len() > 2 && !has_only_uploads {
+        return Err(not_empty());
+    }
+    if could_widen_access(directory, &directory.attributes, &bucket.user).await? {
+        let message = "The bucket has permissions of its own, which a new bucket would not have. \
+                       Remove it through a mount.";
+        return Err(reply(Code::AccessDenied, message));
+    }
+    // Unfinished uploads go with a bucket that holds nothing else.
+    if has_only_uploads
         && directory.allows(&bucket.user, WRITE | SEARCH).await?
         && let Some(area) = UploadArea::of(directory).await?
     {
         clean_area(&area, Wall { seconds: i64::MAX, nanos: 0 }).await?;
     }
     let root = Node::root(&context.fs).await?;
-    match directory.remove_if(&root, |now| now.ino == directory.ino()).await {
-        Err(Error::Fs(fs::Error::NotEmpty)) => Err(reply(
-            Code::BucketNotEmpty,
-            "The bucket has objects, or entries that only a mount shows, such as symbolic links.",
-        )),
+    match directory.remove_if(&root, |now| is_same_version(&directory.attributes, now)).await {
+        Err(Error::Fs(fs::Error::NotEmpty)) => Err(not_empty()),
         removed => removed,
     }
+}
+
+fn not_empty() -> Error {
+    reply(
+        Code::BucketNotEmpty,
+        "The bucket has objects, or entries that only a mount shows, such as symbolic links.",
+    )
 }
 
 pub(super) async fn get_bucket_location(

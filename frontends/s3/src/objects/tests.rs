@@ -4,6 +4,7 @@ mod access;
 mod failures;
 mod listing;
 mod multipart;
+mod recreation;
 mod rename;
 mod requests;
 mod single;
