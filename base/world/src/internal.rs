@@ -19,10 +19,18 @@ pub use crate::real::{
     user::{group_name, user_name},
 };
 
+/// Reads `/proc`.
+pub mod procfs {
+    pub use crate::procfs::{
+        IdMap, Memory, Stat, Status, Task, available_memory, descriptor_path, has_own_ids, path,
+        process_ids, text,
+    };
+}
+
 /// Identifies this boot of the machine. The text ends with a line break.
-#[expect(clippy::disallowed_methods, reason = "only real processes ask")]
+#[must_use]
 pub fn boot_id() -> Option<String> {
-    String::from_utf8(std::fs::read("/proc/sys/kernel/random/boot_id").ok()?).ok()
+    procfs::text("sys/kernel/random/boot_id")
 }
 
 /// A boxed future whose code is generated in the crate that creates it; see [`compile_once`].

@@ -23,6 +23,7 @@ pub mod watch;
 
 mod backoff;
 mod compat;
+mod procfs;
 mod real;
 mod result_channel;
 mod until;

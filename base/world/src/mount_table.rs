@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The mount table of this process's mount namespace.
-pub const MOUNTINFO: &str = "/proc/self/mountinfo";
+pub const MOUNTINFO: &str = crate::procfs::MOUNTINFO;
 /// Bits of the minor number in the kernel's internal `dev_t`, which names a FUSE connection.
 pub const MINOR_BITS: u32 = 20;
 

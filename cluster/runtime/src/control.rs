@@ -101,7 +101,7 @@ impl Daemon {
 }
 
 fn pid_namespace() -> Option<PathBuf> {
-    std::fs::read_link("/proc/self/ns/pid").ok()
+    world::internal::procfs::Task::own().link("ns/pid")
 }
 
 /// Asks the daemon of `mountpoint` to describe itself. Does not involve the cluster.

@@ -54,8 +54,7 @@ pub fn wall_seconds(world: &World) -> f64 {
 }
 
 fn resident_bytes() -> Option<u64> {
-    let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
-    Some(pages.split(' ').nth(1)?.parse::<u64>().ok()? * rustix::param::page_size() as u64)
+    Some(world::internal::procfs::Task::own().memory()?.resident)
 }
 
 /// Makes a reporter of a function.

@@ -39,10 +39,8 @@ pub async fn interrupted() -> Outcome {
 
 /// Whether the process was started with SIGHUP ignored, as `nohup` does.
 fn is_hangup_ignored() -> bool {
-    let status = std::fs::read("/proc/self/status").unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     // SIGHUP is signal 1, the lowest bit of the mask.
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & 1 != 0)
+    world::internal::procfs::Task::own()
+        .status()
+        .is_some_and(|status| status.mask("SigIgn") & 1 != 0)
 }

@@ -129,7 +129,10 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let (atime, mtime) = (atime.map(time_in), mtime.map(time_in));
         let set = SetAttributes { mode, uid, gid, size, atime, mtime };
         let process = process(request);
-        self.run(Op::Setattr, ino.0, request, reply, |fs| async move {
+        let mut call = dispatch::call(Op::Setattr, ino.0, request);
+        call.truncates_descriptor = size.is_some() && handle.is_some();
+        let fs = self.fs.clone();
+        self.runner.run(&self.fs, call, reply, async move {
             handle.map_or(Ok(()), |handle| fs.check_handle(Ino(ino.0), handle.0))?;
             fs.setattr_by(Ino(ino.0), process, set, kill_suid_gid).await
         });

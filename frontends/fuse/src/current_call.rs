@@ -15,6 +15,8 @@ pub struct Call {
     pub ino: Ino,
     /// Whether the request opens a file with `O_SYNC` or `O_DSYNC`.
     pub opens_synchronous: bool,
+    /// Whether the request truncates a file through a descriptor.
+    pub truncates_descriptor: bool,
 }
 
 tokio::task_local! {

@@ -22,8 +22,8 @@ impl Descriptor {
     /// `None` if it has none, or cannot be inspected.
     #[must_use]
     pub fn find(process: Process, connection: u32, ino: Ino) -> Option<Self> {
-        let entries = std::fs::read_dir(process.path("fd")?).ok()?;
-        let mut descriptors = entries.flatten().map(|it| Self { path: it.path(), connection, ino });
+        let mut descriptors =
+            process.task()?.descriptors()?.map(|path| Self { path, connection, ino });
         descriptors.find(|descriptor| descriptor.cached_size().is_some())
     }
 

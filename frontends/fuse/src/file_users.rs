@@ -1,6 +1,6 @@
 //! Finds the processes that have certain files of a mount open, in `/proc`.
 
-use std::{collections::BTreeSet, fs::read_dir, io::ErrorKind, iter::successors, path::PathBuf};
+use std::{collections::BTreeSet, io::ErrorKind, iter::successors, path::PathBuf};
 
 use crate::{Ino, Process, descriptor::cached_stat, mount_table::MINOR_BITS};
 
@@ -64,7 +64,7 @@ impl FileUsers {
     /// The links in `/proc` to the files of the mount that `process` has open.
     fn descriptors(&self, process: Process) -> Option<Vec<(PathBuf, Ino)>> {
         let mut found = Vec::new();
-        for link in read_dir(process.path("fd")?).ok()?.flatten().map(|entry| entry.path()) {
+        for link in process.task()?.descriptors()? {
             if link.read_link().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
                 return None;
             }
@@ -85,8 +85,7 @@ impl FileUsers {
 }
 
 fn all_processes() -> Option<Vec<Process>> {
-    let entries = read_dir("/proc").ok()?.flatten();
-    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let ids = world::internal::procfs::process_ids().ok()?.into_iter();
     Some(ids.map(|id| Process::new(Process::UNKNOWN.caller(), id)).collect())
 }
 

@@ -6,7 +6,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{read_dir, read_to_string},
     os::fd::OwnedFd,
     sync::{
         OnceLock,
@@ -17,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use world::{Time, World};
+use world::{Time, World, internal::procfs::Task};
 
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// More than the background requests and the threads that can wait at once. The queue of a busy mount
@@ -83,11 +82,10 @@ fn has_request(device: &OwnedFd) -> bool {
 }
 
 fn event_loop_threads() -> Vec<i32> {
-    let event_loop = |entry: std::fs::DirEntry| {
-        let name = read_to_string(entry.path().join("comm")).ok()?;
-        name.starts_with(THREAD_PREFIX).then(|| entry.file_name().to_str()?.parse().ok())?
-    };
-    read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(event_loop).collect()
+    let own = Task::own();
+    let is_event_loop =
+        |id: &u32| own.thread(*id).text("comm").is_some_and(|name| name.starts_with(THREAD_PREFIX));
+    own.thread_ids().into_iter().filter(is_event_loop).map(u32::cast_signed).collect()
 }
 
 /// Whether a thread exists and is not in an interruptible sleep, such as a `read` of the device.
@@ -101,6 +99,5 @@ pub(crate) fn is_runnable(thread: i32) -> bool {
 }
 
 fn state(thread: i32) -> Option<char> {
-    let stat = read_to_string(format!("/proc/self/task/{thread}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.chars().next()
+    Some(Task::own().thread(thread.cast_unsigned()).stat().ok()?.state)
 }

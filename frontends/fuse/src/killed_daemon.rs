@@ -4,11 +4,9 @@
 //! keeps all descriptors of the process open, so the kernel does not end the connection. One of them
 //! is the connection's abort file, which identifies the daemon.
 
-use std::{
-    fs,
-    os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
-};
+use std::{os::unix::fs::MetadataExt as _, path::PathBuf};
+
+use world::internal::procfs::{self, Task};
 
 use crate::fusectl::open_abort_file;
 
@@ -27,17 +25,11 @@ pub fn has_killed_daemon(connection: u32) -> bool {
                 .metadata()
                 .is_ok_and(|it| (it.dev(), it.ino()) == (abort_file.dev(), abort_file.ino()))
     };
-    entries("/proc".into())
-        .filter(|process| is_zombie(process))
-        .flat_map(|process| entries(process.join("task")))
-        .flat_map(|thread| entries(thread.join("fd")))
+    let processes = procfs::process_ids().unwrap_or_default().into_iter().map(Task::of);
+    processes
+        .filter(|process| process.status().is_some_and(|it| it.field("State").starts_with('Z')))
+        .flat_map(|process| process.thread_ids().into_iter().map(move |id| process.thread(id)))
+        .filter_map(|thread| thread.descriptors())
+        .flatten()
         .any(is_abort_file)
-}
-
-fn entries(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-fn is_zombie(process: &Path) -> bool {
-    fs::read_to_string(process.join("status")).is_ok_and(|status| status.contains("\nState:\tZ"))
 }

@@ -86,7 +86,11 @@ pub mod internal {
         file_users::FileUsers,
         filesystem::CopyRange,
         killed_daemon::has_killed_daemon,
-        notify::{can_expire_names, expire_attributes},
+        notify::{can_expire_names, expire_attributes, invalidated_pages},
+        process::{
+            can_inspect, can_inspect_all,
+            credentials::{Capability, Credentials},
+        },
         session::walkers,
         walker::{WalkedDirectory, Walker, Walkers, thread_of},
     };

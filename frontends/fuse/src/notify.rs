@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use world::{Time, World};
 
 pub use self::{
-    invalidation::Invalidation,
+    invalidation::{Invalidation, invalidated_pages},
     names::{StaleName, can_expire_names},
 };
 use self::{

@@ -90,6 +90,8 @@ pub struct ExtraOptions {
     /// Allow ID-mapped bind mounts (Linux 6.12), if other users may access the mount. The kernel then
     /// sends a user and a group only with requests that create an inode.
     pub idmap: bool,
+    /// Let read-only descriptors bypass the page cache. The file system must implement this.
+    pub direct_read: bool,
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::{
 };
 
 use tokio::sync::watch;
-use world::{Time, World};
+use world::{Time, World, internal::procfs::Task};
 
 use crate::{
     Error, ExtraOptions, FileSystem, MountFlags, Mounted, Options,
@@ -171,7 +171,7 @@ impl Parts {
 /// by a descriptor is released only together with the other descriptors.
 fn pin_mount_namespace() {
     static NAMESPACE: OnceLock<Option<File>> = OnceLock::new();
-    NAMESPACE.get_or_init(|| OpenOptions::new().read(true).open("/proc/self/ns/mnt").ok());
+    NAMESPACE.get_or_init(|| OpenOptions::new().read(true).open(Task::own().path("ns/mnt")).ok());
 }
 
 /// Checks the mount point. If it is occupied, probes whether that mount is dead. The probe can

@@ -6,11 +6,10 @@
 
 use std::{
     ffi::OsStr,
-    fs::{File, OpenOptions},
     io,
     os::{
         fd::{AsFd, AsRawFd as _, FromRawFd as _, OwnedFd},
-        unix::{ffi::OsStrExt as _, fs::FileExt as _},
+        unix::ffi::OsStrExt as _,
     },
     path::PathBuf,
     sync::{Arc, Weak, mpsc},
@@ -21,7 +20,7 @@ use rustix::{
     io::Errno,
 };
 use tokio::sync::oneshot;
-use world::World;
+use world::{World, internal::procfs::Task};
 
 use crate::{Ino, Process, own_mount::OwnMount, process, root::Root};
 
@@ -55,17 +54,17 @@ enum Job {
 /// One thread. It ends when this is dropped and its last call has returned.
 pub struct Walker {
     thread: u32,
-    /// The thread's `stat` in `/proc`.
-    stat: File,
+    task: Task,
     jobs: mpsc::SyncSender<(Job, oneshot::Sender<io::Result<()>>)>,
 }
 
 impl Walkers {
     pub(crate) fn new(world: &World, own: &Arc<OwnMount>, root: Root) -> Self {
         // procfs has no file handles, so a caller with the privilege gets `ESTALE`.
-        let probe = open("/proc/thread-self", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-            .map_err(io::Error::from)
-            .and_then(|proc| open_handle(proc, Ino::ROOT, 0));
+        let probe =
+            open(Task::own().directory(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+                .map_err(io::Error::from)
+                .and_then(|proc| open_handle(proc, Ino::ROOT, 0));
         let may_open_handles = probe.is_err_and(|it| it.raw_os_error() == Some(libc::ESTALE));
         Self { world: world.clone(), own: Arc::downgrade(own), root, may_open_handles }
     }
@@ -86,14 +85,13 @@ impl Walkers {
         let opener = Opener { own, root: self.root, may_open_handles: self.may_open_handles };
         let work = move || {
             let thread = rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned();
-            let stat = OpenOptions::new().read(true).open("/proc/thread-self/stat");
             // Here and below, an error means that the caller has stopped waiting.
-            let _ = started.send((thread, stat));
+            let _ = started.send((thread, Task::current_thread()));
             opener.serve(&queue);
         };
         self.world.tasks.thread("fuse-walker", Box::new(work));
-        let (thread, stat) = identity.await.ok()?;
-        Some(Walker { thread, stat: stat.ok()?, jobs })
+        let (thread, task) = identity.await.ok()?;
+        Some(Walker { thread, task: task?, jobs })
     }
 }
 
@@ -124,8 +122,7 @@ impl Walker {
     /// reply.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
-        let mut stat = [0; 64];
-        self.stat.read_at(&mut stat, 0).is_ok() && stat.windows(4).any(|part| part == b") D ")
+        self.task.stat().is_ok_and(|stat| stat.state == 'D')
     }
 
     async fn run(&self, job: Job) -> io::Result<()> {

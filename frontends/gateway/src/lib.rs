@@ -208,7 +208,7 @@ impl Gateway {
 /// listen on an address, so a successful bind proves that the previous gateway is dead.
 fn network_id() -> Option<u64> {
     let boot = world::internal::boot_id()?.into_bytes();
-    let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
+    let namespace = world::internal::procfs::Task::own().link("ns/net")?;
     let mut hasher = DefaultHasher::new();
     (boot, namespace, identity::host_name()).hash(&mut hasher);
     Some(hasher.finish())

@@ -5,7 +5,7 @@ use std::{
     ffi::{OsStr, OsString},
     fs::{File, Metadata},
     io,
-    os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
     path::{Path, PathBuf},
 };
 
@@ -78,7 +78,7 @@ impl Node {
 
     /// A path that leads to this very file, also if it is a symbolic link or has no name.
     pub(crate) fn path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.handle.as_raw_fd()).into()
+        world::internal::procfs::descriptor_path(&self.handle)
     }
 
     /// The descriptor. It can be read or written only if [`Self::new`] got such a one.

@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use launcher::Scratch;
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+use world::internal::procfs::Task;
 
 /// Creates the scratch directory of a benchmark in `parent`.
 pub(crate) fn scratch_in(parent: &Path) -> Result<Scratch> {
@@ -137,41 +138,35 @@ pub(crate) fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
 
 /// The resident memory of this process, in bytes.
 pub(crate) fn resident_memory() -> Result<u64> {
-    memory("self", "VmRSS:")
+    memory(&Task::own(), "VmRSS")
 }
 
 /// The resident memory of a process, in bytes.
 pub(crate) fn resident_memory_of(pid: u32) -> Result<u64> {
-    memory(&pid.to_string(), "VmRSS:")
+    memory(&Task::of(pid), "VmRSS")
 }
 
 /// The peak resident memory of a process, in bytes.
 pub(crate) fn peak_memory_of(pid: u32) -> Result<u64> {
-    memory(&pid.to_string(), "VmHWM:")
+    memory(&Task::of(pid), "VmHWM")
 }
 
-fn memory(process: &str, field: &'static str) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field));
-    let kib: u64 = line.and_then(|line| line.split_whitespace().next()).context(field)?.parse()?;
-    Ok(kib << 10)
+fn memory(process: &Task, field: &'static str) -> Result<u64> {
+    process.status().and_then(|status| status.bytes(field)).context(field)
 }
 
 /// The CPU time used by this process.
 pub(crate) fn cpu_time() -> Result<Duration> {
-    read_cpu_time("self")
+    read_cpu_time(&Task::own())
 }
 
 /// The CPU time used by a process.
 pub(crate) fn cpu_time_of(pid: u32) -> Result<Duration> {
-    read_cpu_time(&pid.to_string())
+    read_cpu_time(&Task::of(pid))
 }
 
-fn read_cpu_time(process: &str) -> Result<Duration> {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    let (_, rest) = stat.rsplit_once(") ").context("stat")?;
-    let fields: Vec<&str> = rest.split_whitespace().collect();
-    let ticks: u64 = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
+fn read_cpu_time(process: &Task) -> Result<Duration> {
+    let ticks = process.stat()?.ticks;
     Ok(Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second()))
 }
 

@@ -15,6 +15,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use launcher::{detach, mount_points};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
+use world::internal::procfs;
 
 use crate::{measure::scratch_in, user};
 
@@ -111,12 +112,8 @@ fn clean_up(scratch: &Path) -> Result<()> {
 
 /// The id and the parent's id of every process.
 fn process_table() -> Result<Vec<(u32, u32)>> {
-    let parse = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-        Some((pid, stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?))
-    };
-    Ok(fs::read_dir("/proc")?.flatten().filter_map(parse).collect())
+    let with_parent = |pid| Some((pid, procfs::Task::of(pid).stat().ok()?.parent));
+    Ok(procfs::process_ids()?.into_iter().filter_map(with_parent).collect())
 }
 
 /// The descendants of `ancestor`, with parents before their children.

@@ -7,6 +7,7 @@ mod dependencies;
 mod determinism;
 mod elapsed_time;
 mod job_dependencies;
+mod procfs;
 mod tokens;
 
 use std::{
@@ -32,6 +33,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
                 check_source(file, &text, &mut findings);
                 determinism::check(file, &text, &mut findings);
                 elapsed_time::check(file, &text, &mut findings);
+                procfs::check(file, &text, &mut findings);
                 sources.insert(file.clone(), text);
             }
             Some("md") => check_document(root, file, &text, &mut findings),

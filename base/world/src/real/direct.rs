@@ -11,7 +11,7 @@ use std::{
 
 use rustix::io::{Errno, pwritev, retry_on_intr};
 
-use crate::buffer::ALIGNMENT;
+use crate::{buffer::ALIGNMENT, procfs};
 
 /// The kernel's limit on the buffers of one call.
 const MAX_BUFFERS: usize = 1024;
@@ -25,7 +25,7 @@ fn is_aligned(buffer: &[u8]) -> bool {
 
 /// The flag belongs to the open file, which cached reads share, so the file is opened again.
 fn reopen(file: &File, options: &mut OpenOptions) -> Option<File> {
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let path = procfs::descriptor_path(file);
     options.custom_flags(libc::O_DIRECT).open(path).ok()
 }
 

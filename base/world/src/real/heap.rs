@@ -28,8 +28,6 @@ pub fn trim() {
 /// The resident memory of this process that no file backs. `None` without `/proc`.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
-    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let mut pages = statm.split_whitespace().skip(1).map(|field| field.parse::<u64>().ok());
-    let (resident, shared) = (pages.next()??, pages.next()??);
-    Some(resident.saturating_sub(shared) * rustix::param::page_size() as u64)
+    let memory = crate::procfs::Task::own().memory()?;
+    Some(memory.resident.saturating_sub(memory.shared))
 }

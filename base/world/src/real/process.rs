@@ -10,7 +10,10 @@ use rustix::process::{
 use tokio::{net::unix::pipe, sync::oneshot};
 
 use super::{descriptors, user};
-use crate::process::{Command, Exit, Process, Spawn};
+use crate::{
+    process::{Command, Exit, Process, Spawn},
+    procfs,
+};
 
 /// Starts a program; must be called inside a tokio runtime.
 pub(crate) fn start(command: &Command) -> io::Result<Process> {
@@ -74,21 +77,11 @@ fn launch(builder: &mut process::Command, address_space: Option<u64>) -> io::Res
 /// Kills the process groups of processes that run below `dir` with `variable` set.
 pub(crate) fn kill_orphans(dir: &Path, variable: &str) -> io::Result<()> {
     let (dir, variable) = (dir.canonicalize()?, format!("{variable}="));
-    for entry in std::fs::read_dir("/proc")? {
-        let entry = entry?;
-        let pid =
-            entry.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
-        let Some(pid) = pid else { continue };
-        // Errors are expected: other users' processes are unreadable, and processes exit meanwhile.
-        let runs_in_dir =
-            std::fs::read_link(entry.path().join("cwd")).is_ok_and(|at| at.starts_with(&dir));
-        if !runs_in_dir {
-            continue;
-        }
-        #[expect(clippy::disallowed_methods, reason = "this crate wraps the operating system")]
-        let environment = std::fs::read(entry.path().join("environ")).unwrap_or_default();
-        let mut lines = environment.split(|byte| *byte == 0);
-        if lines.any(|line| line.starts_with(variable.as_bytes()))
+    for id in procfs::process_ids()? {
+        let task = procfs::Task::of(id);
+        if task.link("cwd").is_some_and(|at| at.starts_with(&dir))
+            && task.words("environ").iter().any(|line| line.starts_with(variable.as_bytes()))
+            && let Some(pid) = Pid::from_raw(id.cast_signed())
             && let Ok(group) = getpgid(Some(pid))
         {
             let _ = kill_process_group(group, Signal::KILL);

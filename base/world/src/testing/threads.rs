@@ -3,9 +3,11 @@
 //! A thread is idle while it sleeps on a futex, as in a channel or a condition variable. One that
 //! waits for the processor or a disk, or that is stopped, is busy.
 
-use std::{collections::BTreeSet, fs::read_to_string, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
+
+use crate::procfs::Task;
 
 /// The threads of one scenario.
 #[derive(Default)]
@@ -18,15 +20,14 @@ pub(super) struct Threads {
 struct Members {
     /// The number of threads that do not run yet.
     starting: usize,
-    /// The directories of the others, relative to `/proc`.
-    running: BTreeSet<PathBuf>,
+    running: BTreeSet<Task>,
 }
 
 /// Idle threads, and how often each has gone to sleep.
-type Sample = Vec<(PathBuf, u64)>;
+type Sample = Vec<(Task, u64)>;
 
 /// Removes a thread when it ends, also by a panic.
-struct Membership(Arc<Threads>, PathBuf);
+struct Membership(Arc<Threads>, Task);
 
 impl Drop for Membership {
     fn drop(&mut self) {
@@ -43,7 +44,7 @@ impl Threads {
         self.members.lock().starting += 1;
         let threads = Arc::clone(self);
         Box::new(move || {
-            let me = std::fs::read_link("/proc/thread-self").expect("/proc is mounted");
+            let me = Task::current_thread().expect("procfs is mounted");
             {
                 let mut members = threads.members.lock();
                 members.starting -= 1;
@@ -77,14 +78,15 @@ impl Threads {
     }
 }
 
-fn sample_thread(thread: PathBuf) -> Option<(PathBuf, u64)> {
-    let read = |name| read_to_string(format!("/proc/{}/{name}", thread.display()));
+fn sample_thread(thread: Task) -> Option<(Task, u64)> {
     // Some sandboxes lack this file. The state alone decides there.
-    if read("syscall").is_ok_and(|call| !call.starts_with(&format!("{} ", libc::SYS_futex))) {
+    if thread
+        .text("syscall")
+        .is_some_and(|call| !call.starts_with(&format!("{} ", libc::SYS_futex)))
+    {
         return None;
     }
-    let status = read("status").ok()?;
-    let field = |name: &str| status.lines().find_map(|line| Some(line.strip_prefix(name)?.trim()));
-    let sleeps = field("voluntary_ctxt_switches:").and_then(|count| count.parse().ok());
-    field("State:")?.starts_with('S').then_some((thread, sleeps.unwrap_or(0)))
+    let status = thread.status()?;
+    let sleeps = status.numbers("voluntary_ctxt_switches").next();
+    status.field("State").starts_with('S').then_some((thread, sleeps.unwrap_or(0)))
 }

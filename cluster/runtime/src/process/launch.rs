@@ -16,6 +16,7 @@ use crate::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use world::internal::procfs::{self, Task};
 
 /// A log file in `dir` that no running process uses: `NAME.log`, or else `NAME-2.log` and so on.
 /// Names under which a user's file would be overwritten are skipped.
@@ -34,19 +35,17 @@ pub(crate) fn unused_log(dir: &Path, name: &str) -> PathBuf {
 /// Finds the `plumeria mount` process that serves `mountpoint` by scanning command lines. Used only
 /// when the daemon cannot be queried.
 pub fn find_daemon(mountpoint: &Path) -> Option<u32> {
-    let entries = fs::read_dir("/proc").ok()?.flatten();
-    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.find(|pid| serves(&PathBuf::from(format!("/proc/{pid}")), mountpoint))
+    procfs::process_ids().ok()?.into_iter().find(|pid| serves(&Task::of(*pid), mountpoint))
 }
 
-fn serves(process: &Path, mountpoint: &Path) -> bool {
-    let line = fs::read(process.join("cmdline")).unwrap_or_default();
-    let mut words = line.split(|byte| *byte == 0).map(OsStr::from_bytes);
+fn serves(process: &Task, mountpoint: &Path) -> bool {
+    let line = process.words("cmdline");
+    let mut words = line.iter().map(|word| OsStr::from_bytes(word));
     let program = words.next().and_then(|word| Path::new(word).file_name()).unwrap_or_default();
     if !program.as_bytes().starts_with(b"plumeria") || !words.any(|word| word == "mount") {
         return false;
     }
-    let cwd = fs::read_link(process.join("cwd")).unwrap_or_default();
+    let cwd = process.link("cwd").unwrap_or_default();
     let rest: Vec<&OsStr> = words.collect();
     // A process with `--detach` only waits for the daemon that it has started.
     !rest.contains(&OsStr::new("--detach")) && rest.iter().any(|word| cwd.join(word) == mountpoint)
@@ -100,12 +99,9 @@ pub fn has_finished(pid: u32) -> bool {
 }
 
 /// Whether the main thread of a process runs, and the number of its threads.
-fn main_thread_and_count(pid: u32) -> Option<(bool, u32)> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The format is `pid (name) state ...`, and the name may contain any character.
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let threads = rest.split(' ').nth(17).and_then(|count| count.parse().ok()).unwrap_or(1);
-    Some((!rest.starts_with(['Z', 'X']), threads))
+fn main_thread_and_count(pid: u32) -> Option<(bool, u64)> {
+    let stat = Task::of(pid).stat().ok()?;
+    Some((!matches!(stat.state, 'Z' | 'X'), stat.threads))
 }
 
 /// Reads a pid file.

@@ -18,6 +18,7 @@ use client::{
 };
 use runtime::{internal::logs, reporting::VERSION};
 use serde::{Serialize, de::DeserializeOwned};
+use world::internal::procfs;
 use zip::{ZipWriter, write::SimpleFileOptions};
 
 /// How much of the end of each log is included.
@@ -105,13 +106,13 @@ fn journal() -> Option<String> {
 
 fn system() -> String {
     let mut text = format!("plumeria {}\n", VERSION);
-    for file in
-        ["/proc/version", "/etc/os-release", "/proc/loadavg", "/proc/meminfo", "/proc/self/limits"]
-    {
-        text += &format!("\n# {file}\n{}", std::fs::read_to_string(file).unwrap_or_default());
+    let files = ["version", "loadavg", "meminfo", "self/limits"].map(procfs::path);
+    for file in files.into_iter().chain(["/etc/os-release".into()]) {
+        let content = std::fs::read_to_string(&file).unwrap_or_default();
+        text += &format!("\n# {}\n{content}", file.display());
     }
     // The options of other file systems may hold passwords.
-    let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let mounts = procfs::Task::own().text("mounts").unwrap_or_default();
     let own: Vec<&str> = mounts.lines().filter(|line| line.contains("fuse.plumeria ")).collect();
     text + "\n# mounts\n" + &own.join("\n")
 }

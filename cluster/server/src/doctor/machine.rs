@@ -47,9 +47,7 @@ fn open_files() -> Check {
 }
 
 fn memory() -> Option<Check> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
-    let bytes = line.split_whitespace().next()?.parse::<u64>().ok()? << 10;
+    let bytes = world::internal::procfs::available_memory()?;
     let check = Check::ok("memory", format!("{} available", monitor::format::bytes(bytes)));
     Some(check.warning_if(bytes < MIN_MEMORY_BYTES, "lower `mib` in the [cache] table of mounts"))
 }

@@ -1,9 +1,12 @@
 //! Names the process that holds a lock, so that a later one on its machine can see that it has ended.
 
-use std::{fs, io, os::unix::fs::MetadataExt as _};
+use std::{io, os::unix::fs::MetadataExt as _};
 
 use ring::digest::{SHA256, digest};
-use world::Rng;
+use world::{
+    Rng,
+    internal::procfs::{self, Task},
+};
 
 use crate::format::names::random;
 
@@ -21,11 +24,10 @@ impl Process {
 
     fn from_proc() -> Option<Self> {
         let pid = std::process::id();
-        // Otherwise /proc shows another PID namespace.
-        (fs::read_link("/proc/self").ok()?.to_str()? == pid.to_string()).then_some(())?;
+        procfs::has_own_ids().then_some(())?;
         let boot = world::internal::boot_id()?;
-        let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
-        let user = fs::metadata("/proc/self").ok()?.uid();
+        let namespace = Task::own().link("ns/pid")?;
+        let user = Task::own().directory().metadata().ok()?.uid();
         let hash = digest(&SHA256, format!("{boot} {} {user}", namespace.display()).as_bytes());
         Some(Self { machine: *hash.as_ref().first_chunk()?, pid })
     }
@@ -35,9 +37,8 @@ impl Process {
         if self.machine != observer.machine {
             return false;
         }
-        match fs::read_to_string(format!("/proc/{}/stat", self.pid)) {
-            // The state follows the name, which is in parentheses.
-            Ok(stat) => stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('Z')),
+        match Task::of(self.pid).stat() {
+            Ok(stat) => stat.state == 'Z',
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
     }

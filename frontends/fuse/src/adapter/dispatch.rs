@@ -25,9 +25,16 @@ pub(super) fn process(request: &Request) -> Process {
     Process::of_request(caller(request), request.pid())
 }
 
-fn call(operation: Operation, ino: u64, request: &Request) -> Call {
+pub(super) fn call(operation: Operation, ino: u64, request: &Request) -> Call {
     let (id, process) = (request.request_id().0, process(request));
-    Call { id, process, operation, ino: Ino(ino), opens_synchronous: false }
+    Call {
+        id,
+        process,
+        operation,
+        ino: Ino(ino),
+        opens_synchronous: false,
+        truncates_descriptor: false,
+    }
 }
 
 impl<F: FileSystem> Adapter<F> {
@@ -134,6 +141,7 @@ impl<F: FileSystem> Adapter<F> {
             operation: Operation::Unmount,
             ino: Ino::ROOT,
             opens_synchronous: false,
+            truncates_descriptor: false,
         };
         let fs = self.fs.clone();
         let destroy = async move { fs.destroy().await.map(|()| Destroyed) };

@@ -82,6 +82,12 @@ impl Invalidation {
     }
 }
 
+/// The byte range of `invalidation`, if it is about pages.
+#[must_use]
+pub const fn invalidated_pages(invalidation: &Invalidation) -> Option<(u64, u64)> {
+    invalidation.pages
+}
+
 /// The merged invalidations of one inode, with the progress flags of all their callers.
 pub(super) struct MergedInvalidation {
     pub(super) pages: Option<(u64, u64)>,

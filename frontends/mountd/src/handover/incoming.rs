@@ -205,14 +205,14 @@ impl Predecessor {
 
 /// A daemon that uses its own mount would keep it busy, and could wait for itself.
 fn leave_mount(mountpoint: &Path) -> Outcome {
-    for descriptor in std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten() {
-        if let Ok(file) = descriptor.path().read_link()
+    for descriptor in world::internal::procfs::Task::own().descriptors().into_iter().flatten() {
+        if let Ok(file) = descriptor.read_link()
             && file.starts_with(mountpoint)
         {
             return Err(Failure::usage(format!(
                 "the new daemon has inherited the open file {}: start it without descriptor {}",
                 file.display(),
-                descriptor.file_name().display()
+                descriptor.file_name().unwrap_or_default().display()
             )));
         }
     }

@@ -129,7 +129,8 @@ pub(crate) async fn connect(world: &World, mounted: &Mounted) -> Outcome<Channel
     let path = mounted.path.clone();
     let daemon = world.blocking(move || control::daemon(&path, REQUEST_TIMEOUT)).await;
     if let Some(pid) = daemon.as_ref().ok().and_then(control::Daemon::local_pid) {
-        let in_its_root = |path: PathBuf| format!("/proc/{pid}/root{}", path.display()).into();
+        let task = world::internal::procfs::Task::of(pid);
+        let in_its_root = |path: PathBuf| task.path(&format!("root{}", path.display()));
         if let Some(channel) = connect_to_any(&paths.map(in_its_root), user).await {
             return Ok(channel);
         }

@@ -84,7 +84,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
             "world",
         ]),
     ),
-    ("history", Allowed::Only(&["runtime", "client", "fs"])),
+    ("history", Allowed::Only(&["runtime", "client", "fs", "world"])),
     ("console", Allowed::Only(&["runtime", "client", "monitor", "wire"])),
     (
         "job",
