@@ -83,7 +83,15 @@ impl FsState {
     /// A state with one item of each kind, for fuzzing.
     pub(crate) fn sample() -> Self {
         let (ino, owner) = (InodeNo::ROOT.0 + 1, 3);
-        let file = SavedFile { ino, lookups: 2, handles: 1, generation: 4, mappings: 1, errno: 28 };
+        let file = SavedFile {
+            ino,
+            lookups: 2,
+            handles: 1,
+            generation: 4,
+            mappings: 1,
+            errno: 28,
+            is_kept: true,
+        };
         let lock = SavedLock { ino, owner, process: 5, first: 6, last: 7, is_exclusive: true };
         let replica = SavedReplica {
             snapshot: 8,

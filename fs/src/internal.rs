@@ -1,21 +1,27 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
 use blockstore::VirtualDisk;
+use serde::{Deserialize, Serialize};
 use world::World;
 
-use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, space::dirty_segments};
+use crate::{
+    error::Error, fs::Fs, layout::geometry::InodeNo, permissions::User, space::dirty_segments,
+    types::Attributes,
+};
 pub use crate::{
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
     layout::restore_evidence::RestoreEvidence,
     ops::{
         Changes,
-        lookup::{add_reference, cache_limit},
+        lookup::{add_reference, cache_limit, expecting},
         sync::is_saved,
+        xattr::is_supported_xattr,
     },
     path::escaped_path,
     snapshots::listing::{ListedSnapshot, SnapshotListing},
     tree_scan::{TreeEntry, scan_tree},
+    txn::guard::{ExpectedFiles, FileId, Guard, Subject, guarded},
 };
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while
@@ -27,6 +33,48 @@ pub const WRITE_BACK: &str = "system.plumeria.write_back";
 
 /// Reading this attribute acknowledges the loss that [`WRITE_BACK`] has returned. It never waits.
 pub const ACKNOWLEDGE_LOSS: &str = "system.plumeria.acknowledge_loss";
+
+/// How a mount serves read-only descriptors. The page cache is safe only for the readers that its
+/// daemon can inspect; the others are *hidden*.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReadPath {
+    /// No reader is hidden.
+    #[default]
+    Cached,
+    /// All bypass the page cache.
+    Direct,
+    /// Hidden readers bypass the page cache.
+    DirectIfHidden,
+    /// Hidden readers use the page cache, because the kernel could not map their files otherwise.
+    CachedEvenIfHidden,
+}
+
+impl ReadPath {
+    /// What an operator should know about it.
+    #[must_use]
+    pub const fn notice(self) -> Option<&'static str> {
+        match self {
+            Self::Cached => None,
+            Self::Direct => Some("reads bypass the page cache, because of the option direct_read"),
+            Self::DirectIfHidden => Some(
+                "reads bypass the page cache for programs that the daemon cannot inspect, which is \
+                 slower; a daemon of root in the host's PID namespace can inspect all",
+            ),
+            Self::CachedEvenIfHidden => Some(
+                "programs that the daemon cannot inspect can read zeros from a file that was just truncated",
+            ),
+        }
+    }
+
+    /// How to make it safe, if it is not.
+    #[must_use]
+    pub fn remedy(self) -> Option<&'static str> {
+        (self == Self::CachedEvenIfHidden).then_some(
+            "run the daemon as root in the host's PID namespace, use Linux 6.6, or mount with -o direct_read",
+        )
+    }
+}
 
 /// Makes the orphan sweeper discard the free extents of all dirty segments.
 ///
@@ -48,4 +96,10 @@ pub async fn snapshot_listing(fs: &Fs) -> Result<SnapshotListing, Error> {
 #[must_use]
 pub fn without_snapshot(ino: InodeNo) -> InodeNo {
     ino.split_snapshot().map_or(ino, |(_, inner)| inner)
+}
+
+/// Whether the mode of `file` and its `acl` give `user` the permissions in `wants`. Root is no exception.
+#[must_use]
+pub fn is_granted(user: &User, file: &Attributes, acl: &[u8], wants: u32) -> bool {
+    user.is_granted(file.uid, file.gid, file.mode, acl, wants)
 }

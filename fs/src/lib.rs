@@ -81,7 +81,7 @@
 //!
 //! The synchronous `Context::state` comes after all of these and is never held across an await.
 //! Under it, code may lock `Context::features` and `Context::kernel`, and call the synchronous
-//! methods of the journal and the clerk.
+//! methods of the journal, the clerk and the caller's `txn::guard::Guard`.
 //!
 //! # Terms for writing
 //!

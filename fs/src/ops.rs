@@ -27,7 +27,7 @@ mod snapshot_tree;
 mod snapshots;
 mod statfs;
 pub(crate) mod sync;
-mod xattr;
+pub(crate) mod xattr;
 
 use world::{Time, Wall};
 
@@ -39,7 +39,10 @@ use crate::{
         geometry::InodeNo,
         inode::{FileType, Inode, Timestamp},
     },
-    txn::{Effect, Stop, Tx},
+    txn::{
+        Effect, Stop, Tx,
+        guard::{self, Subject},
+    },
     types::{Attributes, Entry, Kind},
 };
 
@@ -132,6 +135,21 @@ impl Tx<'_> {
         Ok(Entry { attributes: attributes(number, inode, size), valid_until })
     }
 
+    /// Asks the caller's guard, if it has one, about a change of `ino` or the removal of its `entry`.
+    fn check_guard(&mut self, ino: InodeNo, entry: Option<(InodeNo, &[u8])>) -> Result<(), Stop> {
+        let Some(guard) = guard::current() else { return Ok(()) };
+        let acl = if guard.needs_acl() { self.xattr(ino, acl::ACCESS)? } else { None };
+        let entry = match entry {
+            Some((dir, name)) => Some((attributes(dir, self.live(dir)?, None), name)),
+            None => None,
+        };
+        let inode = self.live(ino)?;
+        let acl = acl.as_deref().unwrap_or_default();
+        let subject =
+            Subject { file: attributes(ino, inode, None), flags: inode.flags(), acl, entry };
+        if guard.allows(&subject) { Ok(()) } else { Err(Error::Stale.into()) }
+    }
+
     /// Updates the times of `dir` after an entry was added or removed.
     fn update_directory_times(&mut self, dir: InodeNo) -> Result<(), Stop> {
         let now = self.now();
@@ -153,6 +171,12 @@ impl Tx<'_> {
         }
         let has_no_extents = inode.extents().next().is_none() && !inode.has_xattrs();
         self.unlink_from_quota(ino)?;
+        if self.state.open_files.is_referenced(ino)
+            && guard::current().is_some_and(|it| it.keeps(ino))
+        {
+            self.effects.push(Effect::Kept(ino));
+            return self.set_orphan(ino, true);
+        }
         let is_busy = self.state.cache.is_busy(ino);
         let is_open = self.state.open_files.is_open(ino);
         if has_no_extents && !is_busy && !is_open && self.ctx.is_sole_user(ino) {

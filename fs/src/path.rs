@@ -123,8 +123,8 @@ pub async fn read_range(fs: &Fs, ino: InodeNo, offset: u64, length: u64) -> Resu
 /// # Errors
 /// As [`stat`] and [`Fs::read`].
 pub async fn read_file(fs: &Fs, path: &str) -> Result<Vec<u8>, Error> {
-    let ino = resolve(fs, path).await?;
-    read_range(fs, ino, 0, u64::MAX).await
+    let file = view(fs).find(&escaped_path(path), Links::Never).await?;
+    read_range(fs, file.ino(), 0, u64::MAX).await
 }
 
 /// Creates or replaces a file with `content`. The result is not durable until [`Fs::fsync`].
@@ -145,8 +145,8 @@ pub async fn write_file(
         .map_err(Error::from)
     {
         Err(Error::Exists) => {
-            let ino = parent.child(&name).await?.ok_or(Error::NotFound)?.ino();
-            fs.open(ino, true).await.map(|()| ino)?
+            let existing = parent.child(&name).await?.ok_or(Error::NotFound)?;
+            fs.open(existing.ino(), true).await.map(|()| existing.ino())?
         }
         created => created?.into_open_inode(),
     };

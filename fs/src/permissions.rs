@@ -74,10 +74,19 @@ impl User {
 
     /// Whether `mode` and `acl` (empty if absent) grant this user all permission bits in `wants`.
     pub(crate) fn may(&self, owner: u32, group: u32, mode: u32, acl: &[u8], wants: u32) -> bool {
+        self.uid == 0 || self.is_granted(owner, group, mode, acl, wants)
+    }
+
+    /// As [`Self::may`], without the privilege of root.
+    pub(crate) fn is_granted(
+        &self,
+        owner: u32,
+        group: u32,
+        mode: u32,
+        acl: &[u8],
+        wants: u32,
+    ) -> bool {
         let allows = |bits: u32| bits & wants == wants;
-        if self.uid == 0 {
-            return true;
-        }
         if self.uid == owner {
             return allows(mode >> 6);
         }

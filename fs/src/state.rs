@@ -231,7 +231,7 @@ impl State {
         let loss = self.loss();
         let old = std::mem::replace(self, Self::new());
         self.status = Status::failed(error, can_reconnect, loss);
-        self.open_files = old.open_files.without_errors();
+        self.open_files = old.open_files.after_failure();
         for ino in old.lent.unanswered() {
             self.open_files.close(ino);
         }

@@ -6,6 +6,7 @@
 
 pub(crate) mod cancel;
 pub(crate) mod driver;
+pub(crate) mod guard;
 pub(crate) mod loans;
 mod need;
 pub(crate) mod retry;
@@ -53,6 +54,8 @@ pub(crate) enum Effect {
     Referenced(InodeNo),
     /// A handle was opened.
     Opened(InodeNo),
+    /// A file without a name stays open until the kernel forgets it.
+    Kept(InodeNo),
     /// The bit of a reserved extent was set.
     Unreserve(Extent),
     /// A metadata extent was freed, so its cached pages are dropped.
@@ -95,6 +98,7 @@ pub(crate) struct Tx<'a> {
     overwritten: u64,
     now: Option<Wall>,
     access: Access,
+    expected: guard::ExpectedFiles,
     /// Set if the attempt changes nothing, and may use loans in place of shared locks.
     borrowing: Option<loans::Borrowing>,
     /// Unset in an attempt that the driver does not run.
@@ -123,6 +127,7 @@ impl<'a> Tx<'a> {
             overwritten: 0,
             now: None,
             access,
+            expected: [None; 2],
             borrowing: None,
             loan_policy: None,
             admitted: false,
@@ -209,7 +214,7 @@ impl<'a> Tx<'a> {
         Ok(self.loan(ino).map_or_else(|| &self.state.cache[ino].inode, |loan| &loan.inode))
     }
 
-    /// The inode, which must not be free.
+    /// The inode, which must be neither free nor another file than the caller expects.
     pub(crate) fn live(&mut self, ino: InodeNo) -> Result<&InodeBlock, Stop> {
         if !ino.is_valid() && !ino.is_in_snapshots() {
             return Err(Error::Stale.into());
@@ -220,8 +225,10 @@ impl<'a> Tx<'a> {
             // The lender died before it committed the creation, and the number was used again.
             return Err(Error::Stale.into());
         }
+        let expected = self.expected.into_iter().flatten().find(|file| file.ino == ino);
         let inode = self.inode(ino)?;
-        if inode.is_free() { Err(Error::Stale.into()) } else { Ok(inode) }
+        let is_other = expected.is_some_and(|file| file.generation != u64::from(inode.generation));
+        if inode.is_free() || is_other { Err(Error::Stale.into()) } else { Ok(inode) }
     }
 
     /// A staged copy of the inode, for changing.
@@ -471,6 +478,7 @@ impl Effect {
                 let cached = state.cache.inode(ino).map(|cached| cached.inode.generation);
                 state.open_files.open(ino, state.borrowed.on_open(ino).or(cached).unwrap_or(0));
             }
+            Self::Kept(ino) => state.open_files.keep(ino, state.cache[ino].inode.generation),
             Self::DropPages(extent) => {
                 state
                     .cache

@@ -5,28 +5,15 @@ use std::{iter::successors, ops::Deref, sync::Arc};
 
 use fs::{
     Attributes, Caller, EntryChange, Fs, InodeNo,
-    internal::{FileError, Handle},
+    internal::{FileError, FileId, Handle},
     permissions::User,
 };
 
 use crate::error::{Error, Result};
 
-/// Identifies a file that need not be open. Its inode number alone may pass to another file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FileId {
-    ino: InodeNo,
-    generation: u64,
-}
-
-impl FileId {
-    pub(crate) const fn of(file: &Attributes) -> Self {
-        Self { ino: file.ino, generation: file.generation }
-    }
-}
-
 /// Whether two attributes belong to the same file, and no change lies between them.
 pub(crate) fn is_same_version(a: &Attributes, b: &Attributes) -> bool {
-    let version = |it: &Attributes| (FileId::of(it), it.size, it.nlink, it.mtime, it.ctime);
+    let version = |it: &Attributes| (FileId::from(it), it.size, it.nlink, it.mtime, it.ctime);
     version(a) == version(b)
 }
 
@@ -79,7 +66,7 @@ impl Node {
     }
 
     pub(crate) fn id(&self) -> FileId {
-        FileId::of(&self.attributes)
+        FileId::from(&self.attributes)
     }
 
     /// This node and the directories through which it was reached.

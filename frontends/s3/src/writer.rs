@@ -4,7 +4,10 @@ use std::{mem::take, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{Allocate, internal::Handle};
+use fs::{
+    Allocate,
+    internal::{FileId, Handle},
+};
 use futures_util::future::join3;
 use world::World;
 
@@ -12,7 +15,7 @@ use crate::{
     checksum::Digests,
     error::Result,
     headers::StoredHeaders,
-    node::{FileId, Node},
+    node::Node,
     record::{self, ATTRIBUTE, Content, Record},
 };
 

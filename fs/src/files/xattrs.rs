@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{FileError, Handle, View};
 use crate::{
     Error, XattrMode,
+    ops::xattr::is_supported_xattr,
     permissions::{ACCESS_ACL, READ, WRITE},
 };
 
@@ -26,10 +27,11 @@ impl View<'_> {
 
     /// The value of an attribute, if the file has it.
     pub async fn xattr(self, file: &Handle, name: &[u8]) -> Result<Option<Bytes>, FileError> {
-        if name.starts_with(USER) {
+        let value = file.xattr(name).await?;
+        if name.starts_with(USER) || value.is_some() && !is_supported_xattr(name) {
             file.require(self.user, READ).await?;
         }
-        Ok(file.xattr(name).await?.filter(|_| !self.is_hidden(name)))
+        Ok(value.filter(|_| !self.is_hidden(name)))
     }
 
     /// Sets an attribute, or with `None` removes it.
@@ -41,9 +43,14 @@ impl View<'_> {
         value: Option<&[u8]>,
     ) -> Result<(), FileError> {
         let (user, own) = (self.user, file.current_attributes().await?);
+        let is_supported = is_supported_xattr(name);
+        if !is_supported && (value.is_some() || file.xattr(name).await?.is_none()) {
+            return Err(Error::NotSupported.into());
+        }
+        let is_for_owner = name == ACCESS_ACL || !is_supported;
         if name.starts_with(USER) {
             file.require(user, WRITE).await?;
-        } else if user.uid != 0 && (name != ACCESS_ACL || user.uid != own.uid) {
+        } else if user.uid != 0 && (!is_for_owner || user.uid != own.uid) {
             return Err(FileError::NotOwner);
         }
         let clears_setgid = user.uid != 0 && !user.is_member(own.gid);

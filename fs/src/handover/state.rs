@@ -67,6 +67,9 @@ pub(crate) struct SavedFile {
     /// The errno of an unreported write-back error, or 0.
     #[prost(int32, tag = "6")]
     pub errno: i32,
+    /// One of the handles ends with the last lookup.
+    #[prost(bool, tag = "7")]
+    pub is_kept: bool,
 }
 
 impl SavedFile {

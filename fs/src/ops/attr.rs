@@ -35,6 +35,7 @@ impl Changes<'_> {
                 tx.prepare_change()?;
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.check_setattr(ino, &set)?;
+                tx.check_guard(ino, None)?;
                 if let Some(size) = set.size {
                     tx.prepare_resize(ino, size)?;
                 }

@@ -178,6 +178,7 @@ impl Tx<'_> {
         }
         self.check_vacant(parent, name)?;
         self.check_unprotected(ino)?;
+        self.check_guard(ino, None)?;
         self.check_quota_link(ino, parent)?;
         if unnamed {
             self.link_unnamed(ino, written_back)?;

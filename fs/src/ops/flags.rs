@@ -56,6 +56,7 @@ impl Fs {
             .run_with_feature(Features::INODE_FLAGS, |tx| {
                 tx.prepare_change()?;
                 tx.hold(ino.lock(), Mode::Exclusive)?;
+                tx.check_guard(ino, None)?;
                 let old = tx.live(ino)?.flags();
                 if flags != old {
                     permit_if(!(old & flags).contains(InodeFlags::IMMUTABLE))?;
@@ -84,7 +85,8 @@ impl Fs {
             if is_writer && !tx.is_held(ino.lock(), Mode::Shared) {
                 tx.hold(ino.lock(), Mode::Exclusive)?;
             }
-            tx.check_change(ino, append)
+            tx.check_change(ino, append)?;
+            tx.check_guard(ino, None)
         };
         if may_forward {
             self.driver.run_reading(Access::Operation, check).await
@@ -120,12 +122,18 @@ impl Tx<'_> {
         self.check_change(ino, false)
     }
 
-    /// Checks that the entry for `ino` in `dir` may be removed, replaced or renamed.
-    pub(super) fn check_unlink(&mut self, dir: InodeNo, ino: InodeNo) -> Result<(), Stop> {
+    /// Checks that the entry `name` for `ino` in `dir` may be removed, replaced or renamed.
+    pub(super) fn check_unlink(
+        &mut self,
+        dir: InodeNo,
+        name: &[u8],
+        ino: InodeNo,
+    ) -> Result<(), Stop> {
         self.check_unprotected(dir)?;
         // The change needs the exclusive lock; reading under a shared one would cost a round trip.
         self.hold(ino.lock(), Mode::Exclusive)?;
-        self.check_unprotected(ino)
+        self.check_unprotected(ino)?;
+        self.check_guard(ino, Some((dir, name)))
     }
 
     /// Checks a write at `offset`, or with `None` at the end of the file.

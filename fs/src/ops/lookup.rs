@@ -18,7 +18,10 @@ use crate::{
     },
     ops::{create::MAX_TARGET, kind_of},
     snapshots::listing::ListedSnapshot,
-    txn::{Access, Effect},
+    txn::{
+        Access, Effect,
+        guard::{self, ExpectedFiles},
+    },
     types::{Entry, Kind, Lookup, SetAttributes},
 };
 
@@ -114,8 +117,11 @@ impl Fs {
     /// make, create, link, and readdir with attributes.
     pub fn forget(&self, ino: InodeNo, count: u64) {
         let mut state = self.ctx.state.lock();
-        if let Some(ino) = state.replica_files.release(ino, count, 0) {
-            state.open_files.forget(ino, count);
+        if let Some(ino) = state.replica_files.release(ino, count, 0)
+            && state.open_files.forget(ino, count)
+        {
+            drop(state);
+            self.release(ino);
         }
     }
 
@@ -241,4 +247,15 @@ pub fn add_reference(fs: &Fs, ino: InodeNo) -> bool {
         fs.ctx.state.lock().open_files.add_lookup(ino);
     }
     is_counted
+}
+
+/// Runs `operation` on `fs`. It fails with [`Error::Stale`] if it uses the number of one of `files`,
+/// and that number belongs to another file by then.
+pub fn expecting<F: Future>(
+    fs: &Fs,
+    files: ExpectedFiles,
+    operation: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    // A read replica gives a new number to a file that reuses one.
+    guard::expecting(&fs.ctx, if fs.is_follower() { [None; 2] } else { files }, operation)
 }

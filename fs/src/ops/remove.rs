@@ -43,7 +43,7 @@ impl Tx<'_> {
         if kind == FileType::Directory {
             return Err(Error::IsDirectory.into());
         }
-        self.check_unlink(parent, ino)?;
+        self.check_unlink(parent, name, ino)?;
         self.remove(parent, name)?;
         self.update_directory_times(parent)?;
         self.drop_link(ino)
@@ -57,7 +57,7 @@ impl Tx<'_> {
         if kind != FileType::Directory {
             return Err(Error::NotDirectory.into());
         }
-        self.check_unlink(parent, ino)?;
+        self.check_unlink(parent, name, ino)?;
         if self.live(ino)?.size > 0 {
             return Err(Error::NotEmpty.into());
         }

@@ -97,9 +97,9 @@ impl Tx<'_> {
         if source.1 == FileType::Directory {
             self.check_not_within(source.0, to.dir)?;
         }
-        self.check_unlink(from.dir, source.0)?;
+        self.check_unlink(from.dir, from.name, source.0)?;
         match target {
-            Some(target) => self.check_unlink(to.dir, target.0)?,
+            Some(target) => self.check_unlink(to.dir, to.name, target.0)?,
             None => self.check_mutable(to.dir)?,
         }
         self.check_quota_rename(source.0, from.dir, to.dir)?;

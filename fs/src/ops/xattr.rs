@@ -26,6 +26,13 @@ const MAX_NAME: usize = 255;
 /// The attribute that holds file capabilities. It is removed whenever the setuid bit would be.
 const CAPABILITY: &[u8] = b"security.capability";
 
+/// Whether users may set the attribute `name`. Earlier releases have stored any name.
+#[must_use]
+pub fn is_supported_xattr(name: &[u8]) -> bool {
+    let namespaces: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
+    name == ACCESS || name == DEFAULT || namespaces.iter().any(|prefix| name.starts_with(prefix))
+}
+
 impl Fs {
     /// The value of extended attribute `name`.
     ///
@@ -142,6 +149,7 @@ impl Fs {
                 tx.prepare_change()?;
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.check_unprotected(ino)?;
+                tx.check_guard(ino, None)?;
                 match mode {
                     XattrMode::Create if tx.has_xattr(ino, name)? => {
                         return Err(Error::Exists.into());
@@ -182,6 +190,7 @@ impl Fs {
                 tx.prepare_change()?;
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.check_unprotected(ino)?;
+                tx.check_guard(ino, None)?;
                 if !tx.has_xattr(ino, name)? {
                     return Err(Error::NoAttribute.into());
                 }

@@ -36,6 +36,7 @@ impl State {
         }
         let queued = self.reclaim.batch(MAX_DELETED_FILES).into_iter();
         let orphans = queued.filter(|ino| self.reclaim.is_orphan(*ino));
+        let orphans = orphans.chain(self.open_files.only_kept());
         for charge in orphans.filter_map(|ino| self.cache.inode(ino)?.charge) {
             let total = usage.entry(charge.quota).or_default();
             *total = *total + charge.usage();

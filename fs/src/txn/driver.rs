@@ -137,6 +137,9 @@ impl Driver {
         // Waiting writers go first when there is room again.
         self.ctx.admit_writers(state);
         let mut tx = Tx::new(&self.ctx, state, access);
+        if matches!(access, Access::Operation | Access::Io) {
+            tx.expected = super::guard::expected(&self.ctx);
+        }
         tx.borrowing = borrowing;
         tx.loan_policy = Some(&*self.loan_policy);
         tx.admitted = retry.as_ref().is_some_and(|retry| retry.admitted);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fs::{
     EntryChange,
-    internal::FileError,
+    internal::{FileError, FileId},
     permissions::{SEARCH, WRITE},
 };
 
@@ -14,7 +14,7 @@ use crate::{
     error::{Code, Error, Result, no_such_bucket, reply, retry},
     headers::StoredHeaders,
     key::Key,
-    node::{FileId, Node, raced_unless},
+    node::{Node, raced_unless},
     object::Object,
     record::{self, ATTRIBUTE, Content, Record},
     writer::{Finished, NewFile},

@@ -1,6 +1,9 @@
 //! The kernel's inode references, open handles and writable mappings.
 
-use std::{collections::BTreeMap, ops::RangeBounds};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeBounds,
+};
 
 use lockservice::Span;
 
@@ -28,6 +31,8 @@ pub(crate) struct OpenFiles {
     /// FUSE lookup counts.
     lookups: InodeMap<u64>,
     open: BTreeMap<InodeNo, OpenFile>,
+    /// The files without a name that have one handle for as long as the kernel references them.
+    kept: BTreeSet<InodeNo>,
     /// The number of opens of each file that allow a shared writable mapping.
     mapped: BTreeMap<InodeNo, u32>,
     /// Unreported write-back errors of files that have left the cache.
@@ -44,14 +49,29 @@ impl OpenFiles {
         *self.lookups.get_or_insert_with(ino, || 0) += 1;
     }
 
-    /// Drops `count` references, as `FUSE_FORGET` does.
-    pub(crate) fn forget(&mut self, ino: InodeNo, count: u64) {
+    /// Drops `count` references, as `FUSE_FORGET` does. Returns whether the caller must close the
+    /// handle of a [kept](Self::keep) file.
+    pub(crate) fn forget(&mut self, ino: InodeNo, count: u64) -> bool {
         if let Some(remaining) = self.lookups.get_mut(ino) {
             *remaining = remaining.saturating_sub(count);
             if *remaining == 0 {
                 self.lookups.remove(ino);
+                return self.kept.remove(&ino);
             }
         }
+        false
+    }
+
+    /// Keeps `ino` open until its last reference is forgotten. A bind mount is such a reference.
+    pub(crate) fn keep(&mut self, ino: InodeNo, generation: u32) {
+        if self.kept.insert(ino) {
+            self.open(ino, generation);
+        }
+    }
+
+    /// The kept files that have no other handle. Normally the kernel is about to forget them.
+    pub(crate) fn only_kept(&self) -> impl Iterator<Item = InodeNo> {
+        self.kept.iter().copied().filter(|ino| self.open.get(ino).is_some_and(|it| it.handles == 1))
     }
 
     /// The inodes under `span` that the kernel references. It always references the root.
@@ -98,6 +118,7 @@ impl OpenFiles {
     /// Closes all handles, at unmount.
     pub(crate) fn close_all(&mut self) {
         self.open.clear();
+        self.kept.clear();
     }
 
     pub(crate) fn is_open(&self, ino: InodeNo) -> bool {
@@ -163,7 +184,11 @@ impl OpenFiles {
         self.errors.keys().copied()
     }
 
-    pub(crate) fn without_errors(self) -> Self {
+    /// What remains after the session is lost.
+    pub(crate) fn after_failure(mut self) -> Self {
+        for ino in std::mem::take(&mut self.kept) {
+            self.close(ino);
+        }
         Self { errors: BTreeMap::new(), ..self }
     }
 
@@ -180,7 +205,8 @@ impl OpenFiles {
             let Some(&OpenFile { handles, generation }) = self.open.get(&ino) else { return saved };
             let mappings = self.mapped.get(&ino).copied().unwrap_or(0);
             let errno = cached_error(ino).or(self.errors.get(&ino)).map_or(0, Error::errno);
-            SavedFile { handles, generation, mappings, errno, ..saved }
+            let is_kept = self.kept.contains(&ino);
+            SavedFile { handles, generation, mappings, errno, is_kept, ..saved }
         };
         all.map(save).collect()
     }
@@ -194,6 +220,7 @@ impl OpenFiles {
             let SavedFile { handles, generation, mappings, .. } = *file;
             let ino = InodeNo(file.ino);
             restored.open.insert(ino, OpenFile { handles, generation });
+            restored.kept.extend(file.is_kept.then_some(ino));
             restored.mapped.extend((mappings > 0).then_some((ino, mappings)));
             restored.errors.extend(file.error().map(|error| (ino, error)));
         }

@@ -27,7 +27,11 @@ const MAX_LIST: usize = 64 << 10;
 
 impl Tx<'_> {
     /// The value of attribute `name`.
-    pub(super) fn xattr(&mut self, ino: InodeNo, name: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(in crate::ops) fn xattr(
+        &mut self,
+        ino: InodeNo,
+        name: &[u8],
+    ) -> Result<Option<Vec<u8>>, Stop> {
         if !self.live(ino)?.has_xattrs() {
             return Ok(None);
         }
