@@ -19,6 +19,7 @@ Mount options (-o):
   allow_other            let other users access a mount made by an ordinary user
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
   noidmap                refuse ID-mapped bind mounts; requests then carry the caller's user and group
+  direct_read            read-only descriptors bypass the kernel's page cache: slower, but free of its races
   nojobs                 do not run jobs for users who cannot read the node's key
   previous_versions      name the entries of .snapshots by their times, as Samba needs them
   nonempty               do not warn if the mount point is not empty

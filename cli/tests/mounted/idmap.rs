@@ -36,6 +36,22 @@ os.close(os.open("file", os.O_CREAT))
 owner = lambda path: (os.lstat(path).st_uid, os.lstat(path).st_gid)
 for name in "directory", "fifo", "link", "file":
     assert (owner(name), owner(f"{plain}/{name}")) == ((100007, 100008), (7, 8)), name
+
+# The caller's own number is that of the new owner, but stands for another user here.
+def give_away(uid):
+    os.seteuid(0)
+    os.chown(f"{plain}/file", uid, -1)
+    os.seteuid(100007)
+
+give_away(100007)
+try:
+    os.chmod("file", 0o777)
+    sys.exit("the old owner has changed the mode")
+except OSError as error:
+    assert error.errno in (errno.EPERM, errno.EOVERFLOW), error
+give_away(7)
+os.stat("file")
+os.chmod("file", 0o600)
 "#;
 
 #[test]

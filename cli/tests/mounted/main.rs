@@ -63,6 +63,7 @@ mod reload;
 mod remedy_table;
 mod repair;
 mod resources;
+mod rights;
 mod rust_client;
 mod scrub;
 mod secured_jobs;

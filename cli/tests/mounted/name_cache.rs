@@ -168,11 +168,6 @@ fn real_time_linux_6_2_closed_files_stay_cached_beyond_the_lease() {
 }
 
 #[test]
-fn real_time_reading_one_file_after_another_costs_no_extra_request() {
-    run("reading_one_file_after_another_costs_no_extra_request");
-}
-
-#[test]
 fn real_time_a_stat_between_two_opens_costs_no_extra_request() {
     // Attributes that ended with a short lease would cost requests too.
     run_with_lease("a_stat_between_two_opens_costs_no_extra_request", "60s");

@@ -6,8 +6,8 @@ use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
 
 use crate::{
     harness::{Cluster, python},
-    linux_calls::run_case,
-    shell::sh,
+    linux_calls::{mounted_twice, run_case},
+    shell::{in_namespace, sh},
     timers::ENDLESS_LEASE,
 };
 
@@ -95,4 +95,21 @@ fn invalidation_of_an_inode_that_the_kernel_creates_later_is_kept() {
     let [a, b, c] = ["mnt", "mnt2", "mnt3"].map(|name| cluster.text(name));
     let daemon = cluster.pid("mount-mnt3").to_string();
     run_case("name_cache", "an_invalidation_overtakes_a_listing", &[a, b, c, daemon]);
+}
+
+#[test]
+fn namespace_bound_file_outlives_its_name_until_it_is_unmounted() {
+    let cluster = mounted_twice();
+    let script = r#"touch bound; mkdir mnt/etc; $P quota set mnt/etc --bytes 1MiB
+        for remove in 'sed -i s/1/2/' rm; do for lines in 0 70000; do
+            seq $lines > mnt2/etc/new; mv mnt2/etc/new mnt2/etc/conf
+            mount --bind mnt2/etc/conf bound
+            $remove mnt2/etc/conf; rm -f mnt2/etc/conf; $P reload mnt2
+            # This waits until all that is deleted and unused is freed.
+            head -c 500000 /dev/zero > mnt/etc/fill
+            seq $lines | cmp - bound
+            umount bound
+            await truncate -s 1000000 mnt/etc/fill; rm mnt/etc/fill
+        done; done"#;
+    sh(&cluster, in_namespace(&cluster, script));
 }

@@ -14,6 +14,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::{
     harness::{Cluster, kernel_is_at_least},
     linux_calls::mounted_twice,
+    shell::{Background, sh, shell},
     timers::DEADLINE,
 };
 
@@ -143,8 +144,44 @@ fn only_a_file_that_changes_elsewhere_bypasses_the_cache() {
     assert!(is_cached("mnt2/own"));
     write("mnt/old").set_modified(UNIX_EPOCH).unwrap();
     assert!(is_cached("mnt2/old"));
-    let maps_direct_files =
-        kernel_is_at_least(6, 6) && std::env::var_os("PLUMERIA_KERNEL").is_none();
     write("mnt/new");
-    assert_eq!(is_cached("mnt2/new"), !maps_direct_files);
+    assert_eq!(is_cached("mnt2/new"), !maps_direct_files());
+}
+
+/// Whether a read of an old file leaves its pages in the kernel.
+fn caches_old_files(cluster: &Cluster) -> bool {
+    sh(cluster, "seq 9999 > mnt/old; touch -d @0 mnt/old");
+    let script = "import ctypes, mmap
+with open('mnt2/old', 'rb') as file, open('mnt2/old', 'r+b') as mapped:
+    view = mmap.mmap(mapped.fileno(), 0)
+    assert file.read().endswith(b'9999\\n')
+    is_resident = ctypes.c_byte()
+    first = ctypes.byref(ctypes.c_byte.from_buffer(view))
+    assert ctypes.CDLL(None).mincore(first, 1, ctypes.byref(is_resident)) == 0
+    print(is_resident.value & 1)";
+    sh(cluster, &format!("python3 -c \"{script}\"")) == "1"
+}
+
+#[test]
+fn readers_bypass_the_cache_if_hidden_or_on_request() {
+    let cluster = mounted_twice();
+    let doctor = || String::from_utf8(shell(&cluster, "$P doctor data --json").stdout).unwrap();
+    assert!(caches_old_files(&cluster));
+    sh(&cluster, "$P umount mnt2; $P mount data mnt2 --detach -o direct_read; $P reload mnt2");
+    assert!(!caches_old_files(&cluster));
+    assert!(doctor().contains("mnt2: reads bypass the page cache, because of the option"));
+    sh(&cluster, "$P umount mnt2");
+    let _daemon = Background::mount_in_pid_namespace(&cluster);
+    assert_eq!(caches_old_files(&cluster), !maps_direct_files());
+    let notice = if maps_direct_files() {
+        "mnt2: reads bypass the page cache for"
+    } else {
+        "can read zeros"
+    };
+    assert!(doctor().contains(notice), "{}", doctor());
+    sh(&cluster, "$P umount mnt2");
+}
+
+fn maps_direct_files() -> bool {
+    kernel_is_at_least(6, 6) && std::env::var_os("PLUMERIA_KERNEL").is_none()
 }

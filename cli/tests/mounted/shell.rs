@@ -72,6 +72,16 @@ impl Background {
         holder
     }
 
+    /// Mounts `mnt2` with a daemon that can see no other process.
+    pub(crate) fn mount_in_pid_namespace(cluster: &Cluster) -> Self {
+        let daemon = Self::start(
+            cluster,
+            "exec unshare -pf --kill-child $P mount data mnt2 -o nofuseblk 2> daemon.log",
+        );
+        sh(cluster, "await grep -q 'cannot inspect' daemon.log");
+        daemon
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.0.id()
     }

@@ -16,6 +16,9 @@ pub struct MountState {
     pub lost_files_total: u64,
     /// The latest of those files, newest first.
     pub lost_files: Vec<LostFile>,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_path: Option<fs::internal::ReadPath>,
 }
 
 /// Whether a mount serves calls.

@@ -55,6 +55,7 @@ fn setting_of(option: &str) -> Option<&str> {
         ("sync" | "dirsync" | "async", false) => Some("sync"),
         ("noatime" | "atime", false) => Some("atime"),
         ("hard" | "soft", false) => Some("outage_timeout"),
+        ("direct_read", false) => Some("direct_read"),
         ("follow", _) => Some("follow"),
         (name @ ("snapshot" | "keep_deleted" | "outage_timeout" | "log_slow" | "cache"), true) => {
             Some(name)

@@ -18,6 +18,9 @@ use crate::status::{LossKind, Losses, LostFile};
 /// An inode and one of its handles.
 pub(crate) type OpenFile = (Ino, u64);
 
+/// The generation of an inode, if it is known.
+type Generation = Option<u64>;
+
 /// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
 /// because `fcntl` can change them.
 pub(crate) const DIRECT: u64 = 1 << 63;
@@ -33,18 +36,18 @@ const MAX_LISTED_FILES: usize = 1000;
 /// What one session has lost.
 #[derive(Default)]
 pub(crate) struct SessionLoss {
-    /// The inodes with lost changes, each with its generation if that is known.
-    pub(crate) changes: BTreeMap<u64, Option<u64>>,
+    /// The inodes with lost changes.
+    pub(crate) changes: BTreeMap<Ino, Generation>,
     /// The new entries of [`Table::losses_below`].
-    pub(crate) below: BTreeMap<(u64, u64), Option<u64>>,
+    pub(crate) below: BTreeMap<(Ino, Ino), Generation>,
     /// The handles through which lost advisory locks were taken.
     pub(crate) lock_handles: BTreeSet<u64>,
     /// The open inodes that no longer exist.
-    pub(crate) deleted: BTreeSet<u64>,
+    pub(crate) deleted: BTreeSet<Ino>,
 }
 
 impl SessionLoss {
-    fn fault_of(&self, handle: u64, ino: u64) -> Option<LossKind> {
+    fn fault_of(&self, handle: u64, ino: Ino) -> Option<LossKind> {
         if self.deleted.contains(&ino) {
             Some(LossKind::Deleted)
         } else if handle & WRITABLE != 0 && self.changes.contains_key(&ino) {
@@ -58,33 +61,33 @@ impl SessionLoss {
 #[derive(Default)]
 struct Table {
     /// The inode of each open handle.
-    open: BTreeMap<u64, u64>,
+    open: BTreeMap<u64, Ino>,
     /// The open handles that fail, by inode and handle.
-    faults: BTreeMap<(u64, u64), LossKind>,
+    faults: BTreeMap<OpenFile, LossKind>,
     /// The entries of [`SessionLoss::changes`] that no `fsync` has reported.
-    unreported: BTreeMap<u64, Option<u64>>,
+    unreported: BTreeMap<Ino, Generation>,
     /// Pairs of a directory and an inode in its tree that has lost changes, with the directory's
-    /// generation if that is known.
-    losses_below: BTreeMap<(u64, u64), Option<u64>>,
+    /// generation.
+    losses_below: BTreeMap<(Ino, Ino), Generation>,
     /// Changes were lost, and no tool has reported that.
     has_unreported_loss: bool,
     /// `syncfs` has failed for that loss. This is no report, because `sync(2)` discards the error.
     has_failed_syncfs: bool,
     /// For the handles that were opened in the previous session, and are added late.
     last_loss: SessionLoss,
-    files: VecDeque<(u64, LostFile)>,
+    files: VecDeque<(Ino, LostFile)>,
     total_files: u64,
     sessions: u64,
 }
 
 impl Table {
-    fn faults_of(&self, ino: u64) -> impl Iterator<Item = (u64, LossKind)> {
+    fn faults_of(&self, ino: Ino) -> impl Iterator<Item = (u64, LossKind)> {
         let faults = self.faults.range((ino, 0)..=(ino, u64::MAX));
         faults.map(|((_, handle), kind)| (*handle, *kind))
     }
 
     /// Counts the loss of `ino` as reported, and returns it.
-    fn report(&mut self, ino: u64) -> Option<Option<u64>> {
+    fn report(&mut self, ino: Ino) -> Option<Generation> {
         let lost = self.unreported.remove(&ino)?;
         if self.unreported.is_empty() {
             self.losses_below.clear();
@@ -92,7 +95,7 @@ impl Table {
         Some(lost)
     }
 
-    fn add_fault(&mut self, ino: u64, handle: u64, kind: LossKind) {
+    fn add_fault(&mut self, ino: Ino, handle: u64, kind: LossKind) {
         let fault = self.faults.entry((ino, handle)).or_insert(kind);
         *fault = kind.max(*fault);
     }
@@ -110,10 +113,10 @@ impl Descriptors {
     /// Adds an open handle. `is_late` means that its session has been replaced since the open.
     pub(crate) fn add(&self, ino: Ino, handle: u64, is_late: bool) {
         let mut table = self.table.lock();
-        let earlier = table.open.insert(handle, ino.0);
+        let earlier = table.open.insert(handle, ino);
         assert_eq!(earlier, None, "handle {handle:#x} is in use");
-        if is_late && let Some(kind) = table.last_loss.fault_of(handle, ino.0) {
-            table.add_fault(ino.0, handle, kind);
+        if is_late && let Some(kind) = table.last_loss.fault_of(handle, ino) {
+            table.add_fault(ino, handle, kind);
         }
     }
 
@@ -121,7 +124,7 @@ impl Descriptors {
     pub(crate) fn remove(&self, ino: Ino, handle: u64) -> bool {
         let mut table = self.table.lock();
         table.open.remove(&handle);
-        table.faults.remove(&(ino.0, handle)) != Some(LossKind::Deleted)
+        table.faults.remove(&(ino, handle)) != Some(LossKind::Deleted)
     }
 
     fn after_loss<T>(&self, read: impl FnOnce(&mut Table) -> T) -> Option<T> {
@@ -130,23 +133,23 @@ impl Descriptors {
 
     /// Fails if `handle` has lost something.
     pub(crate) fn check(&self, ino: Ino, handle: u64) -> Result<()> {
-        let has_fault = self.after_loss(|table| table.faults.contains_key(&(ino.0, handle)));
+        let has_fault = self.after_loss(|table| table.faults.contains_key(&(ino, handle)));
         if has_fault == Some(true) { Err(Errno::IO) } else { Ok(()) }
     }
 
     /// Whether any handle of `ino` fails.
     pub(crate) fn has_faults(&self, ino: Ino) -> bool {
-        self.after_loss(|table| table.faults_of(ino.0).next().is_some()) == Some(true)
+        self.after_loss(|table| table.faults_of(ino).next().is_some()) == Some(true)
     }
 
     /// Fails unless pages of a mapping may be written. The kernel sends them under any writable
     /// handle of the inode, so one that is intact suffices.
     pub(crate) fn check_mapped_write(&self, ino: Ino, handle: u64) -> Result<()> {
-        let is_refused = self.after_loss(|table| match table.faults.get(&(ino.0, handle)) {
+        let is_refused = self.after_loss(|table| match table.faults.get(&(ino, handle)) {
             None => false,
             Some(LossKind::Deleted) => true,
             Some(_) => !table.open.iter().any(|(other, of)| {
-                *of == ino.0 && other & WRITABLE != 0 && !table.faults.contains_key(&(*of, *other))
+                *of == ino && other & WRITABLE != 0 && !table.faults.contains_key(&(*of, *other))
             }),
         });
         if is_refused == Some(true) { Err(Errno::IO) } else { Ok(()) }
@@ -158,8 +161,8 @@ impl Descriptors {
     }
 
     /// Whether the file has lost changes that were not reported.
-    pub(crate) fn is_unreported(&self, ino: Ino, generation: Option<u64>) -> bool {
-        let lost = self.after_loss(|table| table.unreported.get(&ino.0).copied()).flatten();
+    pub(crate) fn is_unreported(&self, ino: Ino, generation: Generation) -> bool {
+        let lost = self.after_loss(|table| table.unreported.get(&ino).copied()).flatten();
         lost.is_some_and(|lost| may_be_same_file(lost, generation))
     }
 
@@ -167,17 +170,17 @@ impl Descriptors {
     pub(crate) fn take_unreported(
         &self,
         ino: Ino,
-        generation: impl FnOnce() -> Option<u64>,
+        generation: impl FnOnce() -> Generation,
     ) -> bool {
-        let lost = self.after_loss(|table| table.report(ino.0)).flatten();
+        let lost = self.after_loss(|table| table.report(ino)).flatten();
         lost.is_some_and(|lost| may_be_same_file(lost, generation()))
     }
 
     /// Whether the tree of `directory` has lost changes that were not reported. True only once.
-    pub(crate) fn take_loss_below(&self, directory: Ino, generation: Option<u64>) -> bool {
+    pub(crate) fn take_loss_below(&self, directory: Ino, generation: Generation) -> bool {
         let Table { losses_below, unreported, .. } = &mut *self.table.lock();
         let losses =
-            losses_below.extract_if((directory.0, 0)..=(directory.0, u64::MAX), |_, _| true);
+            losses_below.extract_if((directory, Ino(0))..=(directory, Ino(u64::MAX)), |_, _| true);
         let current = losses.filter(|((_, lost), of_directory)| {
             unreported.contains_key(lost) && may_be_same_file(*of_directory, generation)
         });
@@ -202,12 +205,12 @@ impl Descriptors {
     }
 
     /// Makes the affected descriptors fail. Returns the affected inodes.
-    pub(crate) fn apply(&self, loss: &SessionLoss) -> BTreeMap<u64, LossKind> {
+    pub(crate) fn apply(&self, loss: &SessionLoss) -> BTreeMap<Ino, LossKind> {
         let mut table = self.table.lock();
-        let mut affected: BTreeMap<u64, LossKind> =
+        let mut affected: BTreeMap<Ino, LossKind> =
             loss.changes.keys().map(|ino| (*ino, LossKind::Changes)).collect();
         let fault =
-            |(handle, ino): (&u64, &u64)| Some((*ino, *handle, loss.fault_of(*handle, *ino)?));
+            |(handle, ino): (&u64, &Ino)| Some((*ino, *handle, loss.fault_of(*handle, *ino)?));
         for (ino, handle, kind) in table.open.iter().filter_map(fault).collect::<Vec<_>>() {
             table.add_fault(ino, handle, kind);
             let worst = affected.entry(ino).or_insert(kind);
@@ -233,8 +236,8 @@ impl Descriptors {
     /// Lists an affected file. Returns `false` if it is listed for the same time already.
     pub(crate) fn list(&self, ino: Ino, path: String, kind: LossKind, at: Wall) -> bool {
         let mut table = self.table.lock();
-        let is_same = |(listed, file): &(u64, LostFile)| {
-            *listed == ino.0 && file.kind == kind && file.at.seconds == at.seconds
+        let is_same = |(listed, file): &(Ino, LostFile)| {
+            *listed == ino && file.kind == kind && file.at.seconds == at.seconds
         };
         if table.files.back().is_some_and(is_same) {
             return false;
@@ -242,14 +245,14 @@ impl Descriptors {
         if table.files.len() == MAX_LISTED_FILES {
             table.files.pop_front();
         }
-        table.files.push_back((ino.0, LostFile { path, kind, at, is_open: false }));
+        table.files.push_back((ino, LostFile { path, kind, at, is_open: false }));
         table.total_files += 1;
         true
     }
 
     pub(crate) fn losses(&self) -> Losses {
         let table = self.table.lock();
-        let describe = |(ino, file): &(u64, LostFile)| LostFile {
+        let describe = |(ino, file): &(Ino, LostFile)| LostFile {
             is_open: table.faults_of(*ino).next().is_some(),
             ..file.clone()
         };
@@ -264,21 +267,22 @@ impl Descriptors {
     /// The state to pass to a new daemon.
     pub(crate) fn export(&self) -> DescriptorTable {
         let table = self.table.lock();
-        let handle = |(handle, ino): (&u64, &u64)| {
+        let handle = |(handle, ino): (&u64, &Ino)| {
             let fault = table.faults.get(&(*ino, *handle)).map_or(0, |kind| encode_kind(*kind));
-            OpenHandle { handle: *handle, ino: *ino, fault }
+            OpenHandle { handle: *handle, ino: ino.0, fault }
         };
-        let error = |(ino, generation): (&u64, &Option<u64>)| UnreportedError {
-            ino: *ino,
+        let error = |(ino, generation): (&Ino, &Generation)| UnreportedError {
+            ino: ino.0,
             generation: *generation,
         };
-        let file = |(ino, file): &(u64, LostFile)| ListedFile {
-            ino: *ino,
+        let file = |(ino, file): &(Ino, LostFile)| ListedFile {
+            ino: ino.0,
             path: file.path.clone(),
             kind: encode_kind(file.kind),
             seconds: file.at.seconds,
         };
-        let below = |(&(directory, lost), &generation)| LossBelow { directory, generation, lost };
+        let below =
+            |(&(Ino(directory), Ino(lost)), &generation)| LossBelow { directory, generation, lost };
         DescriptorTable {
             losses_below: table.losses_below.iter().map(below).collect(),
             handles: table.open.iter().map(handle).collect(),
@@ -293,18 +297,18 @@ impl Descriptors {
 
     /// Replaces the state with that of the previous daemon.
     pub(crate) fn import(&self, from: DescriptorTable) {
-        let fault = |it: &OpenHandle| Some(((it.ino, it.handle), decode_kind(it.fault)?));
+        let fault = |it: &OpenHandle| Some(((Ino(it.ino), it.handle), decode_kind(it.fault)?));
         let file = |it: ListedFile| {
             let (kind, at) = (decode_kind(it.kind)?, Wall { seconds: it.seconds, nanos: 0 });
-            Some((it.ino, LostFile { path: it.path, kind, at, is_open: false }))
+            Some((Ino(it.ino), LostFile { path: it.path, kind, at, is_open: false }))
         };
         self.has_lost.store(from.total_files > 0, Ordering::Release);
-        let below = |it: &LossBelow| ((it.directory, it.lost), it.generation);
+        let below = |it: &LossBelow| ((Ino(it.directory), Ino(it.lost)), it.generation);
         *self.table.lock() = Table {
             losses_below: from.losses_below.iter().map(below).collect(),
-            open: from.handles.iter().map(|it| (it.handle, it.ino)).collect(),
+            open: from.handles.iter().map(|it| (it.handle, Ino(it.ino))).collect(),
             faults: from.handles.iter().filter_map(fault).collect(),
-            unreported: from.unreported.iter().map(|it| (it.ino, it.generation)).collect(),
+            unreported: from.unreported.iter().map(|it| (Ino(it.ino), it.generation)).collect(),
             has_unreported_loss: from.has_unreported_loss,
             has_failed_syncfs: from.has_failed_syncfs,
             last_loss: SessionLoss::default(),
@@ -316,7 +320,7 @@ impl Descriptors {
 }
 
 /// Compares two generations of one inode number, either of which may be unknown.
-fn may_be_same_file(one: Option<u64>, other: Option<u64>) -> bool {
+fn may_be_same_file(one: Generation, other: Generation) -> bool {
     one.zip(other).is_none_or(|(one, other)| one == other)
 }
 
@@ -409,8 +413,8 @@ mod tests {
         let descriptors = Descriptors::default();
         descriptors.add(FILE, 1, false);
         descriptors.add(FILE, 2 | WRITABLE, false);
-        let loss = SessionLoss { changes: [(FILE.0, Some(5))].into(), ..SessionLoss::default() };
-        assert_eq!(descriptors.apply(&loss), BTreeMap::from([(FILE.0, LossKind::Changes)]));
+        let loss = SessionLoss { changes: [(FILE, Some(5))].into(), ..SessionLoss::default() };
+        assert_eq!(descriptors.apply(&loss), BTreeMap::from([(FILE, LossKind::Changes)]));
         descriptors.list(FILE, "/file".into(), LossKind::Changes, Wall { seconds: 9, nanos: 0 });
         descriptors.end_session(loss, 1);
         descriptors
@@ -418,7 +422,7 @@ mod tests {
 
     fn loss_below(directory: u64, lost: Ino) -> SessionLoss {
         let (changes, below) =
-            ([(lost.0, Some(5))].into(), [((directory, lost.0), Some(1))].into());
+            ([(lost, Some(5))].into(), [((Ino(directory), lost), Some(1))].into());
         SessionLoss { changes, below, ..SessionLoss::default() }
     }
 

@@ -5,6 +5,7 @@ mod copy;
 mod links;
 mod open;
 mod write;
+mod xattrs;
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,18 +24,20 @@ use world::{Wall, World};
 
 use crate::{
     advisory_locks::AdvisoryLocks,
-    control,
     convert::{caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out},
-    in_flight::ALL,
-    kernel::Kernel,
-    listings::{Listings, PendingLookup},
-    lookups::{CachedInode, LookupCounts},
+    kernel_cache::{
+        in_flight::ALL,
+        inodes::{CachedInode, LookupCounts, aliases::Aliases},
+        kernel::Kernel,
+        listings::{Listings, PendingLookup},
+        names::Target,
+        pages::{PageCache, Pages},
+        replies::Replies,
+        rights::{Rights, rules::Change},
+        stale_retries::StaleRetries,
+    },
     monitoring::Monitor,
-    names::Target,
-    page_cache::{PageCache, Pages},
-    replies::Replies,
     sessions::Sessions,
-    stale_retries::StaleRetries,
     teardown::Teardown,
     tool_requests::ToolRequests,
 };
@@ -49,6 +52,7 @@ pub(crate) struct MountedFs {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) stale: Arc<StaleRetries>,
     pub(crate) pages: Arc<PageCache>,
+    pub(crate) rights: Arc<Rights>,
     pub(crate) replies: Replies,
     pub(crate) locks: AdvisoryLocks,
     pub(crate) tools: ToolRequests,
@@ -80,6 +84,23 @@ impl MountedFs {
         Ok(result)
     }
 
+    /// As [`Self::change`], for one that the kernel may have allowed by old attributes.
+    async fn guarded_change<T, E: Into<FileError>, F>(
+        &self,
+        change: Change,
+        inodes: &[Ino],
+        call: impl Fn(Arc<Fs>) -> F + Send + Sync,
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<T, E>> + Send,
+        T: Send,
+    {
+        let run = |_| self.sessions.retry_on(inodes, &call);
+        let (fs, result) = self.rights.guard(calling_process(), change, run).await?;
+        self.commit_if_sync(&fs).await?;
+        Ok(result)
+    }
+
     /// On a synchronous mount, makes the changes on `fs` durable.
     async fn commit_if_sync(&self, fs: &Fs) -> Result<()> {
         if self.synchronous {
@@ -94,6 +115,10 @@ impl MountedFs {
             self.monitor.read_bytes.add(buffers.iter().map(|it| it.len() as u64).sum());
         })
     }
+}
+
+fn calling_process() -> Process {
+    fuse::internal::current_call().map_or(Process::UNKNOWN, |call| call.process)
 }
 
 #[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
@@ -129,6 +154,7 @@ impl FileSystem for MountedFs {
         Ok(match self.stale.lookup_name(parent, name).await? {
             fs::Lookup::Found(mut entry) => {
                 self.pages.announce(&mut entry).await;
+                self.replies.note_fetched(&entry, request.received);
                 Found::Entry(self.replies.found_entry(request, &entry))
             }
             fs::Lookup::Absent { valid_until } => {
@@ -142,7 +168,9 @@ impl FileSystem for MountedFs {
         let lookup = |fs: Arc<Fs>| async move { fs.lookup_inode(ino_in(ino), None).await };
         let mut found = self.sessions.retry(&[], lookup).await.map_err(error_out)?;
         self.pages.announce(&mut found).await;
-        Ok(self.replies.entry(&found))
+        let entry = self.replies.entry(&found);
+        self.lookups.with(ino, |inode| inode.aliases = Aliases::Many);
+        Ok(entry)
     }
 
     async fn lookup_parent(&self, ino: Ino) -> Result<Entry> {
@@ -267,13 +295,15 @@ impl FileSystem for MountedFs {
     }
 
     async fn unlink(&self, parent: Ino, name: &[u8]) -> Result<()> {
-        self.change(&[parent], |fs| async move { fs.unlink(ino_in(parent), name).await }).await?;
+        let unlink = |fs: Arc<Fs>| async move { fs.unlink(ino_in(parent), name).await };
+        self.guarded_change(Change::Removal, &[parent], unlink).await?;
         self.replies.name_removed((parent, name));
         Ok(())
     }
 
     async fn rmdir(&self, parent: Ino, name: &[u8]) -> Result<()> {
-        self.change(&[parent], |fs| async move { fs.rmdir(ino_in(parent), name).await }).await?;
+        let rmdir = |fs: Arc<Fs>| async move { fs.rmdir(ino_in(parent), name).await };
+        self.guarded_change(Change::Removal, &[parent], rmdir).await?;
         self.replies.name_removed((parent, name));
         Ok(())
     }
@@ -472,11 +502,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn getxattr(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
-        if name.starts_with(control::PREFIX) {
-            return self.tools.read_control_attribute(ino, name).await;
-        }
-        let get = |fs: Arc<Fs>| async move { fs.getxattr(ino_in(ino), name).await };
-        self.stale.check(self.sessions.retry(&[ino], get).await)
+        self.get_xattr(ino, name).await
     }
 
     async fn listxattr(&self, ino: Ino) -> Result<Vec<Vec<u8>>> {
@@ -507,7 +533,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn removexattr(&self, ino: Ino, name: &[u8]) -> Result<()> {
-        self.change(&[ino], |fs| async move { fs.removexattr(ino_in(ino), name).await }).await
+        self.remove_xattr(ino, name).await
     }
 
     async fn allocate(&self, ino: Ino, offset: u64, length: u64, mode: Allocate) -> Result<()> {

@@ -3,8 +3,11 @@
 use world::{Time, fuzz::Decoder};
 
 use crate::{
-    descriptors::Descriptors, handover::MountState, lock_owners::LockOwners, lookups::LookupCounts,
-    names::Names, paths::Paths,
+    descriptors::Descriptors,
+    handover::MountState,
+    kernel_cache::{inodes::LookupCounts, names::Names},
+    lock_owners::LockOwners,
+    paths::Paths,
 };
 
 /// The decoders of this crate.
@@ -43,7 +46,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::saved::{SavedInode, SavedMount};
+    use crate::saved::{SavedInode, SavedMount, SavedRights};
 
     #[test]
     fn first_format_is_restored_and_saved_unchanged() {
@@ -52,7 +55,11 @@ mod tests {
         let MountState { saved, descriptors: table, .. } = MountState::decode(&bytes).unwrap();
         let (lookups, owners) = (LookupCounts::default(), LockOwners::default());
         lookups.restore(&saved.inodes);
-        assert_eq!(lookups.save(), [SavedInode { invalid: Vec::new(), ..saved.inodes[0].clone() }]);
+        let rights = Some(SavedRights { doubtful: 7, ..SavedRights::default() });
+        assert_eq!(
+            lookups.save(),
+            [SavedInode { invalid: Vec::new(), rights, ..saved.inodes[0].clone() }]
+        );
         owners.restore(saved.last_handle, &saved.lock_records);
         assert_eq!(owners.save(), (saved.last_handle, saved.lock_records));
         assert_eq!(owners.next_handle(), 8);

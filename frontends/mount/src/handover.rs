@@ -13,14 +13,16 @@ use prost::Message as _;
 use world::{Time, World};
 
 use crate::{
-    cached_file::RangeState,
     convert::ino_in,
     descriptors::DescriptorTable,
     error::Error,
     filesystem::MountedFs,
-    in_flight::ALL,
+    kernel_cache::{
+        in_flight::ALL,
+        inodes::{cached_file::RangeState, known_rights::KnownRights},
+        timing::REPLY_DELAY,
+    },
     lifecycle::{Mount, new_mounted_fs},
-    names::REPLY_DELAY,
     paths::Paths,
     saved::{SavedMount, SavedRange},
 };
@@ -118,6 +120,7 @@ impl<'a> Pause<'a> {
             fs: fs.encode(),
             inodes: mounted.lookups.save(),
             directories,
+            root_rights: mounted.lookups.with_rights(Ino::ROOT, |it| it.save()),
             last_handle,
             lock_records,
             retry_handles: self.retry_handles.iter().map(|ino| ino.0).collect(),
@@ -168,6 +171,9 @@ pub async fn take_over(
     let (saved, extra) = (&state.saved, state.connection.fixed_options(extra));
     let mounted = new_mounted_fs(world, &fs, options, extra, description);
     mounted.lookups.restore(&saved.inodes);
+    mounted
+        .lookups
+        .with_rights(Ino::ROOT, |it| *it = KnownRights::restore(saved.root_rights, false));
     mounted.sessions.descriptors.import(state.descriptors.clone());
     mounted.sessions.lost_locks.restore(&saved.lost_locks);
     mounted.locks.owners.restore(saved.last_handle, &saved.lock_records);

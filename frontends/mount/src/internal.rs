@@ -5,8 +5,10 @@ use std::sync::Arc;
 use fuse::InvalidationTimeout;
 use world::Time;
 
-use crate::{lifecycle::Mount, lifetimes::Expiry};
-pub use crate::{lifetimes::Suspension, memory::dedicate_process};
+pub use crate::{
+    bug::CATALOGUE as SEEDED_BUGS, kernel_cache::lifetimes::Suspension, memory::dedicate_process,
+};
+use crate::{kernel_cache::lifetimes::Expiry, lifecycle::Mount};
 
 /// Makes all that the kernel caches end with the lease, for as long as the result exists. Call this
 /// before a handover: the successor may be of an earlier release, or unable to remove such names.
@@ -37,4 +39,10 @@ pub fn loss_check(mount: &Mount) -> impl Fn() -> bool + Send + Sync + use<> {
     let sessions = Arc::clone(&mount.mounted.sessions);
     let before = sessions.status().losses.sessions;
     move || sessions.descriptors.has_unreported_loss() || sessions.status().losses.sessions > before
+}
+
+/// How the mount serves read-only descriptors.
+#[must_use]
+pub fn read_path(mount: &Mount) -> fs::internal::ReadPath {
+    mount.mounted.kernel.read_path()
 }

@@ -3,9 +3,13 @@
 //! This crate converts between the types of the two, sets how long the kernel may cache each reply,
 //! and tracks what the kernel has cached so that it can be invalidated. It does no network or disk
 //! I/O.
+//!
+//! `filesystem` receives each request. `kernel_cache` decides what programs see of the replies, and
+//! has its own map. `sessions` carries calls and descriptors over a lost session. `lifecycle`
+//! connects the parts, and [`handover`] passes them to another daemon.
 
 mod advisory_locks;
-mod cached_file;
+mod bug;
 mod compat;
 mod convert;
 mod descriptors;
@@ -15,33 +19,21 @@ mod filesystem;
 pub mod fuzz;
 pub mod handover;
 mod held_writes;
-mod in_flight;
 #[doc(hidden)]
 pub mod internal;
-mod invalidate;
-mod kernel;
+mod kernel_cache;
 mod lifecycle;
-mod lifetimes;
-mod listings;
 mod lock_owners;
-mod lookups;
 mod lost_locks;
 mod memory;
 mod monitoring;
-mod names;
-mod page_cache;
 mod paths;
-mod replies;
 mod saved;
 mod sessions;
-mod sharing;
-mod size_hints;
-mod stale_retries;
 mod status;
 mod subdir;
 mod teardown;
 mod tool_requests;
-mod walks;
 
 #[doc(hidden)]
 pub use compat::*;

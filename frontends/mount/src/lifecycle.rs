@@ -3,12 +3,12 @@
 
 use std::{
     path::Path,
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use fs::Fs;
-use fuse::{Ended, ExtraOptions, MountFlags, Notifier, Options, Session};
+use fuse::{Ended, ExtraOptions, MountFlags, Options, Session};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use world::{World, internal::background};
@@ -18,27 +18,27 @@ use crate::{
     convert::ino_in,
     error::Error,
     filesystem::MountedFs,
-    invalidate::Invalidator,
-    kernel::Kernel,
-    lifetimes::{Expiry, Lifetimes},
-    lookups::LookupCounts,
+    kernel_cache::{
+        inodes::LookupCounts,
+        invalidate::Invalidator,
+        kernel::{Kernel, Notifier, linux::Linux},
+        lifetimes::{Lifetimes, review_long_names},
+        names::{Names, walks::Walks},
+        pages::PageCache,
+        replies::Replies,
+        rights::Rights,
+        stale_retries::StaleRetries,
+    },
     memory,
     monitoring::Monitor,
-    names::{Names, SHORT_LIFETIME},
-    page_cache::PageCache,
-    replies::Replies,
     sessions::Sessions,
-    stale_retries::StaleRetries,
     status::Status,
     teardown::Teardown,
     tool_requests::ToolRequests,
-    walks::Walks,
 };
 
 /// An invalidation can only be blocked by a request, so it gets this much longer than a request.
 const INVALIDATE_MARGIN: Duration = Duration::from_secs(60);
-/// How often a mount checks whether a path still leads to it.
-const REACH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
 pub struct Mount {
@@ -103,9 +103,11 @@ pub(crate) fn new_mounted_fs(
     let kernel = Arc::new(Kernel {
         notifier: OnceLock::new(),
         connection: Arc::default(),
+        direct_read: extra.direct_read,
         invalidate_timeout: options.answer_within.saturating_add(INVALIDATE_MARGIN),
     });
-    let sessions = Arc::new(Sessions::new(world, &current, &lookups, &monitor, &kernel.connection));
+    let sessions =
+        Arc::new(Sessions::new(world, &current, lookups.clone(), &monitor, &kernel.connection));
     let stale = Arc::new(StaleRetries::new(world, &sessions));
     let pages = Arc::new(PageCache::new(world, &sessions, &lookups, &kernel));
     let root = extra.root.map_or(fs::InodeNo::ROOT, ino_in);
@@ -122,6 +124,13 @@ pub(crate) fn new_mounted_fs(
         lifetimes: Lifetimes::default(),
         walks: Walks::default(),
     };
+    let rights = Arc::new(Rights {
+        world: world.clone(),
+        kernel: kernel.clone(),
+        lookups: lookups.clone(),
+        names: replies.names.clone(),
+        stale: stale.clone(),
+    });
     let tools = ToolRequests {
         sessions: sessions.clone(),
         stale: stale.clone(),
@@ -139,6 +148,7 @@ pub(crate) fn new_mounted_fs(
         sessions,
         stale,
         pages,
+        rights,
         replies,
         tools,
         listings: Arc::default(),
@@ -148,6 +158,34 @@ pub(crate) fn new_mounted_fs(
     });
     fs.show_snapshots_in(mounted.root);
     mounted
+}
+
+/// Makes the revocations of `mounted` reach the kernel behind `notifier`.
+pub(crate) fn connect_caches(mounted: &MountedFs, notifier: Notifier) -> Arc<Invalidator> {
+    let world = &mounted.world;
+    let review = review_long_names(
+        world.clone(),
+        Arc::downgrade(&mounted.kernel),
+        mounted.replies.names.clone(),
+    );
+    background::spawn(world, "review long names", review);
+    let invalidator = Arc::new(Invalidator {
+        world: world.clone(),
+        in_flight: mounted.pages.in_flight.clone(),
+        held_writes: mounted.sessions.held_writes.clone(),
+        size_hints: mounted.pages.size_hints.clone(),
+        notifier: notifier.clone(),
+        lookups: mounted.lookups.clone(),
+        names: mounted.replies.names.clone(),
+        listings: mounted.listings.clone(),
+        timeout: mounted.kernel.invalidate_timeout,
+    });
+    mounted.fs().attach_kernel(invalidator.clone());
+    // Revocations can reach the kernel only from here on. Earlier replies had a cache lifetime of
+    // zero.
+    let is_first = mounted.kernel.notifier.set(notifier).is_ok();
+    assert!(is_first, "a mount is attached to one connection");
+    invalidator
 }
 
 /// Applies each remount to the file system. Ends with the session.
@@ -190,29 +228,10 @@ impl Mount {
             mounted.kernel.connection.get_or_init(|| connection);
         }
         mounted.replies.walks.walkers.get_or_init(|| fuse::internal::walkers(&session));
-        let notifier = session.notifier();
-        let expire =
-            expire_while_unreachable(world.clone(), Arc::downgrade(&mounted), notifier.clone());
-        background::spawn(world, "expire names while unreachable", expire);
         let supervise =
-            memory::supervise(world.clone(), Arc::downgrade(&mounted), notifier.clone());
+            memory::supervise(world.clone(), Arc::downgrade(&mounted), session.notifier());
         background::spawn(world, "mount memory", supervise);
-        let invalidator = Arc::new(Invalidator {
-            world: world.clone(),
-            in_flight: mounted.pages.in_flight.clone(),
-            held_writes: mounted.sessions.held_writes.clone(),
-            size_hints: mounted.pages.size_hints.clone(),
-            notifier: notifier.clone(),
-            lookups: mounted.lookups.clone(),
-            names: mounted.replies.names.clone(),
-            listings: mounted.listings.clone(),
-            timeout: mounted.kernel.invalidate_timeout,
-        });
-        fs.attach_kernel(invalidator.clone());
-        // Revocations can reach the kernel only from here on. Earlier replies had a cache lifetime of
-        // zero.
-        let is_first = mounted.kernel.notifier.set(notifier).is_ok();
-        assert!(is_first, "a mount is attached to one connection");
+        let invalidator = connect_caches(&mounted, Arc::new(Linux::new(world, &session)));
         Self { session, mounted, invalidator, mounted_read_only: options.read_only }
     }
 
@@ -312,7 +331,7 @@ impl Mount {
         }
         next.show_snapshots_in(self.mounted.root);
         next.attach_kernel(self.invalidator.clone());
-        self.mounted.sessions.switch_to(next, &self.invalidator, &self.mounted.locks.owners).await
+        self.mounted.sessions.switch_to(next, &*self.invalidator, &self.mounted.locks.owners).await
     }
 
     /// Sets why the cluster refuses a new session, or the mounted snapshot. While it does, the mount
@@ -368,22 +387,4 @@ pub struct Stats {
     pub epochs: u64,
     /// Inodes that the kernel references.
     pub known: u64,
-}
-
-/// Ends the long lifetimes of names whenever no path leads to the mount, as when only a bind mount is
-/// left. A changed name could then not be [removed from a locked directory](crate::walks).
-async fn expire_while_unreachable(world: World, mounted: Weak<MountedFs>, notifier: Notifier) {
-    loop {
-        world.clock.sleep(REACH_CHECK_INTERVAL).await;
-        let Some(mounted) = mounted.upgrade() else { return };
-        let (is_reachable, names) =
-            (mounted.replies.walks.reach_everything(), Arc::clone(&mounted.replies.names));
-        // A notification may wait, and must not keep the mount alive.
-        drop(mounted);
-        if !is_reachable {
-            let kernel = Expiry { world: &world, notifier: &notifier, names: &names };
-            // After a timeout, the remaining names are found again.
-            let _ = kernel.expire_long_names(world.clock.now() + SHORT_LIFETIME).await;
-        }
-    }
 }

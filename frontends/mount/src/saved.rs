@@ -33,6 +33,8 @@ pub(crate) struct SavedMount {
     pub descriptors: Vec<u8>,
     #[prost(message, repeated, tag = "11")]
     pub lost_locks: Vec<SavedLostLock>,
+    #[prost(message, optional, tag = "12")]
+    pub root_rights: Option<SavedRights>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -80,6 +82,36 @@ pub(crate) struct SavedInode {
     /// Reads must wait until the kernel has taken `unapplied_size`.
     #[prost(bool, tag = "16")]
     pub is_overshoot: bool,
+    #[prost(message, optional, tag = "17")]
+    pub rights: Option<SavedRights>,
+    /// A successor that hashes names differently only takes the inode to have several.
+    #[prost(fixed32, optional, tag = "18")]
+    pub only_name: Option<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct SavedRights {
+    #[prost(message, optional, tag = "1")]
+    pub sent: Option<SavedOwnership>,
+    /// The sum of 1 for the owner, 2 for the group and 4 for the mode.
+    #[prost(uint32, tag = "2")]
+    pub doubtful: u32,
+    #[prost(bool, tag = "3")]
+    pub was_revoked: bool,
+    #[prost(bool, tag = "4")]
+    pub is_news: bool,
+    #[prost(message, optional, tag = "5")]
+    pub former: Option<SavedOwnership>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct SavedOwnership {
+    #[prost(uint32, tag = "1")]
+    pub uid: u32,
+    #[prost(uint32, tag = "2")]
+    pub gid: u32,
+    #[prost(uint32, tag = "3")]
+    pub mode: u32,
 }
 
 /// An invalid range. Without a flag, nothing was about to remove it.
@@ -122,6 +154,8 @@ pub(crate) struct SavedName {
     pub replied: u64,
     #[prost(uint64, tag = "5")]
     pub deadline: u64,
+    #[prost(uint64, tag = "6")]
+    pub generation: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -6,23 +6,26 @@ mod new_names;
 mod replace;
 
 use std::{
+    pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
-use fs::{Fs, internal::FileError};
+use fs::{
+    Fs,
+    internal::{FileError, FileId, expecting},
+};
 use fuse::{Errno, Ino, Result};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use world::{Time, World};
 
 use crate::{
+    bug::InternalBug,
     convert::{error_out, ino_in},
     descriptors::{Descriptors, OpenFile},
     held_writes::HeldWrites,
-    in_flight::Range,
-    lookups::LookupCounts,
     lost_locks::{self, LostLocks},
     monitoring::Monitor,
 };
@@ -36,12 +39,21 @@ pub(crate) type FileResult<T> = std::result::Result<T, FileError>;
 /// How often a call that waits for the next session checks whether it should give up.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The files that the kernel references.
+pub(crate) trait KnownFiles: Send + Sync {
+    /// The file that the kernel means by `ino`.
+    fn file(&self, ino: Ino) -> Option<FileId>;
+
+    /// The regular files that are open, which includes all mapped ones.
+    fn open_files(&self) -> Vec<Ino>;
+}
+
 /// The file system that serves a mount, and the descriptors that outlast its sessions.
 pub(crate) struct Sessions {
     world: World,
     /// Requests wait while the write lock is held.
     pub(crate) fs: Arc<RwLock<Arc<Fs>>>,
-    lookups: Arc<LookupCounts>,
+    known: Arc<dyn KnownFiles>,
     monitor: Arc<Monitor>,
     pub(crate) descriptors: Descriptors,
     pub(crate) lost_locks: LostLocks,
@@ -64,14 +76,14 @@ impl Sessions {
     pub(crate) fn new(
         world: &World,
         fs: &Arc<RwLock<Arc<Fs>>>,
-        lookups: &Arc<LookupCounts>,
+        known: Arc<dyn KnownFiles>,
         monitor: &Arc<Monitor>,
         connection: &Arc<OnceLock<u32>>,
     ) -> Self {
         Self {
             world: world.clone(),
             fs: Arc::clone(fs),
-            lookups: Arc::clone(lookups),
+            known,
             monitor: Arc::clone(monitor),
             descriptors: Descriptors::default(),
             lost_locks: LostLocks::new(world, connection),
@@ -87,8 +99,8 @@ impl Sessions {
     }
 
     /// Runs `call` on the current file system, after the held writes to `inodes`. If that loses its
-    /// session, waits for the next one, checks that `inodes` are still the files that the kernel
-    /// knows, and runs `call` again. A change fails if its caller has lost an advisory lock.
+    /// session, waits for the next one, and runs `call` again. It fails if one of `inodes` is no
+    /// longer the file that the kernel knows. A change fails if its caller has lost an advisory lock.
     pub(crate) async fn retry<T, E: Into<FileError>, F>(
         &self,
         inodes: &[Ino],
@@ -111,6 +123,9 @@ impl Sessions {
         F: Future<Output = std::result::Result<T, E>> + Send,
         T: Send,
     {
+        assert!(inodes.len() <= 2, "no request names more inodes");
+        let known = [0, 1].map(|index| self.known.file(*inodes.get(index)?));
+        let known = if InternalBug::GenerationIgnored.is_enabled() { [None; 2] } else { known };
         let mut fs = self.fs();
         for ino in inodes {
             if self.held_writes.contains(*ino) {
@@ -121,7 +136,10 @@ impl Sessions {
             if lost_locks::is_serving_change() {
                 self.check_caller().await?;
             }
-            let error = match call(Arc::clone(&fs)).await.map_err(Into::into) {
+            let error = match expecting(&fs, known, pin!(call(Arc::clone(&fs))))
+                .await
+                .map_err(Into::into)
+            {
                 Ok(result) => return Ok((fs, result)),
                 Err(FileError::Fs(error)) => error,
                 Err(refusal) => return Err(refusal),
@@ -176,7 +194,7 @@ impl Sessions {
     async fn check_generations(&self, fs: &Fs, inodes: &[Ino]) -> FsResult<()> {
         for ino in inodes {
             let generation = fs.getattr(ino_in(*ino)).await?.attributes.generation;
-            if self.lookups.is_reused(*ino, generation) {
+            if self.generation(*ino).is_some_and(|known| known != generation) {
                 return Err(fs::Error::Stale);
             }
         }
@@ -196,7 +214,7 @@ impl Sessions {
     }
 
     fn generation(&self, ino: Ino) -> Option<u64> {
-        self.lookups.with(ino, |inode| inode.generation)
+        self.known.file(ino).map(|file| file.generation)
     }
 
     pub(crate) fn forget(&self, ino: Ino, count: u64) {
@@ -250,7 +268,7 @@ impl Sessions {
     pub(crate) async fn read(
         &self,
         (ino, handle): OpenFile,
-        (from, to): Range,
+        (from, to): (u64, u64),
     ) -> Result<Vec<Bytes>> {
         let read = |fs: Arc<Fs>| async move {
             self.check_descriptor(ino, handle)?;

@@ -10,8 +10,8 @@ use crate::{
     control,
     convert::{error_out, ino_in},
     descriptors::Descriptors,
+    kernel_cache::stale_retries::StaleRetries,
     sessions::Sessions,
-    stale_retries::StaleRetries,
 };
 
 pub(crate) struct ToolRequests {

@@ -299,3 +299,33 @@ fn linux_6_18_evicts_unused_inodes_beyond_their_share() {
     assert_eq!(os::read(mount.path("open")).unwrap(), b"still open");
     assert!((0..FILES).all(|number| mount.path(&number.to_string()).exists()));
 }
+
+#[test]
+fn as_root_stored_system_attribute_follows_the_rights_of_its_file() {
+    let volume = Volume::new();
+    let Some(mount) = volume.mount() else { return };
+    volume.runtime.block_on(async {
+        let owner = fs::Caller { uid: 7, gid: 70, umask: 0 };
+        let file = mount.fs.create(fs::InodeNo::ROOT, b"file", 0o460, owner).await.unwrap();
+        mount
+            .fs
+            .setxattr(file.attributes.ino, b"system.old", b"x", fs::XattrMode::Set, owner)
+            .await
+            .unwrap();
+    });
+    for (uid, gid, call, expected) in [
+        (8, 80, "get", "Permission denied"),
+        (8, 70, "get", "b'x'"),
+        (8, 70, "remove", "not permitted"),
+        (7, 80, "remove", "None"),
+        (7, 80, "get", "not supported"),
+    ] {
+        let script = format!(
+            "import os; os.setgid({gid}); os.setuid({uid}); print(os.{call}xattr({:?}, 'system.old'))",
+            mount.path("file")
+        );
+        let output = std::process::Command::new("python3").args(["-c", &script]).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(said.contains(expected), "{script}: {said}");
+    }
+}

@@ -82,8 +82,16 @@ impl Attachment {
 
 fn with_status(world: &World, mount: Mount) -> Mount {
     let world = world.clone();
+    let read_path = mount::internal::read_path(&mount);
+    match (read_path.notice(), read_path.remedy()) {
+        (Some(notice), Some(remedy)) => tracing::warn!("{notice}: {remedy}"),
+        (Some(notice), None) => tracing::info!("{notice}"),
+        (None, _) => {}
+    }
     mount.describe_status_with(move |status| {
-        serde_json::to_string(&state::convert(&world, status)).unwrap_or_default()
+        let mut state = state::convert(&world, status);
+        state.read_path = Some(read_path);
+        serde_json::to_string(&state).unwrap_or_default()
     });
     mount
 }

@@ -176,6 +176,7 @@ impl MountOptions {
             "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
             "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
             "idmap" | "noidmap" => self.extra.idmap = option == "idmap",
+            "direct_read" => self.extra.direct_read = true,
             "jobs" | "nojobs" => self.jobs = option == "jobs",
             "previous_versions" => self.previous_versions = true,
             "allow_other" => self.extra.allow_other = true,

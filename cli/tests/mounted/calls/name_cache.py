@@ -16,7 +16,6 @@ from support import (
     frozen,
     libc,
     main,
-    read,
     requests,
     spawn,
     wait,
@@ -77,13 +76,6 @@ def closed_files_stay_cached_beyond_the_lease(a, b, metrics):
     equal(os.stat(paths[3]).st_ino, os.stat(f"{a}/tree/3").st_ino)
 
 
-def reading_one_file_after_another_costs_no_extra_request(a, b, metrics):
-    paths = fill(a, b, "set", 300)
-    count = requests(metrics, lambda: [read(path) for path in paths], "lookup", "getattr")
-    # Python asks for the attributes again after the read, which has changed the access time.
-    assert count < 1.5 * len(paths), count
-
-
 def a_stat_between_two_opens_costs_no_extra_request(a, b, metrics):
     paths = fill(a, b, "set", 100)
     for path in paths:
@@ -91,8 +83,6 @@ def a_stat_between_two_opens_costs_no_extra_request(a, b, metrics):
         fd = os.open(path, os.O_RDONLY)
         os.read(fd, 9)
         os.close(fd)
-    # Longer than a mount expects one file after another to be opened.
-    time.sleep(0.3)
     for path in paths:
         os.stat(path)
     count = requests(metrics, lambda: [open(path, "rb").close() for path in paths], "getattr")

@@ -17,7 +17,7 @@ use super::start;
 use crate::harness::Cluster;
 
 const TREES: u64 = 400;
-const CALLS: u64 = 14;
+const CALLS: u64 = 15;
 const USER: u32 = 1000;
 const GROUPS: [u32; 2] = [1000, 50];
 
@@ -76,6 +76,7 @@ fn call_kernel(top: &Path, call: u64) -> io::Result<()> {
         10 => fs::rename(at("a/dir"), at("b/file")),
         11 => fs::rename(at("a/dir"), at("b/dir")),
         12 => fs::rename(at("a/file"), at("b/file")),
+        13 => Ok(fsetxattr(fs::File::open(at("a/file"))?, "system.a", b"", XattrFlags::empty())?),
         _ => fs::remove_dir(at("b/dir")),
     }
 }
@@ -101,6 +102,7 @@ async fn call_client(client: &Client, top: &Path, call: u64) -> io::Result<()> {
         10 => client.rename(at("a/dir"), at("b/file")).await,
         11 => client.rename(at("a/dir"), at("b/dir")).await,
         12 => client.rename(at("a/file"), at("b/file")).await,
+        13 => client.open_file(at("a/file")).await?.set_xattr("system.a", b"").await,
         _ => client.remove_dir(at("b/dir")).await,
     }
 }

@@ -76,6 +76,15 @@ fn state_checks(path: &Path, state: &MountState) -> Vec<Check> {
         }
         _ => found(path, "serves"),
     }];
+    if let Some(reads) = state.read_path
+        && let Some(notice) = reads.notice()
+    {
+        let check = Check::ok("page cache", format!("{}: {notice}", path.display()));
+        checks.push(match reads.remedy() {
+            Some(remedy) => check.warning(remedy),
+            None => check,
+        });
+    }
     let is_current = |file: &&LostFile| file.is_open || file.seconds_ago < LOSS_REPORT_SECONDS;
     let lost: Vec<&LostFile> = state.lost_files.iter().filter(is_current).collect();
     checks.extend(lost.iter().map(|file| lost_file(path, file)));

@@ -3,17 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use fs::{Fs, internal::Changes};
-use fuse::{Attributes, Errno, Ino, Notifier, Process, Result, SetAttributes, XattrMode};
+use fuse::{Attributes, Errno, Ino, Process, Result, SetAttributes, internal::current_call};
 use world::{Time, Wall};
 
 use super::MountedFs;
 use crate::{
-    convert::{error_out, ino_in, set_in, xattr_mode_in},
-    names::REPLY_DELAY,
+    convert::{error_out, ino_in, set_in},
+    kernel_cache::{rights::rules::Change, timing::REPLY_DELAY},
 };
 
-const SETGID: u32 = 0o2000;
-const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+pub(super) const SETGID: u32 = 0o2000;
 
 impl MountedFs {
     pub(super) async fn get_attributes(
@@ -22,12 +21,13 @@ impl MountedFs {
         handle: Option<u64>,
         process: Process,
     ) -> Result<(Attributes, Duration)> {
+        let received = self.world.clock.now();
         let mut entry = self.announced_entry(ino, handle, process).await?;
         if let Some((write, _)) = handle.and_then(|_| self.pages.overshoot(ino)) {
             Box::pin(self.pages.wait_for_overshoot(ino, write, process)).await;
             entry = Box::pin(self.announced_entry(ino, handle, process)).await?;
         }
-        self.replies.current_attributes(ino, &entry)
+        self.replies.current_attributes(ino, &entry, received)
     }
 
     async fn announced_entry(
@@ -50,7 +50,9 @@ impl MountedFs {
             inode.file.is_lowering
         });
         // A READ that lowers the kernel's size waits for this reply, which must not wait for its pages.
-        if !(is_lowering == Some(true) && process.is_daemon()) {
+        if !(is_lowering == Some(true)
+            && self.kernel.notifier.get().is_some_and(|it| it.is_daemon(process)))
+        {
             self.pages.announce(&mut entry).await;
         }
         Ok(entry)
@@ -60,11 +62,12 @@ impl MountedFs {
         &self,
         ino: Ino,
     ) -> Result<(Attributes, Option<Wall>, Duration)> {
+        let received = self.world.clock.now();
         let get = |fs: Arc<Fs>| async move { fs.statx(ino_in(ino)).await };
         let get = || async move { self.stale.check(self.sessions.retry(&[], get).await) };
         let fs::Statx { mut entry, btime, .. } = self.replies.verified(ino, get).await?;
         self.pages.announce(&mut entry).await;
-        let (attributes, lifetime) = self.replies.current_attributes(ino, &entry)?;
+        let (attributes, lifetime) = self.replies.current_attributes(ino, &entry, received)?;
         Ok((attributes, Some(btime), lifetime))
     }
 
@@ -100,7 +103,7 @@ impl MountedFs {
         self.pages.flush_stores_before_setattr(ino, &set).await;
         let (first, node, ino) = (&self.fs(), ino, ino_in(ino));
         let (resized, clears) = (set.size.is_some(), clear_set_id && set.mode.is_none());
-        let change = |fs: Arc<Fs>| async move {
+        let apply = |fs: Arc<Fs>, set: SetAttributes| async move {
             self.sessions.check_repeated(node, first, &fs)?;
             // Membership in the previous group decides, and root is exempt.
             let old_gid = match set.gid {
@@ -111,8 +114,13 @@ impl MountedFs {
             };
             Changes(&fs).setattr(ino, set_in(set, clear_set_id)).await.map(|entry| (old_gid, entry))
         };
-        let (fs, (old_gid, mut entry)) =
-            self.stale.check(self.sessions.retry_on(&[node], change).await)?;
+        let run = |allowed| async move {
+            let set = if let Change::Attributes(set) = allowed { set } else { set };
+            self.sessions.retry_on(&[node], |fs| apply(fs, set)).await
+        };
+        let has_descriptor = current_call().is_some_and(|call| call.truncates_descriptor);
+        let change = if has_descriptor { Change::Unrestricted } else { Change::Attributes(set) };
+        let (fs, (old_gid, mut entry)) = self.rights.guard(process, change, run).await?;
         if set.size == Some(0) {
             // No later sync is about the lost data.
             self.sessions.take_unreported(node);
@@ -141,9 +149,11 @@ impl MountedFs {
         } else {
             self.pages.announce_unconditional(&mut entry).await;
         }
-        if !self.kernel.notifier.get().is_some_and(Notifier::detects_late_setattr_replies) {
+        if !self.kernel.abilities().detects_late_setattr_replies {
             entry.valid_until = self.world.clock.now();
         }
+        let now = self.world.clock.now();
+        self.lookups.with_rights(node, |it| it.note_setattr(&entry.attributes, now));
         Ok(self.replies.attributes(&entry))
     }
 
@@ -156,31 +166,13 @@ impl MountedFs {
         self.sessions.retry(&[ino], strip).await.map_err(error_out)
     }
 
-    pub(super) async fn set_xattr(
-        &self,
-        ino: Ino,
-        name: &[u8],
-        value: &[u8],
-        mode: XattrMode,
-        process: Process,
-    ) -> Result<()> {
-        let set = |fs: Arc<Fs>| async move {
-            let clear_setgid = name == ACCESS_ACL && {
-                let file = fs.getattr(ino_in(ino)).await?.attributes;
-                file.mode & SETGID != 0 && !process.in_group_or_capable(file.gid)
-            };
-            fs.setxattr_as(ino_in(ino), name, value, xattr_mode_in(mode), clear_setgid).await
-        };
-        self.change(&[ino], set).await
-    }
-
     pub(super) async fn set_flags(&self, ino: Ino, flags: u32) -> Result<()> {
         let flags = fs::InodeFlags::from_bits(flags).ok_or(Errno::OPNOTSUPP)?;
         let set = |fs: Arc<Fs>| async move {
             self.sessions.check_caller().await?;
             fs.set_flags(ino_in(ino), flags).await
         };
-        self.change(&[ino], set).await?;
+        self.guarded_change(Change::Flags(flags), &[ino], set).await?;
         // The kernel does not know that the ioctl changed the ctime.
         self.pages.invalidate_attributes(ino).await;
         Ok(())

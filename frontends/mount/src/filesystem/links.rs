@@ -6,7 +6,10 @@ use fs::{Fs, internal::Changes};
 use fuse::{Caller, Entry, Ino, RenameFlags, Result};
 
 use super::MountedFs;
-use crate::convert::{caller_in, ino_in, ino_out, rename_mode_in};
+use crate::{
+    convert::{caller_in, ino_in, ino_out, rename_mode_in},
+    kernel_cache::rights::rules::Change,
+};
 
 impl MountedFs {
     pub(super) async fn add_link(&self, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
@@ -15,7 +18,7 @@ impl MountedFs {
             self.sessions.check_link(ino)?;
             Changes(&fs).link(ino_in(ino), ino_in(parent), name).await
         };
-        let mut entry = self.change(&[ino, parent], link).await?;
+        let mut entry = self.guarded_change(Change::Link, &[ino, parent], link).await?;
         self.pages.announce_unconditional(&mut entry).await;
         // The kernel would cache these attributes even if a revocation overtook the reply.
         entry.valid_until = self.world.clock.now();
@@ -37,16 +40,20 @@ impl MountedFs {
             }
             Changes(&fs).rename_inodes((old, from.1), (new, to.1), mode).await
         };
-        let inodes = self.change(&[from.0, to.0], rename).await?;
+        let inodes = self.guarded_change(Change::Removal, &[from.0, to.0], rename).await?;
         self.replies.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
         if let Some((source, target)) = inodes {
-            let mut paths = self.monitor.paths.lock();
-            paths.renamed(ino_out(source), to);
+            self.note_moved(ino_out(source), from, to);
             if let Some(target) = target.filter(|_| flags.exchange) {
-                paths.renamed(ino_out(target), from);
+                self.note_moved(ino_out(target), to, from);
             }
         }
         Ok(())
+    }
+
+    fn note_moved(&self, ino: Ino, from: (Ino, &[u8]), to: (Ino, &[u8])) {
+        self.monitor.paths.lock().renamed(ino, to);
+        self.lookups.with(ino, |inode| inode.aliases.rename(from, to));
     }
 
     pub(super) async fn rename_with_whiteout(
@@ -62,7 +69,7 @@ impl MountedFs {
             self.sessions.check_rename(&fs, old, from.1).await?;
             Changes(&fs).rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
         };
-        self.change(&[from.0, to.0], rename).await?;
+        self.guarded_change(Change::Removal, &[from.0, to.0], rename).await?;
         // The kernel drops its entry for the old name, as after any rename.
         self.replies.names.lock().renamed(from, to, false, self.world.clock.now());
         Ok(())

@@ -9,15 +9,18 @@ use std::sync::Arc;
 
 use fs::{
     Fs,
-    internal::{Changes, FileError},
+    internal::{Changes, FileError, ReadPath},
 };
-use fuse::{Entry, Ino, NewNode, Notifier, OpenFlags, Opened, Result, internal::current_call};
+use fuse::{
+    Entry, Ino, NewNode, OpenFlags, Opened, Result,
+    internal::{can_inspect, current_call},
+};
 
-use super::MountedFs;
+use super::{MountedFs, calling_process};
 use crate::{
     convert::{creator_in, ino_in, ino_out},
     descriptors::{DIRECT, NOT_SYNCHRONOUS, WRITABLE},
-    in_flight::ALL,
+    kernel_cache::{in_flight::ALL, rights::rules::Change},
 };
 
 pub(super) const fn is_direct(handle: u64) -> bool {
@@ -43,9 +46,9 @@ impl MountedFs {
         let appends = flags.write && flags.append;
         // Caching a new write-only file is useless: the kernel drops the pages when it sees the new
         // mtime.
-        let write_only_new = is_new && !flags.read && self.kernel.drops_before_writing();
+        let write_only_new = is_new && !flags.read && self.kernel.abilities().drops_before_writing;
         // A descriptor that can write keeps the cache, since direct writes race with mappings.
-        let avoids_races = !flags.write && self.is_changing(ino);
+        let avoids_races = !flags.write && self.reads_directly(ino);
         let direct = flags.direct || appends || write_only_new || avoids_races;
         self.lookups.with(ino, |inode| {
             inode.note_open(flags.read && !direct);
@@ -67,13 +70,25 @@ impl MountedFs {
         Opened { handle, keep_cache: true, direct: is_direct(handle), skip_flush: false }
     }
 
-    /// Whether a file is changing behind the page cache, and the kernel can do without that cache.
-    fn is_changing(&self, ino: Ino) -> bool {
+    /// Whether a read-only descriptor should avoid the races of the page cache.
+    fn reads_directly(&self, ino: Ino) -> bool {
+        let path = self.kernel.read_path();
+        if path == ReadPath::Direct {
+            return true;
+        }
         let now = self.world.clock.wall();
-        self.lookups.with(ino, |inode| inode.sharing.is_changing(now)) == Some(true)
-            && !ino_in(ino).is_in_snapshots()
-            && !self.sessions.fs.read().is_snapshot()
-            && self.kernel.notifier.get().is_some_and(Notifier::maps_direct_files)
+        let is_changing =
+            self.lookups.with(ino, |inode| inode.sharing.is_changing(now)) == Some(true);
+        let (is_snapshot, is_replica) = {
+            let fs = self.sessions.fs.read();
+            (fs.is_snapshot(), fs.is_follower())
+        };
+        let may_shrink = !ino_in(ino).is_in_snapshots() && (is_replica || !is_snapshot);
+        // The mount lowers the kernel's size through the reader's descriptor.
+        let is_hidden = || path == ReadPath::DirectIfHidden && !can_inspect(calling_process());
+        may_shrink
+            && self.kernel.abilities().maps_direct_files
+            && (is_changing && !is_replica || is_hidden())
     }
 
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
@@ -90,7 +105,13 @@ impl MountedFs {
             }
             if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await }
         };
-        let (fs, ()) = self.stale.check(self.sessions.retry_on(&[ino], open).await)?;
+        let run = || self.sessions.retry_on(std::slice::from_ref(&ino), open);
+        let (fs, ()) = if flags.write {
+            Box::pin(self.rights.guard(calling_process(), Change::OpenForWriting, |_| run()))
+                .await?
+        } else {
+            self.stale.check(run().await)?
+        };
         let opened = self.opened(&fs, ino, flags, false);
         self.replies.shorten_lifetime(ino);
         Ok(opened)
@@ -110,6 +131,7 @@ impl MountedFs {
         if can_map(flags) {
             fs.map(made.attributes.ino);
         }
+        self.replies.note_created(&made);
         Ok((self.replies.entry(&made), self.opened(&fs, ino_out(made.attributes.ino), flags, true)))
     }
 

@@ -11,11 +11,13 @@ use fuse::{Allocate, Ino, Process, Result, Whence, WriteOptions};
 
 use super::{MountedFs, open};
 use crate::{
-    cached_file::RangeState,
     convert::{allocate_in, error_out, ino_in},
     descriptors::OpenFile,
-    in_flight::{ALL, IoKind},
-    page_cache::Pages,
+    kernel_cache::{
+        in_flight::{ALL, IoKind},
+        inodes::cached_file::RangeState,
+        pages::Pages,
+    },
 };
 
 impl MountedFs {
@@ -122,7 +124,10 @@ impl MountedFs {
         let at = self.write_to_fs(file, offset, bytes, options).await?;
         // The kernel dropped the pages at `offset` before the request, but a read may have cached
         // them again.
-        if self.lookups.take_read(ino) || at != offset || !self.kernel.drops_before_writing() {
+        if self.lookups.take_read(ino)
+            || at != offset
+            || !self.kernel.abilities().drops_before_writing
+        {
             self.pages.invalidate_pages(ino, (at, at + length)).await;
         }
         Ok(at)

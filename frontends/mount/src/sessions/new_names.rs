@@ -33,9 +33,9 @@ impl Sessions {
     /// Makes `loss` fail the next rename of each directory on the paths of its changes.
     pub(super) fn guard_directories(&self, loss: &mut SessionLoss) {
         for lost in loss.changes.keys() {
-            let directories = self.monitor.paths.lock().directories_of(Ino(*lost));
+            let directories = self.monitor.paths.lock().directories_of(*lost);
             for directory in directories {
-                loss.below.insert((directory.0, *lost), self.generation(directory));
+                loss.below.insert((directory, *lost), self.generation(directory));
             }
         }
     }

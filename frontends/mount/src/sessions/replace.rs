@@ -9,7 +9,6 @@ use super::Sessions;
 use crate::{
     convert::{ino_in, ino_out},
     descriptors::SessionLoss,
-    invalidate::Invalidator,
     lock_owners::LockOwners,
     status::{LossKind, State, Status},
 };
@@ -22,25 +21,25 @@ impl Sessions {
     pub(crate) async fn switch_to(
         &self,
         next: Arc<Fs>,
-        invalidator: &Invalidator,
+        invalidator: &dyn fs::KernelCache,
         lock_owners: &LockOwners,
     ) -> Result<(), fs::Error> {
         let failed = self.fs();
         let deleted = next.reopen_existing(&failed).await?;
         // This also writes dirty mapped pages back to the failed file system, which refuses them.
-        fs::KernelCache::drop_all(invalidator).await;
+        invalidator.drop_all().await;
         self.held_writes.wait_for_all().await;
         let lost = failed.loss();
-        let changes = lost.changes.iter().map(|(ino, generation)| (ino_out(*ino).0, *generation));
+        let changes = lost.changes.iter().map(|(ino, generation)| (ino_out(*ino), *generation));
         let mut loss = SessionLoss {
             changes: changes.collect(),
-            deleted: deleted.into_iter().map(|ino| ino_out(ino).0).collect(),
+            deleted: deleted.into_iter().map(ino_out).collect(),
             ..SessionLoss::default()
         };
         self.guard_directories(&mut loss);
         let locked = lost.locks.iter().copied().map(ino_out).collect();
         let mappable = self.lost_locks.find_mappable(locked).await;
-        let mappable = mappable.unwrap_or_else(|| self.lookups.open_files().into_iter().collect());
+        let mappable = mappable.unwrap_or_else(|| self.known.open_files().into_iter().collect());
         let affected = {
             let mut fs = self.fs.write();
             let had_locks = |ino: Ino| lost.locks.contains(&ino_in(ino));
@@ -63,20 +62,18 @@ impl Sessions {
     pub(super) fn note_lost_mapped_write(&self, ino: Ino) {
         let generation = self.generation(ino);
         let mut loss =
-            SessionLoss { changes: [(ino.0, generation)].into(), ..SessionLoss::default() };
+            SessionLoss { changes: [(ino, generation)].into(), ..SessionLoss::default() };
         self.guard_directories(&mut loss);
         self.report(&self.descriptors.apply(&loss));
     }
 
     /// Lists and logs the affected files.
-    fn report(&self, affected: &BTreeMap<u64, LossKind>) {
+    fn report(&self, affected: &BTreeMap<Ino, LossKind>) {
         let now = self.world.clock.wall();
         for (index, (ino, kind)) in affected.iter().enumerate() {
-            let path = self.monitor.paths.lock().path(Ino(*ino));
-            let path = path.unwrap_or_else(|| format!("inode {ino}"));
-            if self.descriptors.list(Ino(*ino), path.clone(), *kind, now)
-                && index < MAX_LOGGED_FILES
-            {
+            let path = self.monitor.paths.lock().path(*ino);
+            let path = path.unwrap_or_else(|| format!("inode {}", ino.0));
+            if self.descriptors.list(*ino, path.clone(), *kind, now) && index < MAX_LOGGED_FILES {
                 tracing::error!(path, "this file {kind}");
             }
         }

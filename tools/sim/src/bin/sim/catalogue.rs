@@ -13,6 +13,7 @@ pub(crate) fn print(out: &mut impl Write) -> io::Result<()> {
         ("lockservice", lockservice::bug::CATALOGUE),
         ("blockstore", blockstore::bug::CATALOGUE),
         ("fs", fs::bug::CATALOGUE),
+        ("mount", mount::internal::SEEDED_BUGS),
         ("backup", backup::bug::CATALOGUE),
         ("mapreduce", mapreduce::bug::CATALOGUE),
     ] {

@@ -1,0 +1,62 @@
+//! The seeded bugs of this crate, and the test that catches each. See [`world::bug`].
+
+/// This crate exports no `Bug`, so it needs only these two parts of the macro.
+macro_rules! bugs {
+    ($($variant:ident $entry:tt,)+) => {
+        world::seeded_bugs!(@catalogue $($entry)+);
+        world::seeded_bugs!(@internal $($variant $entry)+);
+    };
+}
+
+bugs! {
+    SizeOverPadding(
+        "size-over-padding",
+        "the kernel learns a size while it has padding below it",
+        Test("padding_is_dropped_before_the_size_grows")
+    ),
+    NoSizeHint(
+        "no-size-hint",
+        "the kernel learns a larger size only from replies",
+        Test("discarded_reply_causes_no_false_end")
+    ),
+    PaddingBelowSize(
+        "padding-below-size",
+        "a READ is answered short below the kernel's size",
+        Test("size_is_lowered_before_a_short_read")
+    ),
+    GrowthBeforeZeroing(
+        "growth-before-zeroing",
+        "the size grows before the kernel has zeroed the rest of the last page",
+        Test("late_zeroing_hits_no_data")
+    ),
+    WriteAppliedAtOnce(
+        "write-applied-at-once",
+        "a READ gets padding below the size that an answered write will set",
+        Test("late_write_reply_exposes_no_padding")
+    ),
+    ReadsBesideOvershoot(
+        "reads-beside-overshoot",
+        "reads go on while the kernel places an append beyond the end",
+        Test("misplaced_append_waits_for_reads")
+    ),
+    ChangedNameKept(
+        "changed-name-kept",
+        "a name stays cached after another mount has changed it",
+        Test("changed_names_are_seen_at_once")
+    ),
+    RevokedFileKeepsName(
+        "revoked-file-keeps-name",
+        "a name keeps its long lifetime without the file's lock",
+        Test("new_owner_is_refused_only_briefly")
+    ),
+    OldOwnerTrusted(
+        "old-owner-trusted",
+        "the kernel's check of a cached owner is taken as final",
+        Test("old_owner_changes_nothing")
+    ),
+    GenerationIgnored(
+        "generation-ignored",
+        "a request reaches the file that has reused its inode number",
+        Test("reused_number_is_stale")
+    ),
+}

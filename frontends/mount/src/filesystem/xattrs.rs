@@ -1,0 +1,91 @@
+//! Extended attributes. The kernel checks the caller's rights in every namespace but `system.`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use fs::{
+    Fs,
+    internal::is_supported_xattr,
+    permissions::{ACCESS_ACL, DEFAULT_ACL, READ},
+};
+use fuse::{Errno, Ino, Process, Result, XattrMode};
+
+use super::{MountedFs, attributes::SETGID, calling_process};
+use crate::{
+    control,
+    convert::{ino_in, xattr_mode_in},
+    kernel_cache::rights::rules::{Change, may_access},
+};
+
+fn change_of(name: &[u8]) -> Change {
+    match name {
+        ACCESS_ACL | DEFAULT_ACL => Change::Acl,
+        _ if name.starts_with(b"system.") => Change::SystemXattr,
+        _ if name.starts_with(b"trusted.") || name.starts_with(b"security.") => {
+            Change::Unrestricted
+        }
+        _ => Change::UserXattr,
+    }
+}
+
+impl MountedFs {
+    pub(super) async fn get_xattr(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
+        if name.starts_with(control::PREFIX) {
+            return self.tools.read_control_attribute(ino, name).await;
+        }
+        let value = self.stored_xattr(ino, name).await?;
+        if change_of(name) == Change::SystemXattr {
+            Box::pin(self.require_reader(ino)).await?;
+        }
+        Ok(value)
+    }
+
+    /// Earlier releases have stored attributes of any namespace.
+    async fn stored_xattr(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
+        let get = |fs: Arc<Fs>| async move { fs.getxattr(ino_in(ino), name).await };
+        match self.stale.check(self.sessions.retry(&[ino], get).await) {
+            Err(Errno::NODATA) if !is_supported_xattr(name) => Err(Errno::OPNOTSUPP),
+            value => value,
+        }
+    }
+
+    async fn require_reader(&self, ino: Ino) -> Result<()> {
+        let caller = self.rights.assumed_credentials(calling_process()).await;
+        let get = |fs: Arc<Fs>| async move { fs.getattr(ino_in(ino)).await };
+        let file = self.stale.check(self.sessions.retry(&[ino], get).await)?.attributes;
+        let acl = match self.stored_xattr(ino, ACCESS_ACL).await {
+            Err(Errno::NODATA) => Bytes::new(),
+            acl => acl?,
+        };
+        if may_access(&caller, &file, &acl, READ) { Ok(()) } else { Err(Errno::ACCESS) }
+    }
+
+    pub(super) async fn set_xattr(
+        &self,
+        ino: Ino,
+        name: &[u8],
+        value: &[u8],
+        mode: XattrMode,
+        process: Process,
+    ) -> Result<()> {
+        if !is_supported_xattr(name) {
+            return Err(Errno::OPNOTSUPP);
+        }
+        let set = |fs: Arc<Fs>| async move {
+            let clear_setgid = name == ACCESS_ACL && {
+                let file = fs.getattr(ino_in(ino)).await?.attributes;
+                file.mode & SETGID != 0 && !process.in_group_or_capable(file.gid)
+            };
+            fs.setxattr_as(ino_in(ino), name, value, xattr_mode_in(mode), clear_setgid).await
+        };
+        self.guarded_change(change_of(name), &[ino], set).await
+    }
+
+    pub(super) async fn remove_xattr(&self, ino: Ino, name: &[u8]) -> Result<()> {
+        if !is_supported_xattr(name) {
+            self.stored_xattr(ino, name).await?;
+        }
+        let remove = |fs: Arc<Fs>| async move { fs.removexattr(ino_in(ino), name).await };
+        self.guarded_change(change_of(name), &[ino], remove).await
+    }
+}

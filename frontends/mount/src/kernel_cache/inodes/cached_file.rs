@@ -1,0 +1,402 @@
+//! What the kernel may have cached of one regular file (`docs/internals/kernel-caches.md#file-sizes`).
+//!
+//! The kernel pads a short READ with zeros, and a `read` copies from cached pages up to the cached
+//! size. So that size must never exceed the offset from which a cached page differs from the file:
+//!
+//! - before the kernel learns a larger size, the invalid ranges below it are dropped;
+//! - before a READ is answered short, the kernel's size is lowered to its end.
+
+use world::Time;
+
+use crate::{
+    bug::InternalBug,
+    kernel_cache::{
+        in_flight::{ALL, Range},
+        timing::REPLY_DELAY,
+    },
+    saved::{SavedInode, SavedRange},
+};
+
+/// Identifies an invalid range. Later ones have larger numbers.
+pub(crate) type RangeId = u64;
+
+/// Bytes that the kernel may have cached, and that may differ from the file.
+struct InvalidRange {
+    id: RangeId,
+    range: Range,
+    state: RangeState,
+    /// Whether a page that a READ fills may be wrong too, so that only an invalidation helps.
+    outlasts_reads: bool,
+}
+
+/// What will remove an invalid range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RangeState {
+    /// Nothing yet. It is invalidated when the kernel must learn a size beyond its start.
+    Cached,
+    /// An invalidation that has begun, or that follows a pending WRITE.
+    Dropping,
+    /// Only [`CachedFile::remove`]. The kernel may be about to zero the range, whichever page is
+    /// cached then.
+    Zeroing,
+}
+
+/// The progress of an append that the kernel has placed beyond the end of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Overshoot {
+    Unanswered,
+    Answered,
+}
+
+/// Bounds of the kernel's size of a file, and the ranges that it must not read.
+#[derive(Default)]
+pub(crate) struct CachedFile {
+    /// A size that the kernel has for certain, even if it has discarded replies.
+    min_size: Option<u64>,
+    /// A size that the kernel's does not exceed.
+    max_size: u64,
+    /// The largest size announced since [`CachedFile::begin_measurement`].
+    announced: u64,
+    /// A size that the kernel takes whenever a caller receives its reply, and until when that may be.
+    unapplied: (u64, Time),
+    /// If that reply is to a direct write, the bytes before that size whose pages the kernel may still
+    /// drop first. It waits for each READ that has locked one.
+    undropped_bytes: u32,
+    overshoot: Option<Overshoot>,
+    /// No `read` can have begun since the last overshoot, because the kernel has got no attributes.
+    is_unread: bool,
+    /// The number of requests that the kernel has sent under the inode's lock.
+    serialized_requests: u64,
+    /// Until when the latest of them may keep the kernel from sending write-back.
+    blocks_write_back_until: Time,
+    invalid: Vec<InvalidRange>,
+    /// Whether a READ is lowering the kernel's size.
+    pub(crate) is_lowering: bool,
+}
+
+impl CachedFile {
+    /// The file's fields of a saved inode. No request may be in flight.
+    pub(crate) fn save(&self) -> SavedInode {
+        let save = |it: &InvalidRange| SavedRange {
+            from: it.range.0,
+            to: it.range.1,
+            is_dropping: it.state == RangeState::Dropping,
+            is_zeroing: it.state == RangeState::Zeroing,
+        };
+        SavedInode {
+            min_size: self.min_size,
+            max_size: self.max_size,
+            unapplied_size: self.unapplied.0,
+            unapplied_until: self.unapplied.1.0,
+            is_overshoot: self.overshoot.is_some(),
+            blocks_write_back_until: self.blocks_write_back_until.0,
+            invalid: self.invalid.iter().map(save).collect(),
+            ..SavedInode::default()
+        }
+    }
+
+    /// The inverse of [`Self::save`], without the invalid ranges.
+    pub(crate) fn restore(saved: &SavedInode) -> Self {
+        Self {
+            min_size: saved.min_size,
+            max_size: saved.max_size,
+            unapplied: (saved.unapplied_size, Time(saved.unapplied_until)),
+            overshoot: saved.is_overshoot.then_some(Overshoot::Answered),
+            blocks_write_back_until: Time(saved.blocks_write_back_until),
+            ..Self::default()
+        }
+    }
+
+    /// Forgets the lower bound, because the kernel replaces its inode.
+    pub(crate) fn reset_min_size(&mut self) {
+        self.min_size = None;
+    }
+
+    pub(crate) fn min_size(&self) -> u64 {
+        self.min_size.unwrap_or(0)
+    }
+
+    pub(crate) const fn max_size(&self) -> u64 {
+        self.max_size
+    }
+
+    /// Notes that the kernel has at least `size`.
+    pub(crate) fn confirm_size(&mut self, size: u64) {
+        self.min_size = self.min_size.max(Some(size));
+    }
+
+    /// Notes a size in a reply. The kernel takes the first one for certain, and may take any other.
+    pub(crate) fn note_replied_size(&mut self, size: u64) {
+        self.min_size = Some(self.min_size.map_or(size, |known| known.min(size)));
+        self.is_unread = false;
+        self.raise(size);
+    }
+
+    /// Notes a size that the kernel takes even if the inode is invalidated before the caller runs.
+    pub(crate) fn note_unconditional_size(&mut self, size: u64, now: Time) {
+        self.raise(size);
+        (self.unapplied, self.undropped_bytes) = ((size, now + REPLY_DELAY), 0);
+    }
+
+    /// As [`Self::note_unconditional_size`], for the reply to a direct write.
+    pub(crate) fn note_direct_write(&mut self, (from, to): Range, now: Time) {
+        self.note_unconditional_size(to, now);
+        self.undropped_bytes = u32::try_from(to - from).unwrap_or(u32::MAX);
+        self.overshoot = self.overshoot.and(Some(Overshoot::Answered));
+    }
+
+    /// Makes new reads wait for the current write. Returns whether earlier ones may be running.
+    pub(crate) const fn begin_overshoot(&mut self) -> bool {
+        self.overshoot = Some(Overshoot::Unanswered);
+        !std::mem::replace(&mut self.is_unread, true)
+    }
+
+    /// Identifies the write for which a `read` must wait. Once that is answered, also returns the size
+    /// that the kernel will take.
+    pub(crate) fn overshoot(&mut self, now: Time) -> Option<(u64, Option<u64>)> {
+        self.is_unread = false;
+        let size = (self.overshoot? == Overshoot::Answered).then_some(self.unapplied.0);
+        (size.is_none() || now < self.unapplied.1).then_some((self.serialized_requests, size))
+    }
+
+    /// Notes that the kernel has taken the size of `write`.
+    pub(crate) fn end_overshoot(&mut self, write: u64) {
+        self.overshoot.take_if(|_| write == self.serialized_requests);
+    }
+
+    /// The range of a direct write that a READ may block, and until when such a READ can begin.
+    pub(crate) fn unapplied_write(&self) -> Option<(Range, Time)> {
+        let (size, until) = self.unapplied;
+        (self.undropped_bytes > 0).then(|| ((size - u64::from(self.undropped_bytes), size), until))
+    }
+
+    /// Notes that a READ is about to unlock `pages`. A write that it has blocked raises the kernel's
+    /// size only now.
+    pub(crate) fn note_read_end(
+        &mut self,
+        pages: Range,
+        is_filled: bool,
+        started: Time,
+        now: Time,
+    ) {
+        let Some(((from, size), until)) = self.unapplied_write() else { return };
+        if started < until && pages.0 < size && from < pages.1 {
+            // A write that has waited for these pages does not come back to them. After a failure, the
+            // kernel may lock them again first.
+            let has_waited = is_filled && until <= now && pages.0 <= from;
+            self.note_direct_write((if has_waited { pages.1.min(size) } else { from }, size), now);
+        }
+    }
+
+    /// Notes a request that the kernel sends under the inode's lock. The previous one has been applied.
+    pub(crate) fn note_serialized_request(&mut self) {
+        (self.unapplied, self.undropped_bytes) = ((0, Time::ZERO), 0);
+        self.serialized_requests += 1;
+        self.overshoot = None;
+        self.blocks_write_back_until = Time::ZERO;
+    }
+
+    /// Notes until when a truncation may keep the kernel from sending write-back.
+    pub(crate) const fn block_write_back(&mut self, until: Time) {
+        self.blocks_write_back_until = until;
+    }
+
+    /// Identifies the request that may be blocking write-back.
+    pub(crate) fn write_back_blocker(&self, now: Time) -> Option<u64> {
+        (now < self.blocks_write_back_until).then_some(self.serialized_requests)
+    }
+
+    fn raise(&mut self, size: u64) {
+        self.max_size = self.max_size.max(size);
+        self.announced = self.announced.max(size);
+    }
+
+    /// Returns how much of `size` the kernel may learn now.
+    pub(crate) fn announce(&mut self, size: u64) -> u64 {
+        self.raise(size);
+        if InternalBug::SizeOverPadding.is_enabled() {
+            return size;
+        }
+        self.invalid.iter().map(|it| it.range.0).fold(size, u64::min)
+    }
+
+    /// Returns the ranges that the caller must invalidate before the kernel may learn `size`.
+    pub(crate) fn begin_dropping(&mut self, size: u64) -> Vec<Range> {
+        let is_due = |it: &&mut InvalidRange| it.state == RangeState::Cached && it.range.0 < size;
+        let begin = |it: &mut InvalidRange| {
+            it.state = RangeState::Dropping;
+            it.range
+        };
+        self.invalid.iter_mut().filter(is_due).map(begin).collect()
+    }
+
+    /// Whether the whole file must be invalidated, and nothing is doing so.
+    pub(crate) fn is_all_invalid(&self) -> bool {
+        self.invalid.iter().any(|it| it.range == ALL && it.state == RangeState::Cached)
+    }
+
+    pub(crate) fn add(&mut self, id: RangeId, range: Range, state: RangeState) {
+        // Most files never have a second range.
+        self.invalid.reserve_exact(usize::from(self.invalid.is_empty()));
+        self.invalid.push(InvalidRange { id, range, state, outlasts_reads: false });
+    }
+
+    /// Notes that the kernel will zero `range`, after any READ that has locked its page by then.
+    pub(crate) fn note_cut(&mut self, id: RangeId, range: Range) {
+        let state = RangeState::Cached;
+        self.invalid.retain(|it| it.range != range || it.state != state);
+        self.invalid.push(InvalidRange { id, range, state, outlasts_reads: true });
+    }
+
+    /// Notes a READ, before which the kernel has none of `pages`. Returns whether that removed a range.
+    pub(crate) fn note_read(&mut self, pages: Range) -> bool {
+        self.remove_within(pages, |it| !it.outlasts_reads)
+    }
+
+    pub(crate) fn remove(&mut self, id: RangeId) {
+        self.invalid.retain(|it| it.id != id);
+    }
+
+    /// Notes that the kernel has dropped the pages in `pages` after the ranges before `next` were
+    /// added. Returns whether that removed a range.
+    pub(crate) fn note_dropped(&mut self, pages: Range, next: RangeId) -> bool {
+        self.remove_within(pages, |it| it.id < next)
+    }
+
+    fn remove_within(&mut self, pages: Range, is_gone: impl Fn(&InvalidRange) -> bool) -> bool {
+        let before = self.invalid.len();
+        self.invalid.retain(|it| {
+            let is_covered = pages.0 <= it.range.0 && it.range.1 <= pages.1;
+            !is_covered || !is_gone(it) || it.state == RangeState::Zeroing
+        });
+        self.invalid.len() < before
+    }
+
+    /// Notes that the kernel will fill `padding` with zeros. Refuses if it could then return them.
+    pub(crate) fn try_pad(&mut self, id: RangeId, padding: Range) -> bool {
+        let is_safe = self.max_size <= padding.0 || InternalBug::PaddingBelowSize.is_enabled();
+        if is_safe {
+            self.add(id, padding, RangeState::Cached);
+        }
+        is_safe
+    }
+
+    /// Notes that the kernel has copied a write into its pages, over any padding.
+    pub(crate) fn note_buffered_write(&mut self, (from, to): Range) {
+        self.invalid.retain_mut(|it| {
+            if it.state == RangeState::Cached && (from..to).contains(&it.range.0) {
+                it.range.0 = to;
+            }
+            it.range.0 < it.range.1
+        });
+    }
+
+    /// Call this before reading both the file's size and the kernel's.
+    pub(crate) fn begin_measurement(&mut self, now: Time) {
+        let is_unapplied = now < self.unapplied.1 && !InternalBug::WriteAppliedAtOnce.is_enabled();
+        self.announced = if is_unapplied { self.unapplied.0 } else { 0 };
+    }
+
+    /// Lowers the upper bound. `size` is the larger of the two sizes that were read.
+    pub(crate) fn finish_measurement(&mut self, size: u64) {
+        self.max_size = size.max(self.announced);
+        self.min_size = self.min_size.min(Some(size));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use world::Time;
+
+    use super::{CachedFile, REPLY_DELAY, RangeState};
+
+    fn read_to_end(size: u64) -> CachedFile {
+        let mut file = CachedFile::default();
+        file.note_replied_size(size);
+        assert!(file.try_pad(0, (size, 4096)));
+        file
+    }
+
+    #[test]
+    fn size_stays_below_padding_until_it_is_dropped() {
+        let mut file = read_to_end(10);
+        assert_eq!(file.announce(20), 10);
+        assert_eq!(file.begin_dropping(20), [(10, 4096)]);
+        assert_eq!(file.begin_dropping(20), []);
+        assert!(!file.note_dropped((0, 4096), 0), "this invalidation began before the READ");
+        assert!(!file.note_dropped((4096, 8192), 1));
+        assert!(file.note_dropped((0, 4096), 1));
+        assert_eq!(file.announce(20), 20);
+    }
+
+    #[test]
+    fn read_that_an_append_overtook_is_refused() {
+        let mut file = CachedFile::default();
+        assert_eq!(file.announce(20), 20);
+        assert!(!file.try_pad(0, (10, 4096)) && file.try_pad(0, (20, 4096)));
+    }
+
+    #[test]
+    fn buffered_write_replaces_padding() {
+        let mut file = read_to_end(10);
+        file.note_buffered_write((10, 30));
+        assert_eq!(file.announce(40), 30);
+        file.note_buffered_write((30, 5000));
+        assert_eq!(file.announce(5000), 5000);
+    }
+
+    #[test]
+    fn invalidation_does_not_end_zeroing() {
+        let mut file = CachedFile::default();
+        file.add(0, (10, 4096), RangeState::Zeroing);
+        file.note_dropped((0, u64::MAX), 1);
+        assert_eq!((file.announce(20), file.begin_dropping(20)), (10, vec![]));
+        file.remove(0);
+        assert_eq!(file.announce(20), 20);
+    }
+
+    #[test]
+    fn write_that_a_read_has_blocked_raises_the_size_afterwards() {
+        let (mut file, at) = (CachedFile::default(), |delays| Time::ZERO + REPLY_DELAY * delays);
+        file.note_direct_write((600, 800), at(0));
+        let mut read = |started, ended| {
+            file.begin_measurement(ended);
+            file.finish_measurement(300);
+            assert!(file.try_pad(0, (300, 4096)));
+            file.note_read_end((0, 4096), true, started, ended);
+            file.max_size()
+        };
+        assert_eq!(read(at(0), at(2)), 800);
+        assert_eq!(read(at(2), at(4)), 300, "the write waits only once for a page");
+    }
+
+    #[test]
+    fn reads_wait_for_an_overshoot_and_delay_the_next() {
+        let (mut file, now) = (read_to_end(2000), Time::ZERO);
+        assert!(file.begin_overshoot());
+        assert_eq!(file.overshoot(now + REPLY_DELAY), Some((0, None)));
+        file.note_direct_write((2000, 2010), now);
+        assert_eq!(file.overshoot(now), Some((0, Some(2010))));
+        assert_eq!(CachedFile::restore(&file.save()).overshoot(now), Some((0, Some(2010))));
+        assert_eq!(file.overshoot(now + REPLY_DELAY), None);
+        for was_read in [true, false] {
+            file.note_serialized_request();
+            assert_eq!(file.begin_overshoot(), was_read);
+        }
+        file.end_overshoot(1);
+        assert_eq!(file.overshoot(now), Some((2, None)));
+    }
+
+    #[test]
+    fn measurement_includes_sizes_that_the_kernel_may_still_take() {
+        let mut file = CachedFile::default();
+        file.note_unconditional_size(100, Time::ZERO);
+        file.begin_measurement(Time::ZERO);
+        file.finish_measurement(10);
+        assert_eq!(file.max_size(), 100);
+        file.begin_measurement(Time::ZERO + REPLY_DELAY);
+        file.announce(50);
+        file.finish_measurement(10);
+        assert_eq!(file.max_size(), 50);
+    }
+}

@@ -1,0 +1,152 @@
+//! Reads. A READ for the page cache is answered short only once the kernel's size ends there too,
+//! because the kernel would return its padding as data. The kernel lowers its size at a short READ
+//! by itself, but not if an invalidation or a write overlaps that READ.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuse::{Errno, Ino, Process, Result};
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use super::PageCache;
+use crate::{
+    convert::ino_in,
+    descriptors::OpenFile,
+    kernel_cache::{
+        in_flight::{IoKind, Range},
+        inodes::LookupCounts,
+        kernel::SizeProbe,
+        timing::MAX_LOWERING_ATTEMPTS,
+    },
+};
+
+/// The pause after an attempt that did not lower the kernel's size.
+const LOWERING_PAUSE: Duration = Duration::from_millis(1);
+/// A refresh that has not returned after this many attempts is waiting for a page.
+const ATTEMPTS_PER_REFRESH: u32 = 50;
+
+/// The one READ of a file that lowers the kernel's size. Replies to writes wait meanwhile.
+struct Lowering<'a> {
+    lookups: &'a LookupCounts,
+    ino: Ino,
+    probe: Option<Box<dyn SizeProbe>>,
+    /// The end of the latest refresh, and the attempt that started it.
+    refresh: Option<(oneshot::Receiver<()>, u32)>,
+}
+
+impl<'a> Lowering<'a> {
+    fn begin(lookups: &'a LookupCounts, ino: Ino) -> Option<Self> {
+        let is_taken = lookups.with(ino, |it| std::mem::replace(&mut it.file.is_lowering, true))?;
+        (!is_taken).then(|| Self { lookups, ino, probe: None, refresh: None })
+    }
+
+    fn is_refreshing(&mut self, attempt: u32) -> bool {
+        self.refresh.as_mut().is_some_and(|(done, started)| {
+            done.try_recv() == Err(TryRecvError::Empty) && attempt < *started + ATTEMPTS_PER_REFRESH
+        })
+    }
+}
+
+impl Drop for Lowering<'_> {
+    fn drop(&mut self) {
+        self.lookups.with(self.ino, |inode| inode.file.is_lowering = false);
+        self.lookups.changed.notify_waiters();
+    }
+}
+
+impl PageCache {
+    /// Serves a READ whose pages the kernel has locked, and will cache.
+    pub(crate) async fn read_pages(
+        &self,
+        file @ (ino, _): OpenFile,
+        range: Range,
+        process: Process,
+    ) -> Result<Vec<Bytes>> {
+        let (now, length) = (self.world.clock.now(), range.1 - range.0);
+        let _in_flight = self.in_flight.begin(now, ino, range.0, length, IoKind::Read);
+        self.lookups.note_read(ino, range);
+        let read = async {
+            let buffers = self.sessions.read(file, range).await?;
+            if self.try_pad(ino, (range.0 + total_length(&buffers), range.1))? {
+                return Ok(buffers);
+            }
+            Box::pin(self.read_after_lowering(file, range, process)).await
+        };
+        let read = read.await;
+        let ended = self.world.clock.now();
+        self.lookups.with(ino, |inode| inode.file.note_read_end(range, read.is_ok(), now, ended));
+        read.inspect(|_| self.sessions.fs().drop_behind(ino_in(ino), range.0, length))
+    }
+
+    /// Whether the kernel may fill `padding` with zeros now. A direct write that waits for a locked page
+    /// drops that page and the later ones before it raises the size, but no earlier one.
+    fn try_pad(&self, ino: Ino, padding: Range) -> Result<bool> {
+        assert!(padding.0 <= padding.1, "a read has returned more than was requested");
+        if padding.0 == padding.1 {
+            return Ok(true);
+        }
+        let write = self.lookups.with(ino, |inode| inode.file.unapplied_write()).flatten();
+        match write.and_then(|(range, until)| self.in_flight.last_blocking_page(ino, range, until))
+        {
+            Some(page) if page >= padding.1 => Ok(false),
+            // This READ blocks the write. It has several pages, so it is read-ahead and is repeated.
+            Some(page) if page > padding.0 => Err(Errno::IO),
+            _ => Ok(self.lookups.try_pad(ino, padding)),
+        }
+    }
+
+    /// Repeats a short read until the kernel's size cannot be beyond its end.
+    async fn read_after_lowering(
+        &self,
+        file @ (ino, _): OpenFile,
+        range: Range,
+        process: Process,
+    ) -> Result<Vec<Bytes>> {
+        let (clock, mut lowering) = (&self.world.clock, None);
+        for attempt in 0..MAX_LOWERING_ATTEMPTS {
+            lowering = lowering.or_else(|| Lowering::begin(&self.lookups, ino));
+            if lowering.is_some() {
+                self.lookups.with(ino, |inode| inode.file.begin_measurement(clock.now()));
+            }
+            let buffers = self.sessions.read(file, range).await?;
+            let end = range.0 + total_length(&buffers);
+            if self.try_pad(ino, (end, range.1))? {
+                return Ok(buffers);
+            }
+            let is_lowered = || self.lookups.with(ino, |inode| inode.file.max_size()) <= Some(end);
+            let was_lowered = is_lowered();
+            if let Some(lowering) = &mut lowering {
+                self.lower_size(lowering, end, process, attempt).await;
+            }
+            if was_lowered || !is_lowered() {
+                clock.sleep(LOWERING_PAUSE).await;
+            }
+        }
+        tracing::warn!(?ino, "the kernel keeps the old size of a truncated file; failing a read");
+        Err(Errno::IO)
+    }
+
+    /// Measures the kernel's size, and has the kernel fetch it again if it is beyond `end`.
+    async fn lower_size(&self, lowering: &mut Lowering<'_>, end: u64, by: Process, attempt: u32) {
+        self.size_hints.wait_for_pending().await;
+        let ino = lowering.ino;
+        if lowering.probe.is_none() {
+            lowering.probe = self.kernel.notifier.get().map(|it| it.clone().size_probe(by, ino));
+        }
+        // Without a measurement, only the short reply can lower the size.
+        let size = if let Some(probe) = &mut lowering.probe { probe.measure().await } else { None };
+        self.lookups.with(ino, |inode| inode.file.finish_measurement(end.max(size.unwrap_or(0))));
+        if size > Some(end)
+            && !lowering.is_refreshing(attempt)
+            && let Some(probe) = &lowering.probe
+        {
+            let (running, done) = oneshot::channel();
+            probe.refresh(running);
+            lowering.refresh = Some((done, attempt));
+        }
+    }
+}
+
+fn total_length(buffers: &[Bytes]) -> u64 {
+    buffers.iter().map(|buffer| buffer.len() as u64).sum()
+}

@@ -1,0 +1,59 @@
+//! Sends size hints to the kernel, ordered with truncations (`docs/internals/kernel-caches.md#file-sizes`).
+//! The kernel accepts any size larger than its own, so a size read before a truncation must not
+//! arrive after the truncation's reply.
+
+use std::{sync::Arc, time::Duration};
+
+use fuse::{Ino, SizeHint};
+use tokio::sync::RwLock;
+
+use crate::{
+    bug::InternalBug,
+    kernel_cache::{
+        in_flight::{Range, unlocked_page},
+        inodes::LookupCounts,
+        kernel::Notifier,
+    },
+};
+
+/// How often to check whether a hint is blocked on a page. The kernel has applied the size then.
+const CHECK_INTERVAL: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
+
+pub(crate) struct SizeHints {
+    lookups: Arc<LookupCounts>,
+    /// Each hint in flight holds this lock shared, from before it reads the size.
+    in_flight: RwLock<()>,
+}
+
+impl SizeHints {
+    pub(crate) fn new(lookups: Arc<LookupCounts>) -> Self {
+        Self { lookups, in_flight: RwLock::default() }
+    }
+
+    /// Sends the file's size to the kernel, up to its first invalid range. Returns what was sent:
+    /// nothing if requests have locked every page near the end.
+    pub(crate) async fn send(
+        &self,
+        notifier: &Notifier,
+        ino: Ino,
+        size: fs::CurrentSize<'_>,
+        locked: &[(u64, Range)],
+    ) -> Option<u64> {
+        let _in_flight = self.in_flight.read().await;
+        let size = size().filter(|_| !InternalBug::NoSizeHint.is_enabled())?;
+        let bytes = self.lookups.with(ino, |inode| inode.file.announce(size))?;
+        let free_page = unlocked_page(bytes, locked, fuse::page_size())?;
+        notifier.send_size_hint(ino, SizeHint { bytes, free_page }, CHECK_INTERVAL).await;
+        Some(bytes)
+    }
+
+    /// Waits for the hints that have already read their size; each has a timeout. Returns whether
+    /// there were any.
+    pub(crate) async fn wait_for_pending(&self) -> bool {
+        let any = self.in_flight.try_write().is_err();
+        if any {
+            drop(self.in_flight.write().await);
+        }
+        any
+    }
+}

@@ -1,0 +1,108 @@
+//! How the model reacts to notifications. None carries attributes, or lowers the size.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use fuse::{
+    Ino, Invalidation, InvalidationTimeout, Process, SizeHint, StaleName,
+    internal::{Credentials, invalidated_pages},
+};
+use tokio::sync::oneshot;
+use world::Time;
+
+use super::{Model, Stalls, process};
+use crate::kernel_cache::kernel::{Abilities, Connection, SizeProbe};
+
+const DAEMON: u32 = 0;
+
+#[async_trait]
+impl Connection for Model {
+    fn abilities(&self) -> Abilities {
+        let drops_before_writing = self.step(|it| it.writes_drop_pages);
+        Abilities { drops_before_writing, waits_for_write_back: true, ..Abilities::default() }
+    }
+
+    fn can_end_long_lifetimes(&self) -> bool {
+        true
+    }
+
+    async fn invalidate(
+        &self,
+        ino: Ino,
+        what: Invalidation,
+        _: Duration,
+    ) -> Result<(), InvalidationTimeout> {
+        what.started().store(true, Ordering::Relaxed);
+        self.expire_attributes(ino);
+        if let Some(range) = invalidated_pages(&what).filter(|_| ino == self.ino) {
+            self.drop_pages(range).await;
+        }
+        Ok(())
+    }
+
+    async fn invalidate_names(
+        &self,
+        _: Ino,
+        names: Vec<StaleName>,
+        _: Time,
+    ) -> Result<(), InvalidationTimeout> {
+        for stale in names {
+            self.step(|it| it.names.remove(&stale.name[..]));
+        }
+        Ok(())
+    }
+
+    fn expire_attributes(&self, ino: Ino) {
+        self.step(|it| {
+            if ino == self.ino { it.expire() } else { it.directory_valid_until = Time::ZERO }
+        });
+    }
+
+    async fn send_size_hint(&self, _: Ino, size: SizeHint, _: Duration) {
+        self.step(|it| {
+            if size.bytes > it.size {
+                it.expire();
+                it.size = size.bytes;
+            }
+        });
+    }
+
+    async fn prune(&self, _: Vec<Ino>) {}
+
+    async fn wait_for_queued_requests(&self) {}
+
+    fn fail_truncation(&self, _: Ino) {}
+
+    fn fail_io_if_saturated(&self) {}
+
+    fn size_probe(self: Arc<Self>, _: Process, _: Ino) -> Box<dyn SizeProbe> {
+        Box::new(self)
+    }
+
+    fn is_daemon(&self, caller: Process) -> bool {
+        caller == process(DAEMON)
+    }
+
+    async fn credentials(&self, process: Process) -> Option<Credentials> {
+        self.step(|it| !it.hides_callers)
+            .then(|| Credentials::of_user(process.caller().uid, Vec::new()))
+    }
+}
+
+#[async_trait]
+impl SizeProbe for Arc<Model> {
+    async fn measure(&mut self) -> Option<u64> {
+        Some(self.step(|it| it.size))
+    }
+
+    fn refresh(&self, running: oneshot::Sender<()>) {
+        let kernel = Self::clone(self);
+        self.mount.world.spawn("statx", async move {
+            kernel.fetch(None, process(DAEMON), Stalls::default()).await;
+            drop(running);
+        });
+    }
+}

@@ -1,0 +1,90 @@
+//! Names, and the owners and generations of the files behind them.
+
+use fs::{InodeNo, RenameMode, SetAttributes};
+use fuse::{Errno, FileSystem as _, Ino, OpenFlags, Process, XattrMode};
+use tokio::join;
+use world::internal::testing::{sleep, virtual_time};
+
+use super::{Machines, NAME, OWNER, after, model::Stalls, pause};
+use crate::kernel_cache::names::SHORT_LIFETIME;
+
+const NEW_OWNER: u32 = 8;
+
+async fn after_chown() -> Machines {
+    let it = Machines::with_file(1, false).await;
+    it.set_elsewhere(SetAttributes { uid: Some(NEW_OWNER), ..SetAttributes::default() }).await;
+    it
+}
+
+#[virtual_time]
+#[test]
+async fn changed_names_are_seen_at_once() {
+    let it = Machines::with_file(1, false).await;
+    assert_eq!(it.kernel.resolve(b"new").await, None);
+    it.other
+        .rename(InodeNo::ROOT, NAME, InodeNo::ROOT, b"new", RenameMode::NoReplace)
+        .await
+        .unwrap();
+    assert_eq!(it.kernel.resolve(NAME).await, None);
+    assert_eq!(it.kernel.resolve(b"new").await, Some(it.kernel.ino));
+}
+
+#[virtual_time]
+#[test]
+async fn new_owner_is_refused_only_briefly() {
+    for is_hidden in [false, true] {
+        let it = after_chown().await;
+        it.kernel.step(|cache| cache.hides_callers = is_hidden);
+        sleep(SHORT_LIFETIME).await;
+        it.kernel.resolve(NAME).await;
+        assert_eq!(it.kernel.fchmod(NEW_OWNER, Stalls::default()).await, Ok(()));
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn old_owner_changes_nothing() {
+    // The earlier `stat` overtakes the request, after the kernel's check.
+    for (is_hidden, stat_at, errno) in
+        [(false, 500, Errno::PERM), (false, 1, Errno::PERM), (true, 500, Errno::STALE)]
+    {
+        let it = after_chown().await;
+        it.kernel.step(|cache| cache.hides_callers = is_hidden);
+        let chmod =
+            it.kernel.fchmod(OWNER.uid, Stalls { before_request: 200, ..Stalls::default() });
+        assert_eq!(join!(chmod, after(stat_at, it.kernel.stat(Stalls::default()))).0, Err(errno));
+        assert_eq!(it.other.getattr(it.file).await.unwrap().attributes.mode, 0o644);
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn reused_number_is_stale() {
+    let it = Machines::with_file(1, false).await;
+    it.other.release(it.file);
+    it.other.unlink(InodeNo::ROOT, NAME).await.unwrap();
+    pause(10_000).await;
+    for attempt in 0.. {
+        assert!(attempt < 100_000, "the inode number was never reused");
+        let new = it.other.make(InodeNo::ROOT, NAME, fs::Node::file(0o644), OWNER).await.unwrap();
+        if new.attributes.ino == it.file {
+            break;
+        }
+        it.other.unlink(InodeNo::ROOT, NAME).await.unwrap();
+    }
+    let mount = &it.kernel.mount;
+    let old = it.kernel.ino;
+    let errors = [
+        it.kernel.fchmod(OWNER.uid, Stalls::default()).await.err(),
+        mount.getattr(old, None).await.err(),
+        mount.open(old, OpenFlags::default()).await.err(),
+        mount.readlink(old).await.err(),
+        mount.listxattr(old).await.err(),
+        mount.getxattr(old, b"user.a").await.err(),
+        mount.setxattr_by(old, b"user.a", b"", XattrMode::Set, Process::UNKNOWN).await.err(),
+        mount.inode_flags(old).await.err(),
+        mount.link(old, Ino::ROOT, b"link").await.err(),
+        mount.lookup(old, b"name").await.err(),
+    ];
+    assert_eq!(errors, [Some(Errno::STALE); 10]);
+}
