@@ -26,7 +26,8 @@ def mapped(path):
 
 assert mapped(refusing) == -errno.EINVAL
 os.chmod(source, 0o777)
-os.fchdir(mapped(source))
+tree = mapped(source)
+os.fchdir(tree)
 os.setegid(100008)
 os.seteuid(100007)
 os.mkdir("directory")
@@ -49,9 +50,18 @@ try:
     sys.exit("the old owner has changed the mode")
 except OSError as error:
     assert error.errno in (errno.EPERM, errno.EOVERFLOW), error
-give_away(7)
-os.stat("file")
-os.chmod("file", 0o600)
+
+# Now its number is that of the old owner. An attached mount shows the daemon that it is mapped.
+MOVE_MOUNT, FROM_DESCRIPTOR, DETACH = 429, 4, 2
+os.seteuid(0)
+assert libc.syscall(MOVE_MOUNT, tree, b"", AT_FDCWD, refusing.encode(), FROM_DESCRIPTOR) == 0
+try:
+    give_away(7)
+    os.stat("file")
+    os.chmod("file", 0o600)
+finally:
+    os.seteuid(0)
+    libc.umount2(refusing.encode(), DETACH)
 "#;
 
 #[test]

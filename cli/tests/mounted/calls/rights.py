@@ -5,6 +5,7 @@ import fcntl
 import itertools
 import os
 import struct
+import subprocess
 import tempfile
 
 from support import GETFLAGS, SETFLAGS, equal, error_of, eventually, main, write
@@ -174,6 +175,22 @@ def checks_by_name_follow_a_new_owner(a, b):
         os.chown(f"{a}/quiet/file", owner, -1)
         call = owner, os.chmod, f"{b}/quiet/{name}", 0o600
         eventually(lambda call=call: error_as(*call) is None, f"the new owner may change {name}")
+
+
+def root_of_a_user_namespace_loses_a_file_that_leaves_it(a, b):
+    name, value = "security.capability", struct.pack("<5I", 0x02000001, 1, 0, 0, 0)
+    calls = f"setxattr(0, {name!r}, {value!r})", f"removexattr(0, {name!r})", "chmod(0, 0o777)"
+    for number, (call, owner) in enumerate(itertools.product(calls, (0, NEW))):
+        write(f"{a}/{number}")
+        with opened(f"{b}/{number}") as descriptor:
+            os.chown(f"{a}/{number}", owner, owner)
+            os.setxattr(f"{a}/{number}", name, value)
+            # Python would fetch the attributes of its standard input.
+            script = f"import os; os.dup2({descriptor}, 0); os.{call}"
+            command = "unshare", "--map-root-user", "python3", "-c", script
+            done = subprocess.run(command, pass_fds=[descriptor], capture_output=True, check=False)
+        outcome = done.returncode, b"PermissionError" in done.stderr
+        equal(outcome, (1, True) if owner else (0, False), f"{call}: {done.stderr}")
 
 
 def only_supported_namespaces_are_accepted(a, _):

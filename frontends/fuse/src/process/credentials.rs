@@ -19,6 +19,8 @@ pub enum Capability {
     SetId = 4,
     /// `CAP_LINUX_IMMUTABLE`.
     Immutable = 9,
+    /// `CAP_SETFCAP`.
+    FileCapabilities = 31,
 }
 
 /// What the kernel checks of a caller. The ids are those of the daemon's user namespace.

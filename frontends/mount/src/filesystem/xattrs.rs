@@ -17,9 +17,10 @@ use crate::{
     kernel_cache::rights::rules::{Change, may_access},
 };
 
-fn change_of(name: &[u8]) -> Change {
+fn change_of(name: &[u8], is_removal: bool) -> Change {
     match name {
         ACCESS_ACL | DEFAULT_ACL => Change::Acl,
+        b"security.capability" => Change::Capabilities { is_removal },
         _ if name.starts_with(b"system.") => Change::SystemXattr,
         _ if name.starts_with(b"trusted.") || name.starts_with(b"security.") => {
             Change::Unrestricted
@@ -34,7 +35,7 @@ impl MountedFs {
             return self.tools.read_control_attribute(ino, name).await;
         }
         let value = self.stored_xattr(ino, name).await?;
-        if change_of(name) == Change::SystemXattr {
+        if name.starts_with(b"system.") && !is_supported_xattr(name) {
             Box::pin(self.require_reader(ino)).await?;
         }
         Ok(value)
@@ -78,7 +79,7 @@ impl MountedFs {
             };
             fs.setxattr_as(ino_in(ino), name, value, xattr_mode_in(mode), clear_setgid).await
         };
-        self.guarded_change(change_of(name), &[ino], set).await
+        self.guarded_change(change_of(name, false), &[ino], set).await
     }
 
     pub(super) async fn remove_xattr(&self, ino: Ino, name: &[u8]) -> Result<()> {
@@ -86,6 +87,6 @@ impl MountedFs {
             self.stored_xattr(ino, name).await?;
         }
         let remove = |fs: Arc<Fs>| async move { fs.removexattr(ino_in(ino), name).await };
-        self.guarded_change(change_of(name), &[ino], remove).await
+        self.guarded_change(change_of(name, true), &[ino], remove).await
     }
 }

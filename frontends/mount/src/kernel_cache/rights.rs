@@ -159,7 +159,10 @@ impl Attempt {
         {
             return None;
         }
-        match &self.caller {
+        // overlayfs handles its whiteouts with the rights of its mounter, whoever the caller is.
+        let is_whiteout = subject.file.kind == Kind::CharDevice && subject.file.rdev == 0;
+        let is_for_overlay = is_whiteout && matches!(self.change, Change::Removal | Change::Link);
+        match if is_for_overlay { &Caller::Hidden } else { &self.caller } {
             Caller::NotLookedUp => Some(Objection::NeedsCaller),
             Caller::Known(caller)
                 if is_unchecked || self.explains(caller, subject) != Some(false) =>

@@ -14,6 +14,7 @@ impl Fields {
     pub(crate) const GROUP: Self = Self(2);
     const MODE: Self = Self(4);
     pub(crate) const OWNER_AND_MODE: Self = Self(Self::OWNER.0 | Self::MODE.0);
+    pub(crate) const OWNER_AND_GROUP: Self = Self(Self::OWNER.0 | Self::GROUP.0);
     const ALL: Self = Self(7);
 
     /// Adds `other` if `condition` holds.
@@ -107,6 +108,7 @@ impl KnownRights {
             self.note_setattr(file, now);
             self.is_news = true;
         }
+        self.former = self.former.or(self.sent);
     }
 
     /// Notes the reply to a SETATTR, which the kernel always applies.

@@ -28,6 +28,10 @@ pub(crate) enum Change {
     UserXattr,
     /// The removal of a `system.` attribute that an earlier release has stored. The kernel checks nothing.
     SystemXattr,
+    /// Of `security.capability`, which the kernel also removes for any writer.
+    Capabilities {
+        is_removal: bool,
+    },
     /// A hard link, while `fs.protected_hardlinks` is set.
     Link,
     /// `unlink`, `rmdir` or `rename`.
@@ -50,6 +54,7 @@ impl Change {
             }
             Self::Link | Self::UserXattr if self.fetches_too_late(file) => Fields::OWNER_AND_MODE,
             Self::Acl | Self::Flags(_) | Self::Link => Fields::OWNER,
+            Self::Capabilities { .. } => Fields::OWNER_AND_GROUP,
             Self::Removal if sticky_entry(subject).is_some() => Fields::OWNER,
             _ => Fields::NONE,
         }
@@ -65,7 +70,13 @@ impl Change {
     pub(super) fn uses_permissions(self) -> bool {
         match self {
             Self::Attributes(set) => set.size.is_some() || is_touch(set),
-            other => matches!(other, Self::UserXattr | Self::Link | Self::OpenForWriting),
+            other => matches!(
+                other,
+                Self::UserXattr
+                    | Self::Link
+                    | Self::OpenForWriting
+                    | Self::Capabilities { is_removal: true }
+            ),
         }
     }
 
@@ -97,6 +108,10 @@ impl Change {
             Self::UserXattr => {
                 require(is_owner || !is_sticky(file), Errno::PERM)?;
                 require(may(WRITE), Errno::ACCESS)?;
+            }
+            Self::Capabilities { is_removal } => {
+                let is_capable = caller.has_over(Capability::FileCapabilities, file.uid, file.gid);
+                require(is_capable || is_removal && may(WRITE), Errno::PERM)?;
             }
             Self::Link => {
                 let is_harmless =
