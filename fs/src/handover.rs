@@ -90,7 +90,7 @@ impl FsState {
             generation: 4,
             mappings: 1,
             errno: 28,
-            is_kept: true,
+            is_kept: false,
         };
         let lock = SavedLock { ino, owner, process: 5, first: 6, last: 7, is_exclusive: true };
         let replica = SavedReplica {
