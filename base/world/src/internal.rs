@@ -66,3 +66,10 @@ impl<F: Future> Drop for Compiled<F> {
         }
     }
 }
+
+/// Whether `task` sees an ID-mapped mount of the FUSE connection `connection`. `None` if it cannot
+/// be inspected.
+#[must_use]
+pub fn has_id_mapped_mount(task: &procfs::Task, connection: u32) -> Option<bool> {
+    Some(crate::mount_table::has_id_mapped_row(task.text("mountinfo")?.as_bytes(), connection))
+}

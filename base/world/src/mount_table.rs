@@ -83,11 +83,24 @@ pub fn rows() -> io::Result<Vec<Row>> {
     let mut table = Vec::new();
     // The table is read as bytes: any mount point on the machine may have a non-UTF-8 name.
     std::fs::OpenOptions::new().read(true).open(MOUNTINFO)?.read_to_end(&mut table)?;
-    Ok(table.split(|byte| *byte == b'\n').filter_map(parse_row).collect())
+    Ok(parse_table(&table).map(|(row, _)| row).collect())
+}
+
+pub(crate) fn has_id_mapped_row(table: &[u8], connection: u32) -> bool {
+    parse_table(table).any(|(row, options)| {
+        row.mounted.kind.starts_with("fuse")
+            && row.mounted.connection == connection
+            && options.split(',').any(|option| option == "idmapped")
+    })
+}
+
+/// Each row, with the options of its mount.
+fn parse_table(table: &[u8]) -> impl Iterator<Item = (Row, &str)> {
+    table.split(|byte| *byte == b'\n').filter_map(parse_row)
 }
 
 /// Parses `36 35 0:42 / /mnt rw,relatime shared:1 - fuse.plumeria plumeria rw,...`.
-fn parse_row(line: &[u8]) -> Option<Row> {
+fn parse_row(line: &[u8]) -> Option<(Row, &str)> {
     let text = |field| std::str::from_utf8(field).ok();
     let mut fields = line.split(|byte| *byte == b' ');
     let id = text(fields.next()?)?.parse().ok()?;
@@ -103,7 +116,8 @@ fn parse_row(line: &[u8]) -> Option<Row> {
     let connection = if kind.starts_with("fuseblk") { major << MINOR_BITS | minor } else { minor };
     let has = |option| options.split(',').any(|found| found == option);
     let flags = MountFlags { read_only: has("ro"), no_atime: has("noatime") };
-    Some(Row { id, parent, is_partial, flags, mounted: Mounted { path, source, kind, connection } })
+    let mounted = Mounted { path, source, kind, connection };
+    Some((Row { id, parent, is_partial, flags, mounted }, options))
 }
 
 /// Decodes the three-digit octal escapes of spaces, tabs, newlines and backslashes.
@@ -134,12 +148,12 @@ fn unescape(bytes: &[u8]) -> Vec<u8> {
 mod tests {
     use std::{os::unix::ffi::OsStrExt as _, path::Path};
 
-    use super::{MountFlags, parse_row};
+    use super::{MountFlags, has_id_mapped_row, parse_row};
 
     #[test]
     fn parses_escapes_and_optional_fields() {
         let line = b"412 29 0:57 / /mnt/a\\040b rw,nosuid,relatime shared:7 master:1 - fuse.plumeria plumeria rw,user_id=0";
-        let found = parse_row(line).unwrap().mounted;
+        let found = parse_row(line).unwrap().0.mounted;
         assert_eq!(found.path, Path::new("/mnt/a b"));
         assert_eq!(
             (found.connection, found.kind.as_str(), found.source.as_str()),
@@ -151,13 +165,21 @@ mod tests {
     #[test]
     fn parses_non_utf8_fuseblk_line() {
         let line = b"9 2 7:3 / /m\xff ro,noatime - fuseblk.fuse.plumeria /my\\040data/c.toml ro";
-        let row = parse_row(line).unwrap();
+        let (row, _) = parse_row(line).unwrap();
         assert_eq!((row.id, row.flags), (9, MountFlags { read_only: true, no_atime: true }));
         let found = row.mounted;
         assert_eq!(found.path.as_os_str().as_bytes(), b"/m\xff");
         assert_eq!((found.connection, found.source.as_str()), (7_340_035, "/my data/c.toml"));
         assert!(found.is_plumeria());
         assert_eq!(found.bdi_directory(), Path::new("/sys/class/bdi/7:3-fuseblk"));
+    }
+
+    #[test]
+    fn finds_id_mapped_mounts_of_one_connection() {
+        let table = b"1 1 0:57 / /a rw - fuse.plumeria idmapped rw
+2 1 0:58 / /b rw,idmapped - fuse.plumeria plumeria rw
+3 1 8:57 / /c rw,idmapped - ext4 disk rw";
+        assert_eq!([57, 58].map(|it| has_id_mapped_row(table, it)), [false, true]);
     }
 
     #[test]

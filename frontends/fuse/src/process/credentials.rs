@@ -1,8 +1,11 @@
 //! The user, the groups and the capabilities of a calling thread.
 
-use world::internal::procfs::{IdMap, Task};
+use world::internal::{
+    has_id_mapped_mount,
+    procfs::{IdMap, Task},
+};
 
-use crate::{Process, mount_table::MINOR_BITS};
+use crate::Process;
 
 /// A capability that concerns files, with its number in Linux.
 #[derive(Clone, Copy)]
@@ -46,8 +49,7 @@ impl Credentials {
     /// or may be using an ID-mapped mount, whose mapping `/proc` does not show.
     #[must_use]
     pub fn on_mount(process: Process, connection: u32) -> Option<Self> {
-        let mounts = process.read("mountinfo")?;
-        if has_mapped_mount(&mounts, connection) { None } else { Self::read(process) }
+        if has_id_mapped_mount(&process.task()?, connection)? { None } else { Self::read(process) }
     }
 
     /// Those of `process`, or else those that its request carries.
@@ -112,13 +114,4 @@ impl Credentials {
     fn knows_group(&self, gid: u32) -> bool {
         self.namespace.as_ref().is_none_or(|[_, groups]| groups.contains(gid))
     }
-}
-
-fn has_mapped_mount(mountinfo: &str, connection: u32) -> bool {
-    let device = format!("{}:{}", connection >> MINOR_BITS, connection % (1 << MINOR_BITS));
-    mountinfo.lines().any(|row| {
-        let mut fields = row.split(' ');
-        fields.nth(2) == Some(&device)
-            && fields.nth(2).is_some_and(|options| options.contains("idmapped"))
-    })
 }
