@@ -6,7 +6,7 @@ mod store;
 use bytes::Bytes;
 use lockservice::Mode;
 
-use super::SETGID;
+use super::{Changes, SETGID};
 use crate::{
     error::Error,
     fs::Fs,
@@ -165,7 +165,7 @@ impl Fs {
                         is_stored = !acl.is_mode();
                         let inode = tx.inode_mut(ino)?;
                         inode.mode = inode.mode & !0o777 | acl.mode();
-                        if clears_setgid(inode.gid) {
+                        if inode.mode & SETGID != 0 && clears_setgid(inode.gid) {
                             inode.mode &= !SETGID;
                         }
                     }
@@ -197,6 +197,24 @@ impl Fs {
                 tx.put_xattr(ino, name, None)
             })
             .await
+    }
+}
+
+impl Changes<'_> {
+    /// As [`Fs::setxattr_as`]. If the inode has the setgid bit, `clears_setgid` gets its group, under
+    /// the locks of the change.
+    ///
+    /// # Errors
+    /// As [`Fs::setxattr_as`].
+    pub async fn set_xattr_with(
+        self,
+        ino: InodeNo,
+        name: &[u8],
+        value: &[u8],
+        mode: XattrMode,
+        clears_setgid: impl Fn(u32) -> bool + Send + Sync,
+    ) -> Result<(), Error> {
+        self.0.set_xattr(ino, name, value, mode, clears_setgid).await
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fs::{
     Fs,
-    internal::is_supported_xattr,
+    internal::{Changes, is_supported_xattr},
     permissions::{ACCESS_ACL, DEFAULT_ACL, READ},
 };
 use fuse::{Errno, Ino, Process, Result, XattrMode};
 
-use super::{MountedFs, attributes::SETGID, calling_process};
+use super::{MountedFs, calling_process};
 use crate::{
     control,
     convert::{ino_in, xattr_mode_in},
@@ -73,11 +73,9 @@ impl MountedFs {
             return Err(Errno::OPNOTSUPP);
         }
         let set = |fs: Arc<Fs>| async move {
-            let clear_setgid = name == ACCESS_ACL && {
-                let file = fs.getattr(ino_in(ino)).await?.attributes;
-                file.mode & SETGID != 0 && !process.in_group_or_capable(file.gid)
-            };
-            fs.setxattr_as(ino_in(ino), name, value, xattr_mode_in(mode), clear_setgid).await
+            let clears_setgid = move |gid| !process.in_group_or_capable(gid);
+            let mode = xattr_mode_in(mode);
+            Changes(&fs).set_xattr_with(ino_in(ino), name, value, mode, clears_setgid).await
         };
         self.guarded_change(change_of(name, false), &[ino], set).await
     }
