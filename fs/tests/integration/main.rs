@@ -35,6 +35,7 @@ mod reconnect;
 mod recovery;
 mod repair;
 mod restore;
+mod reused_numbers;
 mod salvage;
 mod slow_commit;
 mod snapshot_names;
