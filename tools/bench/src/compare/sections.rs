@@ -91,7 +91,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "listing",
         title: "Listing another mount's files",
-        workloads: &["listing", "stat", "changed-name"],
+        workloads: &["listing", "stat", "changed-name", "large-directory"],
         sizes: files,
     },
     Section {

@@ -5,7 +5,7 @@ use std::{
     fs,
     io::Write as _,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -16,10 +16,10 @@ use rustix::fs::{FlockOperation, flock};
 use super::{
     Input,
     multi_mount::{directory, samples, wait_until_visible},
-    single_mount::{SMALL_FILE, fill, rate},
+    single_mount::{SMALL_FILE, fill, rate, timed},
 };
 use crate::{
-    cluster::{Cluster, Mount},
+    cluster::{Cluster, Mount, run_checked},
     measure::{join, percentile},
 };
 
@@ -31,6 +31,12 @@ const APPENDS: u64 = 40;
 const SHARED_CREATES: u64 = 40;
 /// The number of alternating creates or opens, in percent of `--files`.
 const TURNS: u64 = 20;
+/// The files of the large directory, in percent of `--files`.
+const LARGE_DIRECTORY: u64 = 400;
+/// The files that are added to it, the pause around `ls -l`, and that after each file.
+const ADDED_FILES: u64 = 20;
+const SETTLING_TIME: Duration = Duration::from_secs(6);
+const ADD_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A new directory as seen through two mounts.
 struct SharedDir {
@@ -161,6 +167,30 @@ pub(super) fn listing(input: &Input, cluster: &Cluster, name: &str) -> Result<Ve
     let (text, size) = (String::from_utf8_lossy(&output.stdout), SMALL_FILE.len().to_string());
     let current = text.lines().filter(|line| line.split_whitespace().nth(4) == Some(&size)).count();
     Ok(vec![per_second, input.files.abs_diff(current) as f64])
+}
+
+/// B lists the names of a large directory. Later it uses one of its files while A adds others.
+pub(super) fn large_directory(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
+    let shared = SharedDir::new(cluster, name)?;
+    let [on_a, on_b] = &shared.paths;
+    let files = input.percent_of_files(LARGE_DIRECTORY);
+    (0..files).try_for_each(|number| fs::write(on_a.join(number.to_string()), ""))?;
+    run_checked(Command::new("sync").arg("-f").arg(on_a))?;
+    let list = |flag| run_checked(Command::new("ls").arg(flag).arg(on_b).stdout(Stdio::null()));
+    let per_second = files as f64 / timed(|| list("-f"))?;
+    // A directory that has just changed gives its names no long lifetime.
+    thread::sleep(SETTLING_TIME);
+    list("-l")?;
+    thread::sleep(SETTLING_TIME);
+    let mut times = Vec::new();
+    for number in 0..ADDED_FILES {
+        fs::write(on_a.join(format!("new-{number}")), "")?;
+        let started = Instant::now();
+        fs::metadata(on_b.join("0"))?;
+        times.push(started.elapsed());
+        thread::sleep(ADD_INTERVAL);
+    }
+    Ok(vec![per_second, milliseconds(&times, 50)])
 }
 
 /// Opens one file for writing on both mounts in turn, appends a record and closes the file.

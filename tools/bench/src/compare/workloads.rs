@@ -278,6 +278,14 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: Run::Mounts(pauses::changed_name),
     },
     Workload {
+        name: "large-directory",
+        rows: &[
+            rate("ls of another mount's large directory, 1/s"),
+            cost("stat in it after each create on another mount, median, ms"),
+        ],
+        run: Run::Mounts(shared_files::large_directory),
+    },
+    Workload {
         name: "reopen",
         rows: &[
             cost("open for writing on alternating mounts, median, ms"),
